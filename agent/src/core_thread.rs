@@ -310,6 +310,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             entries_refused: 0,
             starts_known: driver::Starts::default(),
             pair,
+            devices: switch.devices.clone(),
         },
         lifecycle: driver::Lifecycle::begin(held),
         moves: driver::OwnerChanges {

@@ -130,15 +130,11 @@ impl Driver {
             );
             self.backplane.steers =
                 self.backplane.steering.follow(&tables, &self.backplane.pulse, &self.backplane.quality);
-            if let Some(halt) = self.settle() {
+            if let Some(halt) = self.follow_partner().or_else(|| self.has_overslept()).or_else(|| self.settle()) {
                 return Ok(Ended::Halted(halt));
             }
             self.lifecycle.broken = self.lifecycle.broken.take().or_else(|| self.unusable_device());
             self.follow_starts();
-            if self.raft.pair.is_some() && self.backplane.pulse.slept.load(Relaxed) {
-                let why = "this machine was asleep, and the other may have taken over: the agent has to start again";
-                self.lifecycle.broken.get_or_insert_with(|| why.to_owned());
-            }
             if let Some(why) = self.lifecycle.broken.take() {
                 return Ok(Ended::Halted(why));
             }

@@ -6,9 +6,9 @@ use super::driver::Pair;
 use baton_cluster::{
     command::GateRole,
     core::{FAILURE_EXPIRES, GroupSettings, Mutations, Settings},
-    ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, Role},
+    ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
 };
-use baton_config::Config;
+use baton_config::{Config, Fence};
 
 /// A stop that takes all of its time ends its processes at last: it gets the time for that before its node is fenced.
 const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
@@ -48,7 +48,18 @@ pub(super) fn of(
         incarnation,
         adopted,
         pair: pair.map(Pair::settings),
+        pairs_with: pairs_with(config),
         keys: config.key.fingerprints(&config.shared.name),
         mutations: Mutations::default(),
     }
+}
+
+/// The nodes with which `baton check` would let this machine be one of two.
+fn pairs_with(config: &Config) -> Vec<VoterId> {
+    let shared = &config.shared;
+    if shared.groups.values().any(|group| group.fence.contains(&Fence::Watchdog)) {
+        return Vec::new();
+    }
+    let is_switched = |node: &VoterId| shared.fence_devices.iter().any(|device| device.nodes.contains_key(node));
+    shared.voters.keys().copied().filter(|node| *node != config.this.id && is_switched(node)).collect()
 }

@@ -112,6 +112,8 @@ pub struct Baton {
     joined: bool,
     /// Two machines without an arbiter, whose power [`crate::power`] switches.
     two_nodes: bool,
+    /// Whether there are fence devices.
+    power_switch: bool,
     /// The sections of other devices that do so.
     devices: Option<String>,
     /// The program that the agents are at first, if not [`Baton::program`].
@@ -138,6 +140,7 @@ impl Baton {
             programs: Vec::new(),
             joined: false,
             two_nodes: false,
+            power_switch: false,
             devices: None,
             first: None,
         }
@@ -182,6 +185,13 @@ impl Baton {
     #[must_use]
     pub fn two_nodes(mut self) -> Self {
         self.two_nodes = true;
+        self.with_power_switch()
+    }
+
+    /// Each node can switch the others' power ([`crate::power`]).
+    #[must_use]
+    pub fn with_power_switch(mut self) -> Self {
+        self.power_switch = true;
         self
     }
 
@@ -321,7 +331,7 @@ impl Baton {
             let made = Command::new(Self::program()?).arg("keygen").arg(&key).output().context("cannot run `baton`")?;
             ensure!(made.status.success(), "`baton keygen` failed: {}", String::from_utf8_lossy(&made.stderr));
         }
-        if self.two_nodes && self.devices.is_none() {
+        if self.power_switch && self.devices.is_none() {
             self.programs.push((power::AGENT.to_owned(), power::agent(lab)));
         }
         for (name, text) in &self.programs {

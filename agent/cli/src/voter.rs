@@ -33,7 +33,7 @@ enum What {
         /// The machine
         voter: String,
     },
-    /// Take its vote from a machine that owns nothing, be it dead
+    /// Take its vote from a machine that owns nothing, be it dead; two nodes that are left need fence devices
     Remove {
         /// The machine
         voter: String,
@@ -55,7 +55,10 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     match &args.what {
         What::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
         What::Add { voter } => change(&mut client, voter, true)?,
-        What::Remove { voter } => change(&mut client, voter, false)?,
+        What::Remove { voter } => {
+            check_devices(&client.status()?, voter)?;
+            change(&mut client, voter, false)?;
+        }
         What::Replace { old, new } => {
             check_replacement(&client.status()?, old, new)?;
             if !votes(&client.status()?, new) {
@@ -82,6 +85,20 @@ fn check_replacement(status: &StatusReport, old: &str, new: &str) -> Result<(), 
     Err(Failure::Wrong(why))
 }
 
+/// Where two machines would be left, nothing but their fence devices lets one take over from the other.
+fn check_devices(status: &StatusReport, voter: &str) -> Result<(), Failure> {
+    if status.voting() != 3 || !votes(status, voter) || status.pair.is_some() {
+        return Ok(());
+    }
+    let mut needed = status.fence_devices.iter().filter(|device| device.nodes.iter().any(|node| node != voter));
+    match needed.find_map(|device| Some((&device.name, device.error.as_ref()?))) {
+        Some((device, why)) => Err(Failure::Wrong(format!(
+            "without {voter} a takeover needs the fence device {device}, which failed when it was last tried: {why}; mend it, and `baton restart` tries it again"
+        ))),
+        None => Ok(()),
+    }
+}
+
 fn votes(status: &StatusReport, voter: &str) -> bool {
     status.voters.iter().any(|v| v.name == voter && v.votes)
 }
@@ -94,5 +111,9 @@ fn change(client: &mut Client, voter: &str, on: bool) -> Result<(), Failure> {
     let count = status.voters.iter().filter(|v| v.votes).count();
     let now = if on { "votes now" } else { "votes no more; take it out of the configuration when you like" };
     writeln!(io::stdout().lock(), "{voter} {now}; there are {count} voters")?;
+    if count == 2 {
+        let next = "write `two_nodes = true` in [cluster] when the file names only them";
+        writeln!(io::stdout().lock(), "they are a pair: each switches the other off before it takes over; {next}")?;
+    }
     Ok(())
 }

@@ -86,6 +86,9 @@ pub struct Report {
     /// The cluster keys that the sender takes, as their fingerprints; by the first one it signs. Empty: an earlier version.
     #[serde(default)]
     pub keys: Vec<u32>,
+    /// See [`crate::settings::Settings::pairs_with`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pairs_with: Vec<VoterId>,
 }
 
 /// An operator's order.

@@ -47,9 +47,10 @@ pub(super) fn carries_out(entry: &Entry, order: &Order) -> bool {
         ) => group == wanted && replica == node,
         (Entry::Standing(what), Order::Standing(wanted)) => what == wanted,
         (Entry::Voters { what: VotersEntry::Admit { voter, .. }, .. }, Order::Voter { voter: wanted, on: true })
-        | (Entry::Voters { what: VotersEntry::Remove(voter), .. }, Order::Voter { voter: wanted, on: false }) => {
-            voter == wanted
-        }
+        | (
+            Entry::Voters { what: VotersEntry::Remove(voter) | VotersEntry::Vacate(voter), .. },
+            Order::Voter { voter: wanted, on: false },
+        ) => voter == wanted,
         (Entry::Switch { what, on }, Order::Switch { what: wanted, on: way }) => what == wanted && on == way,
         _ => false,
     }

@@ -239,12 +239,17 @@ impl Pairing {
         }
     }
 
+    /// Forgets the other machine; an answer of its device that is still to come counts for nothing.
+    pub(super) fn forget(&mut self) {
+        *self = Self { number: self.number, permit_at: self.permit_at, ..Self::default() };
+    }
+
     /// A third machine votes: nobody needs a fence any more to go on without the other.
     fn end(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) {
         if situation.settings.pair.is_none() {
             return;
         }
-        *self = Self { number: self.number, permit_at: self.permit_at, ..Self::default() };
+        self.forget();
         if situation.view.seat.may_fence {
             self.permit(situation, false, out);
         }

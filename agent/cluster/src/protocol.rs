@@ -15,8 +15,10 @@ pub struct Protocol(u32);
 impl Protocol {
     /// The first release. The default is less: a program from before it, or a report that says nothing.
     pub const RELEASED: Self = Self(1);
+    /// [`crate::entry::VotersEntry::Vacate`].
+    pub const VACATE: Self = Self(2);
     /// What this program reads.
-    pub const OWN: Self = Self::RELEASED;
+    pub const OWN: Self = Self::VACATE;
 }
 
 /// As it stands among the keys of a report.

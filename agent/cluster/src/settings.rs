@@ -44,6 +44,8 @@ pub struct Settings {
     pub keys: Vec<u32>,
     /// Set where the cluster is two machines without an arbiter (rule 12).
     pub pair: Option<PairSettings>,
+    /// The nodes with which this machine could be such a pair: it can switch them off, and no group counts on a watchdog.
+    pub pairs_with: Vec<VoterId>,
     /// All off in the agent.
     pub mutations: Mutations,
 }

@@ -62,7 +62,7 @@ impl<'a> Situation<'a> {
         self.settings.pair.filter(|_| self.view.seat.third != ThirdVote::Machine)
     }
 
-    /// Whether `id` is to have the third vote of a pair, and the seat still has it.
+    /// Whether `id` comes to a pair or leaves one behind, and the seat has a vote meanwhile.
     pub(super) fn waits_for_seat(&self, id: VoterId) -> bool {
         self.view.seat.third != ThirdVote::Machine && self.state.passes(id) && self.state.pair().is_some()
     }

@@ -63,6 +63,7 @@ impl Bench {
         let settings = Settings {
             keys: Vec::new(),
             pair: None,
+            pairs_with: Vec::new(),
             me,
             role,
             voters,

@@ -30,6 +30,7 @@ pub(super) fn pursue(situation: &Situation<'_>, out: &mut Out<'_>) {
             Some((_, Passage::Comes)) if situation.state.pair().is_some() => {
                 (situation.view.seat.third == ThirdVote::Machine, VotersEntry::Settled)
             }
+            Some((_, Passage::Vacates)) => (situation.view.seat.third == ThirdVote::Seat, VotersEntry::Settled),
             _ => (owners(situation).all(|node| counts_by(situation, node, change.index)), VotersEntry::Settled),
         };
         if due || (situation.settings.mutations.skip_settled && what == VotersEntry::Settled) {
@@ -52,7 +53,7 @@ pub(super) fn pursue(situation: &Situation<'_>, out: &mut Out<'_>) {
 }
 
 /// Who shall vote in raft, and whether the third seat of a pair still does. A third machine takes its place once the lease of every owner
-/// hangs on it: from then on the others may conclude without a fence.
+/// hangs on it: from then on the others may conclude without a fence. The seat has it back as soon as that machine vacates.
 pub(super) fn raft_members(situation: &Situation<'_>) -> (BTreeSet<VoterId>, bool) {
     let (state, members) = (situation.state, situation.state.members().collect());
     let Some(pair) = state.pair() else { return (members, false) };
@@ -102,9 +103,13 @@ pub(super) fn carry_out(situation: &Situation<'_>, voter: VoterId, on: bool, out
     let role = situation.settings.voters.iter().find(|(v, _)| *v == voter).map(|(_, role)| *role);
     let what = match role {
         Some(role) if on => VotersEntry::Admit { voter, role },
+        _ if situation.state.pair_without(voter).is_some() => VotersEntry::Vacate(voter),
         _ => VotersEntry::Remove(voter),
     };
-    if check(situation, voter, on).is_ok() && situation.state.clone().apply(Index::MAX, &next(situation, what)).is_ok()
+    let timely = !matches!(what, VotersEntry::Vacate(_)) || all_follow(situation);
+    if timely
+        && check(situation, voter, on).is_ok()
+        && situation.state.clone().apply(Index::MAX, &next(situation, what)).is_ok()
     {
         out.propose(next(situation, what));
     } else {
@@ -135,6 +140,9 @@ pub(super) fn check(situation: &Situation<'_>, voter: VoterId, on: bool) -> Resu
             joins.unwrap_or(voter)
         ))),
         (false, true) => {
+            if let Some(pair) = situation.state.pair_without(voter) {
+                return check_vacating(situation, voter, pair);
+            }
             situation.state.check_removal(voter).map_err(|why| OrderRefused::Removal(why.to_string()))?;
             if situation.state.change.open.is_some() || suffice(situation, voter) {
                 return Ok(());
@@ -145,6 +153,28 @@ pub(super) fn check(situation: &Situation<'_>, voter: VoterId, on: bool) -> Resu
         }
         (true, false) => check_admission(situation, voter),
     }
+}
+
+/// Whether two nodes can do without the third voter: from then on only a fence lets one of them go on without the other.
+fn check_vacating(situation: &Situation<'_>, voter: VoterId, [a, b]: [VoterId; 2]) -> Result<(), OrderRefused> {
+    let refuse = |why: String| {
+        Err(OrderRefused::Removal(format!("without voter {voter} there would be fewer than three voters, {why}")))
+    };
+    for (node, other) in [(a, b), (b, a)] {
+        let Some(report) = situation.report(node).filter(|r| r.ready && situation.heard(node)) else {
+            return refuse(format!("and voter {node} is down; start it, or use `baton voter replace`"));
+        };
+        if !report.pairs_with.contains(&other) {
+            return refuse(format!(
+                "and voter {node} has no fence device for voter {other}, or a group that is fenced by the watchdog; see \
+                 docs/two-machines.md, add a voter first, or use `baton voter replace`"
+            ));
+        }
+    }
+    if situation.heard(voter) && situation.report(voter).is_some_and(|r| r.protocol < Protocol::VACATE) {
+        return Err(OrderRefused::OldProgram(voter));
+    }
+    situation.state.check_unneeded(voter).map_err(|why| OrderRefused::Removal(why.to_string()))
 }
 
 /// Whether those who are heard are a majority while the voter goes, and afterwards.

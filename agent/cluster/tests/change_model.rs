@@ -1,7 +1,8 @@
 //! A model of how voters and lease change while a node serves (docs/safety.md, rule 9), explored to the end (docs/contributing/model.md).
 //!
 //! `lease_model` has fixed voters and takes rules 1 to 8 apart. Here those are whole steps, and the log also changes who counts: a
-//! fourth machine comes, the arbiter goes, or the lease gets another length. Node A owns the group; B takes over if A is concluded lost.
+//! fourth machine comes, the arbiter goes, the two nodes become a pair (rule 12), or the lease gets another length.
+//! Node A owns the group; B takes over if A is concluded lost.
 
 use std::time::Instant;
 
@@ -34,6 +35,10 @@ enum Rule {
     LeaseConcludes,
     /// Holds are for the longer lease until the change is settled. Without: for the new one at once.
     LongerHold,
+    /// Once the third voter vacates no promise of its counts. Without: it does until the change is settled.
+    VacateEndsRounds,
+    /// A node closes the gate of what it has lost before it keeps its own lease. Without: in any order.
+    CloseFirst,
 }
 
 /// What a run begins with, and how much may happen.
@@ -41,7 +46,7 @@ enum Rule {
 struct Bounds {
     name: &'static str,
     entries: u8,
-    /// Whether the fourth machine was admitted, and voters change; otherwise the lease does.
+    /// Whether the fourth machine was admitted, and voters change; otherwise the lease does, or, where that stays, the arbiter vacates.
     voters: bool,
     /// The lease at first and the one that it may become, in ticks.
     leases: (u8, u8),
@@ -52,6 +57,7 @@ struct Bounds {
 const VOTERS: Bounds = Bounds { name: "voters", entries: 5, voters: true, leases: (1, 1), early: false };
 const LONGER: Bounds = Bounds { name: "a longer lease", entries: 3, voters: false, leases: (1, 2), early: true };
 const SHORTER: Bounds = Bounds { name: "a shorter lease", entries: 3, voters: false, leases: (2, 1), early: true };
+const PAIR: Bounds = Bounds { name: "three to two", entries: 3, voters: false, leases: (1, 1), early: true };
 
 /// How far a machine is on its way in or out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -76,12 +82,15 @@ struct Shared {
     before: u8,
     /// The last step of a change.
     change: u8,
+    /// Whether A and B are a pair, in which each keeps its own lease.
+    pair: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Entry {
     Both,
     Remove(Id),
+    Vacate,
     Lease(u8),
     Settled,
     /// A lost its lease, and B has the group.
@@ -127,6 +136,11 @@ impl Shared {
                     return None;
                 }
                 next.passing = Some((machine, Passage::Leaves));
+            }
+            Entry::Vacate if self.pair => return None,
+            Entry::Vacate if off == Some(Rule::VacateEndsRounds) => next.pair = true,
+            Entry::Vacate => {
+                next = Self { pair: true, passing: Some((GOES, Passage::Leaves)), concluded: [index; NODES], ..next };
             }
             Entry::Lease(lease) => {
                 if open || lease == self.lease {
@@ -199,6 +213,8 @@ enum Action {
     Gate(Id),
     /// The node's kernel side hears by whom its lease counts ([`Rule::ToldFirst`] left out).
     Tell(Id),
+    /// It hears so before its gate is set ([`Rule::CloseFirst`] left out).
+    TellEarly(Id),
     Commit(Entry),
 }
 
@@ -243,6 +259,9 @@ impl State {
     fn lease(&self, node: Id) -> u8 {
         let gate = &self.gates[node];
         let by = &self.log[usize::from(gate.counts_by)];
+        if by.pair {
+            return by.lease;
+        }
         let electorate = by.electorate();
         let mut ages: Vec<u8> =
             (0..MACHINES).filter(|v| *v != node && electorate & 1 << v != 0).map(|v| self.age[node][v]).collect();
@@ -330,6 +349,7 @@ impl Model for Change {
             let gate = &state.gates[node];
             if gate.index < state.applied[node] {
                 actions.push(Action::Gate(node));
+                actions.extend((self.off == Some(Rule::CloseFirst)).then_some(Action::TellEarly(node)));
             }
             if gate.counts_by < gate.index {
                 actions.push(Action::Tell(node));
@@ -339,6 +359,9 @@ impl Model for Change {
             let entries =
                 [Entry::Both, Entry::Remove(GOES), Entry::Lease(self.bounds.leases.1), Entry::Settled, Entry::Lost];
             actions.extend(entries.map(Action::Commit));
+            if !self.bounds.voters && self.bounds.leases.0 == self.bounds.leases.1 {
+                actions.push(Action::Commit(Entry::Vacate));
+            }
         }
     }
 
@@ -365,8 +388,11 @@ impl Model for Change {
             }
             Action::Gate(node) => next.set_gate(node, self.off),
             Action::Tell(node) => next.tell(node, self.off),
+            Action::TellEarly(node) => next.gates[node].counts_by = next.applied[node],
             Action::Commit(entry) => {
-                let settles = next.followed == next.committed().change || self.off == Some(Rule::OwnerFollows);
+                let settles = next.committed().pair
+                    || next.followed == next.committed().change
+                    || self.off == Some(Rule::OwnerFollows);
                 if entry == Entry::Settled && !settles {
                     return None;
                 }
@@ -409,7 +435,7 @@ const GOES_ON: &str = "the first owner serves after the change";
 
 #[test]
 fn never_two_while_voters_and_lease_change() {
-    explore([VOTERS, LONGER, SHORTER]);
+    explore([VOTERS, LONGER, SHORTER, PAIR]);
 }
 
 #[test]
@@ -476,4 +502,14 @@ fn two_without_a_conclusion_by_another_lease() {
 #[test]
 fn two_without_holds_for_the_longer_lease() {
     break_without(Rule::LongerHold, SHORTER);
+}
+
+#[test]
+fn two_without_an_end_of_rounds_when_the_third_voter_vacates() {
+    break_without(Rule::VacateEndsRounds, PAIR);
+}
+
+#[test]
+fn two_without_closing_before_a_node_keeps_its_own_lease() {
+    break_without(Rule::CloseFirst, PAIR);
 }

@@ -36,6 +36,7 @@ pub(super) struct Region<T: Row> {
     start: NonNull<T>,
     rows: usize,
     bytes: usize,
+    writable: bool,
     rows_type: PhantomData<T>,
 }
 
@@ -51,7 +52,7 @@ impl<T: Row> Region<T> {
         let bytes = Self::bytes(rows);
         // SAFETY: a fresh mapping at an address of the kernel's choice.
         let start = unsafe { mmap(std::ptr::null_mut(), bytes, access, MapFlags::SHARED, map, 0) }?;
-        Self::new(start, rows, bytes)
+        Self::new(start, rows, bytes, writable)
     }
 
     /// Zeroed anonymous memory for `rows` rows.
@@ -60,17 +61,22 @@ impl<T: Row> Region<T> {
         let access = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: a fresh mapping at an address of the kernel's choice.
         let start = unsafe { mmap_anonymous(std::ptr::null_mut(), bytes, access, MapFlags::PRIVATE) }?;
-        Self::new(start, rows, bytes)
+        Self::new(start, rows, bytes, true)
     }
 
-    fn new(start: *mut std::ffi::c_void, rows: usize, bytes: usize) -> io::Result<Self> {
+    fn new(start: *mut std::ffi::c_void, rows: usize, bytes: usize, writable: bool) -> io::Result<Self> {
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("mapped at address 0"))?;
-        Ok(Self { start, rows, bytes, rows_type: PhantomData })
+        Ok(Self { start, rows, bytes, writable, rows_type: PhantomData })
     }
 
     fn bytes(rows: usize) -> usize {
         // The kernel rounds up to whole pages by itself.
         size_of::<T>() * rows
+    }
+
+    /// Whether the rows may be written to.
+    pub(super) const fn is_writable(&self) -> bool {
+        self.writable
     }
 
     /// The rows.

@@ -240,7 +240,10 @@ impl Tables {
 
     /// A cluster of one voter is its own majority: the pulse renews by this. Does nothing in a larger one.
     pub fn renew_alone(&self) {
-        lease::renew_alone(self.control(), clock::now());
+        // A keeper that was left by one of three may see its successor become one of two.
+        if self.rows.control.is_writable() {
+            lease::renew_alone(self.control(), clock::now());
+        }
     }
 
     /// By which MAC address each group's VIPs speak: one of these, or the front's own.
@@ -297,7 +300,8 @@ impl Tables {
         if before.0 == 0 {
             lease::renew(control);
         }
-        before.0 != 0 && before != (word, electorate.lease_ns)
+        // A lease that this machine keeps by itself rests on no acknowledgement: counted anew, it would lapse until the next beat.
+        before.0 != 0 && before != (word, electorate.lease_ns) && !self.is_alone()
     }
 
     /// Forgets the lease that was earned so far, but for what it is worth by the present electorate.

@@ -92,8 +92,9 @@ pub struct Quorum {
     propose_deadline: Duration,
     /// The machines of the configuration.
     known: BTreeSet<VoterId>,
-    /// In a cluster of two machines.
-    seat: Option<Arc<Seat>>,
+    seat: Arc<Seat>,
+    /// The other one of two machines at the start, until raft knows its members.
+    first_partner: Option<VoterId>,
     raft: Raft,
     service: Arc<Service>,
     channel: Arc<Channel>,
@@ -135,7 +136,7 @@ impl Quorum {
             true => voters.iter().copied().find(|voter| *voter != me && config.two_nodes),
             false => Members::in_log(&log, &view).partner(me),
         };
-        let seat = partner.map(|other| Seat::new(me, other, &log, &view));
+        let seat = Seat::new(me, &log, &view);
         let service = Arc::new(Service {
             me,
             seat: seat.clone(),
@@ -155,14 +156,13 @@ impl Quorum {
             channel.know(peer, service.incarnation(peer));
         }
         channel.serve(service.handler());
-        let is_alone = seat.as_ref().is_some_and(|seat| seat.seating().alone() == Some(me));
-        if is_alone && config.asks_first {
+        if partner.is_some() && config.asks_first && seat.is_alone() {
             anew::ask_whether_overruled(&channel, me, &voters).await?;
         }
         if first {
             match first_start::ask(&channel, me, &voters, config.two_nodes).await? {
                 Origin::Founding => {
-                    let members = voters.iter().copied().chain(seat.is_some().then_some(SEAT)).collect::<Vec<_>>();
+                    let members = voters.iter().copied().chain(partner.map(|_| SEAT)).collect::<Vec<_>>();
                     let seeded = log.seed(first_start::membership(&members)).await;
                     seeded.map_err(|source| LogError::Io { path: config.data_dir.clone(), source })?;
                 }
@@ -185,6 +185,7 @@ impl Quorum {
                 propose_deadline,
                 known: voters.into_iter().collect(),
                 seat,
+                first_partner: partner,
                 raft,
                 service,
                 channel,
@@ -274,14 +275,14 @@ impl Quorum {
         self.raft.trigger().elect().await.map_err(|error| ElectError::Stopped(error.to_string()))
     }
 
-    /// Who is alone, and who has started, by the end of the log here; `None` where the cluster is no pair.
-    pub fn seating(&self) -> Option<Seating> {
-        self.seat.as_ref().map(|seat| seat.seating())
+    /// Who is alone, and who has started, by the end of the log here; nobody where the cluster is no pair.
+    pub fn seating(&self) -> Seating {
+        self.seat.seating()
     }
 
     /// Whether this machine answers for the third seat of a pair.
     pub fn has_seat(&self) -> bool {
-        self.seat.as_ref().is_some_and(|seat| seat.is_mine())
+        self.seat.is_mine()
     }
 
     /// Answers for the third seat from now on: the other machine has been fenced. `incarnation` is its last start by the log here when its
@@ -290,7 +291,7 @@ impl Quorum {
     /// # Errors
     /// The other has started again since, or one of the two is alone already.
     pub async fn take_seat(&self, other: VoterId, incarnation: Incarnation, forced: bool) -> Result<(), SeatError> {
-        self.seat.as_ref().ok_or(SeatError::None)?.take(other, incarnation, forced).await
+        self.seat.take(other, incarnation, forced).await
     }
 
     /// Stops the leader's heartbeats, so that another voter can be elected once raft's leader lease is over. They come

@@ -136,9 +136,10 @@ impl Quorum {
         next_step(&self.raft.metrics().borrow().membership_config, &voters, &learners, &known).map(MembersStep)
     }
 
-    /// The other one of two machines, where this voter was started as one of a pair.
+    /// The other one of two machines, by the newest list in the log here.
     pub fn partner(&self) -> Option<VoterId> {
-        self.seat.as_ref().map(|seat| seat.other())
+        let members = Members::of(&self.raft);
+        if members.lists.is_empty() { self.first_partner } else { members.partner(self.me) }
     }
 
     /// Who has the third vote of two machines, by the newest list in the log here.

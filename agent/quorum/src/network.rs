@@ -36,8 +36,7 @@ const BACKOFF: Duration = Duration::from_millis(20);
 pub(super) struct Network {
     pub channel: Arc<Channel>,
     pub log: Log,
-    /// In a cluster of two machines.
-    pub seat: Option<Arc<Seat>>,
+    pub seat: Arc<Seat>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -46,7 +45,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, _node: &()) -> Peer {
         // A number that is no voter's is answered by the channel: "no peer".
         let peer = voter_id(target).unwrap_or(VoterId(0));
-        let seat = self.seat.clone().filter(|_| peer == SEAT);
+        let seat = (peer == SEAT).then(|| Arc::clone(&self.seat));
         Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), seat }
     }
 }

@@ -32,46 +32,32 @@ pub enum SeatError {
     Taken,
 }
 
-/// The seat, as this machine answers for it.
+/// The seat, as this machine answers for it. Every voter has one, since three machines may become two while they run; nobody asks it where
+/// raft's members do not name it.
 pub(super) struct Seat {
     me: VoterId,
-    /// The other machine.
-    other: VoterId,
     log: Log,
-    read: Box<dyn Fn() -> Seating + Send + Sync>,
-    /// The other was fenced, and `alone` is not in the log yet: its last start by then.
-    taking: Mutex<Option<Incarnation>>,
+    view: Shared,
+    /// The other was fenced, and `alone` is not in the log yet: who, and its last start by then.
+    taking: Mutex<Option<(VoterId, Incarnation)>>,
     /// What the other sends goes through here, so that nothing of it is under way when the seat is taken.
     door: RwLock<()>,
 }
 
 impl Seat {
-    pub fn new(me: VoterId, other: VoterId, log: &Log, view: &Shared) -> Arc<Self> {
-        let (entries, view) = (log.clone(), Arc::clone(view));
-        let read = move || {
-            let (mut seating, applied) = {
-                let view = view.lock().unwrap_or_else(PoisonError::into_inner);
-                (view.state.seating(), view.applied.map(|id| id.index))
-            };
-            entries.entries_behind(applied, |entry| {
-                if let EntryPayload::Normal(entry) = &entry.payload {
-                    seating.follow(entry);
-                }
-            });
-            seating
-        };
-        let (read, taking, door) = (Box::new(read), Mutex::default(), RwLock::new(()));
-        Arc::new(Self { me, other, log: log.clone(), read, taking, door })
-    }
-
-    /// The other machine.
-    pub const fn other(&self) -> VoterId {
-        self.other
+    pub fn new(me: VoterId, log: &Log, view: &Shared) -> Arc<Self> {
+        Arc::new(Self { me, log: log.clone(), view: Arc::clone(view), taking: Mutex::default(), door: RwLock::new(()) })
     }
 
     /// Who is alone, and who has started, by the end of the log.
     pub fn seating(&self) -> Seating {
-        (self.read)()
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        self.log.seating(&view.state, view.applied.map(|id| id.index))
+    }
+
+    /// Whether this machine is alone by the end of its log.
+    pub fn is_alone(&self) -> bool {
+        self.seating().alone() == Some(self.me)
     }
 
     /// Whether this machine answers for the seat.
@@ -86,11 +72,12 @@ impl Seat {
             return true;
         }
         // A third machine that votes may have led meanwhile, and let the other start.
-        *taking = taking.filter(|start| *start == seating.start(self.other));
+        *taking =
+            taking.filter(|(other, start)| seating.partner(self.me) == Some(*other) && *start == seating.start(*other));
         taking.is_some()
     }
 
-    fn taking(&self) -> MutexGuard<'_, Option<Incarnation>> {
+    fn taking(&self) -> MutexGuard<'_, Option<(VoterId, Incarnation)>> {
         self.taking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -114,20 +101,23 @@ impl Seat {
         // Until `alone` is in the log here, an entry of the other could be committed before it.
         let seating = self.seating();
         let shut = self.is_mine_by(&seating) && (votes || seating.alone() != Some(self.me));
-        (from != self.other || !shut).then_some(inside)
+        (Some(from) != seating.partner(self.me) || !shut).then_some(inside)
     }
 
     /// Takes the seat after the other was fenced. `incarnation` is its last start by the log here when its device was asked.
     pub async fn take(&self, other: VoterId, incarnation: Incarnation, forced: bool) -> Result<(), SeatError> {
         let _nobody_else = self.door.write().await;
         let seating = self.seating();
+        if seating.partner(self.me) != Some(other) {
+            return Err(SeatError::None);
+        }
         if seating.alone().is_some_and(|alone| !forced || alone == self.me) {
             return Err(SeatError::Taken);
         }
         if seating.start(other) != incarnation {
             return Err(SeatError::Started);
         }
-        *self.taking() = Some(incarnation);
+        *self.taking() = Some((other, incarnation));
         Ok(())
     }
 }

@@ -35,8 +35,7 @@ pub(super) struct Service {
     pub log: Log,
     pub snapshots: Keeper,
     pub view: Shared,
-    /// In a cluster of two machines.
-    pub seat: Option<Arc<Seat>>,
+    pub seat: Arc<Seat>,
     /// Empty until this voter may take part.
     pub raft: OnceLock<Raft>,
     /// What is done with what other voters propose, before it goes into the log here.
@@ -73,18 +72,14 @@ impl Service {
                 // There is a log, and so perhaps a cluster: the asker must not think that there is none.
                 return Err("this voter is starting".to_owned());
             }
-            let alone = self.seat.as_ref().is_some_and(|seat| seat.seating().alone() == Some(self.me));
+            let alone = self.seat.is_alone();
             let answer = YouAre { voters: self.voters.clone(), incarnation: self.incarnation(peer), members, alone };
             return wire::encode(&answer).map_err(text);
         }
         let raft = self.raft.get().ok_or("this voter is starting")?;
         let votes = matches!(method, method::VOTE | method::WOULD_VOTE);
-        let _inside = match &self.seat {
-            Some(seat) => {
-                Some(seat.let_in(peer, votes).await.ok_or("this machine has fenced the other one, and goes on alone")?)
-            }
-            None => None,
-        };
+        let _inside =
+            self.seat.let_in(peer, votes).await.ok_or("this machine has fenced the other one, and goes on alone")?;
         match method {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;

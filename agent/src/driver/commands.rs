@@ -113,6 +113,9 @@ impl Driver {
                 }
                 VotersEntry::Both => info!("majorities with and without the new voter are needed now"),
                 VotersEntry::Remove(voter) => info!("{} is no voter any more", name(voter)),
+                VotersEntry::Vacate(voter) => {
+                    info!("{} is no voter any more: the other two are a pair, and fence each other", name(voter));
+                }
                 VotersEntry::Lease(lease) => info!("the cluster's lease is {} now", duration::show(*lease)),
                 VotersEntry::Settled => info!("the change of voters or lease is in force everywhere"),
             }

@@ -1,7 +1,7 @@
 //! The driver's part of a cluster of two machines (docs/safety.md, rule 12): the other's power, the third seat, the permission to fence,
 //! and who answers on the fronts for what the other owns.
 
-use std::{collections::BTreeMap, io, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, io, net::IpAddr, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use tracing::{error, info, warn};
 
@@ -91,15 +91,44 @@ impl Pair {
 }
 
 impl Driver {
+    /// Who has raft's third vote. Clusters that are no pair, and were none, are spared the look at raft's members.
+    fn third_vote(&self) -> ThirdVote {
+        let is_pair = self.raft.pair.is_some() || self.core.state().pair().is_some();
+        if is_pair { self.raft.quorum.third_vote() } else { ThirdVote::Machine }
+    }
+
+    /// Begins a pair when a third voter has left its vote to the seat. Returns why the agent cannot go on, if so.
+    pub(super) fn follow_partner(&mut self) -> Option<String> {
+        if self.third_vote() == ThirdVote::Machine {
+            return None;
+        }
+        let (other, config) = (self.raft.quorum.partner(), &self.facts.config);
+        if other == self.raft.pair.as_ref().map(|pair| pair.other) {
+            return None;
+        }
+        let permission = Permission::open(&config.this.run_dir, self.facts.incarnation);
+        match Pair::of(other, config, &self.raft.devices, permission) {
+            Ok(pair) => self.raft.pair = pair,
+            Err(error) => return Some(format!("one of two machines has to know its boot's id, from /proc: {error}")),
+        }
+        self.core.on_partner(self.raft.pair.as_ref().map(Pair::settings));
+        None
+    }
+
+    /// Why one of two machines cannot go on after a sleep. Asked before the core steps, which would write a permission to fence.
+    pub(super) fn has_overslept(&self) -> Option<String> {
+        let why = "this machine was asleep, and the other may have taken over: the agent has to start again";
+        (self.raft.pair.is_some() && self.backplane.pulse.slept.load(Relaxed)).then(|| why.to_owned())
+    }
+
     /// The seat as the core sees it.
     pub(super) fn seat_view(&self) -> SeatView {
-        let is_pair = self.raft.pair.is_some() || self.core.state().pair().is_some();
-        let third = if is_pair { self.raft.quorum.third_vote() } else { ThirdVote::Machine };
+        let third = self.third_vote();
         let may_fence = self.raft.pair.as_ref().is_some_and(|pair| pair.permission.is_given());
-        let seating = self.raft.quorum.seating().filter(|_| third != ThirdVote::Machine);
-        let (Some(pair), Some(seating)) = (&self.raft.pair, seating) else {
+        let Some(pair) = self.raft.pair.as_ref().filter(|_| third != ThirdVote::Machine) else {
             return SeatView { third, may_fence, ..SeatView::default() };
         };
+        let seating = self.raft.quorum.seating();
         SeatView {
             third,
             mine: self.raft.quorum.has_seat(),

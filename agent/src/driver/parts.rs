@@ -67,6 +67,8 @@ pub struct Raft {
     pub starts_known: Starts,
     /// In a cluster of two machines: the other one.
     pub pair: Option<Pair>,
+    /// What switches nodes off, for a pair that begins while the agent runs.
+    pub devices: baton_resources::fencing::device::Devices,
 }
 
 /// How this agent took over from the one before it, and how it ends.

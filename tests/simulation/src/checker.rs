@@ -58,6 +58,8 @@ pub struct Statistics {
     pub outdated: u64,
     /// Changes of voters or lease.
     pub reforms: u64,
+    /// How often three voters became a pair.
+    pub vacated: u64,
     /// Starts of resources that failed.
     pub failed_starts: u64,
     /// From the end of the faults until every group was served for good, and everybody had caught up.
@@ -156,6 +158,8 @@ impl Checker {
         self.statistics.entries += 1;
         if let Some((_, before)) = self.states.back() {
             self.statistics.reforms += u64::from(before.change.index != state.change.index);
+            let were_three = !before.voters.is_empty() && before.pair().is_none();
+            self.statistics.vacated += u64::from(were_three && state.pair().is_some());
             self.statistics.switches += u64::from(before.switches != state.switches);
             self.statistics.standing += u64::from(before.standing != state.standing);
             let of = |s: &State| s.storage.values().next().map(|s| (s.unfenced.is_some(), s.outdated.len()));

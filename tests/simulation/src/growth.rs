@@ -1,5 +1,5 @@
 //! A third machine for two (docs/safety.md, rule 12): at some moment it boots, the agents of the two start again with a configuration that
-//! names it, and an operator has it vote.
+//! names it, and an operator has it vote. In half of these worlds it then goes and comes in turns, as long as there are faults.
 
 use baton_cluster::{
     ids::{Role, VoterId},
@@ -19,13 +19,20 @@ pub struct Growth {
     random: Random,
     /// Whether it is there, and the configuration names it.
     begun: bool,
+    /// Whether it is removed again.
+    goes: bool,
 }
 
 impl Growth {
     /// That of a seed, in one world of four, and in all where a rule about it is left out.
     pub fn of(seed: u64, left_out: Option<Mutation>) -> Option<Self> {
         let grows = seed % 4 == 3 || left_out.is_some_and(Mutation::is_of_growth);
-        grows.then(|| Self { random: Random::new(seed, 13), begun: false })
+        grows.then(|| Self { random: Random::new(seed, 13), begun: false, goes: seed % 8 == 7 })
+    }
+
+    /// Whether it comes before the first fault, so that there is time for it to go.
+    pub const fn is_early(&self) -> bool {
+        self.goes
     }
 }
 
@@ -36,7 +43,7 @@ impl World {
         self.voters.iter().filter(|(voter, _)| all || *voter != THIRD).copied().collect()
     }
 
-    /// The next step on the way to three.
+    /// The next step on the way to three, or back.
     pub fn grow(&mut self) {
         let (calm, hold, third) = (self.calm, self.timing.hold_ns(), Self::position(THIRD));
         let state = self.checker.newest().cloned().unwrap_or_default();
@@ -46,7 +53,10 @@ impl World {
             self.machines[third].off = false;
             self.queue.push(self.now, Event::Boot(third));
         } else if state.pair().is_none() {
-            return;
+            if calm || !growth.goes {
+                return;
+            }
+            self.order(Order::Voter { voter: THIRD, on: false });
         } else {
             let behind = |machine: &Machine| {
                 machine.agent.as_ref().is_some_and(|agent| agent.core.settings().voters.len() < self.voters.len())

@@ -227,7 +227,7 @@ impl Kernel {
     pub fn set_electorate(&mut self, electorate: Electorate) -> bool {
         self.electorate = electorate;
         let before = self.control.lease_end;
-        let keeps = self.mutation == Some(Mutation::KeepLease);
+        let keeps = electorate.voters == self.me.bit() || self.mutation == Some(Mutation::KeepLease);
         self.control.lease_end = if keeps { before.max(self.earned()) } else { self.earned() };
         self.control.lease_end > before
     }

@@ -94,6 +94,7 @@ impl Summary {
         sum.outdated += one.outdated;
         sum.terms += one.terms;
         sum.reforms += one.reforms;
+        sum.vacated += one.vacated;
         sum.failed_starts += one.failed_starts;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);

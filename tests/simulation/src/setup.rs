@@ -128,9 +128,9 @@ impl World {
         if world.reforms.is_some() {
             world.queue.push(begin, Event::Reform);
         }
-        if world.growth.is_some() {
+        if let Some(growth) = &world.growth {
             world.machines[World::position(THIRD)].off = true;
-            let at = world.random.range(begin, until);
+            let at = if growth.is_early() { begin / 2 } else { world.random.range(begin, until) };
             world.queue.push(at, Event::Grow);
         }
         if world.storage.is_some() {

@@ -62,8 +62,8 @@ fn two_machines_never_both_serve_and_recover() {
     let (seeds, sum) = (summary.seeds, summary.statistics);
     // One fences the other in most seeds.
     assert!(sum.conclusions > seeds / 2 && sum.takeovers > seeds / 4, "{sum:?}");
-    // A third machine comes in one of four.
-    assert!(sum.reforms > seeds / 5, "{sum:?}");
+    // A third machine comes in one of four, and goes again in some.
+    assert!(sum.reforms > seeds / 5 && sum.vacated > 0, "{sum:?}");
 }
 
 /// The one that was switched off had booted, and led, before its device answered.

@@ -67,7 +67,7 @@ impl Baton {
         for voter in lab.voters().filter(|voter| !self.later.contains(&voter.name)) {
             text.push_str(&Self::section(lab, voter));
         }
-        if self.two_nodes {
+        if self.power_switch {
             text.push_str(&self.devices.clone().unwrap_or_else(|| power::devices(lab)));
         }
         write!(text, "\n[[group]]\nname = \"{GROUP}\"\n{}\n", self.placement).unwrap_or_default();

@@ -29,6 +29,11 @@ fn pair(name: &str) -> Result<Scene> {
     Scene::new(Spec { arbiter: false, ..Spec::usual(name) }, Box::new(baton), MILLISECOND)
 }
 
+/// Agents whose lease outlasts the stalls of a busy machine: with three votes its end is what moves the group.
+fn patient() -> Baton {
+    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1)), gates::INSPECT)
+}
+
 /// What an agent says of the pair.
 fn said(scene: &Scene, node: usize) -> Result<Value> {
     Ok(Baton::status(&scene.lab, &scene.lab.nodes[node])?.map_or(Value::Null, |status| status["pair"].clone()))
@@ -44,6 +49,11 @@ fn alone(scene: &Scene, node: usize) -> Result<()> {
 fn together(scene: &mut Scene, owner: usize) -> Result<()> {
     scene.system.start(&scene.lab)?;
     ensure!(scene.steady(LIMIT)? == owner, "the owner changed");
+    paired(scene)
+}
+
+/// Waits until either may fence the other.
+fn paired(scene: &Scene) -> Result<()> {
     for node in [0, 1] {
         wait::until(LIMIT, "a pair", || {
             let said = said(scene, node)?;
@@ -165,8 +175,7 @@ fn a_machine_whose_disk_was_replaced_learns_the_log_from_the_other() -> Result<(
 #[test]
 fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> Result<()> {
     let _one = Exclusive::take()?;
-    // A lease that outlasts the stalls of a busy machine: with three votes its end is what moves the group.
-    let baton = Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1)), gates::INSPECT);
+    let baton = patient();
     let mut scene = Scene::new(Spec::usual("pair-grows"), Box::new(baton.two_nodes().without("arb")), MILLISECOND)?;
     let owner = scene.steady(LIMIT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
@@ -207,6 +216,67 @@ fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> 
     fail_over(&mut scene, Fault::Kill)?;
     fail_over(&mut scene, Fault::CutOff)?;
     ensure!(power::cuts(&scene.lab)?.is_empty(), "{:?}", power::cuts(&scene.lab)?);
+    no_overlap(&mut scene)
+}
+
+/// Takes the arbiter's vote.
+fn vacate(scene: &mut Scene) -> Result<()> {
+    unnoticed(scene, "the end of the third vote", |scene| {
+        let said = Baton::command(&scene.lab, &scene.lab.nodes[0], &["voter", "remove", "arb"])?;
+        ensure!(said.contains("there are 2 voters") && said.contains("they are a pair"), "{said}");
+        paired(scene)
+    })
+}
+
+/// Kills the owner of two, which the other then switches off.
+fn replace_owner(scene: &mut Scene, owner: usize) -> Result<()> {
+    scene.system.kill(owner)?;
+    scene.served_by_another(owner, SERVED, LIMIT).with_context(|| scene.system.logs())?;
+    ensure!(power::cuts(&scene.lab)? == [scene.lab.nodes[owner].name.clone()], "{:?}", power::cuts(&scene.lab)?);
+    alone(scene, 1 - owner)
+}
+
+/// docs/two-machines.md, "From three machines to two".
+#[test]
+fn the_third_machine_goes_while_two_serve_and_from_then_on_they_fence() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = Scene::new(Spec::usual("pair-shrinks"), Box::new(patient().with_power_switch()), MILLISECOND)?;
+    let owner = scene.steady(LIMIT)?;
+    let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
+    vacate(&mut scene)?;
+    unnoticed(&mut scene, "its return", |scene| {
+        Baton::command(&scene.lab, &nodes[0], &["voter", "add", &arbiter.name]).map(drop)
+    })?;
+    scene.steady(LIMIT)?;
+    vacate(&mut scene)?;
+
+    scene.system.arbiter_process().context("it runs")?.terminate(LIMIT)?;
+    let section = Baton::section(&scene.lab, &arbiter);
+    Baton::edit(&scene.lab, |_, text| text.replace(&section, "").replacen("port =", "two_nodes = true\nport =", 1))?;
+    read_again(&mut scene, &nodes)?;
+    together(&mut scene, owner)?;
+    replace_owner(&mut scene, owner)?;
+    together(&mut scene, 1 - owner)?;
+    no_overlap(&mut scene)
+}
+
+#[test]
+fn two_nodes_whose_arbiter_is_dead_become_a_pair_without_a_restart() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = Scene::new(Spec::usual("pair-left"), Box::new(patient().with_power_switch()), MILLISECOND)?;
+    let owner = scene.steady(LIMIT)?;
+    scene.system.arbiter_process().context("it runs")?.kill()?;
+    wait::until(LIMIT, "a node to lead", || {
+        let status = Baton::status(&scene.lab, &scene.lab.nodes[0])?;
+        Ok(status.is_some_and(|status| status["leader"].as_str().is_some_and(|leader| leader != "arb")))
+    })?;
+    vacate(&mut scene)?;
+    replace_owner(&mut scene, owner)?;
+    // The arbiter comes back too, with a log in which it still votes.
+    unnoticed(&mut scene, "the return of both", |scene| {
+        scene.system.start(&scene.lab)?;
+        paired(scene)
+    })?;
     no_overlap(&mut scene)
 }
 

@@ -96,7 +96,7 @@ impl Core {
             Effect::Standing(what) => self.say(Command::Record(Fact::Standing(what))),
             Effect::Standby(node, on) => self.say(Command::Record(Fact::Standby(node, on))),
             Effect::Voters(what) => {
-                if let VotersEntry::Lease(_) = what {
+                if let VotersEntry::Lease(_) | VotersEntry::Vacate(_) = what {
                     self.state.voters.keys().for_each(|v| self.detector.concluded(now, *v));
                 }
                 if self.is_started() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Core;
 use crate::{
     ids::{Nanos, VoterId},
-    pair::{Attempt, VouchRefused},
+    pair::{Attempt, PairSettings, VouchRefused},
     voters,
 };
 
@@ -27,6 +27,12 @@ pub struct PairStatus {
 }
 
 impl Core {
+    /// raft's members make this machine one of another pair than it was started in, or of none.
+    pub fn on_partner(&mut self, pair: Option<PairSettings>) {
+        self.settings.pair = pair;
+        self.pairing.forget();
+    }
+
     /// The device has answered a [`crate::pair::PairCommand::Fence`]: the other's power is off, verified, or why not.
     pub fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
         self.wake = Some(now);

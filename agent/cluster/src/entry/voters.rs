@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Nanos, Role, VoterId};
 
-/// One step of a change. [`Self::Admit`], [`Self::Remove`] and [`Self::Lease`] begin one, and are refused while another is open.
+/// One step of a change. [`Self::Admit`], [`Self::Remove`], [`Self::Vacate`] and [`Self::Lease`] begin one, and are refused while another is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VotersEntry {
@@ -24,4 +24,7 @@ pub enum VotersEntry {
     Lease(Nanos),
     /// Every owner counts by the last step now: what was before it is over.
     Settled,
+    /// One of three voters leaves its vote to the seat, and the other two are a pair (rule 12). An entry of its own, since a
+    /// [`Self::Remove`] of the third voter that stands in a log was refused, and has to stay so.
+    Vacate(VoterId),
 }

@@ -41,6 +41,11 @@ impl Seating {
         self.starts.get(&voter).copied().unwrap_or(0)
     }
 
+    /// The other one of the two, if this voter is one of them.
+    pub fn partner(&self, me: VoterId) -> Option<VoterId> {
+        self.starts.keys().copied().find(|voter| *voter != me && self.starts.contains_key(&me))
+    }
+
     /// Whether an entry about the seat holds here.
     fn allows(&self, what: &SeatEntry) -> bool {
         match what {
@@ -53,12 +58,9 @@ impl Seating {
         }
     }
 
-    /// The next entry of the log.
-    pub fn follow(&mut self, entry: &Entry) {
+    /// The next entry of the log, if it leaves the voters as they are.
+    fn follow(&mut self, entry: &Entry) {
         match entry {
-            Entry::Configure { voters, .. } if self.starts.is_empty() && voters.len() == 2 => {
-                self.starts = voters.iter().map(|(voter, _)| (*voter, 0)).collect();
-            }
             Entry::Barrier { voter, incarnation } => {
                 if let Some(known) = self.starts.get_mut(voter) {
                     *known = (*known).max(*incarnation);
@@ -83,6 +85,19 @@ impl State {
             alone: self.alone.map(|alone| alone.node),
             starts: pair.into_iter().map(|voter| (voter, self.incarnation(voter).unwrap_or(0))).collect(),
         }
+    }
+
+    /// Who answers for the seat once these entries, which follow this state in a log, are applied.
+    pub fn seating_after<'a>(&self, entries: impl Iterator<Item = (Index, &'a Entry)> + Clone) -> Seating {
+        // Whether a pair begins or ends takes the whole state to tell. That is rare, and this is asked at each request of a peer.
+        if entries.clone().any(|(_, entry)| matches!(entry, Entry::Configure { .. } | Entry::Voters { .. })) {
+            let mut state = self.clone();
+            entries.for_each(|(index, entry)| drop(state.apply(index, entry)));
+            return state.seating();
+        }
+        let mut seating = self.seating();
+        entries.for_each(|(_, entry)| seating.follow(entry));
+        seating
     }
 
     /// The machine that is alone, if this one is the other of the two.
@@ -145,7 +160,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Role;
+    use crate::{entry::VotersEntry, ids::Role};
 
     const A: VoterId = VoterId(1);
     const B: VoterId = VoterId(2);
@@ -166,11 +181,14 @@ mod tests {
 
     /// The state, and the reading of the log alone, which must agree at every entry.
     fn apply(entries: &[Entry]) -> (State, Vec<bool>) {
-        let (mut state, mut read, mut taken) = (State::default(), Seating::default(), Vec::new());
+        let (mut state, mut earlier, mut taken) = (State::default(), Vec::new(), Vec::new());
         for (entry, index) in entries.iter().zip(1..) {
+            earlier.push(state.clone());
             taken.push(state.apply(index, entry).is_ok());
-            read.follow(entry);
-            assert_eq!(read, state.seating(), "after {entry:?}");
+            for (applied, snapshot) in earlier.iter().enumerate() {
+                let read = snapshot.seating_after((1..=index).zip(entries).skip(applied));
+                assert_eq!(read, state.seating(), "after {entry:?}, with {applied} entries applied");
+            }
         }
         (state, taken)
     }
@@ -183,6 +201,22 @@ mod tests {
         let group = &state.groups[&GroupId::new("web")];
         assert_eq!((group.owner, group.epoch), (None, 2));
         assert_eq!(state.concluded(A), Some(5));
+    }
+
+    #[test]
+    fn who_was_alone_before_a_third_machine_came_is_not_when_that_has_gone() {
+        let (voter, step) = (VoterId(3), |last, what| Entry::Voters { last, what });
+        let there_and_back = vec![
+            alone(B, A, 1),
+            step(0, VotersEntry::Admit { voter, role: Role::Arbiter }),
+            step(6, VotersEntry::Both),
+            step(7, VotersEntry::Settled),
+            step(7, VotersEntry::Vacate(voter)),
+            alone(A, B, 1),
+            step(9, VotersEntry::Settled),
+        ];
+        let (state, taken) = apply(&[formed(), there_and_back].concat());
+        assert_eq!((state.seating().alone(), taken), (Some(A), vec![true; 11]));
     }
 
     #[test]

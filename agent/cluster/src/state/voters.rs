@@ -55,6 +55,8 @@ pub enum Passage {
     Comes,
     /// Majorities with and without it are needed, and soon it does not vote.
     Leaves,
+    /// The other two are a pair. It votes in raft until the seat has its place there, and on no lease.
+    Vacates,
 }
 
 impl State {
@@ -73,10 +75,11 @@ impl State {
         self.incarnation(voter).or_else(|| self.former.get(&voter).copied())
     }
 
-    /// The two machines of a cluster without a third vote (rule 12), up to the moment when one that is added has settled.
+    /// The two machines of a cluster without a third vote (rule 12): from the moment when the third one vacates, and until one that is
+    /// added has settled.
     pub fn pair(&self) -> Option<[VoterId; 2]> {
-        let comes = self.change.passing().filter(|(_, passage)| *passage != Passage::Leaves).map(|(voter, _)| voter);
-        let mut voters = self.voters.keys().copied().filter(|voter| Some(*voter) != comes);
+        let third = self.change.passing().filter(|(_, passage)| *passage != Passage::Leaves).map(|(voter, _)| voter);
+        let mut voters = self.voters.keys().copied().filter(|voter| Some(*voter) != third);
         let pair = [voters.next()?, voters.next()?];
         voters.next().is_none().then_some(pair)
     }
@@ -137,6 +140,18 @@ impl State {
         if self.voters.len() <= VOTERS_MIN || (role == Role::Node && nodes == 1) {
             return Err(Refusal::TooFewVoters(voter));
         }
+        self.check_unneeded(voter)
+    }
+
+    /// The two nodes that would be a pair without this voter, if it is one of three.
+    pub fn pair_without(&self, voter: VoterId) -> Option<[VoterId; 2]> {
+        let mut nodes = self.voters.iter().filter(|(id, v)| **id != voter && v.role == Role::Node).map(|(id, _)| *id);
+        let is_third = self.voters.len() == VOTERS_MIN && self.voters.contains_key(&voter) && self.pair().is_none();
+        is_third.then_some([nodes.next()?, nodes.next()?])
+    }
+
+    /// Refuses a voter that owns, moves or drains a group, or may still write to one's storage.
+    pub fn check_unneeded(&self, voter: VoterId) -> Result<(), Refusal> {
         let serves = |g: &super::GroupState| {
             g.owner == Some(voter) || g.drain == Some(voter) || g.movement.is_some_and(|m| m.involves(voter))
         };
@@ -183,6 +198,13 @@ impl State {
                 self.check_removal(voter)?;
                 Some(Open { lease_ns: self.lease_ns, passing: Some((voter, Passage::Leaves)) })
             }
+            VotersEntry::Vacate(voter) => {
+                self.pair_without(voter).ok_or(Refusal::TooFewVoters(voter))?;
+                self.check_unneeded(voter)?;
+                // In a pair no round ends, so a promise that is open would keep its floor infinite for good.
+                self.voters.values_mut().for_each(|v| v.concluded = index);
+                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, Passage::Vacates)) })
+            }
             VotersEntry::Lease(lease_ns) => {
                 if lease_ns == 0 {
                     return Err(Refusal::LeaseDiffers);
@@ -206,7 +228,7 @@ impl State {
         if self.change.open.is_none() || passing.is_some_and(|(_, passage)| passage == Passage::Joins) {
             return Err(Refusal::OtherChange);
         }
-        if let Some((voter, Passage::Leaves)) = passing {
+        if let Some((voter, Passage::Leaves | Passage::Vacates)) = passing {
             self.forget_voter(voter);
         }
         // With a third vote nobody is alone any more, whoever of the two is down.

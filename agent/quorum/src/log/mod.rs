@@ -41,6 +41,7 @@ use super::{
     types::{LogEntry, LogId, Vote},
 };
 use baton_cluster::ids::VoterId;
+use baton_cluster::state::{Seating, State};
 
 /// Why the log could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -219,6 +220,16 @@ impl Log {
         for (entry, _) in self.memory().entries.range(index.map_or(0, |index| index + 1)..).map(|(_, entry)| entry) {
             look(entry);
         }
+    }
+
+    /// Who answers for the third seat by the end of the log, where `state` has all up to `applied`.
+    pub fn seating(&self, state: &State, applied: Option<u64>) -> Seating {
+        let memory = self.memory();
+        let behind = memory.entries.range(applied.map_or(0, |index| index + 1)..);
+        state.seating_after(behind.filter_map(|(index, (entry, _))| match &entry.payload {
+            openraft::EntryPayload::Normal(entry) => Some((*index, entry)),
+            _ => None,
+        }))
     }
 
     /// Waits until the entry at `index` is on disk (at once when a snapshot covers it).

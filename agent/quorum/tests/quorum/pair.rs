@@ -94,8 +94,7 @@ async fn one_of_two_commits_nothing_before_it_has_fenced_the_other() {
     assert!(!commits(&cluster, 1, Entry::Seat(SeatEntry::Pair)).await);
     assert!(!cluster.voter(1).quorum.has_seat());
     cluster.restart(2).await;
-    wait("both are a pair", || cluster.voter(2).quorum.seating().is_some_and(|seating| seating.alone().is_none()))
-        .await;
+    wait("both are a pair", || cluster.voter(2).quorum.seating().alone().is_none()).await;
     cluster.stop(2).await;
     assert!(!commits(&cluster, 1, group("late")).await, "both are needed again");
 }

@@ -39,7 +39,7 @@ impl Raft {
     pub fn follow_members(&mut self, seat: bool) {
         let (third, committed) = self.log.third(self.commit);
         let next = match (third, seat) {
-            (ThirdVote::Seat, false) => ThirdVote::Both,
+            (ThirdVote::Seat, false) | (ThirdVote::Machine, true) => ThirdVote::Both,
             (ThirdVote::Both, false) => ThirdVote::Machine,
             (ThirdVote::Both, true) => ThirdVote::Seat,
             _ => return,

@@ -24,12 +24,10 @@ impl Raft {
         if self.seat.is_none() {
             return;
         }
-        let mut seating = self.log.snapshot().map(|state| state.seating()).unwrap_or_default();
-        for index in self.log.base().0 + 1..=self.log.last().0 {
-            if let Some(entry) = self.log.entry(index) {
-                seating.follow(&entry);
-            }
-        }
+        let behind = self.log.base().0 + 1..=self.log.last().0;
+        let entries: Vec<_> = behind.filter_map(|index| Some((index, self.log.entry(index)?))).collect();
+        let snapshot = self.log.snapshot().unwrap_or_default();
+        let seating = snapshot.seating_after(entries.iter().map(|(index, entry)| (*index, entry)));
         let other = other(self.me);
         if let Some(seat) = &mut self.seat {
             let void = seat.mutation == Some(Mutation::TakeVoid);

@@ -107,6 +107,7 @@ impl Lab {
             incarnation,
             adopted,
             pair: None,
+            pairs_with: Vec::new(),
             mutations,
         };
         let mut lab = Self {

@@ -47,6 +47,12 @@ fn a_voter_is_removed_and_admitted_by_order_and_counts_at_once() {
     lab.assert_safe();
 }
 
+#[test]
+fn the_third_voter_stays_where_the_nodes_cannot_switch_each_other_off() {
+    let refused = order(&mut serving(), 3, false).unwrap_err().to_string();
+    assert!(refused.contains("voter 1 has no fence device for voter 2"), "{refused}");
+}
+
 fn order_is_good(lab: &Lab, voter: u8) -> bool {
     lab.core(3).check_order(lab.now, &Order::Voter { voter: v(voter), on: true }).is_ok()
 }

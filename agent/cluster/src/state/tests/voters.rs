@@ -86,6 +86,19 @@ fn with_a_third_voter_two_machines_are_no_pair_any_more() {
 }
 
 #[test]
+fn once_the_third_voter_vacates_nobody_is_lost_by_promises() {
+    assert_eq!(refused(&owned(), &step(0, VotersEntry::Vacate(B))), Refusal::TooFewVoters(B));
+    assert_eq!(refused(&four(), &step(8, VotersEntry::Vacate(ARBITER))), Refusal::TooFewVoters(ARBITER));
+    let vacates = applied(&owned(), &[step(0, VotersEntry::Vacate(ARBITER))]);
+    assert_eq!((vacates.pair(), vacates.keeps_own_lease()), (Some([A, B]), true));
+    let promised = |last| lost(A, last, &[(B, 1), (ARBITER, 1)], &[(1, Some(B))]);
+    assert_eq!(refused(&vacates, &promised(0)), Refusal::OtherRound(A));
+    assert!(matches!(refused(&vacates, &promised(6)), Refusal::NoMajority { promised: 1, needed: 2, .. }));
+    let pair = applied(&vacates, &[step(6, VotersEntry::Settled)]);
+    assert_eq!((pair.pair(), pair.voters.len(), pair.newest_incarnation(ARBITER)), (Some([A, B]), 2, Some(1)));
+}
+
+#[test]
 fn who_was_admitted_counts_from_both_on_and_only_from_its_barrier() {
     let joins = applied(&owned(), &[admit(0)]);
     let promised = |incarnation| lost(A, 0, &[(B, 1), (FOURTH, incarnation)], &[(1, Some(B))]);
