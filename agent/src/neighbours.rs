@@ -48,9 +48,10 @@ const DEFEND_INTERVAL: Nanos = 10_000 * MILLISECOND;
 const DEFEND_EVERY: Nanos = 250 * MILLISECOND;
 /// An address that is claimed again and again is told of so often.
 const TELL_EVERY: Nanos = 1_000 * MILLISECOND;
-/// How often a question is asked, and how long each time is listened.
+/// How often a question is asked.
 const ASK_TIMES: u32 = 3;
-const ASK_EVERY: Nanos = 100 * MILLISECOND;
+/// How long each time is listened where nobody waits for the answer.
+pub const ASK_EVERY: Nanos = 100 * MILLISECOND;
 /// Questions of other machines that are worked on at once; more are dropped, and asked again.
 const ASKED_MAX: usize = 64;
 /// Frames read of one socket in a turn. After a full turn the thread rests: whoever floods the front gets no processor for it.
@@ -103,7 +104,7 @@ pub enum News {
 /// The handle of the thread, which ends with it.
 #[derive(Debug)]
 pub struct Neighbours {
-    questions: Option<mpsc::Sender<(VoterId, Question)>>,
+    questions: Option<mpsc::Sender<(VoterId, Question, Nanos)>>,
     wake: Arc<OwnedFd>,
 }
 
@@ -130,11 +131,11 @@ impl Neighbours {
         Ok(Self { questions: Some(questions), wake })
     }
 
-    /// Asks the wire for another machine; the answer comes as [`News::Heard`].
-    pub fn ask(&self, from: VoterId, question: Question) {
+    /// Asks the wire for a machine, and again after `every`; the answer comes as [`News::Heard`].
+    pub fn ask(&self, from: VoterId, question: Question, every: Nanos) {
         if let Some(questions) = &self.questions {
             // The thread ends only with this handle.
-            questions.send((from, question)).ok();
+            questions.send((from, question, every)).ok();
         }
         self.wake();
     }
@@ -188,6 +189,7 @@ struct Asked {
     frames: Vec<(usize, Frame)>,
     answers: BTreeMap<IpAddr, BTreeSet<Mac>>,
     times: u32,
+    every: Nanos,
     due: Nanos,
 }
 
@@ -234,16 +236,17 @@ fn fronts(places: &HashMap<IpAddr, Place>) -> Vec<Front> {
 }
 
 impl Ears {
-    fn run(&mut self, questions: &Receiver<(VoterId, Question)>, wake: &OwnedFd) {
+    fn run(&mut self, questions: &Receiver<(VoterId, Question, Nanos)>, wake: &OwnedFd) {
         loop {
             if !self.wait(wake) {
                 std::thread::sleep(REST);
             }
             // A turn reads what has come before it judges: the thread may have been late.
+            let heard_until = clock::now();
             let full = self.hear();
             loop {
                 match questions.try_recv() {
-                    Ok((from, question)) => self.begin(from, question),
+                    Ok((from, question, every)) => self.begin(from, question, every),
                     Err(TryRecvError::Empty) => break,
                     Err(TryRecvError::Disconnected) => return,
                 }
@@ -251,7 +254,7 @@ impl Ears {
             if full {
                 std::thread::sleep(REST);
             } else {
-                self.ask();
+                self.ask(heard_until);
             }
             self.defend();
         }
@@ -374,7 +377,7 @@ impl Ears {
         self.own = (now, links.iter().filter_map(|link| link.mac).collect());
     }
 
-    fn begin(&mut self, from: VoterId, question: Question) {
+    fn begin(&mut self, from: VoterId, question: Question, every: Nanos) {
         if self.asked.len() >= ASKED_MAX {
             return debug!(%from, "too many questions at once: this one is dropped");
         }
@@ -384,7 +387,7 @@ impl Ears {
         let known = question.addresses.iter().filter_map(|ip| Some((*ip, self.frame(*ip)?)));
         let (addresses, frames): (Vec<_>, Vec<_>) = known.unzip();
         let answers = addresses.into_iter().map(|ip| (ip, BTreeSet::new())).collect();
-        self.asked.push(Asked { from, question, frames, answers, times: 0, due: clock::now() });
+        self.asked.push(Asked { from, question, frames, answers, times: 0, every, due: 0 });
     }
 
     /// What asks for an address, and by which front. `None`: this machine is not on its network, or has no IPv6 address of its own
@@ -397,9 +400,8 @@ impl Ears {
         Some((at, Frame::question(address, front.mac, from)))
     }
 
-    /// Asks what is due, and tells what has been answered.
-    fn ask(&mut self) {
-        let now = clock::now();
+    /// Asks what is due at an instant up to which all has been heard, and tells what has been answered.
+    fn ask(&mut self, now: Nanos) {
         let mut asked = std::mem::take(&mut self.asked);
         asked.retain_mut(|asked| {
             if asked.due > now {
@@ -416,7 +418,7 @@ impl Ears {
             for (at, frame) in &asked.frames {
                 self.fronts[*at].mouth.send(&[*frame]);
             }
-            (asked.times, asked.due) = (asked.times + 1, now + ASK_EVERY);
+            (asked.times, asked.due) = (asked.times + 1, clock::now() + asked.every);
             true
         });
         self.asked = asked;

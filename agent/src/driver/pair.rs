@@ -9,13 +9,14 @@ use super::Driver;
 use crate::{
     front_traffic::Heard,
     inputs::Input,
+    neighbours::ASK_EVERY,
     peer_message::{self, Question},
     permission::Permission,
 };
 use baton_api::pair::PairStatus;
 use baton_cluster::{
     entry::SeatEntry,
-    ids::{Nanos, VoterId},
+    ids::{MILLISECOND, Nanos, VoterId},
     pair::{Attempt, PairCommand, PairSettings, SeatView, ThirdVote, VouchRefused},
 };
 use baton_config::Config;
@@ -25,6 +26,8 @@ use baton_resources::fencing::device::Devices;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// VIPs of a group that are asked for.
 const ASKED_MAX: usize = 4;
+/// The least time that a kernel on the same network gets to answer for a VIP.
+const ASK_EVERY_MIN: Nanos = 5 * MILLISECOND;
 
 /// What the driver knows of the other machine.
 #[derive(Debug)]
@@ -36,6 +39,8 @@ pub struct Pair {
     permission: Permission,
     /// The question on the fronts, and how many groups it is still open for.
     asked: (u64, usize),
+    /// After how long it is repeated.
+    every: Nanos,
     /// Whether this machine hears anybody there.
     traffic: Heard,
     answered: Option<bool>,
@@ -78,6 +83,7 @@ impl Pair {
             devices: devices.clone(),
             permission: permission?,
             asked: (0, 0),
+            every: ASK_EVERY,
             traffic: Heard::default(),
             answered: None,
         }))
@@ -148,7 +154,10 @@ impl Driver {
                     error!(%error, "the permission to fence {name} cannot be written: this machine does not take over from it");
                 }
             }
-            PairCommand::AskFront => self.ask_fronts(),
+            // Clients wait for the answer, and the lease says how long a machine of this cluster may take.
+            PairCommand::AskFront => {
+                self.ask_fronts((self.facts.config.shared.timing.lease_ns / 8).clamp(ASK_EVERY_MIN, ASK_EVERY));
+            }
             PairCommand::Fence(number) => {
                 warn!("{name} is missed, and its power is switched off");
                 let (devices, other, sender) = (pair.devices.clone(), pair.other, self.sender.clone());
@@ -198,7 +207,7 @@ impl Driver {
     }
 
     /// Asks on the fronts who answers for what the other owns.
-    fn ask_fronts(&mut self) {
+    fn ask_fronts(&mut self, every: Nanos) {
         let Some(pair) = &mut self.raft.pair else { return };
         let owned = self.core.state().groups.iter().filter(|(_, group)| group.owner == Some(pair.other));
         let vips = |id| self.facts.config.shared.groups.get(id).map(|group| &group.vips).into_iter().flatten();
@@ -209,10 +218,10 @@ impl Driver {
         let fronts = self.gate.network.fronts().filter_map(|(device, _)| self.gate.network.find(device));
         pair.traffic = Heard::ask(&fronts.map(|link| (link.name.to_string(), link.index)).collect::<Vec<_>>());
         pair.asked = (pair.asked.0 + 1, asked.len());
-        pair.answered = None;
+        (pair.answered, pair.every) = (None, every);
         for (group, (epoch, addresses)) in asked {
             let question = Question { group, epoch, number: pair.asked.0, addresses };
-            self.observed.effects.ask_here(self.me, question);
+            self.observed.effects.ask_here(self.me, question, every);
         }
     }
 
@@ -265,6 +274,10 @@ impl Driver {
         } else if pair.asked.1 == 0 && pair.answered.is_none() {
             // Who hears nobody at all is cut off, and knows nothing of the other.
             pair.answered = pair.traffic.anything().then_some(false);
+            if pair.answered.is_none() && pair.every < ASK_EVERY {
+                // On a quiet network it takes longer until somebody says anything.
+                self.ask_fronts(ASK_EVERY);
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use super::Driver;
 use crate::{
     executor::Job,
     inputs::Input,
-    neighbours::{Claimed, Neighbours, News, Place},
+    neighbours::{ASK_EVERY, Claimed, Neighbours, News, Place},
     peer_message::{Heard, PeerMessage, Question},
     slots::Slots,
 };
@@ -124,8 +124,8 @@ impl Effects {
     }
 
     /// Asks on the fronts of this machine, for itself.
-    pub(super) fn ask_here(&self, me: VoterId, question: Question) {
-        self.neighbours.ask(me, question);
+    pub(super) fn ask_here(&self, me: VoterId, question: Question, every: Nanos) {
+        self.neighbours.ask(me, question, every);
     }
 
     /// When the next question is due.
@@ -345,6 +345,6 @@ impl Driver {
 
     /// Asks the front for another machine.
     pub(super) fn ask_the_front(&self, from: VoterId, question: Question) {
-        self.observed.effects.neighbours.ask(from, question);
+        self.observed.effects.neighbours.ask(from, question, ASK_EVERY);
     }
 }
