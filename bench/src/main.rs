@@ -9,6 +9,7 @@ mod moves_killed;
 mod moves_report;
 mod moves_steering;
 mod page;
+mod pair;
 mod placement;
 mod programs;
 mod report;
@@ -37,6 +38,8 @@ enum Verb {
     Takeover(takeover::Arguments),
     /// What a planned move costs the clients of a service under load, beside keepalived and Pacemaker.
     Move(moves::Arguments),
+    /// What a client sees when one of two machines without an arbiter dies, beside Pacemaker.
+    Pair(pair::Arguments),
     /// What the executor adds to a stack of resources, how fast a death is noticed, and how long seventy groups take to fail over.
     Stack(stack::Arguments),
     /// CPU and memory of an idle agent.
@@ -54,6 +57,7 @@ fn main() -> anyhow::Result<()> {
         Verb::Failover(arguments) => failover::run(&arguments),
         Verb::Takeover(arguments) => takeover::run(&arguments),
         Verb::Move(arguments) => moves::run(&arguments),
+        Verb::Pair(arguments) => pair::run(&arguments),
         Verb::Stack(arguments) => stack::run(&arguments),
         Verb::Idle(arguments) => idle::run(&arguments),
         Verb::Placement(arguments) => placement::run(&arguments),

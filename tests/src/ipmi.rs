@@ -30,6 +30,7 @@ while [ $# -gt 0 ]; do
     case $1-$2 in
     get-power) echo "power:$(cat power)"; shift 2;;
     set-power)
+        echo "$3" >>orders
         if [ ! -e deaf ]; then
             (sleep "$(cat late 2>/dev/null || echo 0)"; [ ! -x switched ] || ./switched "$3"; echo "$3" >new; mv new power) \
                 </dev/null >/dev/null 2>&1 &
@@ -102,6 +103,12 @@ impl Bmc {
     /// Whether the machine has power.
     pub fn has_power(&self) -> Result<bool> {
         Ok(fs::read_to_string(self.folder.join("power"))?.trim() == "1")
+    }
+
+    /// How often it was told to cut the power.
+    pub fn cuts(&self) -> usize {
+        let orders = fs::read_to_string(self.folder.join("orders")).unwrap_or_default();
+        orders.lines().filter(|order| *order == "0").count()
     }
 
     /// From now on it obeys so much later than it says.

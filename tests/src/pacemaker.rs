@@ -1,4 +1,4 @@
-//! Pacemaker on corosync as a system under test: two members over the first backplane, IPaddr2 for the VIPs, no fencing.
+//! Pacemaker on corosync as a system under test: two members over the first backplane, IPaddr2 for the VIPs, fencing by IPMI or none.
 //!
 //! Its daemons know one place each in a host's file system, so every member has namespaces of its own besides the network.
 
@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::{
+    ipmi::{Bmc, PASSWORD, USER},
     overlap::Tenure,
     process::Proc,
     system::System,
@@ -42,23 +43,32 @@ pub struct Pacemaker {
     /// A node that was moved away from: the repair undoes what the move left.
     left: Option<usize>,
     logs: Vec<PathBuf>,
+    /// The fence devices, as resources of the CIB.
+    devices: String,
 }
 
 impl Pacemaker {
     /// A cluster with corosync's default timers.
     pub fn new(method: Method) -> Self {
-        Self { method, members: Vec::new(), left: None, logs: Vec::new() }
+        Self { method, members: Vec::new(), left: None, logs: Vec::new(), devices: String::new() }
+    }
+
+    /// Each node is switched off by its controller, with the parameters of [`Bmc::device`].
+    #[must_use]
+    pub fn fenced_by(mut self, lab: &Lab, bmcs: &[Bmc]) -> Self {
+        self.devices = lab.nodes.iter().zip(bmcs).map(|(node, bmc)| device(&node.name, bmc)).collect();
+        self
     }
 
     fn folder(lab: &Lab, node: usize) -> PathBuf {
         lab.home().path().join(format!("pacemaker-{}", lab.nodes[node].name))
     }
 
-    fn spawn(lab: &Lab, node: usize) -> Result<Proc> {
+    fn spawn(&self, lab: &Lab, node: usize) -> Result<Proc> {
         let (machine, folder) = (&lab.nodes[node], Self::folder(lab, node));
         fs::create_dir_all(&folder)?;
         fs::write(folder.join("corosync.conf"), corosync(lab)?)?;
-        fs::write(folder.join("cib.xml"), cib())?;
+        fs::write(folder.join("cib.xml"), cib(&self.devices))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]);
         command.args(["sh", "-c", MEMBER, "member", &machine.name]).arg(&folder);
@@ -90,7 +100,10 @@ impl Pacemaker {
         let text = String::from_utf8_lossy(&output.stdout);
         let names: Vec<_> = lab.nodes.iter().map(|n| n.name.as_str()).collect();
         let online = text.contains(&format!("Online: [ {} ]", names.join(" ")));
-        let started = |name: &str| text.matches(&format!("Started {name}")).count() == 2;
+        let started = |name: &str| {
+            text.lines().filter(|line| line.contains("IPaddr2") && line.contains(&format!("Started {name}"))).count()
+                == 2
+        };
         Ok(names.iter().position(|name| started(name)).filter(|_| online))
     }
 }
@@ -112,8 +125,30 @@ fn corosync(lab: &Lab) -> Result<String> {
     ))
 }
 
-fn cib() -> String {
-    let pair = |id: &str, name: &str, value: &str| format!("<nvpair id=\"{id}\" name=\"{name}\" value=\"{value}\"/>");
+fn pair(id: &str, name: &str, value: &str) -> String {
+    format!("<nvpair id=\"{id}\" name=\"{name}\" value=\"{value}\"/>")
+}
+
+fn device(node: &str, bmc: &Bmc) -> String {
+    let (ip, port) = (bmc.address().ip().to_string(), bmc.address().port().to_string());
+    let parameters = [
+        ("pcmk_host_list", node),
+        ("ip", &ip),
+        ("ipport", &port),
+        ("username", USER),
+        ("password", PASSWORD),
+        ("lanplus", "1"),
+        ("cipher", "3"),
+        ("power_wait", "0"),
+    ];
+    format!(
+        "<primitive id=\"ipmi-{node}\" class=\"stonith\" type=\"fence_ipmilan\"><instance_attributes id=\"ipmi-{node}-a\">{}\
+         </instance_attributes></primitive>",
+        parameters.map(|(name, value)| pair(&format!("ipmi-{node}-{name}"), name, value)).concat()
+    )
+}
+
+fn cib(devices: &str) -> String {
     let vip = |id: &str, address: String, bits: &str| {
         let (ip, mask, nic) = (format!("{id}-ip"), format!("{id}-mask"), format!("{id}-nic"));
         format!(
@@ -127,10 +162,14 @@ fn cib() -> String {
     };
     format!(
         "<cib validate-with=\"pacemaker-3.8\" admin_epoch=\"1\" epoch=\"1\" num_updates=\"0\"><configuration><crm_config>\
-         <cluster_property_set id=\"options\">{}{}{}</cluster_property_set></crm_config><nodes/><resources>\
+         <cluster_property_set id=\"options\">{}{}{}{}{}</cluster_property_set></crm_config><nodes/><resources>{devices}\
          <group id=\"{GROUP}\">{}{}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
          </meta_attributes></rsc_defaults></configuration></cib>\n",
-        pair("options-f", "stonith-enabled", "false"),
+        pair("options-f", "stonith-enabled", &(!devices.is_empty()).to_string()),
+        // As with Baton, nobody waits until the machine is on again.
+        pair("options-a", "stonith-action", "off"),
+        // The members start one after the other.
+        pair("options-s", "startup-fencing", "false"),
         pair("options-q", "no-quorum-policy", "ignore"),
         // How long members wait for one that decides already, at their start only.
         pair("options-d", "dc-deadtime", "2s"),
@@ -167,7 +206,7 @@ impl System for Pacemaker {
         for node in 0..lab.nodes.len() {
             if self.members[node].as_mut().is_none_or(|member| !member.is_running()) {
                 self.members[node] = None;
-                self.members[node] = Some(Self::spawn(lab, node)?);
+                self.members[node] = Some(self.spawn(lab, node)?);
             }
         }
         self.logs = (0..lab.nodes.len()).map(|node| Self::folder(lab, node).join("pacemaker.log")).collect();

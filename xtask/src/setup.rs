@@ -31,12 +31,16 @@ type Need = (&'static str, &'static str);
 const FOR_BUILDING: &[Need] = &[("cc", "gcc")];
 /// What the demo runs.
 const FOR_DEMO: &[Need] = &[("ip", "iproute2"), ("nft", "nftables"), ("ping", "iputils-ping"), ("haproxy", "haproxy")];
-/// Those that Baton is measured against.
+/// Those that Baton is measured against, and the fence device of both.
 const FOR_BENCHES: &[Need] = &[
     ("keepalived", "keepalived"),
     ("corosync", "corosync"),
     ("pacemakerd", "pacemaker"),
     ("crm_resource", "pacemaker-cli-utils"),
+    ("fence_ipmilan", "fence-agents"),
+    // It calls this one, and Debian's package does not say so.
+    ("ipmitool", "ipmitool"),
+    ("ipmi_sim", "openipmi"),
 ];
 /// What packages are made with, beside cargo's tools.
 const FOR_PACKAGES: &[Need] = &[("python3", "python3"), ("pip3", "python3-pip")];
@@ -70,10 +74,6 @@ const FOR_TESTS: &[Need] = &[
     ("rbd-nbd", "rbd-nbd"),
     ("ceph-mon", "ceph-mon"),
     ("ceph-osd", "ceph-osd"),
-    ("fence_ipmilan", "fence-agents"),
-    // It calls this one, and Debian's package does not say so.
-    ("ipmitool", "ipmitool"),
-    ("ipmi_sim", "openipmi"),
     ("openssl", "openssl"),
     ("lvm", "lvm2"),
     ("pdata_tools", "thin-provisioning-tools"),
