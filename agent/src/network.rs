@@ -105,6 +105,17 @@ impl Network {
         })
     }
 
+    /// While a front is down: the groups that need none of those that are.
+    pub fn spared(&self, config: &Config) -> Vec<GroupId> {
+        if self.fronts_up() {
+            return Vec::new();
+        }
+        let down = || self.fronts.iter().filter(|(_, up)| !**up).map(|(device, _)| device);
+        let groups = config.shared.groups.values();
+        let spared = groups.filter(|group| !down().any(|device| group.needs_front(config.this.id, device)));
+        spared.map(|group| group.id.clone()).collect()
+    }
+
     /// Whether all front links are up. An arbiter has none: true.
     pub fn fronts_up(&self) -> bool {
         self.fronts.values().all(|up| *up)

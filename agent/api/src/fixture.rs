@@ -33,6 +33,7 @@ pub fn group(name: &str) -> Group {
         failure_timeout_ns: 1,
         on_conflict: OnConflict::default(),
         virtual_mac: None,
+        fronts: baton_config::Fronts::All,
         constraints: Constraints::default(),
     }
 }

@@ -209,7 +209,7 @@ impl StatusReport {
                 ));
             }
             if v.life == Life::Alive && v.front_up == Some(false) {
-                found.push(format!("a front link of {} is down, so it cannot take over", v.name));
+                found.push(format!("a front link of {} is down, so it cannot take over what needs that link", v.name));
             }
             let down = v.links.iter().filter(|l| !l.up).count();
             if v.life == Life::Alive && down > 0 {

@@ -105,12 +105,12 @@ fn against(
         note(seen.maintenance, Unfit::Maintenance);
         note(matches!(seen.life, Life::Silent | Life::NeverSeen), Unfit::Silent);
         note(seen.life == Life::Wedged, Unfit::Wedged);
-        note(seen.front_up == Some(false), Unfit::FrontDown);
+        note(seen.front_up == Some(false) && group.fronts.is_all(), Unfit::FrontDown);
     }
     // What binds the group, the plan works out anew.
     let counts = |why: &&Unfit| match why {
         Unfit::NoRoom | Unfit::Apart | Unfit::Without => false,
-        Unfit::Refuses | Unfit::Unready | Unfit::Outdated | Unfit::Banned => true,
+        Unfit::Refuses | Unfit::Unready | Unfit::Outdated | Unfit::Banned | Unfit::FrontDown => true,
         _ => origin == Origin::Running,
     };
     let reported = known.and_then(|g| g.against.get(&*voter.name)).into_iter().flatten();

@@ -293,7 +293,7 @@ impl LeaderDuties {
             Hindrance::Restart
         } else if !situation.heard(m.to) {
             Hindrance::Silent
-        } else if target.is_some_and(|r| !r.front_up) {
+        } else if target.is_some_and(|r| r.lacks_front(id)) {
             Hindrance::FrontDown
         } else if target.is_some_and(|r| r.unfit.contains(id)) {
             Hindrance::Unfit

@@ -53,8 +53,11 @@ pub struct Report {
     pub applied: Index,
     /// Whether the sender's gate reflects its barrier: only then may it take on groups.
     pub ready: bool,
-    /// Whether every front link that the sender's groups need is up. Always true for an arbiter.
+    /// Whether every front link of the sender is up. Always true for an arbiter.
     pub front_up: bool,
+    /// Where not: the groups that need none of those that are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spared: Vec<GroupId>,
     /// Whether its configuration's digest equals the cluster's.
     pub same_configuration: bool,
     /// Groups that the sender refuses to run for now (a resource failed there).
@@ -89,6 +92,13 @@ pub struct Report {
     /// See [`crate::settings::Settings::pairs_with`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pairs_with: Vec<VoterId>,
+}
+
+impl Report {
+    /// Whether a front that the group needs is down on the sender.
+    pub fn lacks_front(&self, group: &GroupId) -> bool {
+        !self.front_up && !self.spared.contains(group)
+    }
 }
 
 /// An operator's order.

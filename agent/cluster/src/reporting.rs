@@ -60,6 +60,7 @@ pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &
         applied: situation.state.applied,
         ready: situation.started() && !leaving && !follows,
         front_up: !is_node || situation.view.front_up,
+        spared: situation.view.spared.clone(),
         same_configuration: !situation.view.configuration_differs,
         unfit: if is_node { transitions.unfit(situation) } else { Vec::new() },
         unready: if is_node { transitions.unready(situation.now) } else { Vec::new() },

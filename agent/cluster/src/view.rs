@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    ids::{Date, Incarnation, Index, Nanos, VoterId},
+    ids::{Date, GroupId, Incarnation, Index, Nanos, VoterId},
     pair::SeatView,
 };
 
@@ -22,6 +22,8 @@ pub struct View {
     pub punctual_since: Nanos,
     /// Whether all front links of this node are up.
     pub front_up: bool,
+    /// Where not: the groups that need none of those that are down.
+    pub spared: Vec<GroupId>,
     /// The peers to which packets can be steered over the backplane now: bits as of [`VoterId::bit`].
     pub steers: u16,
     /// Whether this machine's configuration digest differs from that of a majority of the voters that are heard.

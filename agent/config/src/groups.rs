@@ -10,7 +10,9 @@ use super::{
     cluster::{check_duration, check_name},
     constraints,
     diagnostic::{Mistakes, did_you_mean},
-    exclusive, fence, haproxy,
+    exclusive, fence,
+    fronts::Fronts,
+    haproxy,
     model::{DRAIN_TIMEOUT, FAILURE_TIMEOUT, Group, MIGRATION_THRESHOLD, OnConflict, Vip, Voter},
     notify, paths,
     paths::AddressScope,
@@ -166,6 +168,7 @@ fn check_group(
         on_conflict: haproxy::choice(&r.on_conflict, "on_conflict", &OnConflict::WORDS, m),
         // It must differ from those of the other groups.
         virtual_mac: None,
+        fronts: haproxy::choice(&r.fronts, "fronts", &Fronts::WORDS, m),
         constraints: r.constraints.values(),
     }
 }

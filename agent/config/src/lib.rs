@@ -14,6 +14,7 @@ mod exclusive;
 mod fence;
 mod fence_device;
 mod foreign;
+mod fronts;
 mod groups;
 mod haproxy;
 pub mod key;
@@ -53,6 +54,7 @@ pub use self::{
     constraints::Capacity,
     diagnostic::{ConfigError, Mistake},
     fence_device::{FenceDevice, Secret},
+    fronts::Fronts,
     groups::{GROUPS_MAX, VIPS_MAX},
     key::{ClusterKey, KeyError, Turn},
     kinds::{Drbd, Kind, Script},

@@ -8,6 +8,7 @@ use super::{
     alert::Alert,
     constraints::Capacity,
     fence_device::FenceDevice,
+    fronts::Fronts,
     key::ClusterKey,
     kinds::Kind,
     notify::Notify,
@@ -186,6 +187,9 @@ pub struct Group {
     /// The Ethernet address that goes with its VIPs; none: each node speaks by its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub virtual_mac: Option<[u8; 6]>,
+    /// Which fronts of its node must be up.
+    #[serde(skip_serializing_if = "Fronts::is_all")]
+    pub fronts: Fronts,
     /// What binds it to other groups and to its node.
     #[serde(skip_serializing_if = "Constraints::is_empty")]
     pub constraints: Constraints,

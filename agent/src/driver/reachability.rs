@@ -225,7 +225,8 @@ impl Driver {
         let can = |voter: &&baton_config::Voter| {
             let stands = group.nodes.contains(&voter.id) || voter.asks.is_some();
             let report = self.core.report_of(voter.id);
-            let knows = report.is_some_and(|report| report.protocol >= Protocol::RELEASED && report.front_up);
+            let knows =
+                report.is_some_and(|report| report.protocol >= Protocol::RELEASED && !report.lacks_front(&group.id));
             !group.vips.is_empty() && voter.id != self.me && stands && knows && silent & voter.id.bit() == 0
         };
         let voters = &self.facts.config.shared.voters;

@@ -34,6 +34,7 @@ impl Driver {
             lease_end: tables.lease_end(),
             punctual_since: self.backplane.pulse.punctual_since(now, self.facts.config.shared.timing.interval_ns),
             front_up: self.gate.network.fronts_up(),
+            spared: self.gate.network.spared(&self.facts.config),
             steers: self.backplane.steers,
             disk_hangs: self.raft.quorum.disk_hangs(),
             today: clock::today(),

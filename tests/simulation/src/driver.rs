@@ -396,6 +396,7 @@ fn view_of(machine: &mut Machine, agent: &mut Agent, now: Instant) -> Option<Vie
         lease_end: kernel.control.lease_end,
         punctual_since: kernel.control.punctual_since,
         front_up: machine.front_up,
+        spared: Vec::new(),
         steers: machine.steers,
         // The core only tells it on.
         disk_hangs: false,

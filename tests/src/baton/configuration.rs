@@ -86,10 +86,11 @@ impl Baton {
         text
     }
 
-    /// Whether a machine's own configuration names it, under whatever number.
+    /// Whether a machine's own configuration names it, under whatever number, with whatever fronts.
     pub(super) fn is_named(lab: &Lab, machine: &Machine) -> Result<bool> {
         let section = Self::section(lab, machine);
         let named = section.find("name = ").map_or(&*section, |at| &section[at..]);
+        let named = named.split_once("front = ").map_or(named, |(before, _)| before);
         Ok(fs::read_to_string(configuration_file(lab, machine))?.contains(named))
     }
 }

@@ -12,6 +12,7 @@ mod differing;
 mod disks;
 mod fenced;
 mod forced;
+mod fronts;
 mod joined;
 mod keys;
 mod libvirt;

@@ -19,7 +19,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use serde_json::Value;
 
 use super::{
-    LIMIT, MILLISECOND, SERVED, STAYS, fail_over, no_overlap, nobody_answers,
+    LIMIT, MILLISECOND, SERVED, STAYS, fail_over, no_overlap, nobody_answers, usual,
     voters::{learns_the_log, read_again, unnoticed},
     warned,
 };
@@ -27,11 +27,6 @@ use super::{
 fn pair(name: &str) -> Result<Scene> {
     let baton = Baton::new(Profile::named("default")?, gates::INSPECT).two_nodes();
     Scene::new(Spec { arbiter: false, ..Spec::usual(name) }, Box::new(baton), MILLISECOND)
-}
-
-/// Agents whose lease outlasts the stalls of a busy machine: with three votes its end is what moves the group.
-fn patient() -> Baton {
-    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1)), gates::INSPECT)
 }
 
 /// What an agent says of the pair.
@@ -175,8 +170,7 @@ fn a_machine_whose_disk_was_replaced_learns_the_log_from_the_other() -> Result<(
 #[test]
 fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> Result<()> {
     let _one = Exclusive::take()?;
-    let baton = patient();
-    let mut scene = Scene::new(Spec::usual("pair-grows"), Box::new(baton.two_nodes().without("arb")), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::usual("pair-grows"), Box::new(usual().two_nodes().without("arb")), MILLISECOND)?;
     let owner = scene.steady(LIMIT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
     let section = Baton::section(&scene.lab, &arbiter);
@@ -219,6 +213,15 @@ fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> 
     no_overlap(&mut scene)
 }
 
+/// Waits until the standby leads: no further election is due then, during which an order would be refused.
+fn standby_leads(scene: &Scene, owner: usize) -> Result<()> {
+    let nodes = &scene.lab.nodes;
+    wait::until(LIMIT, "the standby to lead", || {
+        Ok(Baton::status(&scene.lab, &nodes[0])?
+            .is_some_and(|status| status["leader"] == nodes[1 - owner].name.as_str()))
+    })
+}
+
 /// Takes the arbiter's vote.
 fn vacate(scene: &mut Scene) -> Result<()> {
     unnoticed(scene, "the end of the third vote", |scene| {
@@ -240,10 +243,11 @@ fn replace_owner(scene: &mut Scene, owner: usize) -> Result<()> {
 #[test]
 fn the_third_machine_goes_while_two_serve_and_from_then_on_they_fence() -> Result<()> {
     let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("pair-shrinks"), Box::new(patient().with_power_switch()), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::usual("pair-shrinks"), Box::new(usual().with_power_switch()), MILLISECOND)?;
     let owner = scene.steady(LIMIT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
     vacate(&mut scene)?;
+    standby_leads(&scene, owner)?;
     unnoticed(&mut scene, "its return", |scene| {
         Baton::command(&scene.lab, &nodes[0], &["voter", "add", &arbiter.name]).map(drop)
     })?;
@@ -263,13 +267,10 @@ fn the_third_machine_goes_while_two_serve_and_from_then_on_they_fence() -> Resul
 #[test]
 fn two_nodes_whose_arbiter_is_dead_become_a_pair_without_a_restart() -> Result<()> {
     let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("pair-left"), Box::new(patient().with_power_switch()), MILLISECOND)?;
+    let mut scene = Scene::new(Spec::usual("pair-left"), Box::new(usual().with_power_switch()), MILLISECOND)?;
     let owner = scene.steady(LIMIT)?;
     scene.system.arbiter_process().context("it runs")?.kill()?;
-    wait::until(LIMIT, "a node to lead", || {
-        let status = Baton::status(&scene.lab, &scene.lab.nodes[0])?;
-        Ok(status.is_some_and(|status| status["leader"].as_str().is_some_and(|leader| leader != "arb")))
-    })?;
+    standby_leads(&scene, owner)?;
     vacate(&mut scene)?;
     replace_owner(&mut scene, owner)?;
     // The arbiter comes back too, with a log in which it still votes.

@@ -200,7 +200,7 @@ pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: Vo
         None => note(heard, Unfit::NoReport),
         Some(report) => {
             note(!report.ready || situation.state.passes(node), Unfit::NotReady);
-            note(!report.front_up, Unfit::FrontDown);
+            note(report.lacks_front(&group.id), Unfit::FrontDown);
             note(!report.same_configuration, Unfit::OtherConfiguration);
             // Where it never runs, none of its resources has failed.
             note(group.allows(node) && report.unfit.contains(&group.id), Unfit::Refuses);

@@ -261,7 +261,10 @@ impl Local {
             Some(Cause::Shutdown)
         } else if situation.state.stopped(id) || (situation.state.standing.halted && !is_needed(situation, id)) {
             Some(Cause::Order)
-        } else if !situation.view.front_up && situation.state.maintenance(id).is_none() {
+        } else if !situation.view.front_up
+            && !situation.view.spared.contains(id)
+            && situation.state.maintenance(id).is_none()
+        {
             // In maintenance somebody may be working at that very link: the group waits for it.
             Some(Cause::FrontDown)
         } else if !situation.settings.may_run(id)

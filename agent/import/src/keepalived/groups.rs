@@ -185,6 +185,10 @@ impl Translation<'_> {
                 Some(leader) => group.own = group.own.with("with", vec![leader.clone()]),
                 None => self.place(bundle, &mut group),
             }
+            // A group that others follow has to leave for their fronts, too.
+            if !apart && programs::needs_own_fronts_only(&self.devices, bundle) {
+                group.own = group.own.with("fronts", "own");
+            }
             routers.iter().for_each(|router| self.addresses(router, &mut group));
             let instances = || routers.iter().flat_map(Router::instances);
             if group.all("vip").next().is_some() {

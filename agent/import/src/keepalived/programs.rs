@@ -62,6 +62,23 @@ pub(super) fn head_starts(sides: &[Side], bundle: &Bundle<'_>) -> Vec<i64> {
     starts.into_iter().map(|start| start - least).collect()
 }
 
+/// Whether keepalived lets a bundle stay when some front goes down, and watches no front but those of the bundle's addresses.
+pub(super) fn needs_own_fronts_only(devices: &Devices, bundle: &Bundle<'_>) -> bool {
+    let instances = || bundle.routers.iter().flat_map(Router::instances);
+    let is_foreign = |side: usize, device: &String| {
+        let has = |router: &Router<'_>| {
+            let mut addresses = router.instances().flat_map(|(_, i)| &i.addresses);
+            addresses.any(|address| devices.of_address(side, router, &address.ip) == *device)
+        };
+        devices.fronts(side).contains(device) && !bundle.routers.iter().any(has)
+    };
+    let links = tracked(bundle).into_iter().filter(|(_, t)| t.asked == Asked::Link && t.weight.unwrap_or(0) == 0);
+    let spoken_on = instances().filter_map(|(side, i)| Some((side, i.interface.clone()?)));
+    let mut watched = links.map(|(side, t)| (side, t.name.clone())).chain(spoken_on);
+    instances().any(|(side, _)| devices.fronts(side).iter().any(|front| is_foreign(side, front)))
+        && !watched.any(|(side, device)| is_foreign(side, &devices.called(side, device)))
+}
+
 /// Adds the checks of a bundle to its group. Gives the scripts among them that are not at hand.
 pub(super) fn checks(
     sides: &[Side],

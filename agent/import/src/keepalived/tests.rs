@@ -347,3 +347,16 @@ fn routes_go_by_the_same_device_under_its_name_there() {
     let (config, report, _) = import(&files(&[("a.conf", &a), ("b.conf", &b)]));
     assert_eq!(config["group"][0]["route"][0], toml("to = '10.0.0.0/8'\nvia = '192.0.2.1'"), "{report}");
 }
+
+#[test]
+fn a_router_leaves_for_the_devices_that_it_watches() {
+    let router = |n: u8, more: &str| {
+        format!(
+            "vrrp_instance r{n} {{\ninterface eth{n}\nvirtual_router_id {n}\nvirtual_ipaddress {{\n10.{n}.0.1/24\n}}\n{more}}}\n"
+        )
+    };
+    let (config, report, _) = one(&(router(1, "") + &router(2, "track_interface {\neth1\n}\n")));
+    assert_eq!(config["group"][0].get("fronts"), Some(&"own".into()), "{report}");
+    assert_eq!(config["group"][1].get("fronts"), None, "{report}");
+    assert_eq!(one(&router(1, "")).0["group"][0].get("fronts"), None, "there is only one");
+}

@@ -292,6 +292,7 @@ fn shared() -> Shared {
         rules: Vec::new(),
         on_conflict: OnConflict::Defend,
         virtual_mac: None,
+        fronts: baton_config::Fronts::All,
         drain_timeout_ns: 300_000_000_000,
         haproxies: Vec::new(),
         fence: Vec::new(),

@@ -68,6 +68,7 @@ impl Lab {
             lease_end: host.lease_end,
             punctual_since: host.started_at,
             front_up: host.front_up,
+            spared: Vec::new(),
             steers: u16::MAX,
             today: self.now / 1_000_000_000,
             configuration_differs: false,
