@@ -76,6 +76,7 @@ fn formed(groups: u32, nodes: u8) -> World {
             apart: if with.is_empty() { before(7) } else { Vec::new() },
             with,
             needs: Amount { cpu: 1_000, memory: 1 << 30 },
+            ..Constraints::default()
         };
         let against: BTreeMap<VoterId, Vec<_>> = all().map(|node| (node, Vec::new())).collect();
         world.groups.insert(name(number), Group { against, constraints, stickiness: 100, ..Group::default() });

@@ -78,7 +78,10 @@ pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &
 
 /// The groups that run here and that others come after: nobody asks about the rest, and a report of them would be one more.
 fn awaited(situation: &Situation<'_>, transitions: &Transitions) -> Vec<GroupId> {
-    let after = |id: &GroupId| situation.settings.groups.iter().any(|g| g.constraints.after.contains(id));
+    let after = |id: &GroupId| {
+        let mut all = situation.settings.groups.iter().map(|g| &g.constraints);
+        all.any(|bound| bound.after.contains(id) || bound.prefer_after.contains(id))
+    };
     transitions.running().filter(|id| after(id)).cloned().collect()
 }
 

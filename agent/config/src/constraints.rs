@@ -1,4 +1,4 @@
-//! Checks what binds groups: `after`, `with`, `apart` and `needs` in `[[group]]`, `capacity` in `[[voter]]`.
+//! Checks what binds groups: `after`, `with`, `apart`, their weak forms and `needs` in `[[group]]`, `capacity` in `[[voter]]`.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -8,7 +8,7 @@ use toml::de::DeValue;
 use super::{
     diagnostic::Mistakes,
     model::{Group, Voter},
-    raw::RawGroup,
+    raw::{RawGroup, read_scores},
     reader::{At, Table, Value},
 };
 use baton_cluster::{
@@ -94,6 +94,8 @@ pub(super) struct RawConstraints {
     after: Vec<At<String>>,
     with: Vec<At<String>>,
     apart: Vec<At<String>>,
+    prefer_with: Vec<(At<String>, At<i64>)>,
+    prefer_after: Vec<At<String>>,
     cpu: Option<At<u64>>,
     memory: Option<At<u64>>,
 }
@@ -102,6 +104,8 @@ impl RawConstraints {
     pub fn read(group: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
         let mut names = |key| group.strings(m, key, "[\"db\"]").map(|n| n.value).unwrap_or_default();
         let (after, with, apart) = (names("after"), names("with"), names("apart"));
+        let prefer_after = names("prefer_after");
+        let prefer_with = read_scores(group, m, "prefer_with", "db");
         let (mut cpu, mut memory) = (None, None);
         if group.any("needs").is_some()
             && let Some(mut t) = group.table_at(m, "needs", "{ cpu = 2, memory = \"4GiB\" }")
@@ -109,7 +113,7 @@ impl RawConstraints {
             (cpu, memory) = amounts(&mut t, m);
             t.finish(m);
         }
-        Self { after, with, apart, cpu, memory }
+        Self { after, with, apart, prefer_with, prefer_after, cpu, memory }
     }
 
     /// As they are in the file, sorted, so that the order in it means nothing.
@@ -122,7 +126,18 @@ impl RawConstraints {
         };
         let value = |given: &Option<At<u64>>| given.as_ref().map_or(0, |v| v.value);
         let needs = Amount { cpu: value(&self.cpu), memory: value(&self.memory) };
-        Constraints { after: names(&self.after), with: names(&self.with), apart: names(&self.apart), needs }
+        Constraints {
+            after: names(&self.after),
+            with: names(&self.with),
+            apart: names(&self.apart),
+            needs,
+            prefer_with: self
+                .prefer_with
+                .iter()
+                .map(|(name, score)| (GroupId::new(&name.value), score.value))
+                .collect(),
+            prefer_after: names(&self.prefer_after),
+        }
     }
 }
 
@@ -168,9 +183,15 @@ pub(super) fn check(
     let mut net = Net::default();
     for r in raw {
         let Some(name) = &r.name else { continue };
-        for (key, given) in
-            [("after", &r.constraints.after), ("with", &r.constraints.with), ("apart", &r.constraints.apart)]
-        {
+        for (other, _) in &r.constraints.prefer_with {
+            check_name(name, "prefer_with", other, &[], groups, m);
+        }
+        for (key, given) in [
+            ("after", &r.constraints.after),
+            ("with", &r.constraints.with),
+            ("apart", &r.constraints.apart),
+            ("prefer_after", &r.constraints.prefer_after),
+        ] {
             for (position, other) in given.iter().enumerate() {
                 if check_name(name, key, other, &given[..position], groups, m) {
                     net.edges.entry((key, &name.value)).or_default().push(other);

@@ -241,7 +241,7 @@ impl RawGroup {
             span: t.span().clone(),
             name: t.required(m, "name", "name the group, `name = \"web\"`, or several that are alike by `names`"),
             nodes: t.strings(m, "nodes", "[\"lb1\", \"lb2\"]"),
-            prefer: t.any("prefer").map(|v| read_prefer(&v, m)).unwrap_or_default(),
+            prefer: read_scores(&mut t, m, "prefer", "lb1"),
             stickiness: t.integer(m, "stickiness", 0, SCORE_MAX),
             failback: t.boolean(m, "failback"),
             drain_timeout: t.string(m, "drain_timeout"),
@@ -266,9 +266,20 @@ impl RawGroup {
     }
 }
 
-fn read_prefer(v: &Value<'_, '_>, m: &mut Mistakes<'_>) -> Vec<(At<String>, At<i64>)> {
+/// A table of scores by name; `example` is such a name.
+pub(super) fn read_scores(
+    t: &mut Table<'_, '_>,
+    m: &mut Mistakes<'_>,
+    key: &'static str,
+    example: &str,
+) -> Vec<(At<String>, At<i64>)> {
+    let Some(v) = t.any(key) else { return Vec::new() };
     let DeValue::Table(entries) = v.value else {
-        m.error(&v.span, "`prefer` must be a table of scores", "write `prefer = { lb1 = 100 }`");
+        m.error(
+            &v.span,
+            format!("`{key}` must be a table of scores"),
+            format!("write `{key} = {{ {example} = 100 }}`"),
+        );
         return Vec::new();
     };
     let mut scores = Vec::new();

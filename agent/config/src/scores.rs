@@ -8,7 +8,8 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
     let stickiness = i64::from(group.stickiness);
     let scores = || group.nodes.iter().map(|node| i64::from(group.prefer.get(node).copied().unwrap_or(0)));
     // The lead that the best node can have over the worst one.
-    let lead = scores().max().unwrap_or(0) - scores().min().unwrap_or(0);
+    let lead = scores().max().unwrap_or(0) - scores().min().unwrap_or(0)
+        + group.constraints.prefer_with.values().map(|score| score.abs()).sum::<i64>();
     let weights: i64 = group.tracks.iter().map(|track| track.weight).sum();
     if let Some(delay) = raw.failback_delay.as_ref().filter(|_| !group.failback) {
         let message =

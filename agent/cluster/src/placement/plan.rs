@@ -184,6 +184,10 @@ fn steps(world: &World, net: &Relations<'_>, at: &[Option<VoterId>], order: Vec<
     let mut steps: Vec<Step> = stops.map(stop).collect();
     // Whoever came last goes first.
     steps.reverse();
+    // The groups that run, or will without anybody making way for them. Only for such a start waits of its own accord.
+    let is_left_alone = |m: &usize| matches!(net.groups[*m].halt, Some(Halt::Maintenance | Halt::Blocked));
+    let staying = (0..at.len()).filter(|m| at[*m].is_some() && net.groups[*m].owner == at[*m] && !is_left_alone(m));
+    let mut coming: BTreeSet<&GroupId> = staying.map(|m| net.ids[m]).collect();
     for Next { group: m, hasty } in order {
         let (group, Some(to)) = (net.groups[m], at[m]) else {
             continue;
@@ -193,12 +197,18 @@ fn steps(world: &World, net: &Relations<'_>, at: &[Option<VoterId>], order: Vec<
         let stays = |a: usize| net.groups[a].target.is_none() && (hasty || net.groups[a].owner == at[a]);
         let first = net.after[m].iter().filter(|a| !net.groups[**a].running || !stays(**a));
         let mut waits: Vec<Wait> = first.map(|a| Wait::Runs(name(a))).collect();
+        let starts_too =
+            |a: &&usize| group.owner.is_none() && !net.groups[**a].running && coming.contains(net.ids[**a]);
+        waits.extend(net.prefer_after[m].iter().filter(starts_too).map(|a| Wait::Runs(name(a))));
         let partners = net.with[m].iter().filter(|p| net.leads(**p, m) && net.groups[**p].owner != Some(to));
         waits.extend(partners.map(|p| Wait::Partner(name(p))));
         waits.extend(net.apart[m].iter().filter(|o| there[**o].contains(&to)).map(|o| Wait::Leaves(name(o))));
         let room = world.nodes.get(&to).map(|n| n.room).unwrap_or_default();
         if !room.holds(used.get(&to).copied().unwrap_or_default(), needs) {
             waits.push(Wait::Room);
+        }
+        if waits.iter().all(|wait| matches!(wait, Wait::Runs(other) | Wait::Partner(other) if coming.contains(other))) {
+            coming.insert(net.ids[m]);
         }
         if waits.is_empty() {
             there[m].insert(to);

@@ -30,6 +30,9 @@ pub(super) struct Relations<'w> {
     pub with: Vec<Vec<usize>>,
     /// Both ways.
     pub apart: Vec<Vec<usize>>,
+    /// Both only of groups that are placed earlier: so no two chase, or wait for, each other.
+    pub prefer_with: Vec<Vec<(usize, i64)>>,
+    pub prefer_after: Vec<Vec<usize>>,
     /// In the order in which they are placed.
     pub bundles: Vec<Bundle>,
     /// The bundle of each group.
@@ -54,12 +57,24 @@ impl<'w> Relations<'w> {
         }
         let mut bundles = bundles(&groups, &with, &after);
         order(world, &groups, &apart, &mut bundles);
-        let bundles = first_things_first(bundles, &after);
+        let scored = |(name, score): (&GroupId, &i64)| Some((ids.binary_search(&name).ok()?, *score));
+        let mut prefer_with: Vec<Vec<_>> =
+            groups.iter().map(|g| g.constraints.prefer_with.iter().filter_map(scored).collect()).collect();
+        let mut prefer_after: Vec<_> = groups.iter().map(|g| find(&g.constraints.prefer_after)).collect();
+        let named = |i: usize| after[i].iter().chain(&prefer_after[i]).chain(prefer_with[i].iter().map(|(o, _)| o));
+        let named: Vec<Vec<usize>> = (0..ids.len()).map(|i| named(i).copied().collect()).collect();
+        // Where preferences contradict what is mandatory, the second pass has the last word.
+        let bundles = first_things_first(first_things_first(bundles, &named), &after);
         let mut bundle_of = vec![0; ids.len()];
         for (number, bundle) in bundles.iter().enumerate() {
             bundle.members.iter().for_each(|m| bundle_of[*m] = number);
         }
-        Self { ids, groups, after, with, apart, bundles, bundle_of }
+        let turn = |g: usize| (bundle_of[g], bundles[bundle_of[g]].members.iter().position(|m| *m == g));
+        for (i, (with, after)) in prefer_with.iter_mut().zip(&mut prefer_after).enumerate() {
+            with.retain(|(other, _)| bundle_of[*other] < bundle_of[i]);
+            after.retain(|other| turn(*other) < turn(i));
+        }
+        Self { ids, groups, after, with, apart, prefer_with, prefer_after, bundles, bundle_of }
     }
 
     /// The positions in the order in which groups are placed, those first that others come after or follow.

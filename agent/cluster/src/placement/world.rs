@@ -51,7 +51,7 @@ impl Room {
     }
 }
 
-/// What binds a group to others and to its node. All of it is mandatory.
+/// What binds a group to others and to its node. All but the preferences is mandatory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraints {
     /// It is started only while these run, anywhere.
@@ -62,6 +62,12 @@ pub struct Constraints {
     pub apart: Vec<GroupId>,
     /// What it needs of its node.
     pub needs: Amount,
+    /// What the node of each of these scores more for it; below 0, less.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub prefer_with: BTreeMap<GroupId, i64>,
+    /// Its start waits for those of these that are being started, too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prefer_after: Vec<GroupId>,
 }
 
 impl Constraints {

@@ -23,23 +23,31 @@ struct Draw {
     apart: Option<usize>,
     needs: (u64, u64),
     failback: bool,
+    /// Of any group, also in circles.
+    prefer_with: Option<(usize, i64)>,
+    prefer_after: Option<usize>,
 }
 
 fn draw() -> impl Strategy<Value = Draw> {
     let link = || prop::option::weighted(0.3, 0_usize..12);
     let group = (0_u8..6, 0_u8..32, 0_u8..32, prop::collection::vec(-2_i64..3, 5));
     let bound = (link(), link(), link(), (0_u64..3, 0_u64..3), prop::bool::weighted(0.3));
-    (group, bound).prop_map(|((owner, unfit, unready, scores), (after, with, apart, needs, failback))| Draw {
-        owner,
-        unfit: unfit & 5,
-        unready: unready & 10,
-        scores,
-        after,
-        with,
-        apart,
-        needs,
-        failback,
-    })
+    let wishes = (link(), -3_i64..4, link());
+    (group, bound, wishes).prop_map(
+        |((owner, unfit, unready, scores), (after, with, apart, needs, failback), wishes)| Draw {
+            prefer_with: wishes.0.map(|other| (other, wishes.1)),
+            prefer_after: wishes.2,
+            owner,
+            unfit: unfit & 5,
+            unready: unready & 10,
+            scores,
+            after,
+            with,
+            apart,
+            needs,
+            failback,
+        },
+    )
 }
 
 fn id(number: usize) -> GroupId {
@@ -77,6 +85,8 @@ fn world(rooms: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> World {
                 apart: if with.is_empty() { earlier(d.apart) } else { Vec::new() },
                 with,
                 needs: Amount { cpu: d.needs.0, memory: d.needs.1 },
+                prefer_with: d.prefer_with.iter().map(|(other, score)| (id(*other), *score)).collect(),
+                prefer_after: d.prefer_after.map(id).into_iter().collect(),
             },
             ..Group::default()
         };

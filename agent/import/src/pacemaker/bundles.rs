@@ -17,6 +17,9 @@ pub(super) struct Bundle {
     /// Bundles that must run first, and that are never on its node.
     pub after: BTreeSet<usize>,
     pub apart: BTreeSet<usize>,
+    /// The same as wishes.
+    pub prefer_after: BTreeSet<usize>,
+    pub prefer_with: BTreeMap<usize, i64>,
     /// Whether it is where an agent that pings reaches its hosts.
     pub reaches: bool,
     /// Scores by node.
@@ -59,13 +62,6 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
         if *score != INFINITY && bound {
             ledger.note(*place, Fate::Changed, "where the promoted one is, always: a finite score is only a wish");
         }
-        if *score != INFINITY && *score != -INFINITY && !bound {
-            ledger.note(
-                *place,
-                Fate::Left,
-                "a wish to be together or apart has no counterpart: `with` and `apart` are orders",
-            );
-        }
         if bound && !everywhere(one) && !everywhere(other) {
             let (from, to) = (home[one].max(home[other]), home[one].min(home[other]));
             home.iter_mut().filter(|h| **h == from).for_each(|h| *h = to);
@@ -88,12 +84,31 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
                     (Some(a), None) if *score == INFINITY && everywhere(other) => {
                         bundles[a].beside.insert(other);
                     }
+                    (Some(a), Some(b)) if a != b => {
+                        let sum = bundles[a].prefer_with.entry(b).or_default();
+                        *sum = (*sum + score).clamp(-INFINITY, INFINITY);
+                    }
+                    (Some(_), Some(_)) if *score < 0 => {
+                        ledger.note(*place, Fate::Left, "other constraints keep these two together");
+                    }
+                    (None, _) | (_, None) if score.abs() != INFINITY => {
+                        let text =
+                            "one of the two is in no group: a [[group.track]] weighs whether a service runs on a node";
+                        ledger.note(*place, Fate::Left, text);
+                    }
                     _ => {}
                 }
             }
-            Constraint::Order { place, first, then } => {
+            Constraint::Order { place, first, then, optional } => {
                 let Some((first, then)) = index.both(*place, first, then, ledger) else { continue };
                 match (bundle_of(first), bundle_of(then)) {
+                    (Some(a), Some(b)) if *optional && a == b => {
+                        let text = "only a wish, within one group: its resources start in the order of their sections";
+                        ledger.note(*place, Fate::Left, text);
+                    }
+                    (Some(a), Some(b)) if *optional => {
+                        bundles[b].prefer_after.insert(a);
+                    }
                     (Some(a), Some(b)) if a == b => edges.entry(a).or_default().push((first, then, *place)),
                     (Some(a), Some(b)) if reaches(&bundles, a, b) => {
                         ledger.note(*place, Fate::Left, "these wait for one another in a circle already");

@@ -20,8 +20,8 @@ pub(super) enum Constraint {
     Colocation { place: Place, resource: String, with: String, score: i64, promoted: bool },
     /// It is where an agent that pings reaches its hosts.
     Reach { place: Place, resource: String },
-    /// The second is started once the first runs.
-    Order { place: Place, first: String, then: String },
+    /// The second is started once the first runs; if that is optional, only where both are being started.
+    Order { place: Place, first: String, then: String, optional: bool },
 }
 
 /// A score: a number, or an infinity.
@@ -145,13 +145,13 @@ fn colocation(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Cons
 fn order(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constraint>, ledger: &mut Ledger) {
     let kind = node.attribute("kind").unwrap_or("Mandatory");
     let optional = kind != "Mandatory" || node.attribute("score").and_then(score) == Some(0);
-    if optional {
-        let text = "an order that is only a wish has no counterpart: each group starts as soon as it can";
+    if kind == "Serialize" {
+        let text = "taking turns has no counterpart but `starts_at_once`, which counts for all groups of a node";
         lines.all(node, Fate::Left, text, ledger);
         return;
     }
     let mut pair = |first: &str, then: &str| {
-        to.push(Constraint::Order { place, first: first.to_owned(), then: then.to_owned() });
+        to.push(Constraint::Order { place, first: first.to_owned(), then: then.to_owned(), optional });
     };
     if let (Some(first), Some(then)) = (node.attribute("first"), node.attribute("then")) {
         // What stops first was started last.

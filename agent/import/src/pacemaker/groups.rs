@@ -104,10 +104,19 @@ pub(super) fn translate(
             of.iter().filter(|other| !empty(&groups[**other])).map(|other| named[*other].clone()).collect()
         };
         let mut group = groups[number].clone();
-        for (key, names) in [("after", others(&bundle.after)), ("apart", others(&bundle.apart))] {
+        for (key, names) in [
+            ("after", others(&bundle.after)),
+            ("apart", others(&bundle.apart)),
+            ("prefer_after", others(&bundle.prefer_after)),
+        ] {
             if !names.is_empty() {
                 group.own = group.own.with(key, names);
             }
+        }
+        let wished = bundle.prefer_with.iter().filter(|(other, _)| !empty(&groups[**other]));
+        let wished: Vec<_> = wished.map(|(other, score)| (named[*other].clone(), (*score).into())).collect();
+        if !wished.is_empty() {
+            group.own = group.own.with("prefer_with", Value::Table(wished));
         }
         let mut remarks: Vec<String> =
             bundle.units.iter().flat_map(|unit| ledger.remarks(units[*unit].place, units[*unit].end)).collect();
@@ -221,6 +230,9 @@ fn place(cluster: &Cluster, bundle: &Bundle, units: &[Unit], group: &mut Group, 
         let by_node =
             scores.iter().filter(|(_, score)| *score != 0).map(|(name, score)| (name.clone(), (*score).into()));
         own = own.with("prefer", Value::Table(by_node.collect()));
+    }
+    let lead = lead + bundle.prefer_with.values().map(|score| score.abs()).sum::<i64>();
+    if lead > 0 {
         let old = cluster.property("default-resource-stickiness").and_then(super::constraints::score).unwrap_or(0);
         // Each resource of a group holds it in place.
         let stickiness: i64 = meta("resource-stickiness").filter_map(|text| super::constraints::score(text)).sum();

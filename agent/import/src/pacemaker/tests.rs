@@ -94,11 +94,12 @@ fn places_and_wishes_are_told_apart() {
                        <rsc_order id='o1' first='one' then='two' kind='Optional'/>\n\
                        <rsc_order id='o2' first='one' then='three'/><rsc_order id='o3' first='three' then='one'/>";
     let (groups, report) = groups(&cib(&resources, constraints));
-    let first = "name = 'one'\nprefer = { a = 50 }\nstickiness = 0\nfailback = true\napart = ['three']\n[[vip]]\naddress = '192.0.2.1/24'";
+    let first = "name = 'one'\nprefer = { a = 50 }\nstickiness = 0\nfailback = true\napart = ['three']\nprefer_with = { two = 20 }\n[[vip]]\naddress = '192.0.2.1/24'";
     assert_eq!(groups[0], toml(first), "{report}");
     assert_eq!(groups[1]["nodes"], Value::Array(vec!["b".into()]));
+    assert_eq!(groups[1]["prefer_after"], Value::Array(vec!["one".into()]));
     assert_eq!(groups[2]["after"], Value::Array(vec!["one".into()]));
-    for told in ["left behind by an order to move", "a wish to be together", "only a wish", "in a circle"] {
+    for told in ["left behind by an order to move", "in a circle"] {
         assert!(report.contains(told), "{told}: {report}");
     }
 }

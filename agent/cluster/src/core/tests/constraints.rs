@@ -54,6 +54,20 @@ fn since_of(lab: &Lab, name: &str) -> Index {
 }
 
 #[test]
+fn a_group_waits_for_one_that_it_prefers_to_come_after_unless_that_cannot_run() {
+    let groups = || {
+        let wish = Constraints { prefer_after: names(&["db"]), ..Constraints::default() };
+        vec![group("app", wish), group("db", Constraints::default())]
+    };
+    let lab = settled(groups());
+    assert!(since_of(&lab, "db") < since_of(&lab, "app"));
+    let mut lab = Lab::with(&PAIR, groups(), 0);
+    [v(1), v(2)].iter().for_each(|n| _ = lab.host(*n).failing.insert(id("db")));
+    lab.until(6_000, "app has an owner", |l| owner(l, "app").is_some());
+    lab.assert_safe();
+}
+
+#[test]
 fn a_group_starts_once_what_it_comes_after_runs() {
     // The names are against the order.
     let mut lab = Lab::with(&PAIR, vec![group("app", after(&["db"])), group("db", Constraints::default())], 0);

@@ -100,6 +100,8 @@ impl WorkingPlan<'_> {
                 used = if takes_room { used } else { used.plus(group.constraints.needs) };
                 let checks = group.checks.get(&node).copied().unwrap_or(0);
                 trial.score += group.scores.get(&node).copied().unwrap_or(0) + checks;
+                let neighbours = net.prefer_with[m].iter().filter(|(other, _)| self.at[*other] == Some(node));
+                trial.score += neighbours.map(|(_, score)| score).sum::<i64>();
                 trial.checks += checks;
                 trial.promotion += group.promotion.get(&node).copied().unwrap_or(0);
                 let unready = |why: &Vec<Unfit>| why.contains(&Unfit::Unready);
