@@ -8,6 +8,8 @@ mod bpf;
 mod build_times;
 mod chaos;
 mod demo;
+#[cfg(test)]
+mod features;
 mod fuzz;
 mod package;
 mod run;
