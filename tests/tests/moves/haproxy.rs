@@ -49,6 +49,7 @@ fn a_killed_haproxy_makes_the_other_node_serve() -> Result<()> {
     let report = load.report(killed, clock::now())?;
     eprintln!("{report}");
     ensure!(report.lost() >= spec.kept as u64, "connections to a dead process survived? {report}");
+    forgive(&stage)?;
     // It was started anew where it died, and is ready to take over again.
     ensure!(stage.steady(LIMIT)? == 1 - owner);
     stage.one_owner_at_a_time()
@@ -57,8 +58,6 @@ fn a_killed_haproxy_makes_the_other_node_serve() -> Result<()> {
 /// Kills the owner's HAProxy, and waits until the other node has the group and nothing of it is left where it was.
 fn kill(stage: &mut Stage) -> Result<()> {
     let owner = stage.steady(LIMIT)?;
-    // The node that gave the group up refuses it for half a minute.
-    Baton::command(&stage.lab, desk(stage)?, &["group", "cleanup", GROUP])?;
     kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
     wait::until(LIMIT, "the other node to own the group", || {
         thread::sleep(Duration::from_millis(20));
@@ -69,7 +68,13 @@ fn kill(stage: &mut Stage) -> Result<()> {
         thread::sleep(Duration::from_millis(20));
         let vips: BTreeSet<_> = Lab::vips().into_iter().collect();
         Ok(ns.run(move || Sockets::open()?.alive(&vips))?? == 0)
-    })
+    })?;
+    forgive(stage)
+}
+
+/// The node that gave the group up would refuse it for half a minute.
+fn forgive(stage: &Stage) -> Result<()> {
+    Baton::command(&stage.lab, desk(stage)?, &["group", "cleanup", GROUP]).map(drop)
 }
 
 /// The gate holds what the kernel sends when a process dies, so its sockets wait for an answer for minutes. Once the group is back,

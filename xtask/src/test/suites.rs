@@ -31,6 +31,14 @@ const OCCASIONAL: &[Occasional] = &[
         of: &["agent/resources/src/process", "agent/resources/src/ocf", "agent/resources/src/filesystem", "config"],
     },
     Occasional { tests: "chaos::", of: &["agent/src", "agent/quorum", "agent/backplane", "tests/src/chaos"] },
+    Occasional {
+        tests: "moves::unit::",
+        of: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"],
+    },
+    Occasional { tests: "moves::nat::", of: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains.rs"] },
+    // That forgeries move nothing is tested always; this one is about memory and time.
+    Occasional { tests: "cluster::attack::a_minute", of: &["agent-ebpf", "agent/backplane"] },
+    Occasional { tests: "cluster::dashboard::", of: &["agent/telemetry", "agent/src/status", "config"] },
     Occasional { tests: "keepalived::", of: &["tests/src/keepalived.rs"] },
     Occasional { tests: "pacemaker::", of: &["tests/src/pacemaker"] },
     // An agent of the first release is built for it.
