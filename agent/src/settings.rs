@@ -55,11 +55,16 @@ pub(super) fn of(
 }
 
 /// The nodes with which `baton check` would let this machine be one of two.
-fn pairs_with(config: &Config) -> Vec<VoterId> {
+fn pairs_with(config: &Config) -> u16 {
     let shared = &config.shared;
     if shared.groups.values().any(|group| group.fence.contains(&Fence::Watchdog)) {
-        return Vec::new();
+        return 0;
     }
     let is_switched = |node: &VoterId| shared.fence_devices.iter().any(|device| device.nodes.contains_key(node));
-    shared.voters.keys().copied().filter(|node| *node != config.this.id && is_switched(node)).collect()
+    shared
+        .voters
+        .keys()
+        .copied()
+        .filter(|node| *node != config.this.id && is_switched(node))
+        .fold(0, |mask, node| mask | node.bit())
 }

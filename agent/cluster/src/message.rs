@@ -90,8 +90,12 @@ pub struct Report {
     #[serde(default)]
     pub keys: Vec<u32>,
     /// See [`crate::settings::Settings::pairs_with`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pairs_with: Vec<VoterId>,
+    #[serde(default, skip_serializing_if = "is_nobody")]
+    pub pairs_with: u16,
+}
+
+fn is_nobody(mask: &u16) -> bool {
+    *mask == 0
 }
 
 impl Report {

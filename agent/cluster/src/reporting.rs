@@ -72,7 +72,7 @@ pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &
         cannot_stop: if is_node { transitions.cannot_stop() } else { Vec::new() },
         disk_hangs: situation.view.disk_hangs,
         keys: situation.settings.keys.clone(),
-        pairs_with: situation.settings.pairs_with.clone(),
+        pairs_with: situation.settings.pairs_with,
     }
 }
 

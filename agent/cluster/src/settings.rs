@@ -45,7 +45,8 @@ pub struct Settings {
     /// Set where the cluster is two machines without an arbiter (rule 12).
     pub pair: Option<PairSettings>,
     /// The nodes with which this machine could be such a pair: it can switch them off, and no group counts on a watchdog.
-    pub pairs_with: Vec<VoterId>,
+    /// As [`VoterId::bit`]s.
+    pub pairs_with: u16,
     /// All off in the agent.
     pub mutations: Mutations,
 }

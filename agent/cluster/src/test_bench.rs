@@ -63,7 +63,7 @@ impl Bench {
         let settings = Settings {
             keys: Vec::new(),
             pair: None,
-            pairs_with: Vec::new(),
+            pairs_with: 0,
             me,
             role,
             voters,

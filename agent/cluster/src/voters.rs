@@ -164,7 +164,7 @@ fn check_vacating(situation: &Situation<'_>, voter: VoterId, [a, b]: [VoterId; 2
         let Some(report) = situation.report(node).filter(|r| r.ready && situation.heard(node)) else {
             return refuse(format!("and voter {node} is down; start it, or use `baton voter replace`"));
         };
-        if !report.pairs_with.contains(&other) {
+        if report.pairs_with & other.bit() == 0 {
             return refuse(format!(
                 "and voter {node} has no fence device for voter {other}, or a group that is fenced by the watchdog; see \
                  docs/two-machines.md, add a voter first, or use `baton voter replace`"

@@ -258,12 +258,7 @@ impl World {
             incarnation: machine.disk.incarnation,
             adopted,
             pair: self.pair.as_ref().filter(|_| machine.id != THIRD).map(|pair| pair.settings(machine.id)),
-            pairs_with: self
-                .pair
-                .iter()
-                .filter(|_| machine.id != THIRD)
-                .map(|_| crate::pair::other(machine.id))
-                .collect(),
+            pairs_with: if self.pair.is_some() { crate::pair::other(machine.id).bit() } else { 0 },
             mutations: mutation.map(Mutation::switches).unwrap_or_default(),
         };
         let raft = Raft::new(machine.id, &voters, self.raft_lease_ns, &machine.disk.durable);

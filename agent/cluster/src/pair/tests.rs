@@ -31,7 +31,7 @@ fn bench(me: VoterId) -> Bench {
         adopted: BTreeMap::new(),
         keys: Vec::new(),
         pair: Some(PairSettings { other, fence_ns: FENCE, patience_ns: PATIENCE }),
-        pairs_with: vec![other],
+        pairs_with: other.bit(),
         mutations: Default::default(),
     });
     let web = GroupId::new("web");

@@ -107,7 +107,7 @@ impl Lab {
             incarnation,
             adopted,
             pair: None,
-            pairs_with: Vec::new(),
+            pairs_with: 0,
             mutations,
         };
         let mut lab = Self {
