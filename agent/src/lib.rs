@@ -67,7 +67,7 @@ use baton_resources::{
     ocf::tools,
     vip,
 };
-use baton_telemetry::{history::History, recorder::Recorder};
+use baton_telemetry::{history::History, log, recorder::Recorder};
 
 /// Runs the agent until SIGTERM or SIGINT, or until it cannot go on.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -82,6 +82,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let hurry = config.this.realtime.then(Hurry::begin).transpose()?;
     panics::end_the_process();
     privileges::drop_unneeded(&config);
+    log::detach(config.this.realtime).context("cannot start the thread that writes the log lines")?;
     // Before anything in the kernel is touched: a second agent would close the gates of the one that runs.
     let _only = instance_lock::take(&config.this.data_dir)?;
     rcu::clean_up();

@@ -126,6 +126,7 @@ impl Program {
         if let Err(error) = early_reload::hold() {
             warn!(%error, "a reload that comes while the agent starts will end it");
         }
+        baton_telemetry::log::flush();
         let attempt = || Command::new(&self.path).arg0(&self.name).args(&self.arguments).exec();
         let mut error = attempt();
         for _ in 0..EXECUTE_TRIES {

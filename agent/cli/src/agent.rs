@@ -42,6 +42,8 @@ pub(super) fn run(args: &Args, file: Option<&Path>, start_agent: StartAgent) -> 
         "Baton {} starts",
         env!("CARGO_PKG_VERSION")
     );
-    start_agent(config).map_err(Failure::Agent)?;
+    let ended = start_agent(config);
+    log::flush();
+    ended.map_err(Failure::Agent)?;
     Ok(Exit::Done)
 }

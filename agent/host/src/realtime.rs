@@ -14,6 +14,8 @@ pub const CORE_PRIORITY: i32 = 50;
 pub const WORKER_PRIORITY: i32 = 49;
 /// SCHED_FIFO priority of the main thread while the agent starts: above all ordinary work, below all that keeps time.
 const START_PRIORITY: i32 = 1;
+/// SCHED_FIFO priority of the thread that writes log lines: the journal stamps a line when it gets it.
+pub const STDERR_PRIORITY: i32 = 2;
 
 /// Why realtime could not be had.
 #[derive(Debug, Error)]
