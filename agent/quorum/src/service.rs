@@ -17,7 +17,7 @@ use super::{
     members::Members,
     seat::{Seat, may_append},
     state_machine::{Keeper, Shared},
-    types::{Raft, Snapshot},
+    types::{LogId, Raft, Snapshot},
     wire::{self, Append, Proposed, RequestVote, WhoAmI, WouldVote, YouAre, method},
 };
 use baton_backplane::channel::Handler;
@@ -83,6 +83,11 @@ impl Service {
         match method {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;
+                let applied = raft.metrics().borrow().last_applied;
+                if let Some(commit) = commit_alone(&request, applied) {
+                    // What is wrong with it is wrong with the whole request too, whose answer says so.
+                    raft.append_entries(commit).await.map_err(|error| error.to_string())?;
+                }
                 let reply = raft.append_entries(request).await.map_err(|error| error.to_string())?;
                 wire::encode(&reply).map_err(text)
             }
@@ -135,6 +140,15 @@ impl Service {
         });
         newest
     }
+}
+
+/// The same request without its entries, where it also says that earlier ones are committed: a heartbeat that the leader might have sent.
+///
+/// openraft applies nothing before a request's entries are on disk. A new owner would wait for the write of whatever follows its takeover.
+fn commit_alone(request: &Append, applied: Option<LogId>) -> Option<Append> {
+    let Append { vote, prev_log_id, leader_commit, .. } = *request;
+    let is_news = !request.entries.is_empty() && leader_commit.min(prev_log_id) > applied;
+    is_news.then(|| Append { vote, prev_log_id, entries: Vec::new(), leader_commit })
 }
 
 /// Appends an entry here, if this voter leads.
