@@ -35,7 +35,9 @@ impl Driver {
             Command::SetElectorate(electorate) => {
                 let voters = (1..=VoterId::MAX).map(VoterId).filter(|voter| electorate.voters & voter.bit() != 0);
                 let names: Vec<String> = voters.map(|v| self.facts.config.shared.name_of(v).to_string()).collect();
-                if electorate.others_needed() == Some(0) {
+                if names.is_empty() {
+                    info!("this machine has no vote, and so no lease");
+                } else if electorate.others_needed() == Some(0) {
                     info!(
                         "this machine serves for {} after each of its own heartbeats",
                         duration::show(electorate.lease_ns)

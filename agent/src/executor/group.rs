@@ -336,6 +336,10 @@ impl Group {
         if schedule.due().is_none() {
             self.schedule = None;
         }
+        // The gate would drop the frames, which the kernel reports as a full queue. All is announced again when the lease is back.
+        if !(self.shared.leased)() {
+            return;
+        }
         for error in each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await {
             warn!(group = %self.id, %error, "the group could not be announced");
         }
