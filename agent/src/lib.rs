@@ -100,6 +100,10 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         warn!(%error, "OCF agents will not find what they call of Pacemaker's");
     }
     let (kernel, held, slots) = kernel_side::take(&config, incarnation, &interfaces, &aside, vip_history.rows())?;
+    if config.this.realtime {
+        // The loader has read the kernel's types, megabytes of them.
+        realtime::trim_locked_memory()?;
+    }
     vip_history.note(&config, slots.rows(), &aside, false)();
     early_reload::listen().context("cannot listen for SIGHUP")?;
     let kernel = Arc::new(kernel);

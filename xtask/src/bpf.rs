@@ -128,6 +128,8 @@ fn compile() -> Result<Vec<u8>> {
     cargo
         .current_dir(root().join("agent-ebpf"))
         .args(["--release", "--bin", OBJECT, "--features", "programs", "--target", TARGET])
+        // However the agent is optimised: bpf-linker does that for the programs, and old verifiers were tried with what it makes.
+        .args(["--config", "profile.release.lto=false", "--config", "profile.release.codegen-units=16"])
         .arg("--target-dir")
         .arg(&target)
         // aya-ebpf and our atomics need inline assembly on the BPF target, which is not stable yet.

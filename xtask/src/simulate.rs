@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::{
-    run::{become_it, cargo, run, target_folder},
+    run::{become_it, cargo, release_folder, run},
     setup,
 };
 
@@ -29,8 +29,8 @@ pub struct Arguments {
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
     setup::ensure()?;
-    run(cargo().args(["build", "--profile", "simulation", "--package", "baton-simulation"]))?;
-    let mut command = Command::new(target_folder().join("simulation/baton-simulate"));
+    run(cargo().args(["build", "--release", "--package", "baton-simulation"]))?;
+    let mut command = Command::new(release_folder().join("baton-simulate"));
     for (name, value) in
         [("--seeds", arguments.seeds), ("--from", arguments.from), ("--voters", arguments.voters.into())]
     {

@@ -89,6 +89,17 @@ pub fn lock_memory() -> Result<(), RealtimeError> {
     if answer == 0 { Ok(()) } else { Err(RealtimeError::Lock(io::Error::last_os_error())) }
 }
 
+/// Gives memory back that was used once and is free. Locked pages would stay for good, so the lock is lifted for that moment.
+pub fn trim_locked_memory() -> Result<(), RealtimeError> {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: neither call takes a pointer, or changes memory that is in use.
+    unsafe {
+        libc::munlockall();
+        libc::malloc_trim(0);
+    }
+    lock_memory()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
