@@ -134,6 +134,8 @@ pub(super) struct Pairing {
     failed: Option<String>,
     pause: Nanos,
     try_at: Nanos,
+    /// By when a seat that is being taken is this machine's, unless it has been lost again.
+    seated_by: Nanos,
     permit_at: Nanos,
     asked_at: Option<Nanos>,
     /// When the other's power is switched on, unless it comes back.
@@ -219,11 +221,18 @@ impl Pairing {
             self.missed_since.get_or_insert(situation.now);
         }
         if let Attempt::Fenced(number, incarnation, forced) = self.attempt {
-            self.attempt = Attempt::Taking(number, forced);
+            (self.attempt, self.seated_by) = (Attempt::Taking(number, forced), situation.now + RETRY_MIN);
             out.push(Command::Pair(PairCommand::TakeSeat(number, incarnation, forced)));
             return;
         }
         let seat = &situation.view.seat;
+        if matches!(self.attempt, Attempt::Taking(_, false)) && !seat.mine {
+            out.wake_at(self.seated_by);
+            if situation.now >= self.seated_by {
+                // The other came back before this machine was elected. The next time that it is missed takes a fence of its own.
+                self.attempt = Attempt::None;
+            }
+        }
         match situation.state.alone {
             Some(alone) if alone.node == situation.me() => self.while_alone(situation, pair.other, out),
             _ if seat.mine => {
@@ -231,6 +240,9 @@ impl Pairing {
                 if situation.leads() && seat.alone != Some(situation.me()) {
                     let forced = matches!(self.attempt, Attempt::Taking(_, true));
                     out.propose(alone(situation.me(), pair.other, seat.other_start, false, forced));
+                } else if seat.third == ThirdVote::Both {
+                    // If the third machine's log is longer, nobody is elected before the other is back.
+                    self.wait_for_other(situation, out);
                 }
             }
             // Until both are a pair again this machine follows, and decides nothing.

@@ -96,12 +96,26 @@ impl Seat {
     }
 
     /// Lets a request in; `None` while nothing is taken from the other. `votes`: it asks for a vote.
-    pub async fn let_in(&self, from: VoterId, votes: bool) -> Option<RwLockReadGuard<'_, ()>> {
+    ///
+    /// `yields`: the seat may not be enough to elect this machine. Then a word of the other makes it forget its fence, as the end of its agent
+    /// would, and the two elect the one with the longer log.
+    pub async fn let_in(
+        &self,
+        from: VoterId,
+        votes: bool,
+        yields: impl FnOnce() -> bool,
+    ) -> Option<RwLockReadGuard<'_, ()>> {
         let inside = self.door.read().await;
         // Until `alone` is in the log here, an entry of the other could be committed before it.
         let seating = self.seating();
         let shut = self.is_mine_by(&seating) && (votes || seating.alone() != Some(self.me));
-        (Some(from) != seating.partner(self.me) || !shut).then_some(inside)
+        if shut && Some(from) == seating.partner(self.me) {
+            if !yields() {
+                return None;
+            }
+            *self.taking() = None;
+        }
+        Some(inside)
     }
 
     /// Takes the seat after the other was fenced. `incarnation` is its last start by the log here when its device was asked.

@@ -17,13 +17,14 @@ use super::{
     members::Members,
     seat::{Seat, may_append},
     state_machine::{Keeper, Shared},
-    types::{LogId, Raft, Snapshot},
+    types::{LogId, Raft, Snapshot, node_id},
     wire::{self, Append, Proposed, RequestVote, WhoAmI, WouldVote, YouAre, method},
 };
 use baton_backplane::channel::Handler;
 use baton_cluster::{
     entry::Entry,
     ids::{Incarnation, VoterId},
+    pair::ThirdVote,
 };
 
 /// What the answers are made from.
@@ -78,8 +79,16 @@ impl Service {
         }
         let raft = self.raft.get().ok_or("this voter is starting")?;
         let votes = matches!(method, method::VOTE | method::WOULD_VOTE);
-        let _inside =
-            self.seat.let_in(peer, votes).await.ok_or("this machine has fenced the other one, and goes on alone")?;
+        // A third machine that comes or goes has a vote too, and refuses it where its log is longer.
+        let yields = || {
+            let leads = raft.metrics().borrow().current_leader == Some(node_id(self.me));
+            !leads && Members::of(raft).third_vote() != ThirdVote::Seat
+        };
+        let _inside = self
+            .seat
+            .let_in(peer, votes, yields)
+            .await
+            .ok_or("this machine has fenced the other one, and goes on alone")?;
         match method {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;

@@ -213,6 +213,7 @@ impl Raft {
 
     /// A message arrived.
     pub fn message(&mut self, now: Nanos, from: VoterId, message: RaftMessage) {
+        self.yield_to(from);
         if self.is_shut(from) {
             return;
         }

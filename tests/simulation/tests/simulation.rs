@@ -72,6 +72,14 @@ fn whoever_has_taken_the_seat_waits_for_no_other_leader() {
     assert_eq!(run(14_766, &Options::new(2)).violation, None);
 }
 
+/// One had taken the seat while the third machine came or went, whose log was longer, and shut the other out.
+#[test]
+fn whoever_cannot_be_elected_with_the_seat_lets_the_other_in() {
+    for seed in [10_343, 15_023, 15_151] {
+        assert_eq!(run(seed, &Options::new(2)).violation, None);
+    }
+}
+
 /// It was cut off, with a database that an agent before it had started, and fed the watchdog as if nothing ran.
 #[test]
 fn an_agent_that_has_just_started_does_not_keep_a_lost_node_alive() {
@@ -176,7 +184,7 @@ mutations! {
     answer_from_state: 3 voters, 3000 seeds from 1;
     skip_outdate_index: 3 voters, 4000 seeds from 1100;
     fence_unpermitted: 2 voters, 500 seeds from 1;
-    permit_unstarted: 2 voters, 6000 seeds from 1400;
+    permit_unstarted: 2 voters, 6000 seeds from 4000;
     commits_alone: 2 voters, 20 seeds from 1;
     fence_unverified: 2 voters, 600 seeds from 1000;
     take_void: 2 voters, 1500 seeds from 1200;

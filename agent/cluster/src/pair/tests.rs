@@ -76,6 +76,20 @@ fn an_owner_whose_replicated_disk_is_frozen_waits_for_no_agent() {
 }
 
 #[test]
+fn who_is_not_elected_with_the_seat_switches_the_other_on_and_may_fence_it_again() {
+    let mut bench = bench(A);
+    bench.beating.clear();
+    assert_eq!(after(&mut bench, PATIENCE + SECOND), [PairCommand::Fence(1)]);
+    bench.core.on_power_off(bench.now, 1, Ok(()));
+    bench.settle();
+    let before = bench.view.seat;
+    bench.view.seat = SeatView { mine: true, third: ThirdVote::Both, ..before };
+    assert_eq!(after(&mut bench, SWITCH_ON + SECOND), [PairCommand::SwitchOn]);
+    bench.view.seat = before;
+    assert_eq!(after(&mut bench, SECOND), [PairCommand::Fence(2)]);
+}
+
+#[test]
 fn an_owner_that_misses_the_other_fences_it_and_takes_the_seat() {
     let mut bench = bench(A);
     bench.beating.clear();

@@ -141,6 +141,34 @@ async fn a_third_machine_takes_the_place_of_the_seat() {
 }
 
 #[tokio::test]
+async fn who_has_fenced_and_is_behind_the_third_machine_lets_the_other_in_again() {
+    let mut cluster = pair().await;
+    cluster.voters.push(VoterId(3));
+    cluster.two_nodes = false;
+    for id in [1, 2] {
+        cluster.stop(id).await;
+        cluster.restart(id).await;
+    }
+    cluster.elect(2).await;
+    cluster.restart(3).await;
+    cluster.follow_with(2, &[1, 2, 3], false).await;
+    cluster.applied(1, cluster.voter(2).quorum.state().1).await;
+    cluster.stop(1).await;
+    assert!(commits(&cluster, 2, group("ahead")).await);
+    let last = cluster.voter(2).quorum.state().1;
+    cluster.stop(2).await;
+
+    cluster.restart(1).await;
+    let quorum = &cluster.voter(1).quorum;
+    quorum.take_seat(TWO, quorum.seating().start(TWO), false).await.expect("taken");
+    assert!(quorum.elect().await.is_err());
+    cluster.restart(2).await;
+    cluster.elect(2).await;
+    cluster.applied(1, last).await;
+    assert!(!cluster.voter(1).quorum.has_seat());
+}
+
+#[tokio::test]
 async fn who_is_alone_says_so_in_its_own_log_first() {
     let cluster = pair().await;
     let started = cluster.voter(1).channel.own_incarnation();

@@ -3,6 +3,7 @@
 use baton_cluster::{
     entry::Entry,
     ids::{Incarnation, Index, VoterId},
+    pair::ThirdVote,
     state::Seating,
 };
 
@@ -74,6 +75,21 @@ impl Raft {
         self.seat.is_some() && machine == other(self.me)
     }
 
+    /// Whether the seat may not be enough to elect this machine, since a third one votes too.
+    fn yields(&self) -> bool {
+        self.leader != Some(self.me) && self.third() != ThirdVote::Seat
+    }
+
+    /// A word of the other ends the taking of such a seat.
+    pub(super) fn yield_to(&mut self, from: VoterId) {
+        if self.is_shut(from)
+            && self.yields()
+            && let Some(seat) = &mut self.seat
+        {
+            seat.taking = None;
+        }
+    }
+
     /// Whether nothing is taken from a machine before `alone` is in the log.
     pub(super) fn is_shut(&self, from: VoterId) -> bool {
         self.is_partner(from) && self.seat.as_ref().is_some_and(|seat| seat.taking.is_some())
@@ -81,6 +97,6 @@ impl Raft {
 
     /// Whether this machine is alone, so that the other elects nobody.
     pub(super) fn is_alone(&self) -> bool {
-        self.seating().is_some_and(|seating| seating.alone() == Some(self.me))
+        self.seating().is_some_and(|seating| seating.alone() == Some(self.me)) && !self.yields()
     }
 }
