@@ -21,9 +21,9 @@ use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// What the issue of the main job asks for at `quick`.
-const CPU_TARGET_PERCENT: f64 = 2.0;
-const RESIDENT_TARGET_MIB: f64 = 32.0;
+/// The targets at `quick`.
+const CPU_TARGET_PERCENT: f64 = 1.5;
+const RESIDENT_TARGET_MIB: f64 = 20.0;
 
 /// Options of `idle`.
 #[derive(clap::Args)]
