@@ -25,7 +25,7 @@ use baton_api::{
 };
 use baton_config::{self as config, AlertKind, AlertTo};
 use baton_host::process::Ended;
-use baton_resources::call::Caller;
+use baton_resources::program_call::Caller;
 
 /// An agent that has only just started knows little of the others.
 const SETTLING: Duration = Duration::from_secs(5);
@@ -65,10 +65,10 @@ pub(super) async fn follow(handle: Arc<Handle>) {
             }
         };
         let names = (handle.config.shared.name.clone(), this.name.to_string());
-        let teller = Teller { number: number + 1, config: alert.clone(), way, record: file("told"), names };
-        let told = teller.recorded();
-        known.extend(told.iter().map(|(labels, fired)| (labels.clone(), (None, fired.since_ns))));
-        tokio::spawn(teller.run(told, sender.subscribe()));
+        let alert_sender = AlertSender { number: number + 1, config: alert.clone(), way, record: file("told"), names };
+        let sent = alert_sender.recorded();
+        known.extend(sent.iter().map(|(labels, fired)| (labels.clone(), (None, fired.since_ns))));
+        tokio::spawn(alert_sender.run(sent, sender.subscribe()));
     }
     sleep(SETTLING).await;
     loop {
@@ -96,7 +96,7 @@ enum Way {
 }
 
 /// One who is told.
-struct Teller {
+struct AlertSender {
     number: usize,
     config: config::Alert,
     way: Way,
@@ -105,14 +105,14 @@ struct Teller {
     names: (String, String),
 }
 
-impl Teller {
-    async fn run(self, mut told: Firing, mut news: watch::Receiver<Arc<Vec<(AlertKind, Fired)>>>) {
+impl AlertSender {
+    async fn run(self, mut sent: Firing, mut news: watch::Receiver<Arc<Vec<(AlertKind, Fired)>>>) {
         let mut last = Instant::now();
         while news.changed().await.is_ok() {
             let mine = wanted(&news.borrow_and_update(), &self.config.on);
             let over: Vec<Fired> =
-                told.iter().filter(|(labels, _)| !mine.contains_key(*labels)).map(|(_, f)| f.clone()).collect();
-            let new = mine.keys().any(|labels| !told.contains_key(labels));
+                sent.iter().filter(|(labels, _)| !mine.contains_key(*labels)).map(|(_, f)| f.clone()).collect();
+            let new = mine.keys().any(|labels| !sent.contains_key(labels));
             let repeats = matches!(self.way, Way::Post(_)) && !mine.is_empty() && last.elapsed() >= REPEAT;
             if !new && over.is_empty() && !repeats {
                 continue;
@@ -123,8 +123,8 @@ impl Teller {
                     if new || !over.is_empty() {
                         info!(alert = self.number, goes_on = mine.len(), over = over.len(), "sent");
                     }
-                    told = mine;
-                    self.remember(&told);
+                    sent = mine;
+                    self.remember(&sent);
                 }
                 Ok(Err(error)) => warn!(alert = self.number, error, "it could not be sent, and is tried again"),
                 Err(_late) => warn!(alert = self.number, "it took longer than 30 s, and is tried again"),
@@ -178,8 +178,8 @@ impl Teller {
         known.unwrap_or_default().into_iter().map(|f| (f.alert.labels.clone(), f)).collect()
     }
 
-    fn remember(&self, told: &Firing) {
-        let text = serde_json::to_vec(&told.values().collect::<Vec<_>>()).unwrap_or_default();
+    fn remember(&self, sent: &Firing) {
+        let text = serde_json::to_vec(&sent.values().collect::<Vec<_>>()).unwrap_or_default();
         if let Err(error) = fs::write(&self.record, text) {
             warn!(record = %self.record.display(), %error, "what was told cannot be remembered: a restart tells it again");
         }

@@ -13,10 +13,9 @@ use super::{
     restart::Wanted,
 };
 use baton_api::{
-    Backend, OrderError,
-    mend::Mend,
-    outlook,
+    Backend, OrderError, outlook,
     protocol::ErrorKind,
+    resource_order::ResourceOrder,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
@@ -245,8 +244,8 @@ impl Backend for Handle {
         }
     }
 
-    async fn mend(&self, mend: Mend) -> Result<String, OrderError> {
-        match timeout(ANSWER_TIME, self.ask(|reply| Request::Mend(mend, reply))).await {
+    async fn resource_order(&self, resource_order: ResourceOrder) -> Result<String, OrderError> {
+        match timeout(ANSWER_TIME, self.ask(|reply| Request::ResourceOrder(resource_order, reply))).await {
             Ok(answer) => answer.map_err(|message| OrderError { kind: ErrorKind::Refused, message }),
             Err(_late) => Err(late()),
         }

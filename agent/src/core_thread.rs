@@ -19,15 +19,15 @@ use tracing::{error, info, warn};
 use super::{
     drains::Drains,
     driver::{self, Driver, Ended},
-    executor::{Executor, Surroundings},
+    executor::{Executor, ExecutorContext},
+    fence_permission::Permission,
     first_packet,
     inputs::{self, Input, Request},
     isolator::Isolator,
+    link_quality::Quality,
     network::Network,
-    peer_message::Board,
-    permission::Permission,
+    peer_message::HandoverInbox,
     planned_moves::Moves,
-    quality::Quality,
     settings,
     slots::Slots,
     stacks,
@@ -69,7 +69,7 @@ pub(super) struct Parts {
     pub(super) interfaces: Interfaces,
     pub(super) kernel: Arc<Kernel>,
     /// The keeper of the agent before, whose gates are kept.
-    pub(super) held: Option<KeeperConnection>,
+    pub(super) keeper: Option<KeeperConnection>,
     pub(super) slots: Slots,
     /// The VIPs that have come from other groups.
     pub(super) withheld_vips: driver::WithheldVips,
@@ -110,7 +110,7 @@ pub(super) fn spawn_core(
 
 /// The core thread's work: heartbeats first, then the channel, raft, and the driver.
 async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
-    let Parts { facts, interfaces, kernel, held, slots, withheld_vips, .. } = parts;
+    let Parts { facts, interfaces, kernel, keeper, slots, withheld_vips, .. } = parts;
     let Parts { pulse: shared, switch, watchdog, recorder, starts, drains, sender, mut inputs, .. } = parts;
     let config = Arc::clone(&facts.config);
     let (me, timing, realtime) = (config.this.id, config.shared.timing, config.this.realtime);
@@ -128,13 +128,13 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     let gated = kernel.gated();
     let network = Network::new(&config, &interfaces, gated.as_deref(), &watch);
     let steering = Steering::find(&config, &interfaces)?;
-    let board = Arc::new(Board::default());
-    let adopted = if held.is_some() { set_gates(&kernel, &slots) } else { BTreeMap::new() };
-    let surroundings = Surroundings {
+    let handovers = Arc::new(HandoverInbox::default());
+    let adopted = if keeper.is_some() { set_gates(&kernel, &slots) } else { BTreeMap::new() };
+    let executor_context = ExecutorContext {
         adopted: adopted.keys().cloned().collect(),
         reports: sender.clone(),
         recorder: recorder.clone(),
-        board: Arc::clone(&board),
+        handovers: Arc::clone(&handovers),
         flows: Arc::new({
             let kernel = Arc::clone(&kernel);
             move |slot| kernel.recent_flows(slot)
@@ -148,8 +148,9 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             move |id, withheld| {
                 let group =
                     config.shared.groups.get(id).ok_or_else(|| format!("the configuration has no group {id}"))?;
-                let held = |vip: &IpAddr| withheld.contains(vip);
-                stacks::addresses(&config, group, kernel.gated().as_deref(), held).map_err(|error| format!("{error:#}"))
+                let is_withheld = |vip: &IpAddr| withheld.contains(vip);
+                stacks::addresses(&config, group, kernel.gated().as_deref(), is_withheld)
+                    .map_err(|error| format!("{error:#}"))
             }
         }),
         starts_at_once: config.this.starts_at_once,
@@ -162,16 +163,16 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     })
     .asking(inputs::asking(sender.clone()))
     .remembering(inputs::remembering(sender.clone()));
-    let (held_vips, exits) = (withheld_vips.held(), kernel.exits());
-    let stacks = stacks::stacks(&config, gated.as_deref(), held_vips, &notifier, exits.as_ref(), (&switch, &watchdog))?;
-    let isolator = Isolator::start(&stacks, &surroundings.adopted)?;
-    let executor = Executor::start(stacks, surroundings)?;
-    let effects = driver::Effects::start(&config, &slots, kernel.tables(), sender.clone())?;
+    let (withheld, exits) = (withheld_vips.withheld(), kernel.exits());
+    let stacks = stacks::stacks(&config, gated.as_deref(), withheld, &notifier, exits.as_ref(), (&switch, &watchdog))?;
+    let isolator = Isolator::start(&stacks, &executor_context.adopted)?;
+    let executor = Executor::start(stacks, executor_context)?;
+    let reachability = driver::Reachability::start(&config, &slots, kernel.tables(), sender.clone())?;
 
-    shared.quiet.store(held.is_some(), Relaxed);
-    if let Some(held) = &held {
+    shared.quiet.store(keeper.is_some(), Relaxed);
+    if let Some(keeper) = &keeper {
         let sender = sender.clone();
-        held.watch(move || drop(sender.send(Input::KeeperGone)))?;
+        keeper.watch(move || drop(sender.send(Input::KeeperGone)))?;
     }
     let port = config.shared.port;
     let sockets = locals.iter().map(|ip| pulse::bind(SocketAddr::new(*ip, port))).collect::<Result<Vec<_>, _>>()?;
@@ -231,8 +232,8 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         started = started => started.map_err(|error| refused::prepare_next(&config, facts.incarnation, error))?,
         () = stop_requested(&mut inputs, &mut early) => {
             kernel.tables().close_gates();
-            if let Some(held) = held {
-                held.end();
+            if let Some(keeper) = keeper {
+                keeper.end();
             }
             return Ok(Ended::Stopped);
         }
@@ -312,25 +313,25 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             pair,
             devices: switch.devices.clone(),
         },
-        lifecycle: driver::Lifecycle::begin(held),
+        lifecycle: driver::Lifecycle::begin(keeper),
         moves: driver::OwnerChanges {
             shown: Moves::default(),
             diverted: BTreeMap::new(),
             drains,
             cleared: BTreeMap::new(),
-            flows_told: BTreeMap::new(),
-            board,
+            flows_received: BTreeMap::new(),
+            handovers,
         },
         waiting: driver::Waiting::default(),
         observed: driver::Observed {
             lease_log: driver::LeaseLog::default(),
             runs: BTreeMap::new(),
-            effects,
+            reachability,
             checks: driver::Checks::new(),
             flapping: BTreeMap::new(),
             stuck: Arc::clone(&switch.stuck),
             watchdog,
-            comparing: driver::Comparing::new(&config.shared),
+            config_drift: driver::ConfigDrift::new(&config.shared),
             starts,
         },
         facts,
@@ -349,8 +350,8 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     {
         warn!(%error, "the next start will not know that this data folder is an old copy");
     }
-    if let Some(held) = driver.lifecycle.held.take() {
-        held.end();
+    if let Some(keeper) = driver.lifecycle.keeper.take() {
+        keeper.end();
     }
     if matches!(ended, Ok(Ended::Stopped)) {
         // The heartbeats end last: until here this voter goes on acknowledging and being seen.

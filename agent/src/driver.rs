@@ -53,16 +53,16 @@ mod view;
 mod wanted;
 mod withheld_vips;
 
-pub use config_drift::Comparing;
+pub use config_drift::ConfigDrift;
 pub use lease_log::LeaseLog;
 pub use newest_start::Starts;
-pub use node_attributes::{Kept, Remembering};
+pub use node_attributes::{AttributeReply, AttributeWrites};
 pub use pair::{Pair, PairReport};
 pub use parts::{Backplane, Gate, Lifecycle, Observed, OwnerChanges, Raft, Waiting};
-pub use reachability::Effects;
-pub use remote_runs::Inquiries;
-pub use resource_orders::{Answer, Mendings};
-pub use storage::{Questions, Told};
+pub use reachability::Reachability;
+pub use remote_runs::RunQueries;
+pub use resource_orders::{Answer, PendingResourceOrders};
+pub use storage::{LogThrottle, Questions};
 pub use track_scores::Checks;
 pub use withheld_vips::WithheldVips;
 
@@ -145,18 +145,18 @@ impl Driver {
                 return Ok(Ended::Restarting);
             }
             self.publish_wanted();
-            self.follow_silence();
-            self.follow_memory();
+            self.update_isolation();
+            self.answer_attribute_writes();
             self.clear_lost();
             let now = clock::now();
-            self.follow_moved(now);
+            self.release_withheld_vips(now);
             self.follow_lease(now);
             self.begin_without_vote(now);
-            self.compare(now);
+            self.compare_configs(now);
             self.follow_members();
-            self.end_mendings(now);
-            self.follow_effects(now);
-            self.end_inquiries(now);
+            self.end_resource_orders(now);
+            self.check_reachability(now);
+            self.end_run_queries(now);
             timer.arm(Some(self.deadline()))?;
             tokio::select! {
                 biased;
@@ -187,7 +187,7 @@ impl Driver {
     }
 
     /// Tells which groups must be silent here, beyond what their gates hold.
-    fn follow_silence(&mut self) {
+    fn update_isolation(&mut self) {
         let held = self.gate.kernel.tables().lease_end() > clock::now();
         // A new agent that was left a lease does not know yet who has what.
         if held && !self.core.is_started() {
@@ -202,8 +202,11 @@ impl Driver {
     fn deadline(&self) -> Nanos {
         let token = clock::now() + self.facts.config.shared.timing.wedge_ns / 4;
         let stop = self.lifecycle.stopping.as_ref().map_or(token, |s| s.deadline);
-        let waits =
-            [self.waiting.mendings.deadline(), self.observed.effects.deadline(), self.waiting.inquiries.deadline()];
+        let waits = [
+            self.waiting.resource_orders.deadline(),
+            self.observed.reachability.deadline(),
+            self.waiting.run_queries.deadline(),
+        ];
         let due = self.core.next_deadline().into_iter().chain(waits.into_iter().flatten());
         due.fold(token.min(stop), Nanos::min)
     }
@@ -259,7 +262,7 @@ impl Driver {
             }
             Input::Network(event) => {
                 self.backplane.steering.note(&event);
-                self.observed.effects.look_again(now, &event);
+                self.observed.reachability.look_again(now, &event);
                 for (device, up) in self.gate.network.note(&event) {
                     info!(device, up, "front link changed");
                 }
@@ -283,7 +286,7 @@ impl Driver {
         match report {
             Report::Started(group, epoch) => {
                 self.core.on_started(now, &group, epoch);
-                self.observed.effects.begin(now, &group, epoch);
+                self.observed.reachability.begin(now, &group, epoch);
                 if let Some(slot) = self.gate.slots.of(&group) {
                     // Nobody follows the starts any more when the process is about to end.
                     self.observed.starts.send(Started { group, slot, epoch }).ok();
@@ -352,12 +355,12 @@ impl Driver {
         match request {
             Request::Order(order, reply) => drop(reply.send(self.core.on_order(now, order))),
             Request::Plan(order, reply) => drop(reply.send(self.plan(now, &order))),
-            Request::Mend(mend, reply) => self.begin_mending(now, &mend, reply),
+            Request::ResourceOrder(resource_order, reply) => self.begin_resource_order(now, &resource_order, reply),
             Request::Ask(group, ask, reply) => self.ask(now, group, ask, reply),
             Request::Vouch(node, forced, reply) => drop(reply.send(self.vouched(now, node, forced))),
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::Remember(what, reply) => self.remember(what, reply),
-            Request::Runs(group, reply) => self.inquire(now, &group, reply),
+            Request::Runs(group, reply) => self.query_runs(now, &group, reply),
             Request::Status(reply) => drop(reply.send(self.status(now))),
             Request::Metrics(reply) => drop(reply.send(self.metrics(now))),
             Request::MayRestart(reply) => drop(reply.send(self.may_restart())),

@@ -23,8 +23,8 @@ use tokio::{
 };
 use tracing::{error, warn};
 
-use super::{inputs::Input, peer_message::Board};
-use baton_cluster::{ids::GroupId, settings::ALONG_AT_ONCE};
+use super::{inputs::Input, peer_message::HandoverInbox};
+use baton_cluster::{ids::GroupId, settings::MIGRATIONS_AT_ONCE};
 use baton_host::realtime;
 use baton_kernel::{Flow, KernelError};
 use baton_resources::vip::Vip;
@@ -65,13 +65,13 @@ pub type Leased = Box<dyn Fn() -> bool + Send>;
 pub type AddressSource = Box<dyn Fn(&GroupId, &BTreeSet<IpAddr>) -> Result<(Vip, usize), String> + Send>;
 
 /// What the thread needs of the rest of the agent.
-pub struct Surroundings {
+pub struct ExecutorContext {
     /// Where its reports go.
     pub reports: UnboundedSender<Input>,
     /// The flight recorder.
     pub recorder: Recorder,
     /// What arrives from other agents.
-    pub board: Arc<Board>,
+    pub handovers: Arc<HandoverInbox>,
     /// The flows that are known here.
     pub flows: FlowSource,
     /// Whether this node holds its lease.
@@ -97,9 +97,9 @@ pub struct Executor {
 impl Executor {
     /// Starts the thread with the stacks of all groups that may run here. What still runs of an earlier agent, and is not
     /// adopted, is stopped first.
-    pub fn start(stacks: BTreeMap<GroupId, Stack>, surroundings: Surroundings) -> io::Result<Self> {
+    pub fn start(stacks: BTreeMap<GroupId, Stack>, executor_context: ExecutorContext) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let reports = surroundings.reports.clone();
+        let reports = executor_context.reports.clone();
         let mut groups = BTreeMap::new();
         let mut tasks = Vec::new();
         for (id, stack) in stacks {
@@ -108,14 +108,23 @@ impl Executor {
             tasks.push((id, stack, inbox));
         }
         let thread = std::thread::Builder::new().name("executor".into()).spawn(move || {
-            let Surroundings { reports, recorder, board, flows, leased, addresses, adopted, starts_at_once, realtime } =
-                surroundings;
+            let ExecutorContext {
+                reports,
+                recorder,
+                handovers,
+                flows,
+                leased,
+                addresses,
+                adopted,
+                starts_at_once,
+                realtime,
+            } = executor_context;
             // Threads and processes that come of it get no such priority: they block.
             if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
                 warn!(%error, "the executor runs without realtime priority");
             }
-            let (starts, sends) = (Semaphore::new(starts_at_once), Semaphore::new(ALONG_AT_ONCE));
-            let shared = Rc::new(Shared { reports, recorder, board, flows, leased, addresses, starts, sends });
+            let (starts, sends) = (Semaphore::new(starts_at_once), Semaphore::new(MIGRATIONS_AT_ONCE));
+            let shared = Rc::new(Shared { reports, recorder, handovers, flows, leased, addresses, starts, sends });
             let local = LocalSet::new();
             let tasks: Vec<_> = tasks
                 .into_iter()

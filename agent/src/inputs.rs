@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    driver::{Answer, Kept, PairReport},
+    driver::{Answer, AttributeReply, PairReport},
     executor::Report,
     neighbours::News,
     peer_message::PeerMessage,
@@ -14,7 +14,7 @@ use super::{
     track_checks::Verdict,
 };
 use baton_api::{
-    mend::Mend,
+    resource_order::ResourceOrder,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
@@ -74,7 +74,7 @@ pub enum Input {
     /// Something was heard on a front.
     Neighbours(News),
     /// The log has what an OCF agent wants remembered, as this entry.
-    Remembered(Index, Kept),
+    Remembered(Index, AttributeReply),
     /// The keeper of the agent before this one has ended.
     KeeperGone,
     /// Something about the other one of two machines is done.
@@ -100,7 +100,7 @@ pub enum Request {
     /// What an order would do; nothing is done.
     Plan(Order, oneshot::Sender<Result<Plan, OrderRefused>>),
     /// Something of the nodes of a group.
-    Mend(Mend, oneshot::Sender<Answer>),
+    ResourceOrder(ResourceOrder, oneshot::Sender<Answer>),
     /// An operator vouches for it that the other one of two machines is off; and perhaps gives up what that may have written alone.
     Vouch(VoterId, bool, oneshot::Sender<Result<(), String>>),
     /// A storage resource, or a helper of its driver, asks the log about a group.
@@ -110,7 +110,7 @@ pub enum Request {
     /// The cluster as OCF agents see it.
     Peers(oneshot::Sender<Peers>),
     /// Remember something for an OCF agent.
-    Remember(Attribute, Kept),
+    Remember(Attribute, AttributeReply),
     /// How a group runs on each of its nodes that says so.
     Runs(GroupId, oneshot::Sender<Vec<NodeRun>>),
     /// What the metrics show, and the status of that moment.

@@ -42,7 +42,7 @@ enum News {
 #[derive(Debug)]
 pub struct Isolator {
     /// What was told last of each group that is isolated.
-    told: BTreeMap<GroupId, bool>,
+    last_sent: BTreeMap<GroupId, bool>,
     groups: BTreeSet<GroupId>,
     news: Option<Sender<News>>,
 }
@@ -64,14 +64,14 @@ impl Isolator {
     fn of(groups: BTreeMap<GroupId, Vec<Arc<dyn Isolate>>>, adopted: &BTreeSet<GroupId>) -> io::Result<Self> {
         let names: BTreeSet<GroupId> = groups.keys().cloned().collect();
         if names.is_empty() {
-            return Ok(Self { told: BTreeMap::new(), groups: names, news: None });
+            return Ok(Self { last_sent: BTreeMap::new(), groups: names, news: None });
         }
         let (news, heard) = channel();
         let silent: BTreeMap<GroupId, bool> = names.difference(adopted).map(|id| (id.clone(), true)).collect();
         let worker = Worker { groups, silent: silent.clone(), left_off: false };
         let thread = std::thread::Builder::new().name("isolator".into()).stack_size(STACK_BYTES);
         thread.spawn(move || worker.run(&heard))?;
-        Ok(Self { told: silent, groups: names, news: Some(news) })
+        Ok(Self { last_sent: silent, groups: names, news: Some(news) })
     }
 
     /// Tells which groups must be silent, where that has changed. Never waits.
@@ -79,8 +79,8 @@ impl Isolator {
         let Some(news) = &self.news else { return };
         for id in &self.groups {
             let silent = silent(id);
-            if self.told.get(id) != Some(&silent) {
-                self.told.insert(id.clone(), silent);
+            if self.last_sent.get(id) != Some(&silent) {
+                self.last_sent.insert(id.clone(), silent);
                 // A thread that has ended has panicked, which was printed.
                 news.send(News::Silent(id.clone(), silent)).ok();
             }
@@ -212,13 +212,13 @@ mod tests {
         let groups = [web.clone(), db.clone()].into_iter().zip(resources).collect();
         let mut isolator = Isolator::of(groups, &BTreeSet::from([web.clone()])).unwrap();
         // What is adopted is left alone until something is known.
-        assert_eq!(isolator.told, BTreeMap::from([(db.clone(), true)]));
+        assert_eq!(isolator.last_sent, BTreeMap::from([(db.clone(), true)]));
         let asked = Mutex::new(0);
         isolator.follow(|id| {
             *asked.lock().unwrap() += 1;
             *id == db
         });
-        assert_eq!((*asked.lock().unwrap(), &isolator.told), (2, &BTreeMap::from([(db, true), (web, false)])));
+        assert_eq!((*asked.lock().unwrap(), &isolator.last_sent), (2, &BTreeMap::from([(db, true), (web, false)])));
         let before = guests[0].0.load(SeqCst);
         drop(isolator);
         // The thread may be slower than the end waits for.

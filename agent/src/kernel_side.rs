@@ -28,9 +28,9 @@ pub(super) fn take(
             Hook::Xdp => LinkHook::Xdp,
         },
     });
-    let held = KeeperConnection::find(&config.this.run_dir);
+    let keeper = KeeperConnection::find(&config.this.run_dir);
     let groups = || config.shared.groups.keys();
-    let before = held.as_ref().map_or(rows, |held| &held.hello().groups).to_vec();
+    let before = keeper.as_ref().map_or(rows, |keeper| &keeper.hello().groups).to_vec();
     let slots = Slots::keeping(&before, groups(), SLOTS as u32).unwrap_or_else(|| Slots::new(groups()));
     // A row that had another group forgets it once its gate is closed.
     let anew = |kernel: &Kernel| {
@@ -57,23 +57,23 @@ pub(super) fn take(
         realtime: config.this.realtime,
     };
     interfaces.accept(&kernel_config.macs);
-    if let Some(held) = held {
-        let hello = held.hello();
+    if let Some(keeper) = keeper {
+        let hello = keeper.hello();
         let goes_on = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
         match kernel::adopt(&kernel_config, hello.incarnation, goes_on) {
             Ok(kernel) => {
                 info!(of = hello.incarnation, "a keeper beats for this machine: the gates go on as they are");
                 anew(&kernel);
-                return Ok((kernel, Some(held), slots));
+                return Ok((kernel, Some(keeper), slots));
             }
             Err(error) => {
                 warn!(error = %anyhow::Error::new(error), "an ordinary start, which closes the gates first");
             }
         }
-        if let Err(error) = held.watch(|| ()) {
+        if let Err(error) = keeper.watch(|| ()) {
             warn!(%error, "nobody waits for the keeper's end");
         }
-        held.end();
+        keeper.end();
     }
     match kernel::attach(&kernel_config) {
         Ok(kernel) => {

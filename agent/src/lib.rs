@@ -9,6 +9,7 @@ mod driver;
 mod early_reload;
 mod executor;
 mod fence_devices;
+mod fence_permission;
 mod first_packet;
 mod front_traffic;
 mod gate_watch;
@@ -16,15 +17,14 @@ mod inputs;
 mod instance_lock;
 mod isolator;
 mod kernel_side;
+mod link_quality;
 mod neighbours;
 mod network;
 mod notify;
 mod panics;
 mod peer_message;
-mod permission;
 mod planned_moves;
 mod privileges;
-mod quality;
 pub mod restart;
 mod sd_notify;
 mod serve;
@@ -59,7 +59,7 @@ use baton_backplane::pulse::PulseShared;
 use baton_config::Config;
 use baton_host::clock;
 use baton_host::rcu;
-use baton_host::realtime::{self, Hurry};
+use baton_host::realtime::{self, PriorityBoost};
 use baton_kernel::interfaces::Interfaces;
 use baton_quorum::incarnation;
 use baton_resources::{
@@ -79,7 +79,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     }
     // Until this is over nobody beats for this machine, or a keeper whose time is short. The kernel checks the BPF programs on this thread's
     // time, of which a busy machine gives an ordinary one little.
-    let hurry = config.this.realtime.then(Hurry::begin).transpose()?;
+    let boost = config.this.realtime.then(PriorityBoost::begin).transpose()?;
     panics::end_the_process();
     privileges::drop_unneeded(&config);
     log::detach(config.this.realtime).context("cannot start the thread that writes the log lines")?;
@@ -99,7 +99,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     if let Err(error) = tools::install(&config.this.run_dir, program.path()) {
         warn!(%error, "OCF agents will not find what they call of Pacemaker's");
     }
-    let (kernel, held, slots) = kernel_side::take(&config, incarnation, &interfaces, &aside, vip_history.rows())?;
+    let (kernel, keeper, slots) = kernel_side::take(&config, incarnation, &interfaces, &aside, vip_history.rows())?;
     if config.this.realtime {
         // The loader has read the kernel's types, megabytes of them.
         realtime::trim_locked_memory()?;
@@ -148,7 +148,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         facts,
         interfaces,
         kernel,
-        held,
+        keeper,
         slots,
         withheld_vips,
         pulse,
@@ -162,7 +162,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     };
     let (ended, end) = oneshot::channel();
     let core = spawn_core(parts, ended).context("cannot start the core thread")?;
-    drop(hurry);
+    drop(boost);
     let restarter = Restarter { program, orders, data_dir: config.this.data_dir.clone() };
     let outcome = serve::serve(&config, history, sender, follower, end, &restarter, trials);
     join(core);

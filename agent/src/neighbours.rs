@@ -47,7 +47,7 @@ const DEFEND_INTERVAL: Nanos = 10_000 * MILLISECOND;
 /// Two machines that both insist send no more than one announcement each in this time.
 const DEFEND_EVERY: Nanos = 250 * MILLISECOND;
 /// An address that is claimed again and again is told of so often.
-const TELL_EVERY: Nanos = 1_000 * MILLISECOND;
+const LOG_EVERY: Nanos = 1_000 * MILLISECOND;
 /// How often a question is asked.
 const ASK_TIMES: u32 = 3;
 /// How long each time is listened where nobody waits for the answer.
@@ -126,7 +126,7 @@ impl Neighbours {
         thread.spawn(move || {
             let fronts = fronts(&places);
             let (conflicts, asked, own) = (HashMap::new(), Vec::new(), (0, BTreeSet::new()));
-            Ears { places, tables, reports, fronts, conflicts, asked, own }.run(&waiting, &woken);
+            FrontListener { places, tables, reports, fronts, conflicts, asked, own }.run(&waiting, &woken);
         })?;
         Ok(Self { questions: Some(questions), wake })
     }
@@ -175,7 +175,7 @@ struct Conflict {
     defended: Option<Nanos>,
     /// It was claimed since then: by which front it is to be defended, and when.
     owed: Option<(usize, Nanos)>,
-    told: Option<Nanos>,
+    logged_at: Option<Nanos>,
     /// Claims since then.
     times: u64,
     released: Option<Nanos>,
@@ -193,7 +193,7 @@ struct Asked {
     due: Nanos,
 }
 
-struct Ears {
+struct FrontListener {
     places: HashMap<IpAddr, Place>,
     tables: Arc<Tables>,
     reports: UnboundedSender<Input>,
@@ -235,7 +235,7 @@ fn fronts(places: &HashMap<IpAddr, Place>) -> Vec<Front> {
     opened.collect()
 }
 
-impl Ears {
+impl FrontListener {
     fn run(&mut self, questions: &Receiver<(VoterId, Question, Nanos)>, wake: &OwnedFd) {
         loop {
             if !self.wait(wake) {
@@ -333,8 +333,8 @@ impl Ears {
         if place.on_conflict != OnConflict::Report && !release && !released && !ours {
             conflict.owed = Some((at, conflict.defended.map_or(now, |at| now.max(at + DEFEND_EVERY))));
         }
-        if release || conflict.told.is_none_or(|told| now.saturating_sub(told) >= TELL_EVERY) {
-            conflict.told = Some(now);
+        if release || conflict.logged_at.is_none_or(|logged_at| now.saturating_sub(logged_at) >= LOG_EVERY) {
+            conflict.logged_at = Some(now);
             let times = std::mem::take(&mut conflict.times);
             let (address, mac) = (claim.address, claim.mac);
             let claimed = Claimed { group: place.group.clone(), epoch, address, mac, times, release };
@@ -361,7 +361,7 @@ impl Ears {
 
     /// Whether a device of this machine has the Ethernet address: a bond's member, or a front on the same network.
     fn is_own(&mut self, now: Nanos, mac: Mac) -> bool {
-        if now.saturating_sub(self.own.0) >= TELL_EVERY {
+        if now.saturating_sub(self.own.0) >= LOG_EVERY {
             self.look_up(now);
         }
         self.own.1.contains(&mac)

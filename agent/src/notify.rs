@@ -17,7 +17,7 @@ use baton_api::status::{GroupStatus, StatusReport};
 use baton_cluster::{ids::Epoch, placement::Unfit};
 use baton_config::{Arguments, Config, Group, GroupState, Notify};
 use baton_host::process::Ended;
-use baton_resources::{Common, call::Caller};
+use baton_resources::{Common, program_call::Caller};
 use baton_telemetry::history::History;
 
 /// The status is asked for so often at most, and at least.

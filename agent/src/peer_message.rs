@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use baton_api::mend::Mend;
+use baton_api::resource_order::ResourceOrder;
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
     message::Message,
@@ -23,7 +23,7 @@ use baton_telemetry::run::GroupRun;
 /// Flows in one letter: some 100 bytes each. What else the receiver's core has to do gets its turn in between.
 pub const FLOWS_MAX: usize = 512;
 /// Things that wait on the board; older ones go.
-const BOARD_MAX: usize = 512;
+const HANDOVERS_MAX: usize = 512;
 
 /// One letter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,7 +43,8 @@ pub enum PeerMessage {
         last: bool,
     },
     /// What the resources of the owner know, for the target's.
-    Knowledge {
+    #[serde(rename = "knowledge")]
+    Handover {
         /// The group.
         group: GroupId,
         /// The planned move.
@@ -62,11 +63,13 @@ pub enum PeerMessage {
         sections: Sections,
     },
     /// An operator on the sender's machine asks something of this node.
-    Mend {
+    #[serde(rename = "mend")]
+    ResourceOrder {
         /// The sender's number of it.
         number: u64,
         /// What.
-        mend: Mend,
+        #[serde(rename = "mend")]
+        resource_order: ResourceOrder,
     },
     /// How does a group run there? For nodes whose report says that they tell it.
     AskRun {
@@ -82,8 +85,9 @@ pub enum PeerMessage {
         /// How it runs; none: nothing of it has run there.
         run: Option<GroupRun>,
     },
-    /// The answer to [`Self::Mend`].
-    Mended {
+    /// The answer to [`Self::ResourceOrder`].
+    #[serde(rename = "mended")]
+    ResourceOrderAnswer {
         /// The number of the request.
         number: u64,
         /// What is done, or why not.
@@ -123,40 +127,40 @@ pub struct Heard {
 
 /// What arrived and somebody waits for: the executor's thread, for the driver's.
 #[derive(Debug, Default)]
-pub struct Board {
-    pinned: Mutex<Pinned>,
+pub struct HandoverInbox {
+    received: Mutex<Received>,
     news: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Pinned {
-    knowledge: Vec<(GroupId, Index, Knowledge)>,
+struct Received {
+    handover: Vec<(GroupId, Index, Handover)>,
 }
 
 /// What the resources of a group's owner know, each by its name; or why the group must not go.
-pub type Knowledge = Result<BTreeMap<String, String>, String>;
+pub type Handover = Result<BTreeMap<String, String>, String>;
 
-impl Board {
+impl HandoverInbox {
     /// What the owner's resources know has come.
-    pub fn knowledge_has_come(&self, group: GroupId, movement: Index, knowledge: Knowledge) {
-        let mut pinned = self.lock();
-        pinned.knowledge.retain(|(known, ..)| *known != group);
-        pinned.knowledge.push((group, movement, knowledge));
-        let surplus = pinned.knowledge.len().saturating_sub(BOARD_MAX);
-        pinned.knowledge.drain(..surplus);
+    pub fn put(&self, group: GroupId, movement: Index, handover: Handover) {
+        let mut received = self.lock();
+        received.handover.retain(|(known, ..)| *known != group);
+        received.handover.push((group, movement, handover));
+        let surplus = received.handover.len().saturating_sub(HANDOVERS_MAX);
+        received.handover.drain(..surplus);
         self.news.notify_waiters();
     }
 
     /// Waits for it, and takes it.
-    pub async fn take_knowledge(&self, group: &GroupId, movement: Index, within: Duration) -> Option<Knowledge> {
-        self.wait(within, |pinned| {
-            let found = pinned.knowledge.iter().position(|(known, of, _)| known == group && *of == movement)?;
-            Some(pinned.knowledge.swap_remove(found).2)
+    pub async fn take(&self, group: &GroupId, movement: Index, within: Duration) -> Option<Handover> {
+        self.wait(within, |received| {
+            let found = received.handover.iter().position(|(known, of, _)| known == group && *of == movement)?;
+            Some(received.handover.swap_remove(found).2)
         })
         .await
     }
 
-    async fn wait<T>(&self, within: Duration, mut take: impl FnMut(&mut Pinned) -> Option<T>) -> Option<T> {
+    async fn wait<T>(&self, within: Duration, mut take: impl FnMut(&mut Received) -> Option<T>) -> Option<T> {
         let come = async {
             loop {
                 // Registered before the look: what comes in between is not missed.
@@ -172,8 +176,8 @@ impl Board {
     }
 
     /// Lists hold no invariant that a panic elsewhere could break.
-    fn lock(&self) -> MutexGuard<'_, Pinned> {
-        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Received> {
+        self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -190,26 +194,26 @@ mod tests {
 
     #[tokio::test]
     async fn what_comes_is_waited_for_and_only_what_was_asked() {
-        let board = Arc::new(Board::default());
+        let handovers = Arc::new(HandoverInbox::default());
         let web = || GroupId::new("web");
         let waiter = tokio::spawn({
-            let board = Arc::clone(&board);
-            async move { board.take_knowledge(&web(), 3, LONG).await }
+            let handovers = Arc::clone(&handovers);
+            async move { handovers.take(&web(), 3, LONG).await }
         });
         tokio::task::yield_now().await;
-        board.knowledge_has_come(web(), 2, Ok(BTreeMap::new()));
+        handovers.put(web(), 2, Ok(BTreeMap::new()));
         let knows = Ok(BTreeMap::from([("haproxy".to_owned(), "all".to_owned())]));
-        board.knowledge_has_come(web(), 3, knows.clone());
+        handovers.put(web(), 3, knows.clone());
         assert_eq!(waiter.await.unwrap(), Some(knows));
-        assert_eq!(board.take_knowledge(&web(), 3, Duration::ZERO).await, None, "it was taken");
+        assert_eq!(handovers.take(&web(), 3, Duration::ZERO).await, None, "it was taken");
     }
 
     #[test]
     fn the_board_is_bounded() {
-        let board = Board::default();
-        for number in 0..2 * BOARD_MAX {
-            board.knowledge_has_come(GroupId::new(&number.to_string()), 1, Err(String::new()));
+        let handovers = HandoverInbox::default();
+        for number in 0..2 * HANDOVERS_MAX {
+            handovers.put(GroupId::new(&number.to_string()), 1, Err(String::new()));
         }
-        assert_eq!(board.lock().knowledge.len(), BOARD_MAX);
+        assert_eq!(handovers.lock().handover.len(), HANDOVERS_MAX);
     }
 }

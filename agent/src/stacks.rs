@@ -30,7 +30,7 @@ use baton_resources::fencing::{
 };
 use baton_resources::{
     Common, Notifier,
-    build::build,
+    factory::build,
     haproxy::{Haproxy, Setup},
     vip::{PathSpecs, Vip, VipSpec},
 };
@@ -40,10 +40,10 @@ const NOBODYS: u32 = u32::MAX;
 
 /// Each VIP with its group's slot and the front that carries it here. One that is held has no slot; a link-local one that stands on several
 /// devices has no front, as a packet that another node passes on does not tell by which it came.
-pub(super) fn vips(config: &Config, slots: &Slots, fronts: &[Device], held: &Withheld) -> Vec<VipRow> {
+pub(super) fn vips(config: &Config, slots: &Slots, fronts: &[Device], withheld: &Withheld) -> Vec<VipRow> {
     let known =
         |vip: &&IpAddr| config.shared.groups.values().any(|group| group.vips.iter().any(|v| v.address == **vip));
-    let gone = held.stuck.iter().filter(|vip| !known(vip));
+    let gone = withheld.not_removed.iter().filter(|vip| !known(vip));
     let me = config.this.id;
     // By their place in `front`: the kernel may have another name for a device.
     let names = config.me().map_or(&[][..], |me| &me.front);
@@ -53,7 +53,7 @@ pub(super) fn vips(config: &Config, slots: &Slots, fronts: &[Device], held: &Wit
     let vips = vips.flat_map(|(slot, group)| group.vips.iter().map(move |vip| (slot, vip)));
     let mut rows: BTreeMap<IpAddr, VipRow> = BTreeMap::new();
     for (slot, vip) in vips {
-        let slot = if held.has(&vip.address) { NOBODYS } else { slot };
+        let slot = if withheld.has(&vip.address) { NOBODYS } else { slot };
         let front = vip.device.get(&me).map_or(0, |name| front(name));
         let row = VipRow { address: vip.address, slot, front };
         rows.entry(vip.address).and_modify(|row| row.front = 0).or_insert(row);
@@ -73,20 +73,21 @@ pub(super) fn macs(config: &Config, slots: &Slots) -> Vec<GroupMac> {
 pub(super) fn stacks(
     config: &Config,
     gated: Option<&[Device]>,
-    held: &Withheld,
+    withheld: &Withheld,
     notifier: &Notifier,
     exits: Option<&Arc<Exits>>,
     fencers: (&PowerSwitch, &Watchdog),
 ) -> anyhow::Result<BTreeMap<GroupId, Stack>> {
     let mine = config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id));
-    mine.map(|group| Ok((group.id.clone(), stack(config, group, (gated, held), notifier, exits, fencers)?))).collect()
+    mine.map(|group| Ok((group.id.clone(), stack(config, group, (gated, withheld), notifier, exits, fencers)?)))
+        .collect()
 }
 
 /// Resources and HAProxys first, then the addresses, then what requires them.
 fn stack(
     config: &Config,
     group: &Group,
-    (gated, held): (Option<&[Device]>, &Withheld),
+    (gated, withheld): (Option<&[Device]>, &Withheld),
     notifier: &Notifier,
     exits: Option<&Arc<Exits>>,
     (switch, watchdog): (&PowerSwitch, &Watchdog),
@@ -113,7 +114,7 @@ fn stack(
     let haproxy = |setup| Box::new(Haproxy::new(setup, notifier.clone(), exits.cloned()));
     slots.extend(haproxies.map(|setup| Slot::plain(HAPROXY, HAPROXY, haproxy(setup))));
     let knowledge = !group.haproxies.is_empty() || group.resources.iter().any(|r| r.kind.migrates());
-    let (vip, addresses) = addresses(config, group, gated, |vip| held.has(vip))?;
+    let (vip, addresses) = addresses(config, group, gated, |vip| withheld.has(vip))?;
     slots.push(Slot::plain(ADDRESSES, ADDRESSES, Box::new(vip)));
     let names: Vec<(String, Vec<String>)> = slots
         .iter()
@@ -183,14 +184,14 @@ pub(super) fn addresses(
     config: &Config,
     group: &Group,
     gated: Option<&[Device]>,
-    held: impl Fn(&IpAddr) -> bool,
+    withheld: impl Fn(&IpAddr) -> bool,
 ) -> anyhow::Result<(Vip, usize)> {
     let me = config.this.id;
     let specs: Vec<VipSpec> = group
         .vips
         .iter()
         // On the device it would be this machine's own for its own programs.
-        .filter(|vip| !held(&vip.address))
+        .filter(|vip| !withheld(&vip.address))
         .filter_map(|vip| {
             let device = vip.device.get(&me)?;
             let scope = match vip.scope {

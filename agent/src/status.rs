@@ -352,7 +352,7 @@ impl Driver {
                 None => format!("{} is its owner", self.name(owner)),
             },
             None if self.core.state().held(&group.id).is_some() => {
-                let held = self.core.state().held(&group.id).map_or_else(String::new, |why| self.held(why));
+                let held = self.core.state().held(&group.id).map_or_else(String::new, |why| self.stay_reason_text(why));
                 format!("nobody shall own it: {held}")
             }
             None => {
@@ -376,7 +376,7 @@ impl Driver {
     }
 
     /// A switch in words, with the names of nodes.
-    fn held(&self, why: StayReason) -> String {
+    fn stay_reason_text(&self, why: StayReason) -> String {
         match why {
             StayReason::Owner(node) => format!("{} is in maintenance", self.name(node)),
             StayReason::Stopped | StayReason::Halted | StayReason::Cluster | StayReason::Group => why.to_string(),
@@ -388,7 +388,7 @@ impl Driver {
         VipStatus {
             address: format!("{}/{}", vip.address, vip.prefix),
             present: self.gate.network.has(&device, vip.address),
-            claimed_by: self.observed.effects.claim(now, vip.address),
+            claimed_by: self.observed.reachability.claim(now, vip.address),
             waits_for: self.waits_for(&vip.address),
             device,
         }

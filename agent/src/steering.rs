@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use tracing::info;
 
-use super::quality::Quality;
+use super::link_quality::Quality;
 use baton_backplane::pulse::PulseShared;
 use baton_cluster::ids::VoterId;
 use baton_config::Config;

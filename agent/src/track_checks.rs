@@ -42,7 +42,7 @@ pub async fn follow(config: Arc<Config>, verdicts: UnboundedSender<Input>) {
 }
 
 async fn look(group: GroupId, track: Track, asker: Asker, verdicts: UnboundedSender<Input>) {
-    let mut judge = Judge { rise: track.rise, fall: track.fall, ill: false, row: 0 };
+    let mut judge = RiseFall { rise: track.rise, fall: track.fall, ill: false, row: 0 };
     let mut failures = Failures::default();
     let (mut holds, mut flaps) = (Ok(()), 0);
     loop {
@@ -65,7 +65,7 @@ async fn look(group: GroupId, track: Track, asker: Asker, verdicts: UnboundedSen
 
 /// Counts looks. A check counts as well until it has failed often enough.
 #[derive(Debug)]
-struct Judge {
+struct RiseFall {
     rise: u32,
     fall: u32,
     ill: bool,
@@ -73,7 +73,7 @@ struct Judge {
     row: u32,
 }
 
-impl Judge {
+impl RiseFall {
     /// Takes a look into account; returns whether the verdict has changed.
     fn has_changed(&mut self, well: bool) -> bool {
         if well != self.ill {
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn only_looks_in_a_row_change_the_verdict() {
-        let mut judge = Judge { rise: 2, fall: 3, ill: false, row: 0 };
+        let mut judge = RiseFall { rise: 2, fall: 3, ill: false, row: 0 };
         let looks = [false, false, true, false, false, false, false, true, false, true, true, true];
         let changes: Vec<usize> =
             looks.iter().enumerate().filter(|(_, well)| judge.has_changed(**well)).map(|(at, _)| at).collect();

@@ -35,18 +35,18 @@ pub struct Withheld {
     /// Those that were in none then.
     pub new: BTreeSet<IpAddr>,
     /// Those that could not be taken off a device.
-    pub stuck: BTreeSet<IpAddr>,
+    pub not_removed: BTreeSet<IpAddr>,
 }
 
 impl Withheld {
     /// Whether a VIP is among them.
     pub fn has(&self, vip: &IpAddr) -> bool {
-        [&self.moved, &self.new, &self.stuck].iter().any(|held| held.contains(vip))
+        [&self.moved, &self.new, &self.not_removed].iter().any(|withheld| withheld.contains(vip))
     }
 }
 
 /// Each VIP's device, and the prefix length of its network.
-type Places = BTreeMap<IpAddr, (String, u8)>;
+type VipDevices = BTreeMap<IpAddr, (String, u8)>;
 
 /// What is written down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ struct Record {
     /// Whose each row of the gate is; an empty name for nobody's.
     rows: Vec<GroupId>,
     /// The device that each VIP may stand on here, and the prefix length of its network, which earlier versions read.
-    places: Places,
+    places: VipDevices,
     /// The further devices of link-local ones, which may stand on several.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     further: BTreeSet<(IpAddr, String)>,
@@ -93,21 +93,21 @@ impl VipHistory {
 
     /// Takes off its devices what shall not stand there by this configuration, and says what is held.
     pub fn clear(&self, config: &Config) -> Withheld {
-        let (mut held, nobodys) = (Withheld::default(), GroupId::new(""));
-        let Some(Record { places, further, groups, .. }) = &self.record else { return held };
+        let (mut withheld, nobodys) = (Withheld::default(), GroupId::new(""));
+        let Some(Record { places, further, groups, .. }) = &self.record else { return withheld };
         let (now, on) = (groups_of(config), devices_of(config).collect::<BTreeSet<_>>());
         for (vip, group) in now {
             let was = groups.get(&vip);
             if was.is_some_and(|was| was.iter().any(|was| *was != group && *was != nobodys)) {
-                held.moved.insert(vip);
+                withheld.moved.insert(vip);
             } else if was.is_none_or(|was| was.contains(&nobodys)) {
-                held.new.insert(vip);
+                withheld.new.insert(vip);
             }
         }
         let mut gone: BTreeMap<&str, Vec<VipSpec>> = BTreeMap::new();
         let first = places.iter().map(|(vip, (device, _))| (vip, device));
         for (vip, device) in first.chain(further.iter().map(|(vip, device)| (vip, device))) {
-            if held.has(vip) || !on.contains(&(*vip, device.as_str())) {
+            if withheld.has(vip) || !on.contains(&(*vip, device.as_str())) {
                 gone.entry(device).or_default().push(VipSpec::host(*vip, device));
             }
         }
@@ -124,10 +124,10 @@ impl VipHistory {
                     error = format!("{error:#}"),
                     "they are held until they can be taken off: see `ip address`"
                 );
-                held.stuck.extend(vips);
+                withheld.not_removed.extend(vips);
             }
         }
-        held
+        withheld
     }
 
     /// Has it written down what the configuration says. Until all nodes have the same one, the groups that a VIP was in stay; what could not
@@ -136,23 +136,23 @@ impl VipHistory {
         &mut self,
         config: &Config,
         rows: Vec<GroupId>,
-        held: &Withheld,
+        withheld: &Withheld,
         all_agree: bool,
     ) -> impl FnOnce() + Send + use<> {
         let (mut places, mut further) = places_of(config);
-        places.retain(|vip, _| !held.has(vip));
-        further.retain(|(vip, _)| !held.has(vip));
+        places.retain(|vip, _| !withheld.has(vip));
+        further.retain(|(vip, _)| !withheld.has(vip));
         let now = groups_of(config).into_iter().map(|(vip, group)| (vip, BTreeSet::from([group])));
         let mut groups: BTreeMap<IpAddr, BTreeSet<GroupId>> = now.collect();
         if let Some(before) = &self.record {
-            places.extend(held.stuck.iter().filter_map(|vip| Some((*vip, before.places.get(vip)?.clone()))));
-            further.extend(before.further.iter().filter(|(vip, _)| held.stuck.contains(vip)).cloned());
+            places.extend(withheld.not_removed.iter().filter_map(|vip| Some((*vip, before.places.get(vip)?.clone()))));
+            further.extend(before.further.iter().filter(|(vip, _)| withheld.not_removed.contains(vip)).cloned());
             if !all_agree {
                 for (vip, was) in &before.groups {
                     groups.entry(*vip).or_default().extend(was.iter().cloned());
                 }
                 for (vip, groups) in &mut groups {
-                    if held.new.contains(vip) {
+                    if withheld.new.contains(vip) {
                         groups.insert(GroupId::new(""));
                     } else {
                         groups.remove(&GroupId::new(""));
@@ -197,8 +197,8 @@ fn devices_of(config: &Config) -> impl Iterator<Item = (IpAddr, &str)> {
 }
 
 /// What is written down of that: the first device of each, and the further ones.
-fn places_of(config: &Config) -> (Places, BTreeSet<(IpAddr, String)>) {
-    let (mut first, mut further) = (Places::new(), BTreeSet::new());
+fn places_of(config: &Config) -> (VipDevices, BTreeSet<(IpAddr, String)>) {
+    let (mut first, mut further) = (VipDevices::new(), BTreeSet::new());
     for vip in config.shared.groups.values().flat_map(|group| &group.vips) {
         let Some(device) = vip.device.get(&config.this.id).cloned() else { continue };
         if let Entry::Vacant(place) = first.entry(vip.address) {
@@ -241,9 +241,9 @@ mod tests {
         let (first, swapped) = (read(&text), read(&text.replace(one, "@").replace(other, one).replace('@', other)));
 
         let nothing = Withheld::default;
-        let note = |config, held: &Withheld, all_agree| {
+        let note = |config, withheld: &Withheld, all_agree| {
             let mut known = VipHistory::read(dir.path());
-            known.note(config, Vec::new(), held, all_agree)();
+            known.note(config, Vec::new(), withheld, all_agree)();
             VipHistory::read(dir.path())
         };
         let vips = |last: &[u8]| last.iter().map(|last| IpAddr::from([192, 0, 2, *last])).collect::<BTreeSet<_>>();

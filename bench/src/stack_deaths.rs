@@ -9,7 +9,7 @@ use baton_host::clock;
 use baton_host::process::Process;
 use baton_host::realtime;
 use baton_lab::home::Home;
-use baton_resources::{Common, Context, Notifier, Operation, Others, Timeouts, What, build::build};
+use baton_resources::{Common, Context, Notifier, Operation, Others, Timeouts, What, factory::build};
 use rustix::process::Signal;
 use tokio::{
     sync::mpsc::unbounded_channel,

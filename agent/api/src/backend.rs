@@ -5,8 +5,8 @@ use std::future::Future;
 use thiserror::Error;
 
 use super::{
-    mend::Mend,
     protocol::ErrorKind,
+    resource_order::ResourceOrder,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
@@ -50,7 +50,7 @@ pub trait Backend: Send + Sync + 'static {
     fn restart(&self, within: Nanos, exit: bool) -> impl Future<Output = Result<String, OrderError>> + Send;
 
     /// Asks something of the nodes of a group; the text says what they do.
-    fn mend(&self, mend: Mend) -> impl Future<Output = Result<String, OrderError>> + Send;
+    fn resource_order(&self, resource_order: ResourceOrder) -> impl Future<Output = Result<String, OrderError>> + Send;
 
     /// Asks the log about the storage of a group that this node runs; the text says what follows from a yes.
     fn ask_log(&self, group: GroupId, ask: Ask) -> impl Future<Output = Result<String, OrderError>> + Send;

@@ -19,8 +19,8 @@ use tokio::{
 use super::{
     Backend, OrderError,
     explain::explain,
-    mend::Mend,
     protocol::{ErrorKind, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response},
+    resource_order::ResourceOrder,
 };
 use baton_cluster::{
     entry::Attribute,
@@ -320,14 +320,16 @@ async fn carry_out<B: Backend>(backend: &B, request: Request) -> Result<String, 
         }
         Request::RestartResource { group, resource } => {
             let (group, resource) = resource_named(backend, &group, &resource)?;
-            backend.mend(Mend::Restart { group, resource }).await
+            backend.resource_order(ResourceOrder::Restart { group, resource }).await
         }
         Request::Cleanup { group, resource: Some(resource) } => {
             let (group, resource) = resource_named(backend, &group, &resource)?;
-            backend.mend(Mend::Cleanup { group, resource: Some(resource) }).await
+            backend.resource_order(ResourceOrder::Cleanup { group, resource: Some(resource) }).await
         }
         Request::Cleanup { group, resource: None } => {
-            backend.mend(Mend::Cleanup { group: group_named(backend, &group)?, resource: None }).await
+            backend
+                .resource_order(ResourceOrder::Cleanup { group: group_named(backend, &group)?, resource: None })
+                .await
         }
         switch => {
             let (what, on) = switched(backend, switch)?;

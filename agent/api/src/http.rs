@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::{Backend, board::Board, limit::Limited, page};
+use super::{Backend, limit::Limited, page, page_cache::PageCache};
 use baton_host::shown;
 use baton_telemetry::metrics::{self, Format};
 
@@ -47,10 +47,10 @@ impl Http {
 
     /// Serves for as long as it is polled.
     pub async fn serve<B: Backend>(self, backend: Arc<B>) -> io::Result<()> {
-        let board = Arc::new(Board::new(Arc::clone(&backend)));
+        let page_cache = Arc::new(PageCache::new(Arc::clone(&backend)));
         let pages = Router::new().route("/", get(document::<B>)).route("/live", get(live::<B>));
         let routes = Router::new()
-            .merge(pages.with_state(Arc::clone(&board)))
+            .merge(pages.with_state(Arc::clone(&page_cache)))
             .route("/live.js", get(script))
             .route("/status", get(status::<B>))
             .route("/metrics", get(metrics::<B>))
@@ -59,7 +59,7 @@ impl Http {
         let served = axum::serve(Limited::new(self.listener, CONNECTIONS_MAX, LIFE), routes);
         tokio::select! {
             ended = served => ended,
-            () = board.publish() => Ok(()),
+            () = page_cache.publish() => Ok(()),
         }
     }
 }
@@ -98,8 +98,8 @@ async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
     }
 }
 
-async fn document<B: Backend>(State(board): State<Arc<Board<B>>>) -> Response {
-    match board.document().await {
+async fn document<B: Backend>(State(page_cache): State<Arc<PageCache<B>>>) -> Response {
+    match page_cache.document().await {
         // Nothing from elsewhere: the browser may hold the page to that.
         Some(page) => ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(page)).into_response(),
         None => late(),
@@ -111,10 +111,10 @@ async fn script() -> Response {
 }
 
 /// What changes on an open page. It says which edition it has, and a browser that comes back by itself says so in its own way.
-async fn live<B: Backend>(State(board): State<Arc<Board<B>>>, uri: Uri, headers: HeaderMap) -> Response {
+async fn live<B: Backend>(State(page_cache): State<Arc<PageCache<B>>>, uri: Uri, headers: HeaderMap) -> Response {
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let since = last.or_else(|| uri.query()?.strip_prefix("since="));
-    match board.follow(since.and_then(|number| number.parse().ok()).unwrap_or(0)) {
+    match page_cache.follow(since.and_then(|number| number.parse().ok()).unwrap_or(0)) {
         Some(pieces) => {
             let kind = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
             (kind, Body::from_stream(pieces)).into_response()

@@ -2,7 +2,6 @@
 
 pub mod alerts;
 pub mod backend;
-mod board;
 pub mod control;
 pub mod explain;
 mod fence_devices;
@@ -13,15 +12,16 @@ pub mod http;
 pub mod leftovers;
 mod limit;
 pub mod machine;
-pub mod mend;
 pub mod outlook;
 mod page;
+mod page_cache;
 pub mod pair;
-pub mod picture;
 pub mod protocol;
+mod refused_traffic;
 mod remedy;
+pub mod resource_order;
 pub mod status;
-mod strangers;
+pub mod timeline_svg;
 pub mod verdict;
 mod warnings;
 pub mod world;

@@ -2,7 +2,7 @@
 
 use super::{
     status::{GroupStatus, Life, StatusReport, VoterStatus},
-    verdict::Gravity,
+    verdict::Severity,
 };
 use baton_cluster::ids::{Nanos, Role};
 
@@ -19,16 +19,16 @@ pub struct Margin {
 
 impl VoterStatus {
     /// How bad it is, and a word where there is something to say.
-    pub const fn condition(&self) -> (Gravity, &'static str) {
+    pub const fn condition(&self) -> (Severity, &'static str) {
         match self.life {
-            Life::Silent => (Gravity::Down, "silent"),
-            Life::NeverSeen => (Gravity::Down, "never heard"),
-            Life::Wedged => (Gravity::Down, "no progress"),
-            Life::Alive if self.disk_hangs => (Gravity::AtRisk, "waits for its disk"),
-            Life::Alive if !self.votes => (Gravity::AtRisk, "does not vote"),
-            Life::Alive if self.maintenance => (Gravity::AtRisk, "maintenance"),
-            Life::Alive if self.standby => (Gravity::AtRisk, "standby"),
-            Life::Alive => (Gravity::Well, ""),
+            Life::Silent => (Severity::Down, "silent"),
+            Life::NeverSeen => (Severity::Down, "never heard"),
+            Life::Wedged => (Severity::Down, "no progress"),
+            Life::Alive if self.disk_hangs => (Severity::AtRisk, "waits for its disk"),
+            Life::Alive if !self.votes => (Severity::AtRisk, "does not vote"),
+            Life::Alive if self.maintenance => (Severity::AtRisk, "maintenance"),
+            Life::Alive if self.standby => (Severity::AtRisk, "standby"),
+            Life::Alive => (Severity::Well, ""),
         }
     }
 }
@@ -48,15 +48,15 @@ impl StatusReport {
     }
 
     /// The groups, the gravest first; then those with remarks of their own, since a risk names all that it is about.
-    pub fn by_gravity(&self) -> Vec<(Gravity, &GroupStatus)> {
+    pub fn by_gravity(&self) -> Vec<(Severity, &GroupStatus)> {
         let at_stake = |g: &GroupStatus| self.risks.iter().any(|risk| risk.groups.contains(&g.name));
-        let gravity = |g: &GroupStatus| match () {
-            () if !self.stopped && g.is_down(&self.node) => Gravity::Down,
-            () if at_stake(g) || !g.remarks().is_empty() => Gravity::AtRisk,
-            () => Gravity::Well,
+        let severity = |g: &GroupStatus| match () {
+            () if !self.stopped && g.is_down(&self.node) => Severity::Down,
+            () if at_stake(g) || !g.remarks().is_empty() => Severity::AtRisk,
+            () => Severity::Well,
         };
-        let mut groups: Vec<(Gravity, &GroupStatus)> = self.groups.iter().map(|g| (gravity(g), g)).collect();
-        groups.sort_by_cached_key(|(gravity, group)| (*gravity, group.remarks().is_empty()));
+        let mut groups: Vec<(Severity, &GroupStatus)> = self.groups.iter().map(|g| (severity(g), g)).collect();
+        groups.sort_by_cached_key(|(severity, group)| (*severity, group.remarks().is_empty()));
         groups
     }
 }
@@ -88,7 +88,10 @@ mod tests {
         }
         status.groups[1].maintenance = true;
         status.groups[2].owner = None;
-        let order: Vec<_> = status.by_gravity().iter().map(|(gravity, g)| (*gravity, &*g.name)).collect();
-        assert_eq!(order, [(Gravity::Down, "b"), (Gravity::AtRisk, "a"), (Gravity::Well, "web"), (Gravity::Well, "c")]);
+        let order: Vec<_> = status.by_gravity().iter().map(|(severity, g)| (*severity, &*g.name)).collect();
+        assert_eq!(
+            order,
+            [(Severity::Down, "b"), (Severity::AtRisk, "a"), (Severity::Well, "web"), (Severity::Well, "c")]
+        );
     }
 }

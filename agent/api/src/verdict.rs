@@ -12,7 +12,7 @@ mod tests;
 
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Gravity {
+pub enum Severity {
     /// Clients are not served, or too few voters are left to keep it so.
     Down,
     /// They are, and one more failure would change that, or something else needs a person.
@@ -25,7 +25,7 @@ pub enum Gravity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Concern {
     /// Whether something is down by it.
-    pub gravity: Gravity,
+    pub severity: Severity,
     /// The warning, as `baton status` has it.
     pub text: String,
     /// The next command, where the text itself names none.
@@ -52,24 +52,24 @@ impl StatusReport {
     }
 
     /// All of it in one sentence.
-    pub fn verdict(&self) -> (Gravity, String) {
+    pub fn verdict(&self) -> (Severity, String) {
         let (all, down) = (self.groups.len(), self.down().count());
         if self.is_cut_off() {
             // Kernels go on acknowledging for agents that have died.
             let serves = if self.lease.held { "goes on with what it has; nothing can move" } else { "serves nothing" };
-            return (Gravity::Down, format!("No quorum: {} hears too few voters, and {serves}", self.node));
+            return (Severity::Down, format!("No quorum: {} hears too few voters, and {serves}", self.node));
         }
         if all == 0 {
-            return (Gravity::Well, "No groups are configured".to_owned());
+            return (Severity::Well, "No groups are configured".to_owned());
         }
         if self.stopped {
-            return (Gravity::AtRisk, "An operator has stopped all groups".to_owned());
+            return (Severity::AtRisk, "An operator has stopped all groups".to_owned());
         }
         if down > 0 {
             let names: Vec<&str> = self.down().map(|g| &*g.name).take(3).collect();
             let more = if down > names.len() { ", …" } else { "" };
             let verb = if down == 1 { "is" } else { "are" };
-            return (Gravity::Down, format!("{down} of {} {verb} down: {}{more}", groups(all), names.join(", ")));
+            return (Severity::Down, format!("{down} of {} {verb} down: {}{more}", groups(all), names.join(", ")));
         }
         let stopped = self.groups.iter().filter(|g| g.stopped).count();
         let served = match (all, stopped) {
@@ -79,13 +79,13 @@ impl StatusReport {
         };
         let at_stake = self.groups.iter().filter(|g| self.risks.iter().any(|r| r.groups.contains(&g.name))).count();
         match at_stake {
-            0 if !self.quorum => (Gravity::AtRisk, format!("{served}, but nobody leads: nothing can move")),
-            0 if self.maintenance => (Gravity::AtRisk, format!("{served}; in maintenance nothing fails over")),
-            0 => (Gravity::Well, format!("{served}, and any one machine may fail")),
-            1 if all == 1 => (Gravity::AtRisk, format!("{served}, but one more failure would stop it")),
+            0 if !self.quorum => (Severity::AtRisk, format!("{served}, but nobody leads: nothing can move")),
+            0 if self.maintenance => (Severity::AtRisk, format!("{served}; in maintenance nothing fails over")),
+            0 => (Severity::Well, format!("{served}, and any one machine may fail")),
+            1 if all == 1 => (Severity::AtRisk, format!("{served}, but one more failure would stop it")),
             _ => {
                 let which = if at_stake == all { "all".to_owned() } else { at_stake.to_string() };
-                (Gravity::AtRisk, format!("{served}, but one more failure would stop {which} of them"))
+                (Severity::AtRisk, format!("{served}, but one more failure would stop {which} of them"))
             }
         }
     }
@@ -96,11 +96,11 @@ impl StatusReport {
         let others = self.warnings.iter().filter(|warning| !risks.contains(warning));
         let mut found: Vec<Concern> = others
             .map(|warning| {
-                let (gravity, next) = self.judge(warning);
-                Concern { gravity, text: warning.clone(), next: next.filter(|_| !warning.contains('`')) }
+                let (severity, next) = self.judge(warning);
+                Concern { severity, text: warning.clone(), next: next.filter(|_| !warning.contains('`')) }
             })
             .collect();
-        found.sort_by_key(|concern| concern.gravity);
+        found.sort_by_key(|concern| concern.severity);
         found
     }
 
@@ -110,24 +110,24 @@ impl StatusReport {
     }
 
     /// By what a warning is about, since it names that.
-    fn judge(&self, warning: &str) -> (Gravity, Option<Remedy>) {
-        let silence = if self.is_cut_off() { Gravity::Down } else { Gravity::AtRisk };
+    fn judge(&self, warning: &str) -> (Severity, Option<Remedy>) {
+        let silence = if self.is_cut_off() { Severity::Down } else { Severity::AtRisk };
         let mut words = warning.split(|c: char| !(c.is_alphanumeric() || matches!(c, '-' | '_' | '.' | '/')));
         let named = |name: &str| words.clone().any(|word| word.trim_end_matches('.') == name);
         if let Some(group) = self.down().find(|g| named(&g.name)) {
             let why = "says why, and what to do";
-            return (Gravity::Down, Some(Remedy::anywhere(format!("baton explain {}", group.name), why)));
+            return (Severity::Down, Some(Remedy::anywhere(format!("baton explain {}", group.name), why)));
         }
         if let Some(front) = self.fronts.iter().find(|f| !f.up && named(&f.device)) {
             let look = format!("ip -brief link show {}", front.device);
-            return (Gravity::AtRisk, Some(Remedy::on(&self.node, look, "cable, switch or driver")));
+            return (Severity::AtRisk, Some(Remedy::on(&self.node, look, "cable, switch or driver")));
         }
         if let Some(voter) = self.voters.iter().find(|v| !v.me && named(&v.name)) {
             return (silence, Some(step_at(voter)));
         }
         let lost = self.role == Role::Node && !self.lease.held && words.any(|word| word == "lease");
-        let gravity = if lost { Gravity::Down } else { silence };
-        (gravity, Some(Remedy::on(&self.node, "journalctl -u baton -n 50", "the agent's log says more")))
+        let severity = if lost { Severity::Down } else { silence };
+        (severity, Some(Remedy::on(&self.node, "journalctl -u baton -n 50", "the agent's log says more")))
     }
 }
 

@@ -1,8 +1,8 @@
 //! The warnings that follow from a status, and how it is summed up in a few words.
 
 use super::{
+    refused_traffic,
     status::{GroupStatus, Life, NodeRun, StatusReport, VoterStatus},
-    strangers,
 };
 use baton_cluster::{ids::Role, timing::majority};
 use baton_telemetry::{run::RunState, wall};
@@ -103,7 +103,7 @@ impl StatusReport {
             self.voter_warnings(),
             self.group_warnings(),
             self.front_warnings(),
-            strangers::warnings(&self.refused),
+            refused_traffic::warnings(&self.refused),
         ];
         for warning in found.into_iter().flatten() {
             if !self.warnings.contains(&warning) {
@@ -289,5 +289,4 @@ impl StatusReport {
 }
 
 #[cfg(test)]
-#[path = "warnings_tests.rs"]
 mod tests;

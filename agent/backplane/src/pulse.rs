@@ -27,7 +27,7 @@ use thiserror::Error;
 use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos, VoterId};
 use baton_host::clock;
 use baton_host::realtime;
-use baton_kernel::{PeerView, Said, Tables};
+use baton_kernel::{BeatFields, PeerView, Tables};
 
 use self::clock_gain::SmallestLead;
 
@@ -364,7 +364,7 @@ impl Loop {
         let holds_lease = self.tables.lease_end() > now;
         let leader = self.shared.leader.load(Relaxed) as u8;
         let sequence = self.shared.sequence.fetch_add(1, Relaxed) + 1;
-        let said = Said {
+        let said = BeatFields {
             incarnation: Some(self.config.incarnation),
             flags: if holds_lease { wire::FLAG_LEASE } else { 0 }
                 | if self.config.is_node { wire::FLAG_NODE } else { 0 },

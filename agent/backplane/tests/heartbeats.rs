@@ -18,8 +18,8 @@ use baton_cluster::{
 };
 use baton_host::clock;
 use baton_kernel::{
-    self as kernel, Chain, Device, Hook, Kernel, KernelConfig, KernelError, LinkConfig, LinkHook, Mechanism, Said,
-    Tables, inspect::Inspector,
+    self as kernel, BeatFields, Chain, Device, Hook, Kernel, KernelConfig, KernelError, LinkConfig, LinkHook,
+    Mechanism, Tables, inspect::Inspector,
 };
 use support::{
     OWNER, PORT, config, echo,
@@ -118,7 +118,8 @@ fn beat_until(
     let mut sequence = from;
     wait_until(what, || {
         sequence += 1;
-        let beat = tables.beat(VoterId(to), 0, sequence, &Said { token: sequence as u32, ..Said::default() });
+        let beat =
+            tables.beat(VoterId(to), 0, sequence, &BeatFields { token: sequence as u32, ..BeatFields::default() });
         socket.send_to(&beat, (address(to), PORT)).expect("it is sent");
         condition()
     });

@@ -19,7 +19,7 @@ use super::{
     table,
 };
 use baton_api::status::{StatusReport, VoterStatus};
-use baton_config::{self as config, ClusterKey, Turn};
+use baton_config::{self as config, ClusterKey, OtherKeyRole};
 
 /// How long a machine may take to say which keys it accepts.
 const TELL_TIME: Duration = Duration::from_secs(3);
@@ -79,7 +79,8 @@ pub(super) fn run(
         }
         What::Switch(change) => {
             let turned = key.turned().ok_or_else(|| {
-                let what = if key.turn() == Some(Turn::Old) { "is by the new key already" } else { "has no next key" };
+                let what =
+                    if key.turn() == Some(OtherKeyRole::Old) { "is by the new key already" } else { "has no next key" };
                 Failure::Wrong(format!("{shown} {what}; `baton key list` says what comes next"))
             })?;
             if !change.force {
@@ -95,12 +96,12 @@ pub(super) fn run(
         What::Retire(change) => {
             match key.turn() {
                 None => return Err(Failure::Wrong(format!("{shown} has one key alone: there is none to retire"))),
-                Some(Turn::Next) => {
+                Some(OtherKeyRole::Next) => {
                     return Err(Failure::Wrong(format!(
                         "{shown} signs by the old key still: `baton key switch` comes first; `baton key list` shows all machines"
                     )));
                 }
-                Some(Turn::Old) => {}
+                Some(OtherKeyRole::Old) => {}
             }
             if !change.force {
                 ready(&told(&mut connect()?)?, &key, "signs by the other key", |v, kept| v.keys.first() == Some(kept))?;

@@ -28,7 +28,7 @@ const USAGE: u8 = 64;
 const NO_SUCH: u8 = 105;
 
 /// What a command comes to: what it prints, or its exit code and why.
-type Said = Result<String, (u8, String)>;
+type ToolResult = Result<String, (u8, String)>;
 
 /// Reports on nodes.
 #[derive(Debug, Parser)]
@@ -91,7 +91,7 @@ pub(super) fn answer() -> Option<ExitCode> {
     })
 }
 
-fn run(tool: &str, words: &[String], cluster: &mut impl Asked) -> Said {
+fn run(tool: &str, words: &[String], cluster: &mut impl Asked) -> ToolResult {
     match tool {
         "pacemakerd" => Ok(format!("{VERSION}\n")),
         "crm_node" => node(&options(tool, words)?, &cluster.peers()?),
@@ -149,7 +149,7 @@ impl Asked for Cluster {
     }
 }
 
-fn node(asked: &Node, peers: &Peers) -> Said {
+fn node(asked: &Node, peers: &Peers) -> ToolResult {
     let online = peers.nodes.iter().filter(|(_, peer)| peer.online);
     Ok(if asked.partition {
         online.map(|(name, _)| format!("{name} ")).collect::<String>() + "\n"
@@ -166,7 +166,7 @@ fn node(asked: &Node, peers: &Peers) -> Said {
     })
 }
 
-fn resource(asked: &Resource, cluster: &mut impl Asked) -> Said {
+fn resource(asked: &Resource, cluster: &mut impl Asked) -> ToolResult {
     let peers = cluster.peers()?;
     let instance = &asked.resource;
     if asked.ban {

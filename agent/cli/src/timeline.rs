@@ -11,8 +11,8 @@ use super::{
     exit::{Exit, Failure},
 };
 use baton_api::{
-    picture,
     protocol::{Request, Response},
+    timeline_svg,
 };
 use baton_telemetry::{event::Event, record::Record};
 
@@ -50,7 +50,7 @@ pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>)
     // Who took over has the most to tell.
     found.sort_by_key(|record| (Some(&record.recorded_by) != record.to.as_ref(), record.recorded_by.clone()));
     found.dedup_by(|a, b| a.recorded_by == b.recorded_by);
-    let picture = picture::svg(&found);
+    let picture = timeline_svg::svg(&found);
     match &args.output {
         Some(file) => fs::write(file, picture).map_err(|error| unusable(file, &error))?,
         None => io::stdout().lock().write_all(picture.as_bytes())?,

@@ -3,6 +3,7 @@
 //! Pure: no I/O, no clock, no tokio. Events and a `now` go in, [`command::Command`]s come out.
 //! The agent, the simulation and the tests all run this very code.
 
+mod backoff;
 pub mod command;
 pub mod core;
 mod detector;
@@ -21,7 +22,6 @@ pub mod placement;
 mod promises;
 pub mod protocol;
 pub mod refusal;
-mod repeats;
 mod reporting;
 mod rounds;
 pub mod settings;

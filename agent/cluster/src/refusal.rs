@@ -79,7 +79,7 @@ pub enum Refusal {
     Draining(GroupId),
     /// An operator's switch stands against it.
     #[error("group {0} is stopped or in maintenance, or the node is; an operator ends that")]
-    Held(GroupId),
+    StoppedOrInMaintenance(GroupId),
     /// The node's replica of the storage lacks writes, or lacks them since another entry than the one that was named.
     #[error("the replica of group {0}'s storage on node {1} lacks writes; it has to catch up with its owner's first")]
     Outdated(GroupId, VoterId),
@@ -129,7 +129,7 @@ impl Refusal {
             Self::OtherOwner(_) => "other_owner",
             Self::OtherMovement(_) => "other_movement",
             Self::Draining(_) => "draining",
-            Self::Held(_) => "held",
+            Self::StoppedOrInMaintenance(_) => "held",
             Self::NotReady(_) => "not_ready",
             Self::Outdated(..) => "outdated",
             Self::OtherWriter(_) => "other_writer",

@@ -19,7 +19,7 @@ pub const FAILBACK_AFTER: Nanos = 5_000 * MILLISECOND;
 
 /// So many groups leave a node at a time that take along what runs of them: they share a link, and many at a time would all be late.
 /// While one is being prepared or stands still, another can use it.
-pub const ALONG_AT_ONCE: usize = 2;
+pub const MIGRATIONS_AT_ONCE: usize = 2;
 
 /// What one machine's core knows before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct GroupSettings {
     /// Set for a group whose resources must not run twice: its owner stops them before it gives the group up, which takes this
     /// long at most, in nanoseconds. A group that is addresses alone is given up when its gate is closed.
     pub stops_first: Option<Nanos>,
-    /// Whether something of it goes along as it runs in a planned move. [`ALONG_AT_ONCE`] such groups leave a node at a time.
+    /// Whether something of it goes along as it runs in a planned move. [`MIGRATIONS_AT_ONCE`] such groups leave a node at a time.
     pub goes_along: bool,
     /// Whether it has storage that a node which lost it could still write to, and fences against that (rule 11). Only with
     /// `stops_first`.
@@ -185,7 +185,7 @@ pub enum OrderRefused {
     },
     /// A switch stands against it.
     #[error("group {group} stays where it is: {why}; {}", ended(*.why))]
-    Held {
+    StoppedOrInMaintenance {
         /// The group.
         group: GroupId,
         /// The switch.

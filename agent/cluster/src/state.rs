@@ -30,7 +30,7 @@ pub use seat::{Alone, Seating};
 pub use standing_orders::{Loan, StandingOrders};
 pub use storage::Storage;
 pub use switches::StayReason;
-pub use voters::{Change, Open, Passage, VOTERS_MIN};
+pub use voters::{Change, MembershipPhase, Open, VOTERS_MIN};
 
 /// What the log says.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -71,7 +71,7 @@ impl Subject {
             Entry::Drained { group: id, .. } => group(id, Step::Drained),
             Entry::Abandon { group: id, .. } => group(id, Step::Abandon),
             Entry::Storage { group: id, what } => match what {
-                StorageEntry::Held { .. } => group(id, Step::Storage),
+                StorageEntry::NeedsFence { .. } => group(id, Step::Storage),
                 StorageEntry::Disown(_) => group(id, Step::Release),
                 StorageEntry::Fenced { .. } => group(id, Step::Fenced),
                 StorageEntry::UpToDate { replica, .. } | StorageEntry::Accept { replica, .. } => {

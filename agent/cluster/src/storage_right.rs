@@ -7,7 +7,7 @@ pub enum StorageRight {
     /// Nothing here uses any.
     Idle,
     /// What uses some belongs to groups that this node owns.
-    Held,
+    Owned,
     /// Something may still use the storage of a group that this node does not own, or has given up.
     Lost,
 }

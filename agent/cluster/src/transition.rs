@@ -14,11 +14,11 @@
 use std::collections::BTreeMap;
 
 use super::{
+    backoff::Repeats,
     command::{Command, Electorate, GateRole},
     entry::{Cause, DrainSummary},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos},
     placement,
-    repeats::Repeats,
     situation::Situation,
     step_output::Out,
 };

@@ -11,7 +11,7 @@ use super::{
     protocol::Protocol,
     settings::OrderRefused,
     situation::Situation,
-    state::Passage,
+    state::MembershipPhase,
     step_output::Out,
     view::PeerView,
 };
@@ -25,12 +25,12 @@ pub(super) fn pursue(situation: &Situation<'_>, out: &mut Out<'_>) {
     let change = situation.state.change;
     if change.open.is_some() {
         let (due, what) = match change.passing() {
-            Some((voter, Passage::Joins)) => (acknowledges(situation, voter), VotersEntry::Both),
+            Some((voter, MembershipPhase::Joins)) => (acknowledges(situation, voter), VotersEntry::Both),
             // Until raft has its vote, what the other two decide without each other takes a fence (rule 12).
-            Some((_, Passage::Comes)) if situation.state.pair().is_some() => {
+            Some((_, MembershipPhase::Comes)) if situation.state.pair().is_some() => {
                 (situation.view.seat.third == ThirdVote::Machine, VotersEntry::Settled)
             }
-            Some((_, Passage::Vacates)) => (situation.view.seat.third == ThirdVote::Seat, VotersEntry::Settled),
+            Some((_, MembershipPhase::Vacates)) => (situation.view.seat.third == ThirdVote::Seat, VotersEntry::Settled),
             _ => (owners(situation).all(|node| counts_by(situation, node, change.index)), VotersEntry::Settled),
         };
         if due || (situation.settings.mutations.skip_settled && what == VotersEntry::Settled) {
@@ -59,7 +59,7 @@ pub(super) fn raft_members(situation: &Situation<'_>) -> (BTreeSet<VoterId>, boo
     let Some(pair) = state.pair() else { return (members, false) };
     let counted = || owners(situation).all(|node| counts_by(situation, node, state.change.index));
     let begun = situation.view.seat.third != ThirdVote::Seat || situation.settings.mutations.skip_settled;
-    let comes = state.change.passing().is_some_and(|(_, passage)| passage == Passage::Comes);
+    let comes = state.change.passing().is_some_and(|(_, passage)| passage == MembershipPhase::Comes);
     if comes && (begun || counted()) { (members, false) } else { (pair.into(), true) }
 }
 
@@ -125,8 +125,12 @@ pub(super) fn check(situation: &Situation<'_>, voter: VoterId, on: bool) -> Resu
     if let Some(old) = situation.state.voters.keys().find(old) {
         return Err(OrderRefused::OldProgram(*old));
     }
-    let joins =
-        situation.state.change.passing().filter(|(_, passage)| *passage == Passage::Joins).map(|(joins, _)| joins);
+    let joins = situation
+        .state
+        .change
+        .passing()
+        .filter(|(_, passage)| *passage == MembershipPhase::Joins)
+        .map(|(joins, _)| joins);
     match (on, situation.state.voters.contains_key(&voter)) {
         (true, true) if joins == Some(voter) => Err(OrderRefused::Admission(
             voter,

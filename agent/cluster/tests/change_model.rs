@@ -61,7 +61,7 @@ const PAIR: Bounds = Bounds { name: "three to two", entries: 3, voters: false, l
 
 /// How far a machine is on its way in or out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Passage {
+enum MembershipPhase {
     /// It acknowledges, and does not count.
     Joins,
     Comes,
@@ -76,7 +76,7 @@ struct Shared {
     concluded: [u8; NODES],
     /// Who is in the list, by bit.
     voters: u8,
-    passing: Option<(Id, Passage)>,
+    passing: Option<(Id, MembershipPhase)>,
     lease: u8,
     /// The lease of before the open change; 0 without one.
     before: u8,
@@ -111,7 +111,7 @@ impl Shared {
     fn electorate(&self) -> u8 {
         let Some((machine, passage)) = self.passing else { return self.voters };
         let without = self.voters & !(1 << machine);
-        if passage == Passage::Joins || without.count_ones().is_multiple_of(2) { without } else { self.voters }
+        if passage == MembershipPhase::Joins || without.count_ones().is_multiple_of(2) { without } else { self.voters }
     }
 
     fn majority(&self) -> usize {
@@ -128,19 +128,24 @@ impl Shared {
         let open = self.before != 0;
         match entry {
             Entry::Both => {
-                let (machine, _) = self.passing.filter(|(_, passage)| *passage == Passage::Joins)?;
-                next.passing = Some((machine, Passage::Comes));
+                let (machine, _) = self.passing.filter(|(_, passage)| *passage == MembershipPhase::Joins)?;
+                next.passing = Some((machine, MembershipPhase::Comes));
             }
             Entry::Remove(machine) => {
                 if open || !self.has(machine) || self.voters.count_ones() <= 3 {
                     return None;
                 }
-                next.passing = Some((machine, Passage::Leaves));
+                next.passing = Some((machine, MembershipPhase::Leaves));
             }
             Entry::Vacate if self.pair => return None,
             Entry::Vacate if off == Some(Rule::VacateEndsRounds) => next.pair = true,
             Entry::Vacate => {
-                next = Self { pair: true, passing: Some((GOES, Passage::Leaves)), concluded: [index; NODES], ..next };
+                next = Self {
+                    pair: true,
+                    passing: Some((GOES, MembershipPhase::Leaves)),
+                    concluded: [index; NODES],
+                    ..next
+                };
             }
             Entry::Lease(lease) => {
                 if open || lease == self.lease {
@@ -152,10 +157,10 @@ impl Shared {
                 }
             }
             Entry::Settled => {
-                if !open || matches!(self.passing, Some((_, Passage::Joins))) {
+                if !open || matches!(self.passing, Some((_, MembershipPhase::Joins))) {
                     return None;
                 }
-                if let Some((machine, Passage::Leaves)) = self.passing {
+                if let Some((machine, MembershipPhase::Leaves)) = self.passing {
                     next.voters &= !(1 << machine);
                 }
                 next = Self { passing: None, before: 0, change: self.change, ..next };
@@ -228,7 +233,13 @@ impl State {
     fn initial(bounds: &Bounds) -> Self {
         let lease = bounds.leases.0;
         let first = if bounds.voters {
-            Shared { voters: 0b1111, passing: Some((COMES, Passage::Joins)), before: lease, lease, ..Shared::default() }
+            Shared {
+                voters: 0b1111,
+                passing: Some((COMES, MembershipPhase::Joins)),
+                before: lease,
+                lease,
+                ..Shared::default()
+            }
         } else {
             Shared { voters: 0b0111, lease, ..Shared::default() }
         };

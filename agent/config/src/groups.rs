@@ -14,11 +14,12 @@ use super::{
     fronts::Fronts,
     haproxy,
     model::{DRAIN_TIMEOUT, FAILURE_TIMEOUT, Group, MIGRATION_THRESHOLD, OnConflict, Vip, Voter},
-    notify, paths,
-    paths::AddressScope,
+    notify,
     raw::{RawByNode, RawGroup, RawVip, SCORE_MAX},
     reader::At,
-    resources, scores, standby_checks, tracks, virtual_mac,
+    resources, routes,
+    routes::AddressScope,
+    scores, standby_checks, tracks, virtual_mac,
     voters::{check_device, unusable},
 };
 use baton_cluster::{
@@ -67,13 +68,13 @@ pub(super) fn check_groups(
         .flat_map(|v| v.links.iter().map(|l| (l.address, format!("the backplane of \"{}\"", v.name))))
         .collect();
     let mut run = haproxy::Run::default();
-    let mut paths = paths::Taken::default();
+    let mut taken_routes = routes::Taken::default();
     let mut macs = virtual_mac::Taken::default();
     let mut groups = BTreeMap::new();
     for r in raw {
         let mut group = check_group(r, voters, &mut taken, &mut run, m);
         group.virtual_mac = virtual_mac::check(r, cluster, &mut macs, m);
-        (group.routes, group.rules) = paths::check(r, &group, voters, &mut paths, m);
+        (group.routes, group.rules) = routes::check(r, &group, voters, &mut taken_routes, m);
         let Some(name) = &r.name else { continue };
         check_name(name, "the group's name", m);
         if groups.insert(group.id.clone(), group).is_some() {
@@ -259,7 +260,7 @@ fn check_vip(
 ) -> Option<Vip> {
     let device = check_devices(r.device.as_ref(), &r.span, "VIP", nodes, voters, m);
     let (address, prefix) = check_address(r.address.as_ref()?, group, taken, m)?;
-    let label = paths::check_label(r.label.as_ref(), address, m);
+    let label = routes::check_label(r.label.as_ref(), address, m);
     let scope = haproxy::choice(&r.scope, "scope", &AddressScope::WORDS, m);
     Some(Vip { address, prefix, device, label, scope })
 }

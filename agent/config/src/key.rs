@@ -88,19 +88,19 @@ pub enum KeyError {
 pub struct ClusterKey {
     key: [u8; KEY_BYTES],
     /// While the key changes: the other one, which is accepted as well.
-    other: Option<(Turn, [u8; KEY_BYTES])>,
+    other: Option<(OtherKeyRole, [u8; KEY_BYTES])>,
 }
 
 /// What the other key is while the cluster's key changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum OtherKeyRole {
     /// The one that comes.
     Next,
     /// The one that goes.
     Old,
 }
 
-impl Turn {
+impl OtherKeyRole {
     /// The word before it in the file.
     const fn word(self) -> &'static str {
         match self {
@@ -128,19 +128,19 @@ impl ClusterKey {
     }
 
     /// Whether the other one comes or goes; `None`: the key does not change.
-    pub fn turn(&self) -> Option<Turn> {
+    pub fn turn(&self) -> Option<OtherKeyRole> {
         self.other.map(|(turn, _)| turn)
     }
 
     /// The same key, which accepts the next one as well.
     pub fn before(&self, next: &Self) -> Self {
-        Self { key: self.key, other: Some((Turn::Next, next.key)) }
+        Self { key: self.key, other: Some((OtherKeyRole::Next, next.key)) }
     }
 
     /// The next key, which accepts this one as well; `None` if there is no next one.
     pub fn turned(&self) -> Option<Self> {
-        let (Turn::Next, next) = self.other? else { return None };
-        Some(Self { key: next, other: Some((Turn::Old, self.key)) })
+        let (OtherKeyRole::Next, next) = self.other? else { return None };
+        Some(Self { key: next, other: Some((OtherKeyRole::Old, self.key)) })
     }
 
     /// The key alone.
@@ -293,9 +293,9 @@ fn parse(text: &[u8]) -> Result<ClusterKey, String> {
     Ok(ClusterKey { key, other })
 }
 
-fn other(line: &str) -> Result<(Turn, [u8; KEY_BYTES]), String> {
+fn other(line: &str) -> Result<(OtherKeyRole, [u8; KEY_BYTES]), String> {
     let (word, hex) = line.trim().split_once(' ').unwrap_or_default();
-    let turn = [Turn::Next, Turn::Old].into_iter().find(|turn| turn.word() == word);
+    let turn = [OtherKeyRole::Next, OtherKeyRole::Old].into_iter().find(|turn| turn.word() == word);
     let turn = turn.ok_or("its third line begins with neither \"next\" nor \"old\"")?;
     Ok((turn, digits(hex, "third")?))
 }
@@ -356,7 +356,9 @@ mod tests {
         let next = ClusterKey::random().unwrap();
         let both = old.before(&next);
         let turned = both.turned().unwrap();
-        for (key, turn) in [(&both, Some(Turn::Next)), (&turned, Some(Turn::Old)), (&turned.alone(), None)] {
+        for (key, turn) in
+            [(&both, Some(OtherKeyRole::Next)), (&turned, Some(OtherKeyRole::Old)), (&turned.alone(), None)]
+        {
             key.replace(&path).unwrap();
             assert_eq!(ClusterKey::read(&path).unwrap(), *key);
             assert_eq!(key.turn(), turn);

@@ -24,10 +24,10 @@ mod names;
 mod notify;
 mod own;
 mod parameters;
-mod paths;
 mod raw;
 mod reader;
 mod resources;
+mod routes;
 mod scores;
 mod sections;
 mod standby_checks;
@@ -56,7 +56,7 @@ pub use self::{
     fence_device::{FenceDevice, Secret},
     fronts::Fronts,
     groups::{GROUPS_MAX, VIPS_MAX},
-    key::{ClusterKey, KeyError, Turn},
+    key::{ClusterKey, KeyError, OtherKeyRole},
     kinds::{Drbd, Kind, Script},
     model::{
         Config, DrainMode, Fence, Group, Haproxy, Hook, Link, Managed, OnConflict, OnFailed, OnFailure, Resource,
@@ -64,8 +64,8 @@ pub use self::{
     },
     notify::{Arguments, GroupState, Notify},
     own::with_own,
-    paths::{AddressScope, Route, RouteKind, Rule},
     resources::{ADDRESSES, HAPROXY},
+    routes::{AddressScope, Route, RouteKind, Rule},
     sections::{Sections, differences, sections},
     tracks::Track,
 };

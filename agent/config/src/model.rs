@@ -12,7 +12,7 @@ use super::{
     key::ClusterKey,
     kinds::Kind,
     notify::Notify,
-    paths::{AddressScope, Route, Rule},
+    routes::{AddressScope, Route, Rule},
     tracks::Track,
 };
 use baton_cluster::{

@@ -7,9 +7,9 @@ use super::{
     fence_device::RawFenceDevice,
     names,
     notify::RawNotify,
-    paths::{RawRoute, RawRule},
     reader::{At, Table, Value, as_integer, as_string},
     resources::RawResource,
+    routes::{RawRoute, RawRule},
     tracks::RawTrack,
 };
 use std::ops::Range;

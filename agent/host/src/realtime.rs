@@ -56,12 +56,12 @@ pub fn become_fifo(priority: i32) -> Result<(), RealtimeError> {
 
 /// While there is one of these, the thread that made it goes before all ordinary ones of the machine. Threads that it starts do not.
 #[derive(Debug)]
-pub struct Hurry {
+pub struct PriorityBoost {
     /// A thread has its own priority.
     _not_send: PhantomData<*const ()>,
 }
 
-impl Hurry {
+impl PriorityBoost {
     /// Begins it.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ impl Hurry {
     }
 }
 
-impl Drop for Hurry {
+impl Drop for PriorityBoost {
     fn drop(&mut self) {
         let parameters = libc::sched_param { sched_priority: 0 };
         // Nobody is refused an ordinary priority, but to take the flag back needs a privilege.
@@ -121,10 +121,10 @@ mod tests {
         std::thread::spawn(|| {
             // SAFETY: pid 0 is the calling thread.
             let policy = || unsafe { libc::sched_getscheduler(0) } & !libc::SCHED_RESET_ON_FORK;
-            let hurry = Hurry::begin().unwrap();
+            let boost = PriorityBoost::begin().unwrap();
             assert_eq!(policy(), libc::SCHED_FIFO);
             assert_eq!(std::thread::spawn(policy).join().unwrap(), libc::SCHED_OTHER);
-            drop(hurry);
+            drop(boost);
             assert_eq!(policy(), libc::SCHED_OTHER);
         })
         .join()

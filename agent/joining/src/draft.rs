@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, str::FromStr};
 
 use toml::Value;
 
-use super::seats::Seat;
+use super::invitees::Invitee;
 use baton_cluster::ids::Role;
 use baton_host::secrets::is_telling;
 
@@ -135,14 +135,14 @@ impl Draft {
     }
 
     /// The machines, nodes first.
-    pub fn seats(&self) -> Vec<Seat> {
-        let seat = |m: &Machine, role| Seat::new(&m.name, role, m.backplane.clone(), m.front.clone());
-        let nodes = self.nodes.iter().map(|m| seat(m, Role::Node));
-        nodes.chain(self.arbiters.iter().map(|m| seat(m, Role::Arbiter))).collect()
+    pub fn invitees(&self) -> Vec<Invitee> {
+        let invitee = |m: &Machine, role| Invitee::new(&m.name, role, m.backplane.clone(), m.front.clone());
+        let nodes = self.nodes.iter().map(|m| invitee(m, Role::Node));
+        nodes.chain(self.arbiters.iter().map(|m| invitee(m, Role::Arbiter))).collect()
     }
 
     /// The configuration of the first machine. A node whose front is not known yet gets a stand-in, so that the rest can be checked.
-    pub fn text(&self, me: &str, seats: &[Seat]) -> String {
+    pub fn text(&self, me: &str, invitees: &[Invitee]) -> String {
         let (cluster, profile, me) = (quoted(&self.cluster), quoted(&self.profile), quoted(me));
         let two = if self.is_pair() {
             "# Two machines without an arbiter: docs/two-machines.md.\ntwo_nodes = true\n"
@@ -161,21 +161,21 @@ impl Draft {
              # For Prometheus and browsers, on this machine alone.\nmetrics = \"127.0.0.1:9420\"\n\n\
              # The machines. `backplane`: how they reach each other, an address a link. `front`: the devices towards the clients.\n"
         );
-        for (number, seat) in seats.iter().enumerate() {
-            let backplane: Vec<String> = seat.backplane.iter().map(|a| format!("\"{a}\"")).collect();
-            let role = if seat.role == Role::Node { "node" } else { "arbiter" };
+        for (number, invitee) in invitees.iter().enumerate() {
+            let backplane: Vec<String> = invitee.backplane.iter().map(|a| format!("\"{a}\"")).collect();
+            let role = if invitee.role == Role::Node { "node" } else { "arbiter" };
             let section = format!(
                 "\n[[voter]]\nid = {}\nname = {}\nrole = \"{role}\"\nbackplane = [{}]\n",
                 number + 1,
-                quoted(&seat.name),
+                quoted(&invitee.name),
                 backplane.join(", ")
             );
             text.push_str(&section);
-            if seat.role == Role::Node {
-                let front: Vec<String> = seat.front.iter().map(|device| quoted(device)).collect();
+            if invitee.role == Role::Node {
+                let front: Vec<String> = invitee.front.iter().map(|device| quoted(device)).collect();
                 let front = if front.is_empty() { "\"unknown\"".to_owned() } else { front.join(", ") };
                 writeln!(text, "front = [{front}]").unwrap_or_default();
-            } else if let Some(device) = seat.front.first() {
+            } else if let Some(device) = invitee.front.first() {
                 writeln!(text, "# It asks there whether clients reach the VIPs.\nasks = {}", quoted(device))
                     .unwrap_or_default();
             }
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn what_is_written_is_a_configuration_without_mistakes() {
         let (draft, key) = (draft(), ClusterKey::from_bytes([1; 32]));
-        let text = draft.text("lb2", &draft.seats());
+        let text = draft.text("lb2", &draft.invitees());
         let loaded = config::check_text(Path::new("baton.toml"), &text, Some("lb2"), &key)
             .unwrap_or_else(|e| panic!("{e:#}\n{text}"));
         assert!(loaded.warnings.is_none());
@@ -245,7 +245,7 @@ mod tests {
         };
         let fences = vec![fence("lb1", "10.9.0.1"), fence("lb2", "10.9.0.2")];
         let draft = Draft { arbiters: Vec::new(), fences, ..draft() };
-        let text = draft.text("lb1", &draft.seats());
+        let text = draft.text("lb1", &draft.invitees());
         let loaded = config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]))
             .unwrap_or_else(|e| panic!("{e:#}\n{text}"));
         let shared = &loaded.config.shared;
@@ -261,7 +261,7 @@ mod tests {
     fn names_cannot_leave_their_quotes() {
         let mut draft = draft();
         draft.nodes[1].front = vec!["eth0\"]\n[[group]]\nname = \"x".into()];
-        let text = draft.text("lb1", &draft.seats());
+        let text = draft.text("lb1", &draft.invitees());
         let error = config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]));
         let error = format!("{:#}", error.err().unwrap());
         assert!(error.contains("no name of a network device") && !error.contains("not TOML"), "{error}");

@@ -16,9 +16,9 @@ use std::{
 
 use super::{
     channel::{ChannelError, PATIENCE, SecureStream},
+    invitees::Invitees,
     limit::Limit,
     message::{Answer, Done, HELLO_BYTES_MAX, Welcome, decode, decode_hello},
-    seats::Seats,
 };
 use baton_host::causes::causes;
 
@@ -54,7 +54,7 @@ struct Offer {
 /// The door.
 pub struct Host {
     psk: [u8; 32],
-    seats: Mutex<Seats>,
+    invitees: Mutex<Invitees>,
     offer: Mutex<Option<Offer>>,
     offered: Condvar,
     limit: Mutex<Limit>,
@@ -75,13 +75,13 @@ impl Host {
     pub fn open(
         listeners: Vec<TcpListener>,
         psk: [u8; 32],
-        seats: Seats,
+        invitees: Invitees,
         until: Instant,
         news: Sender<News>,
     ) -> io::Result<Arc<Self>> {
         let host = Arc::new(Self {
             psk,
-            seats: Mutex::new(seats),
+            invitees: Mutex::new(invitees),
             offer: Mutex::default(),
             offered: Condvar::new(),
             limit: Mutex::default(),
@@ -97,18 +97,18 @@ impl Host {
     }
 
     /// The machines as they stand now.
-    pub fn seats(&self) -> Seats {
-        lock(&self.seats).clone()
+    pub fn invitees(&self) -> Invitees {
+        lock(&self.invitees).clone()
     }
 
     /// The machines, once each has said all that the configuration needs. From then on they cannot say otherwise.
-    pub fn complete(&self) -> Option<Seats> {
-        let mut seats = lock(&self.seats);
-        if !seats.incomplete().is_empty() {
+    pub fn complete(&self) -> Option<Invitees> {
+        let mut invitees = lock(&self.invitees);
+        if !invitees.incomplete().is_empty() {
             return None;
         }
-        seats.settle();
-        Some(seats.clone())
+        invitees.settle();
+        Some(invitees.clone())
     }
 
     /// Hands this out from now on, also to those who wait.
@@ -181,7 +181,7 @@ impl Host {
 
     fn welcome(&self, stream: &mut SecureStream, hello: &[u8], from: IpAddr) -> Result<(), ChannelError> {
         let hello = decode_hello(hello).map_err(ChannelError::Malformed)?;
-        let taken = hello.and_then(|hello| lock(&self.seats).take(&hello));
+        let taken = hello.and_then(|hello| lock(&self.invitees).take(&hello));
         let name = match taken {
             Ok(name) => name,
             Err(refusal) => {
@@ -196,8 +196,8 @@ impl Host {
         let Done {} = decode(&stream.receive(HELLO_BYTES_MAX, WRITING)?).map_err(ChannelError::Malformed)?;
         stream.send(&Answer::Bye)?;
         // In one go: who sees that all have joined finds the news of it.
-        let mut seats = lock(&self.seats);
-        seats.joined(&name);
+        let mut invitees = lock(&self.invitees);
+        invitees.joined(&name);
         self.tell(News::Joined(name, from));
         Ok(())
     }
@@ -214,7 +214,7 @@ impl Host {
                 return Ok(offer.clone());
             }
             drop(offer);
-            let missing = self.seats().incomplete();
+            let missing = self.invitees().incomplete();
             stream.send(&Answer::Wait { missing })?;
         }
     }
@@ -259,7 +259,7 @@ mod tests {
         assert!(failed.is_empty(), "{failed:?}");
         let token = Token::new(here.into(), listeners[0].local_addr().unwrap().port()).unwrap();
         let (sender, news) = mpsc::channel();
-        let host = Host::open(listeners, token.psk(), Seats::example(), Instant::now() + lasts, sender).unwrap();
+        let host = Host::open(listeners, token.psk(), Invitees::example(), Instant::now() + lasts, sender).unwrap();
         host.offer("key".into(), "configuration".into());
         (host, token, news)
     }

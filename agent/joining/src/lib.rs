@@ -4,7 +4,7 @@
 //! a Noise handshake, so that each side proves to the other that it was given the token, and a stranger learns nothing. Through that
 //! channel the other machine says which devices and addresses it has, and gets the cluster's key and configuration.
 //!
-//! [`seats`] decides who is who, [`host`] serves, [`guest`] asks; [`draft`] writes a configuration out of options, [`files`] puts
+//! [`invitees`] decides who is who, [`host`] serves, [`guest`] asks; [`draft`] writes a configuration out of options, [`files`] puts
 //! whole files in their places. docs/security.md says what this protects against.
 
 pub mod channel;
@@ -13,9 +13,9 @@ pub mod draft;
 pub mod files;
 pub mod guest;
 pub mod host;
+pub mod invitees;
 mod limit;
 pub mod message;
-pub mod seats;
 pub mod token;
 
 #[cfg(test)]

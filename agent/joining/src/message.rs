@@ -189,7 +189,7 @@ pub(super) fn decode_hello(bytes: &[u8]) -> Result<Result<Hello, Refusal>, Strin
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("joining", |bytes| {
     if let Ok(Ok(hello)) = decode_hello(bytes) {
-        drop(super::seats::Seats::example().take(&hello));
+        drop(super::invitees::Invitees::example().take(&hello));
     }
     if let Ok(Answer::Refused(refusal)) = decode(bytes) {
         refusal.to_string();

@@ -49,7 +49,7 @@ pub fn run() -> anyhow::Result<()> {
     let tables = Arc::new(kernel::pinned(&orders.bpffs, &orders.cluster, &orders.node)?);
     let published = || tables.control().incarnation.load();
     ensure!(published() == hello.incarnation, "the maps are of incarnation {}", published());
-    let door = Door::open(&orders.socket)?;
+    let door = Listener::open(&orders.socket)?;
     let config = PulseConfig {
         me: orders.me,
         incarnation: hello.incarnation,
@@ -112,12 +112,12 @@ fn say(word: &str) -> io::Result<()> {
 
 /// Where the next agent comes in. Its socket stays when it ends: the path may be the next keeper's already, and one that nobody listens on
 /// is as good as none.
-pub(super) struct Door {
+pub(super) struct Listener {
     listener: UnixListener,
     agents: Vec<UnixStream>,
 }
 
-impl Door {
+impl Listener {
     /// Opens the socket, mode 0600. One that an earlier keeper left is replaced.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let open = || {

@@ -2,7 +2,7 @@
 
 use std::{path::Path, thread, time::Duration};
 
-use super::{run::Door, *};
+use super::{run::Listener, *};
 
 /// One that is slow to greet is taken for none.
 fn found(folder: &Path) -> KeeperConnection {
@@ -19,7 +19,7 @@ fn an_agent_finds_the_keeper_learns_whom_it_beats_for_and_ends_it() {
     assert!(KeeperConnection::find(folder.path()).is_none(), "nobody is there");
     let path = socket_in(folder.path());
     std::fs::write(&path, "left over").unwrap();
-    let mut door = Door::open(&path).unwrap();
+    let mut door = Listener::open(&path).unwrap();
     let keeper = thread::spawn(move || (0..1_000).any(|_| door.wait(10_000_000, &hello())));
     // One that comes and goes does not end it.
     let first = found(folder.path());
@@ -39,8 +39,8 @@ fn an_agent_finds_the_keeper_learns_whom_it_beats_for_and_ends_it() {
 fn a_keeper_that_ends_late_leaves_the_next_ones_door_alone() {
     let folder = tempfile::tempdir().unwrap();
     let path = socket_in(folder.path());
-    let first = Door::open(&path).unwrap();
-    let mut second = Door::open(&path).unwrap();
+    let first = Listener::open(&path).unwrap();
+    let mut second = Listener::open(&path).unwrap();
     drop(first);
     let keeper = thread::spawn(move || (0..1_000).any(|_| second.wait(10_000_000, &hello())));
     found(folder.path()).end();
@@ -51,7 +51,7 @@ fn a_keeper_that_ends_late_leaves_the_next_ones_door_alone() {
 fn a_crowd_does_not_shut_the_agent_out_of_ending_it() {
     let folder = tempfile::tempdir().unwrap();
     let path = socket_in(folder.path());
-    let mut door = Door::open(&path).unwrap();
+    let mut door = Listener::open(&path).unwrap();
     let keeper = thread::spawn(move || (0..1_000).any(|_| door.wait(10_000_000, &hello())));
     let agent = found(folder.path());
     let crowd: Vec<_> = (0..20).map(|_| std::os::unix::net::UnixStream::connect(&path).unwrap()).collect();

@@ -52,7 +52,7 @@ pub use flows::Flow;
 pub use gate::{GroupMac, VipRow};
 pub use hooks::{Chain, Hook, Mechanism};
 pub use steer::{GateCounters, Path};
-pub use tables::{Said, Tables};
+pub use tables::{BeatFields, Tables};
 pub use view::{Buckets, CountersView, LinkView, PeerView};
 
 use attachments::attach_programs;

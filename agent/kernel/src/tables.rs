@@ -47,7 +47,7 @@ pub(super) struct Regions {
 
 /// What the agent says of itself in its beats.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Said {
+pub struct BeatFields {
     /// Whose beat it is; none: the published incarnation's.
     pub incarnation: Option<Incarnation>,
     /// [`wire::FLAG_LEASE`] and [`wire::FLAG_NODE`].
@@ -193,7 +193,7 @@ impl Tables {
     }
 
     /// The datagram of a beat, ready to send: with BPF the egress program stamps and signs it, else it is done here.
-    pub fn beat(&self, to: VoterId, link: u8, sequence: u64, said: &Said) -> [u8; wire::BYTES] {
+    pub fn beat(&self, to: VoterId, link: u8, sequence: u64, said: &BeatFields) -> [u8; wire::BYTES] {
         let control = self.control();
         let mut words = Beat {
             cluster: control.cluster.load() as u32,

@@ -20,13 +20,13 @@ impl Tables {
     }
 
     /// The owner of a group at an epoch leaves flows without connections that it does not know to the old owner, until that one has told
-    /// which are its own ([`Self::flows_told`]), and for so long at most, ns.
+    /// which are its own ([`Self::flows_received`]), and for so long at most, ns.
     pub fn await_flows(&self, slot: u32, epoch: Epoch, within: Nanos) {
         self.set_awaited(slot, epoch, clock::now().saturating_add(within));
     }
 
     /// The old owner has told its flows: whatever is not known is the new owner's.
-    pub fn flows_told(&self, slot: u32, epoch: Epoch) {
+    pub fn flows_received(&self, slot: u32, epoch: Epoch) {
         self.set_awaited(slot, epoch, 0);
     }
 

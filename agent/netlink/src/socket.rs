@@ -42,7 +42,7 @@ const ACK_TLVS: u16 = 0x200;
 const ATTR_MSG: u16 = 1;
 
 /// A message that was kept from a dump or a read: RTM_* type and payload.
-pub type Kept = (u16, Vec<u8>);
+pub type OwnedMessage = (u16, Vec<u8>);
 
 /// A socket for requests to the kernel's network configuration. One thread uses it at a time.
 pub struct RequestSocket {
@@ -159,7 +159,7 @@ impl RequestSocket {
     ///
     /// # Errors
     /// [`NetlinkError::Refused`], with `object` in its text, when the kernel has no such object.
-    pub fn get(&mut self, kind: u16, body: &impl Emitable, object: &str) -> Result<Kept, NetlinkError> {
+    pub fn get(&mut self, kind: u16, body: &impl Emitable, object: &str) -> Result<OwnedMessage, NetlinkError> {
         let mut answer = None;
         self.request(kind, 0, body, |message| {
             answer = Some(match error_code_of(&message) {
@@ -180,7 +180,7 @@ impl RequestSocket {
     ///
     /// # Errors
     /// [`NetlinkError::Refused`] when the kernel refuses the dump; the transport errors of [`Self::transact`].
-    pub fn dump(&mut self, kind: u16, body: &impl Emitable) -> Result<Vec<Kept>, NetlinkError> {
+    pub fn dump(&mut self, kind: u16, body: &impl Emitable) -> Result<Vec<OwnedMessage>, NetlinkError> {
         let mut kept = Vec::new();
         for _ in 0..DUMP_TRIES {
             kept.clear();

@@ -1,6 +1,5 @@
 //! The quorum: openraft over the backplane, with a durable log and snapshots, around the cluster's replicated state.
 
-mod anew;
 pub mod disk;
 mod error;
 mod first_start;
@@ -8,6 +7,7 @@ pub mod incarnation;
 pub mod log;
 mod members;
 mod network;
+mod relearn_log;
 mod seat;
 mod service;
 mod settings;
@@ -30,9 +30,9 @@ use futures::{
 use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 pub use self::{
-    anew::learn_anew,
     error::{ElectError, ProposeError, QuorumError},
     members::MembersStep,
+    relearn_log::learn_anew,
     seat::SeatError,
     service::Complete,
 };
@@ -157,7 +157,7 @@ impl Quorum {
         }
         channel.serve(service.handler());
         if partner.is_some() && config.asks_first && seat.is_alone() {
-            anew::ask_whether_overruled(&channel, me, &voters).await?;
+            relearn_log::ask_whether_overruled(&channel, me, &voters).await?;
         }
         if first {
             match first_start::ask(&channel, me, &voters, config.two_nodes).await? {

@@ -99,7 +99,7 @@ pub struct Common {
 ///
 /// # Errors
 /// The kernel's.
-pub fn leave_word(file: &Path, what: &impl Serialize) -> io::Result<()> {
+pub fn save_state(file: &Path, what: &impl Serialize) -> io::Result<()> {
     let mut new = file.as_os_str().to_owned();
     new.push(".new");
     fs::write(&new, serde_json::to_vec(what)?)?;

@@ -3,15 +3,14 @@
 //! An operation returns [`Work`]: done already, or a future. Kinds on the critical path of a takeover (addresses) do their
 //! work inside the call, without a task switch or an allocation for a future; slower kinds return a future.
 
-pub mod build;
-pub mod call;
-mod calls;
+mod blocking_calls;
 pub mod check;
 pub mod common;
 mod device;
 pub mod drbd;
 pub mod error;
 pub mod event;
+pub mod factory;
 pub mod fencing;
 pub mod filesystem;
 pub mod haproxy;
@@ -22,6 +21,7 @@ pub mod lxc;
 pub mod ocf;
 pub mod output;
 pub mod process;
+pub mod program_call;
 pub mod programs;
 pub mod rbd;
 pub mod script;
@@ -30,10 +30,10 @@ pub mod vip;
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-pub use build::Build;
 pub use common::{Common, Other, Others};
 pub use error::{Operation, ResourceError};
 pub use event::{Notifier, ResourceEvent, What};
+pub use factory::Build;
 pub use isolation::Isolate;
 
 use crate::fencing::Fence;

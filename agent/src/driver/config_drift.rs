@@ -22,24 +22,24 @@ type Counts = BTreeMap<&'static str, u64>;
 
 /// What the driver remembers of it.
 #[derive(Debug)]
-pub struct Comparing {
+pub struct ConfigDrift {
     mine: Sections,
     /// The keys in which a voter's configuration differs, and the digest that it had then.
     others: BTreeMap<VoterId, (u32, Vec<String>)>,
-    told: BTreeMap<VoterId, Nanos>,
+    sent_at: BTreeMap<VoterId, Nanos>,
     next: Nanos,
     /// The counts of one and of two periods ago, and when the younger were taken.
     before: [Counts; 2],
     taken: Nanos,
 }
 
-impl Comparing {
+impl ConfigDrift {
     /// Nothing is known of the others.
     pub fn new(shared: &Shared) -> Self {
         Self {
             mine: sections(shared),
             others: BTreeMap::new(),
-            told: BTreeMap::new(),
+            sent_at: BTreeMap::new(),
             next: 0,
             before: [Counts::new(), Counts::new()],
             taken: 0,
@@ -49,18 +49,18 @@ impl Comparing {
 
 impl Driver {
     /// Tells voters whose digest is another what is in this configuration, key by key.
-    pub(super) fn compare(&mut self, now: Nanos) {
-        if now < self.observed.comparing.next {
+    pub(super) fn compare_configs(&mut self, now: Nanos) {
+        if now < self.observed.config_drift.next {
             return;
         }
-        self.observed.comparing.next = now + LOOK;
-        if now >= self.observed.comparing.taken + RECENT {
+        self.observed.config_drift.next = now + LOOK;
+        if now >= self.observed.config_drift.taken + RECENT {
             let counts = self.refused();
-            let [younger, older] = &mut self.observed.comparing.before;
+            let [younger, older] = &mut self.observed.config_drift.before;
             // The first look has nothing to compare with.
-            *older = if self.observed.comparing.taken == 0 { counts.clone() } else { std::mem::take(younger) };
+            *older = if self.observed.config_drift.taken == 0 { counts.clone() } else { std::mem::take(younger) };
             *younger = counts;
-            self.observed.comparing.taken = now;
+            self.observed.config_drift.taken = now;
         }
         let tables = self.gate.kernel.tables();
         let mine = self.facts.config.digest as u32;
@@ -76,11 +76,11 @@ impl Driver {
             })
             .collect();
         for peer in differing {
-            if self.observed.comparing.told.get(&peer).is_none_or(|told| now >= told + PACE) {
-                self.observed.comparing.told.insert(peer, now);
+            if self.observed.config_drift.sent_at.get(&peer).is_none_or(|sent_at| now >= sent_at + PACE) {
+                self.observed.config_drift.sent_at.insert(peer, now);
                 self.send(
                     peer,
-                    &PeerMessage::Configuration { digest: mine, sections: self.observed.comparing.mine.clone() },
+                    &PeerMessage::Configuration { digest: mine, sections: self.observed.config_drift.mine.clone() },
                 );
             }
         }
@@ -88,18 +88,18 @@ impl Driver {
 
     /// Another voter's keys have come.
     pub(super) fn compare_with(&mut self, from: VoterId, digest: u32, theirs: &Sections) {
-        self.observed.comparing.others.insert(from, (digest, differences(&self.observed.comparing.mine, theirs)));
+        self.observed.config_drift.others.insert(from, (digest, differences(&self.observed.config_drift.mine, theirs)));
     }
 
     /// In which keys a voter's configuration differs, as far as it has told since it has that one.
     pub(crate) fn differences(&self, voter: VoterId, digest: u32) -> Vec<String> {
-        let known = self.observed.comparing.others.get(&voter).filter(|(of, _)| *of == digest);
+        let known = self.observed.config_drift.others.get(&voter).filter(|(of, _)| *of == digest);
         known.map_or_else(Vec::new, |(_, keys)| keys.clone())
     }
 
     /// What was refused at the ports of the backplane in the last one or two minutes.
     pub(crate) fn lately_refused(&self) -> BTreeMap<String, u64> {
-        let [_, older] = &self.observed.comparing.before;
+        let [_, older] = &self.observed.config_drift.before;
         let grown =
             self.refused().into_iter().map(|(what, n)| (what, n - n.min(older.get(what).copied().unwrap_or(0))));
         grown.filter(|(_, n)| *n > 0).map(|(what, n)| (what.to_owned(), n)).collect()
@@ -109,8 +109,8 @@ impl Driver {
     fn refused(&self) -> Counts {
         let datagrams = self.discarded();
         let connections = self.backplane.channel.counters().all();
-        let told = |what: &str| matches!(what, "strangers" | "bad_handshakes" | "former_starts");
-        let connections = connections.into_iter().filter(|(what, _)| told(what));
+        let is_shown = |what: &str| matches!(what, "strangers" | "bad_handshakes" | "former_starts");
+        let connections = connections.into_iter().filter(|(what, _)| is_shown(what));
         datagrams.into_iter().chain(connections).collect()
     }
 }

@@ -18,19 +18,19 @@ use baton_resources::ocf::{
 };
 
 /// What came of it.
-pub type Kept = oneshot::Sender<Result<(), String>>;
+pub type AttributeReply = oneshot::Sender<Result<(), String>>;
 
 /// Who waits until an entry is applied here, and what the replicas were last told to look at.
 #[derive(Debug, Default)]
-pub struct Remembering {
-    waiting: Vec<(Index, Kept)>,
+pub struct AttributeWrites {
+    waiting: Vec<(Index, AttributeReply)>,
     seen: Index,
     instances: BTreeMap<GroupId, Vec<(String, Epoch)>>,
 }
 
 impl Driver {
     /// Puts it into the log.
-    pub(super) fn remember(&self, what: Attribute, reply: Kept) {
+    pub(super) fn remember(&self, what: Attribute, reply: AttributeReply) {
         let state = self.core.state();
         // One of an earlier version could not read the log. One that was never heard cannot have become older meanwhile.
         let unheard = !state.attributes.is_empty();
@@ -53,22 +53,22 @@ impl Driver {
     }
 
     /// The log has it; whoever asked is told once it shows here.
-    pub(super) fn remembered(&mut self, index: Index, reply: Kept) {
-        self.waiting.remembering.waiting.push((index, reply));
+    pub(super) fn remembered(&mut self, index: Index, reply: AttributeReply) {
+        self.waiting.attribute_writes.waiting.push((index, reply));
     }
 
     /// After entries were applied: answers who waits for them, and has replicas look around whose group's instances have changed.
-    pub(super) fn follow_memory(&mut self) {
+    pub(super) fn answer_attribute_writes(&mut self) {
         let state = self.core.state();
         let applied = state.applied;
-        for (_, reply) in self.waiting.remembering.waiting.extract_if(.., |(index, _)| *index <= applied) {
+        for (_, reply) in self.waiting.attribute_writes.waiting.extract_if(.., |(index, _)| *index <= applied) {
             // Whoever asked may have given up.
             drop(reply.send(Ok(())));
         }
-        if self.waiting.remembering.seen == applied || state.attributes.is_empty() {
+        if self.waiting.attribute_writes.seen == applied || state.attributes.is_empty() {
             return;
         }
-        self.waiting.remembering.seen = applied;
+        self.waiting.attribute_writes.seen = applied;
         let mut instances: BTreeMap<GroupId, Vec<(String, Epoch)>> = BTreeMap::new();
         for (node, of) in &state.attributes.nodes {
             for (name, value) in &of.transient {
@@ -79,13 +79,13 @@ impl Driver {
             }
         }
         let changed =
-            instances.iter().filter(|(group, of)| self.waiting.remembering.instances.get(*group) != Some(*of));
+            instances.iter().filter(|(group, of)| self.waiting.attribute_writes.instances.get(*group) != Some(*of));
         for (group, _) in changed {
             if self.facts.config.shared.groups.get(group).is_some_and(|g| g.nodes.contains(&self.me)) {
                 self.executor.send(Job::LookAround(group.clone()));
             }
         }
-        self.waiting.remembering.instances = instances;
+        self.waiting.attribute_writes.instances = instances;
     }
 
     /// The cluster as OCF agents see it.

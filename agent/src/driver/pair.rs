@@ -7,11 +7,11 @@ use tracing::{error, info, warn};
 
 use super::Driver;
 use crate::{
+    fence_permission::Permission,
     front_traffic::Heard,
     inputs::Input,
     neighbours::ASK_EVERY,
     peer_message::{self, Question},
-    permission::Permission,
 };
 use baton_api::pair::PairStatus;
 use baton_cluster::{
@@ -221,7 +221,7 @@ impl Driver {
         (pair.answered, pair.every) = (None, every);
         for (group, (epoch, addresses)) in asked {
             let question = Question { group, epoch, number: pair.asked.0, addresses };
-            self.observed.effects.ask_here(self.me, question, every);
+            self.observed.reachability.ask_here(self.me, question, every);
         }
     }
 

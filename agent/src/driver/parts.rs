@@ -8,12 +8,12 @@ use std::{
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
-    Checks, Comparing, Effects, Inquiries, LeaseLog, Mendings, Pair, Questions, Remembering, Starts, Stopping, Told,
-    WithheldVips,
+    AttributeWrites, Checks, ConfigDrift, LeaseLog, LogThrottle, Pair, PendingResourceOrders, Questions, Reachability,
+    RunQueries, Starts, Stopping, WithheldVips,
 };
 use crate::{
-    drains::Drains, first_packet::Started, isolator::Isolator, network::Network, peer_message::Board,
-    planned_moves::Moves, quality::Quality, slots::Slots, steering::Steering,
+    drains::Drains, first_packet::Started, isolator::Isolator, link_quality::Quality, network::Network,
+    peer_message::HandoverInbox, planned_moves::Moves, slots::Slots, steering::Steering,
 };
 use baton_backplane::{channel::Channel, pulse::PulseShared};
 use baton_cluster::ids::{Epoch, GroupId, Index, VoterId};
@@ -75,7 +75,7 @@ pub struct Raft {
 #[derive(Default)]
 pub struct Lifecycle {
     /// The keeper that beats for this machine until the own barrier is reflected by the gates.
-    pub held: Option<KeeperConnection>,
+    pub keeper: Option<KeeperConnection>,
     /// The keeper that takes over when this agent restarts.
     pub leaving: Option<Left>,
     /// An orderly stop under way.
@@ -86,8 +86,8 @@ pub struct Lifecycle {
 
 impl Lifecycle {
     /// That of a start: with the keeper of the agent before, if its gates are kept.
-    pub fn begin(held: Option<KeeperConnection>) -> Self {
-        Self { held, ..Self::default() }
+    pub fn begin(keeper: Option<KeeperConnection>) -> Self {
+        Self { keeper, ..Self::default() }
     }
 }
 
@@ -102,24 +102,24 @@ pub struct OwnerChanges {
     /// Up to which epoch the connections of groups that other nodes have were reset here.
     pub cleared: BTreeMap<GroupId, Epoch>,
     /// The epoch that an old owner gave up when it told last which flows of a group it goes on serving.
-    pub flows_told: BTreeMap<GroupId, Epoch>,
+    pub flows_received: BTreeMap<GroupId, Epoch>,
     /// What other agents tell the resources here.
-    pub board: Arc<Board>,
+    pub handovers: Arc<HandoverInbox>,
 }
 
 /// Who waits for an answer.
 #[derive(Default)]
 pub struct Waiting {
     /// What was asked of the nodes of a group, and is not answered yet.
-    pub mendings: Mendings,
+    pub resource_orders: PendingResourceOrders,
     /// Who waits to hear how a group runs elsewhere.
-    pub inquiries: Inquiries,
+    pub run_queries: RunQueries,
     /// Who waits for an answer of the log.
     pub questions: Questions,
     /// What was logged of them.
-    pub told: Told,
+    pub log_throttle: LogThrottle,
     /// Who waits until the log has what an OCF agent wants remembered.
-    pub remembering: Remembering,
+    pub attribute_writes: AttributeWrites,
 }
 
 /// What was observed, for people and for checks.
@@ -127,7 +127,7 @@ pub struct Observed {
     /// How the groups run here, as the executor last reported.
     pub runs: BTreeMap<GroupId, GroupRun>,
     /// Whether clients reach the VIPs that are served here, and who else claims them.
-    pub effects: Effects,
+    pub reachability: Reachability,
     /// The checks that weigh and do not hold here.
     pub checks: Checks,
     /// Those that come and go here, and how often they have failed of late.
@@ -137,7 +137,7 @@ pub struct Observed {
     /// What resets this machine, unless it may go on with the storage that it uses.
     pub watchdog: Watchdog,
     /// How the others' configurations differ, and what was refused on the backplane.
-    pub comparing: Comparing,
+    pub config_drift: ConfigDrift,
     /// What was said about the lease.
     pub lease_log: LeaseLog,
     /// Where starts are told whose first packet is to be timed.

@@ -51,24 +51,26 @@ impl Driver {
                     warn!(%group, %error, "the flows that the old owner serves could not be noted: they move");
                 }
                 if last {
-                    self.gate.kernel.tables().flows_told(slot, epoch + 1);
-                    self.moves.flows_told.insert(group, epoch);
+                    self.gate.kernel.tables().flows_received(slot, epoch + 1);
+                    self.moves.flows_received.insert(group, epoch);
                 }
             }
             PeerMessage::Configuration { digest, sections } => self.compare_with(from, digest, &sections),
-            PeerMessage::Mend { number, mend } => {
-                let answer = self.mend(now, &mend);
-                self.send(from, &PeerMessage::Mended { number, answer });
+            PeerMessage::ResourceOrder { number, resource_order } => {
+                let answer = self.resource_order(now, &resource_order);
+                self.send(from, &PeerMessage::ResourceOrderAnswer { number, answer });
             }
             PeerMessage::WhoHas(question) => self.ask_the_front(from, question),
             PeerMessage::Heard(heard) => self.heard(now, from, heard),
-            PeerMessage::Mended { number, answer } => self.mended(now, from, number, answer),
+            PeerMessage::ResourceOrderAnswer { number, answer } => {
+                self.resource_order_answered(now, from, number, answer)
+            }
             PeerMessage::AskRun { number, group } => {
                 self.send(from, &PeerMessage::Run { number, run: self.observed.runs.get(&group).cloned() });
             }
-            PeerMessage::Run { number, run } => self.told_run(now, from, number, run),
-            PeerMessage::Knowledge { group, movement, resources, refused } => {
-                self.moves.board.knowledge_has_come(group, movement, refused.map_or(Ok(resources), Err));
+            PeerMessage::Run { number, run } => self.run_answered(now, from, number, run),
+            PeerMessage::Handover { group, movement, resources, refused } => {
+                self.moves.handovers.put(group, movement, refused.map_or(Ok(resources), Err));
             }
         }
     }
@@ -77,7 +79,7 @@ impl Driver {
     /// before the log told of the change.
     pub(super) fn await_flows(&self, group: &GroupId, epoch: Epoch) {
         if let Some(slot) = self.gate.slots.of(group)
-            && self.moves.flows_told.get(group).is_none_or(|told| told + 1 != epoch)
+            && self.moves.flows_received.get(group).is_none_or(|told| told + 1 != epoch)
         {
             self.gate.kernel.tables().await_flows(slot, epoch, FLOWS_WITHIN);
         }
@@ -126,7 +128,7 @@ impl Driver {
             GateRole::Receive { .. } => {}
             GateRole::Drain { to } => {
                 self.recorder.mark(now, Mark::Diverted { group: group.clone(), epoch });
-                self.executor.send(Job::TellFlows { group, slot, epoch, to });
+                self.executor.send(Job::SendFlows { group, slot, epoch, to });
             }
         }
     }

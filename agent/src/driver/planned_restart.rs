@@ -22,7 +22,7 @@ impl Driver {
                 .to_owned())
         } else if self.lifecycle.stopping.is_some() || self.lifecycle.leaving.is_some() {
             Err("the agent is about to end already".to_owned())
-        } else if self.lifecycle.held.is_some() || !(self.core.is_started() || self.has_no_vote()) {
+        } else if self.lifecycle.keeper.is_some() || !(self.core.is_started() || self.has_no_vote()) {
             Err("the agent has just been started, and its start is not in the log yet; try again in a moment"
                 .to_owned())
         } else if let Some((group, _)) = moving {
@@ -34,10 +34,10 @@ impl Driver {
 
     /// After a start with a keeper: the gates reflect the own barrier now, so this agent beats itself (rule 10).
     pub(super) fn retire_keeper(&mut self) {
-        let Some(held) = self.lifecycle.held.take() else { return };
+        let Some(keeper) = self.lifecycle.keeper.take() else { return };
         self.gate.kernel.publish(self.facts.incarnation);
         self.backplane.pulse.quiet.store(false, Release);
-        held.end();
+        keeper.end();
         info!(
             after_ms = (clock::now() - self.facts.started) / MILLISECOND,
             "the gates went on, and follow this agent now"
@@ -46,7 +46,7 @@ impl Driver {
 
     /// The keeper ended before that: nothing is kept, and the start goes on in the ordinary way.
     pub(super) fn begin_anew(&mut self, now: Nanos) {
-        if self.lifecycle.held.take().is_some() {
+        if self.lifecycle.keeper.take().is_some() {
             warn!("the keeper has ended before this agent's start was in the log: the gates close until it is");
             self.forget_kept(now);
         }
@@ -54,12 +54,12 @@ impl Driver {
 
     /// Only voters' starts come into the log: nothing is kept for a machine that has no vote, so it need not wait for that.
     pub(super) fn begin_without_vote(&mut self, now: Nanos) {
-        if self.lifecycle.held.is_some()
+        if self.lifecycle.keeper.is_some()
             && self.has_no_vote()
-            && let Some(held) = self.lifecycle.held.take()
+            && let Some(keeper) = self.lifecycle.keeper.take()
         {
             self.forget_kept(now);
-            held.end();
+            keeper.end();
         }
     }
 

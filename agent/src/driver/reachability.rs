@@ -43,10 +43,10 @@ const WELL: Nanos = 60_000 * MILLISECOND;
 const NOBODY: Nanos = 5_000 * MILLISECOND;
 /// Between two while it is not: clients are led back within a second once the network lets them be.
 const ILL: Nanos = 1_000 * MILLISECOND;
-/// So often at first it is announced again, and then each [`TELL_EVERY`]: every announcement is repeated for some seconds.
+/// So often at first it is announced again, and then each [`LOG_EVERY`]: every announcement is repeated for some seconds.
 const TRIES: u32 = 10;
 /// What stays wrong is written to the log so often.
-const TELL_EVERY: Nanos = 60_000 * MILLISECOND;
+const LOG_EVERY: Nanos = 60_000 * MILLISECOND;
 /// VIPs of a group that are asked for: they share a device and its announcements, so a few speak for all.
 const ASKED_MAX: usize = 16;
 /// How long a claim by somebody else is shown.
@@ -54,12 +54,12 @@ const CLAIM_SHOWN: Nanos = 60_000 * MILLISECOND;
 
 /// What is known of all groups.
 #[derive(Debug)]
-pub struct Effects {
+pub struct Reachability {
     neighbours: Neighbours,
     checks: BTreeMap<GroupId, Check>,
     claims: BTreeMap<IpAddr, (Nanos, Mac)>,
     /// When and of whom that was last written to the log.
-    told: BTreeMap<IpAddr, (Nanos, Mac)>,
+    logged_at: BTreeMap<IpAddr, (Nanos, Mac)>,
     /// How often VIPs of a group were claimed by others.
     conflicts: BTreeMap<GroupId, u64>,
     /// The number of the last question.
@@ -72,7 +72,7 @@ struct Check {
     epoch: Epoch,
     next: Nanos,
     /// When it was last written to the log that something is wrong.
-    told: Option<Nanos>,
+    logged_at: Option<Nanos>,
     /// How often that was found in a row.
     ill: u32,
     /// The question that waits for an answer.
@@ -89,7 +89,7 @@ struct Found {
     wrong: Vec<String>,
 }
 
-impl Effects {
+impl Reachability {
     /// Starts to listen on the fronts.
     ///
     /// # Errors
@@ -114,12 +114,12 @@ impl Effects {
         }
         let neighbours = Neighbours::start(places, tables, reports)?;
         let (checks, claims, conflicts) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ok(Self { neighbours, checks, claims, told: BTreeMap::new(), conflicts, last: 0 })
+        Ok(Self { neighbours, checks, claims, logged_at: BTreeMap::new(), conflicts, last: 0 })
     }
 
     /// A group runs here in an epoch.
     pub(super) fn begin(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
-        let check = Check { epoch, next: now + FIRST, told: None, ill: 0, open: None, asked: None, found: None };
+        let check = Check { epoch, next: now + FIRST, logged_at: None, ill: 0, open: None, asked: None, found: None };
         self.checks.insert(group.clone(), check);
     }
 
@@ -185,11 +185,11 @@ impl Driver {
     }
 
     /// Asks what is due.
-    pub(super) fn follow_effects(&mut self, now: Nanos) {
+    pub(super) fn check_reachability(&mut self, now: Nanos) {
         let due = |check: &Check| check.next <= now;
         let due: Vec<GroupId> = self
             .observed
-            .effects
+            .reachability
             .checks
             .iter()
             .filter(|(_, check)| due(check))
@@ -201,16 +201,16 @@ impl Driver {
                 let state = self.core.state().groups.get(&group);
                 state.is_some_and(|state| state.owner == Some(self.me) && state.epoch == epoch)
             };
-            let Some(check) = self.observed.effects.checks.get(&group).filter(|check| here(check.epoch)) else {
-                self.observed.effects.checks.remove(&group);
+            let Some(check) = self.observed.reachability.checks.get(&group).filter(|check| here(check.epoch)) else {
+                self.observed.reachability.checks.remove(&group);
                 continue;
             };
             let (epoch, witness) = (check.epoch, configured.and_then(|group| self.witness(group, check.asked)));
             let addresses: Vec<IpAddr> =
                 configured.into_iter().flat_map(|group| &group.vips).map(|vip| vip.address).take(ASKED_MAX).collect();
-            self.observed.effects.last += 1;
-            let number = self.observed.effects.last;
-            let Some(check) = self.observed.effects.checks.get_mut(&group) else { continue };
+            self.observed.reachability.last += 1;
+            let number = self.observed.reachability.last;
+            let Some(check) = self.observed.reachability.checks.get_mut(&group) else { continue };
             (check.open, check.asked) = (witness.map(|_| number), witness);
             check.next = now + if witness.is_some() { ANSWER_WITHIN } else { NOBODY };
             if let Some(witness) = witness {
@@ -239,7 +239,7 @@ impl Driver {
     pub(super) fn heard(&mut self, now: Nanos, by: VoterId, heard: Heard) {
         let Heard { group, epoch, number, found } = heard;
         let wrong: Vec<String> = found.iter().filter_map(|(ip, macs)| self.is_wrong(&group, *ip, macs)).collect();
-        let Some(check) = self.observed.effects.checks.get_mut(&group).filter(|check| check.open == Some(number))
+        let Some(check) = self.observed.reachability.checks.get_mut(&group).filter(|check| check.open == Some(number))
         else {
             return;
         };
@@ -253,7 +253,7 @@ impl Driver {
         let was_wrong = check.found.as_ref().is_some_and(|found| !found.wrong.is_empty());
         let first = check.found.is_none();
         if wrong.is_empty() {
-            (check.next, check.told, check.ill) = (now + WELL, None, 0);
+            (check.next, check.logged_at, check.ill) = (now + WELL, None, 0);
             if was_wrong {
                 info!(%group, epoch, by = %name, "the VIPs are answered for by this node again");
                 // Whoever could not hear of it meanwhile may still follow another machine.
@@ -265,10 +265,10 @@ impl Driver {
         } else {
             check.next = now + ILL;
             check.ill += 1;
-            let tells = check.told.is_none_or(|told| now.saturating_sub(told) >= TELL_EVERY);
+            let tells = check.logged_at.is_none_or(|logged_at| now.saturating_sub(logged_at) >= LOG_EVERY);
             let what = wrong.join("; ");
             if tells {
-                check.told = Some(now);
+                check.logged_at = Some(now);
                 error!(%group, epoch, by = %name, what, "clients may not reach the VIPs: they are announced again");
             }
             if first {
@@ -317,12 +317,12 @@ impl Driver {
         if self.waits(&address) {
             return;
         }
-        self.observed.effects.claims.retain(|_, (at, _)| now.saturating_sub(*at) < CLAIM_SHOWN);
-        self.observed.effects.claims.insert(address, (now, mac));
-        *self.observed.effects.conflicts.entry(group.clone()).or_default() += times;
-        let told = self.observed.effects.told.get(&address);
-        if told.is_none_or(|(at, of)| *of != mac || now.saturating_sub(*at) >= TELL_EVERY) {
-            self.observed.effects.told.insert(address, (now, mac));
+        self.observed.reachability.claims.retain(|_, (at, _)| now.saturating_sub(*at) < CLAIM_SHOWN);
+        self.observed.reachability.claims.insert(address, (now, mac));
+        *self.observed.reachability.conflicts.entry(group.clone()).or_default() += times;
+        let logged_at = self.observed.reachability.logged_at.get(&address);
+        if logged_at.is_none_or(|(at, of)| *of != mac || now.saturating_sub(*at) >= LOG_EVERY) {
+            self.observed.reachability.logged_at.insert(address, (now, mac));
             error!(%group, %address, %mac, times, "another machine claims a VIP: find the one with this Ethernet address");
         }
         let state = self.core.state().groups.get(&group);
@@ -338,7 +338,7 @@ impl Driver {
     /// What another machine has found of a group that is served here.
     pub(crate) fn seen(&self, now: Nanos, group: &GroupId) -> Option<SeenStatus> {
         let state = self.core.state().groups.get(group)?;
-        let check = self.observed.effects.checks.get(group)?;
+        let check = self.observed.reachability.checks.get(group)?;
         let found = check.found.as_ref().filter(|_| state.owner == Some(self.me) && state.epoch == check.epoch)?;
         let by = self.facts.config.shared.name_of(found.by).to_string();
         Some(SeenStatus { by, ago_ns: now.saturating_sub(found.at), wrong: found.wrong.clone() })
@@ -346,6 +346,6 @@ impl Driver {
 
     /// Asks the front for another machine.
     pub(super) fn ask_the_front(&self, from: VoterId, question: Question) {
-        self.observed.effects.neighbours.ask(from, question, ASK_EVERY);
+        self.observed.reachability.neighbours.ask(from, question, ASK_EVERY);
     }
 }

@@ -20,21 +20,21 @@ const OPEN_MAX: usize = 64;
 
 /// The questions of this machine's clients that wait for other nodes.
 #[derive(Debug, Default)]
-pub struct Inquiries {
-    open: BTreeMap<u64, Inquiry>,
+pub struct RunQueries {
+    open: BTreeMap<u64, RunQuery>,
     /// The number of the last one.
     last: u64,
 }
 
 #[derive(Debug)]
-struct Inquiry {
+struct RunQuery {
     reply: oneshot::Sender<Vec<NodeRun>>,
     waiting: BTreeSet<VoterId>,
     found: Vec<NodeRun>,
     until: Nanos,
 }
 
-impl Inquiries {
+impl RunQueries {
     /// When the next one is answered with what there is.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         self.open.values().map(|i| i.until).min()
@@ -43,7 +43,7 @@ impl Inquiries {
 
 impl Driver {
     /// Somebody wants to know how a group runs, wherever it does.
-    pub(super) fn inquire(&mut self, now: Nanos, group: &GroupId, reply: oneshot::Sender<Vec<NodeRun>>) {
+    pub(super) fn query_runs(&mut self, now: Nanos, group: &GroupId, reply: oneshot::Sender<Vec<NodeRun>>) {
         let nodes = self.facts.config.shared.groups.get(group).map_or(&[][..], |g| &g.nodes[..]);
         let silent = self.core.silent();
         // One of an earlier version could not read the question.
@@ -51,38 +51,38 @@ impl Driver {
             silent & n.bit() == 0 && self.core.report_of(*n).is_some_and(|report| report.protocol >= Protocol::RELEASED)
         };
         let mut waiting: BTreeSet<VoterId> = nodes.iter().copied().filter(|n| *n != self.me && answers(n)).collect();
-        if self.waiting.inquiries.open.len() >= OPEN_MAX {
+        if self.waiting.run_queries.open.len() >= OPEN_MAX {
             waiting.clear();
         }
-        self.waiting.inquiries.last += 1;
-        let number = self.waiting.inquiries.last;
+        self.waiting.run_queries.last += 1;
+        let number = self.waiting.run_queries.last;
         for node in &waiting {
             self.send(*node, &PeerMessage::AskRun { number, group: group.clone() });
         }
-        let inquiry = Inquiry { reply, waiting, found: self.node_runs(group), until: now + PATIENCE };
-        self.waiting.inquiries.open.insert(number, inquiry);
-        self.end_inquiries(now);
+        let query = RunQuery { reply, waiting, found: self.node_runs(group), until: now + PATIENCE };
+        self.waiting.run_queries.open.insert(number, query);
+        self.end_run_queries(now);
     }
 
     /// Another node has answered; `None`: nothing of the group has run there.
-    pub(super) fn told_run(&mut self, now: Nanos, from: VoterId, number: u64, run: Option<GroupRun>) {
+    pub(super) fn run_answered(&mut self, now: Nanos, from: VoterId, number: u64, run: Option<GroupRun>) {
         let node = self.facts.config.shared.name_of(from).to_string();
-        if let Some(inquiry) = self.waiting.inquiries.open.get_mut(&number)
-            && inquiry.waiting.remove(&from)
+        if let Some(query) = self.waiting.run_queries.open.get_mut(&number)
+            && query.waiting.remove(&from)
         {
-            inquiry.found.extend(run.map(|run| NodeRun { node, run }));
-            self.end_inquiries(now);
+            query.found.extend(run.map(|run| NodeRun { node, run }));
+            self.end_run_queries(now);
         }
     }
 
     /// Answers what is complete, or has waited for long enough.
-    pub(super) fn end_inquiries(&mut self, now: Nanos) {
-        let over = |i: &Inquiry| i.waiting.is_empty() || i.until <= now;
+    pub(super) fn end_run_queries(&mut self, now: Nanos) {
+        let over = |i: &RunQuery| i.waiting.is_empty() || i.until <= now;
         let done: Vec<u64> =
-            self.waiting.inquiries.open.iter().filter(|(_, i)| over(i)).map(|(number, _)| *number).collect();
-        for inquiry in done.iter().filter_map(|number| self.waiting.inquiries.open.remove(number)) {
+            self.waiting.run_queries.open.iter().filter(|(_, i)| over(i)).map(|(number, _)| *number).collect();
+        for query in done.iter().filter_map(|number| self.waiting.run_queries.open.remove(number)) {
             // Whoever asked may have given up.
-            drop(inquiry.reply.send(inquiry.found));
+            drop(query.reply.send(query.found));
         }
     }
 }

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::Driver;
 use crate::{executor::Job, peer_message::PeerMessage};
-use baton_api::mend::Mend;
+use baton_api::resource_order::ResourceOrder;
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, VoterId};
 use baton_telemetry::notice::{Happened, Notice};
 
@@ -20,21 +20,21 @@ pub type Answer = Result<String, String>;
 
 /// The requests of this machine's operators that wait for other nodes.
 #[derive(Debug, Default)]
-pub struct Mendings {
-    open: BTreeMap<u64, Mending>,
+pub struct PendingResourceOrders {
+    open: BTreeMap<u64, PendingResourceOrder>,
     /// The number of the last one.
     last: u64,
 }
 
 #[derive(Debug)]
-struct Mending {
+struct PendingResourceOrder {
     reply: oneshot::Sender<Answer>,
     waiting: BTreeSet<VoterId>,
     answers: BTreeMap<VoterId, Answer>,
     until: Nanos,
 }
 
-impl Mendings {
+impl PendingResourceOrders {
     /// When the next one is answered with what there is.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         self.open.values().map(|m| m.until).min()
@@ -43,83 +43,89 @@ impl Mendings {
 
 impl Driver {
     /// Somebody asks this machine's agent for it.
-    pub(super) fn begin_mending(&mut self, now: Nanos, mend: &Mend, reply: oneshot::Sender<Answer>) {
-        let concerned = match self.concerned(mend) {
-            Ok(concerned) if self.waiting.mendings.open.len() < OPEN_MAX => concerned,
+    pub(super) fn begin_resource_order(
+        &mut self,
+        now: Nanos,
+        resource_order: &ResourceOrder,
+        reply: oneshot::Sender<Answer>,
+    ) {
+        let concerned = match self.concerned(resource_order) {
+            Ok(concerned) if self.waiting.resource_orders.open.len() < OPEN_MAX => concerned,
             Ok(_) => return drop(reply.send(Err(format!("{OPEN_MAX} requests wait already; try again")))),
             Err(why) => return drop(reply.send(Err(why))),
         };
-        self.waiting.mendings.last += 1;
-        let number = self.waiting.mendings.last;
-        let mut mending = Mending { reply, waiting: BTreeSet::new(), answers: BTreeMap::new(), until: now + PATIENCE };
+        self.waiting.resource_orders.last += 1;
+        let number = self.waiting.resource_orders.last;
+        let mut pending =
+            PendingResourceOrder { reply, waiting: BTreeSet::new(), answers: BTreeMap::new(), until: now + PATIENCE };
         let silent = self.core.silent();
         for node in concerned {
             if node == self.me {
-                mending.answers.insert(node, self.mend(now, mend));
+                pending.answers.insert(node, self.resource_order(now, resource_order));
             } else if silent & node.bit() != 0 {
-                mending.answers.insert(node, Err("it is silent".to_owned()));
+                pending.answers.insert(node, Err("it is silent".to_owned()));
             } else {
-                self.send(node, &PeerMessage::Mend { number, mend: mend.clone() });
-                mending.waiting.insert(node);
+                self.send(node, &PeerMessage::ResourceOrder { number, resource_order: resource_order.clone() });
+                pending.waiting.insert(node);
             }
         }
-        self.waiting.mendings.open.insert(number, mending);
-        self.end_mendings(now);
+        self.waiting.resource_orders.open.insert(number, pending);
+        self.end_resource_orders(now);
     }
 
     /// Another node has answered.
-    pub(super) fn mended(&mut self, now: Nanos, from: VoterId, number: u64, answer: Answer) {
-        if let Some(mending) = self.waiting.mendings.open.get_mut(&number)
-            && mending.waiting.remove(&from)
+    pub(super) fn resource_order_answered(&mut self, now: Nanos, from: VoterId, number: u64, answer: Answer) {
+        if let Some(pending) = self.waiting.resource_orders.open.get_mut(&number)
+            && pending.waiting.remove(&from)
         {
-            mending.answers.insert(from, answer);
-            self.end_mendings(now);
+            pending.answers.insert(from, answer);
+            self.end_resource_orders(now);
         }
     }
 
     /// Answers what is complete, or has waited for long enough.
-    pub(super) fn end_mendings(&mut self, now: Nanos) {
-        let over = |m: &Mending| m.waiting.is_empty() || m.until <= now;
+    pub(super) fn end_resource_orders(&mut self, now: Nanos) {
+        let over = |m: &PendingResourceOrder| m.waiting.is_empty() || m.until <= now;
         let done: Vec<u64> =
-            self.waiting.mendings.open.iter().filter(|(_, m)| over(m)).map(|(number, _)| *number).collect();
+            self.waiting.resource_orders.open.iter().filter(|(_, m)| over(m)).map(|(number, _)| *number).collect();
         for number in done {
-            let Some(mut mending) = self.waiting.mendings.open.remove(&number) else { continue };
-            for node in mending.waiting {
-                mending.answers.insert(node, Err("it gave no answer in time, and may still do it".to_owned()));
+            let Some(mut pending) = self.waiting.resource_orders.open.remove(&number) else { continue };
+            for node in pending.waiting {
+                pending.answers.insert(node, Err("it gave no answer in time, and may still do it".to_owned()));
             }
-            let said = mending.answers.iter().map(|(node, answer)| {
+            let said = pending.answers.iter().map(|(node, answer)| {
                 let (Ok(text) | Err(text)) = answer;
                 format!("{}: {text}", self.facts.config.shared.name_of(*node))
             });
             let text = said.collect::<Vec<_>>().join("; ");
-            let any = mending.answers.values().any(Result::is_ok);
+            let any = pending.answers.values().any(Result::is_ok);
             // Whoever asked may have given up.
-            drop(mending.reply.send(if any { Ok(text) } else { Err(text) }));
+            drop(pending.reply.send(if any { Ok(text) } else { Err(text) }));
         }
     }
 
     /// Whose matter it is.
-    fn concerned(&self, mend: &Mend) -> Result<Vec<VoterId>, String> {
-        let group = mend.group();
+    fn concerned(&self, resource_order: &ResourceOrder) -> Result<Vec<VoterId>, String> {
+        let group = resource_order.group();
         let (Some(state), Some(configured)) =
             (self.core.state().groups.get(group), self.facts.config.shared.groups.get(group))
         else {
             return Err(format!("the log does not know the group {group} yet; `baton status` says more"));
         };
-        match mend {
-            Mend::Restart { .. } => match state.owner {
+        match resource_order {
+            ResourceOrder::Restart { .. } => match state.owner {
                 Some(owner) => Ok(vec![owner]),
                 None => Err(format!("group {group} has no owner now, so nothing of it runs; `baton status` says why")),
             },
-            Mend::Cleanup { .. } => Ok(configured.nodes.clone()),
+            ResourceOrder::Cleanup { .. } => Ok(configured.nodes.clone()),
         }
     }
 
     /// Does here what this node can do.
-    pub(super) fn mend(&mut self, now: Nanos, mend: &Mend) -> Answer {
-        match mend {
-            Mend::Restart { group, resource } => self.restart_resource(group, resource),
-            Mend::Cleanup { group, resource } => Ok(self.clean_up(now, group, resource.as_deref())),
+    pub(super) fn resource_order(&mut self, now: Nanos, resource_order: &ResourceOrder) -> Answer {
+        match resource_order {
+            ResourceOrder::Restart { group, resource } => self.restart_resource(group, resource),
+            ResourceOrder::Cleanup { group, resource } => Ok(self.clean_up(now, group, resource.as_deref())),
         }
     }
 

@@ -16,16 +16,16 @@ use baton_host::causes::causes;
 use baton_resources::fencing::Target;
 
 /// What is found out again every second or two is logged again after this.
-const TELL_EVERY: Nanos = 60_000 * MILLISECOND;
+const LOG_EVERY: Nanos = 60_000 * MILLISECOND;
 
 /// When something was last logged.
 #[derive(Debug, Default)]
-pub struct Told(BTreeMap<String, Nanos>);
+pub struct LogThrottle(BTreeMap<String, Nanos>);
 
-impl Told {
+impl LogThrottle {
     /// Whether it is to be logged now.
     fn is_due(&mut self, now: Nanos, what: String) -> bool {
-        self.0.retain(|_, at| now.saturating_sub(*at) < TELL_EVERY);
+        self.0.retain(|_, at| now.saturating_sub(*at) < LOG_EVERY);
         if self.0.contains_key(&what) {
             return false;
         }
@@ -64,7 +64,7 @@ impl Driver {
         // Groups whose storage needs no fence are not in the log.
         if self.core.state().storage.get(&group).is_some_and(|storage| !storage.outdated.contains_key(&node)) {
             let name = self.facts.config.shared.name_of(node);
-            if self.waiting.told.is_due(now, format!("{group}/{name}")) {
+            if self.waiting.log_throttle.is_due(now, format!("{group}/{name}")) {
                 warn!(%group, node = %name, "a replica lacks writes, and the log did not know");
             }
             let (reply, _nobody) = oneshot::channel();
@@ -76,7 +76,7 @@ impl Driver {
         if let Some((group, reply)) = self.waiting.questions.remove(&number) {
             if let Err(refused) = &answer {
                 let why = causes(refused);
-                if self.waiting.told.is_due(now, format!("{group}: {why}")) {
+                if self.waiting.log_throttle.is_due(now, format!("{group}: {why}")) {
                     warn!(%group, why, "the log gave no leave to write to the group's storage");
                 }
             }

@@ -19,8 +19,8 @@ const AGAIN: Nanos = 10_000 * MILLISECOND;
 /// What the driver knows of them.
 #[derive(Debug)]
 pub struct WithheldVips {
-    earlier: VipHistory,
-    held: Withheld,
+    history: VipHistory,
+    withheld: Withheld,
     /// All nodes have had this configuration since this start.
     agreed: bool,
     /// Not before this instant.
@@ -29,37 +29,37 @@ pub struct WithheldVips {
 
 impl WithheldVips {
     /// That of a start.
-    pub fn new(earlier: VipHistory, held: Withheld) -> Self {
-        Self { earlier, held, agreed: false, next: 0 }
+    pub fn new(history: VipHistory, withheld: Withheld) -> Self {
+        Self { history, withheld, agreed: false, next: 0 }
     }
 
     /// The VIPs that are held whoever owns their group.
-    pub fn held(&self) -> &Withheld {
-        &self.held
+    pub fn withheld(&self) -> &Withheld {
+        &self.withheld
     }
 }
 
 impl Driver {
     /// Lets them be served once no other node can serve them by another group, and remembers when all have the same configuration.
-    pub(super) fn follow_moved(&mut self, now: Nanos) {
+    pub(super) fn release_withheld_vips(&mut self, now: Nanos) {
         if self.gate.withheld_vips.agreed || now < self.gate.withheld_vips.next || !self.core.is_started() {
             return;
         }
-        let others = self.others_file();
-        let stuck = self.gate.withheld_vips.held.stuck.clone();
-        let held = if others.is_empty() {
-            Withheld { stuck, ..Withheld::default() }
+        let others = self.nodes_with_other_config();
+        let not_removed = self.gate.withheld_vips.withheld.not_removed.clone();
+        let withheld = if others.is_empty() {
+            Withheld { not_removed, ..Withheld::default() }
         } else if others.iter().all(|node| self.is_out_of_it(*node)) {
             // Silent nodes that own nothing keep no new VIP waiting: one that comes back with another file than most is given nothing.
-            Withheld { stuck, moved: self.gate.withheld_vips.held.moved.clone(), ..Withheld::default() }
+            Withheld { not_removed, moved: self.gate.withheld_vips.withheld.moved.clone(), ..Withheld::default() }
         } else {
             return;
         };
-        if held == self.gate.withheld_vips.held && !others.is_empty() {
+        if withheld == self.gate.withheld_vips.withheld && !others.is_empty() {
             return;
         }
-        if held != self.gate.withheld_vips.held
-            && let Err(error) = self.free(held)
+        if withheld != self.gate.withheld_vips.withheld
+            && let Err(error) = self.free(withheld)
         {
             error!(error, "VIPs that are new to their group stay held; this is tried again");
             self.gate.withheld_vips.next = now + AGAIN;
@@ -67,10 +67,10 @@ impl Driver {
         }
         self.gate.withheld_vips.agreed = others.is_empty();
         let agreed = self.gate.withheld_vips.agreed;
-        let write = self.gate.withheld_vips.earlier.note(
+        let write = self.gate.withheld_vips.history.note(
             &self.facts.config,
             self.gate.slots.rows(),
-            &self.gate.withheld_vips.held,
+            &self.gate.withheld_vips.withheld,
             agreed,
         );
         // A disk may hang. What is not written is held again at the next start.
@@ -80,10 +80,10 @@ impl Driver {
     }
 
     /// First the gate, then the addresses.
-    fn free(&mut self, held: Withheld) -> Result<(), String> {
+    fn free(&mut self, withheld: Withheld) -> Result<(), String> {
         let config = &self.facts.config;
-        let free = |vip: &IpAddr| self.gate.withheld_vips.held.has(vip) && !held.has(vip);
-        let rows = stacks::vips(config, &self.gate.slots, &self.gate.fronts, &held);
+        let free = |vip: &IpAddr| self.gate.withheld_vips.withheld.has(vip) && !withheld.has(vip);
+        let rows = stacks::vips(config, &self.gate.slots, &self.gate.fronts, &withheld);
         self.gate.kernel.set_vips(&rows).map_err(|error| causes(&error))?;
         for group in config.shared.groups.values().filter(|group| group.nodes.contains(&self.me)) {
             let vips: Vec<IpAddr> = group.vips.iter().map(|vip| vip.address).filter(free).collect();
@@ -91,18 +91,18 @@ impl Driver {
                 continue;
             }
             info!(group = %group.id, "no other node serves these VIPs by another group, and this one does: {}", listed(&vips));
-            let withheld = group.vips.iter().map(|vip| vip.address).filter(|vip| held.has(vip)).collect();
+            let still_withheld = group.vips.iter().map(|vip| vip.address).filter(|vip| withheld.has(vip)).collect();
             self.executor.publish(&group.id, |wanted| {
-                wanted.withheld = Some(withheld);
+                wanted.withheld = Some(still_withheld);
                 true
             });
         }
-        self.gate.withheld_vips.held = held;
+        self.gate.withheld_vips.withheld = withheld;
         Ok(())
     }
 
     /// The other nodes that had another configuration when they were last heard, or were not heard yet.
-    fn others_file(&self) -> Vec<VoterId> {
+    fn nodes_with_other_config(&self) -> Vec<VoterId> {
         let (mine, tables) = (self.facts.config.digest as u32, self.gate.kernel.tables());
         let differs = |node: &VoterId| {
             let row = tables.peer_view(*node);
@@ -124,13 +124,16 @@ impl Driver {
 
     /// Whether a VIP is held here: another machine may well answer for it.
     pub(super) fn waits(&self, vip: &IpAddr) -> bool {
-        self.gate.withheld_vips.held.has(vip)
+        self.gate.withheld_vips.withheld.has(vip)
     }
 
     /// For whom a VIP waits, if it does; for nobody: for the next start.
     pub(crate) fn waits_for(&self, vip: &IpAddr) -> Option<Vec<String>> {
-        let names = || self.others_file().into_iter().map(|node| self.facts.config.shared.name_of(node).to_string());
-        self.waits(vip)
-            .then(|| if self.gate.withheld_vips.held.stuck.contains(vip) { Vec::new() } else { names().collect() })
+        let names = || {
+            self.nodes_with_other_config().into_iter().map(|node| self.facts.config.shared.name_of(node).to_string())
+        };
+        self.waits(vip).then(|| {
+            if self.gate.withheld_vips.withheld.not_removed.contains(vip) { Vec::new() } else { names().collect() }
+        })
     }
 }

@@ -26,14 +26,14 @@ impl Group {
 
     /// Before anything is started: what was switched decides how.
     async fn follow_settings(&mut self, wanted: &Wanted) {
-        if let Some(mode) = wanted.mode.as_ref().filter(|mode| !self.told.switched || **mode != self.mode) {
+        if let Some(mode) = wanted.mode.as_ref().filter(|mode| !self.reported.switched || **mode != self.mode) {
             self.switch(mode.clone());
-            self.leave_word().await;
+            self.save_unmanaged().await;
         }
         if *self.replicas.outdated() != wanted.outdated {
             self.replicas = Replicas::new(wanted.outdated.clone());
         }
-        if let Some(withheld) = wanted.withheld.as_ref().filter(|vips| self.told.withheld.as_ref() != Some(vips)) {
+        if let Some(withheld) = wanted.withheld.as_ref().filter(|vips| self.reported.withheld.as_ref() != Some(vips)) {
             self.withhold(withheld).await;
         }
     }
@@ -58,7 +58,7 @@ impl Group {
             Stage::Fenced(target) => self.fence(target).await,
             Stage::Draining(epoch) => self.drain(*epoch).await,
             Stage::Running { epoch, by_move } => {
-                self.travel.arrived = self.travel.arrived.filter(|movement| *by_move == Some(*movement));
+                self.migration.arrived = self.migration.arrived.filter(|movement| *by_move == Some(*movement));
                 self.start(*epoch).await;
             }
         }
@@ -66,16 +66,17 @@ impl Group {
 
     /// After a start, so that what runs can be sent.
     async fn follow_move(&mut self, wanted: &Wanted) {
-        self.travel.letter.take_if(|letter| !wanted.leaves_by(letter.movement));
+        self.migration.handover.take_if(|handover| !wanted.leaves_by(handover.movement));
         // Once another node has had the group since, what was sent is stopped: that was ordered then.
-        if let Some((movement, epoch)) = self.travel.sent
+        if let Some((movement, epoch)) = self.migration.sent
             && !wanted.leaves_by(movement)
             && wanted.owned == Some(epoch)
         {
-            self.go_on(movement).await;
+            self.resume(movement).await;
         }
-        if let Some((movement, to)) = wanted.leaving.filter(|(movement, _)| self.travel.exported != Some(*movement)) {
-            self.travel.exported = Some(movement);
+        if let Some((movement, to)) = wanted.leaving.filter(|(movement, _)| self.migration.exported != Some(*movement))
+        {
+            self.migration.exported = Some(movement);
             self.export(movement, to).await;
         }
     }

@@ -9,14 +9,14 @@ use super::{
     AddressSource, FlowSource, Leased, Report,
     inbox::{Inbox, Sent, Until},
     jobs::Job,
-    live_migration::Travel,
+    live_migration::Migration,
     monitoring::Watch,
     stack::{Condition, Policy, Slot, Stack},
     storage::Replicas,
     time_limits::{Direction, each, ordered, settle, stop, unblock},
     wanted::Mode,
 };
-use crate::{inputs::Input, peer_message::Board};
+use crate::{inputs::Input, peer_message::HandoverInbox};
 use baton_cluster::ids::{Epoch, GroupId, MILLISECOND, Nanos};
 use baton_config::ADDRESSES;
 use baton_host::clock;
@@ -38,7 +38,7 @@ const IDLE: Duration = Duration::from_secs(1);
 pub(super) struct Shared {
     pub reports: UnboundedSender<Input>,
     pub recorder: Recorder,
-    pub board: Arc<Board>,
+    pub handovers: Arc<HandoverInbox>,
     pub flows: FlowSource,
     pub leased: Leased,
     pub addresses: AddressSource,
@@ -65,8 +65,8 @@ pub(super) struct Group {
     pub replicas: Replicas,
     pub stop: StopState,
     pub watch: Watch,
-    pub travel: Travel,
-    pub told: Told,
+    pub migration: Migration,
+    pub reported: LastReported,
 }
 
 /// How far a stop of the group has come.
@@ -84,13 +84,13 @@ pub(super) struct StopState {
 
 /// What others have heard last of this task, and its resources.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct LastReported {
     /// How the resources run.
     pub run: Option<GroupRun>,
     /// Why it could not be taken over here.
     pub unready: Option<String>,
     /// What is unmanaged, as the next agent will find it.
-    pub word: BTreeSet<String>,
+    pub unmanaged: BTreeSet<String>,
     /// Whether the resources know what operators have switched.
     pub switched: bool,
     /// The VIPs that the addresses leave out, once that was said.
@@ -112,55 +112,59 @@ impl Group {
             replicas: Replicas::default(),
             stop: StopState::default(),
             watch,
-            travel: Travel::default(),
-            told: Told::default(),
+            migration: Migration::default(),
+            reported: LastReported::default(),
         }
     }
 
     /// Works until the agent ends. What an earlier agent left is stopped first, unless it is adopted as it is.
     pub async fn run(mut self, adopted: bool) {
         self.adopted = adopted;
-        self.told.word = self.word_left();
+        self.reported.unmanaged = self.load_unmanaged();
         if !adopted {
             self.clear().await;
         }
         self.attend().await;
         loop {
-            let sent = tokio::time::timeout(self.patience(), self.inbox.next()).await.ok().flatten();
+            let sent = tokio::time::timeout(self.next_timeout(), self.inbox.next()).await.ok().flatten();
             self.follow().await;
             match sent {
                 Some(Sent { job: Job::End, .. }) => return,
                 Some(sent) => self.work(sent).await,
                 None => {}
             }
-            self.take_back().await;
+            self.start_managed_again().await;
             self.stop_again().await;
-            self.tell_again();
+            self.resend_handover();
             self.repeat_announcement().await;
             self.follow_lease();
             self.look().await;
             self.look_after_replicas().await;
             self.look_for_readiness().await;
             self.look_for_replicas().await;
-            self.tell_run();
+            self.report_run();
         }
     }
 
     /// Until something is due.
-    fn patience(&self) -> Duration {
+    fn next_timeout(&self) -> Duration {
         let now = clock::now();
         let waits = |slot: &super::stack::Slot| self.is_looked_at(slot) || self.is_looked_after(slot);
         let looks = self.stack.slots.iter().zip(&self.watch.looks).filter(|(slot, _)| waits(slot)).map(|(_, due)| *due);
         let announcement = self.schedule.as_ref().and_then(Schedule::due);
-        let again =
-            self.stop.again.map(|(_, at)| at).into_iter().chain(self.travel.letter.as_ref().map(|letter| letter.due));
+        let again = self
+            .stop
+            .again
+            .map(|(_, at)| at)
+            .into_iter()
+            .chain(self.migration.handover.as_ref().map(|handover| handover.due));
         let due = looks.chain(announcement).chain(again).chain([self.watch.readiness_due]).min();
         Duration::from_nanos(due.unwrap_or(now).saturating_sub(now)).min(IDLE)
     }
 
     async fn work(&mut self, Sent { orders, job }: Sent) {
         match job {
-            Job::TellFlows { slot, epoch, to, .. } => self.tell_flows(slot, epoch, to),
+            Job::SendFlows { slot, epoch, to, .. } => self.send_flows(slot, epoch, to),
             Job::Announce(_) if self.running.is_some() => self.schedule = Some(Schedule::from(clock::now())),
             // It is about what ran before the last order.
             Job::Restart(..) | Job::Died(..) if orders < self.inbox.taken => {}
@@ -193,7 +197,7 @@ impl Group {
         }
         // What stands on something that is to be stopped is stopped before it. Until the log says what is unmanaged, the word of the agent
         // before counts.
-        self.mode.unmanaged.clone_from(&self.told.word);
+        self.mode.unmanaged.clone_from(&self.reported.unmanaged);
         let left = self.affected(&left, Until::Done).await.unwrap_or_default();
         self.mode.unmanaged.clear();
         unblock(&mut self.stack, &left).await;
@@ -220,20 +224,20 @@ impl Group {
         (self.running, self.adopted) = (None, false);
         self.schedule = None;
         let Some(mut left_running) = self.left_running(Until::End).await else { return };
-        let spared = if self.stop.lost { BTreeSet::new() } else { self.stack.foundations(&left_running) };
+        let spared = if self.stop.lost { BTreeSet::new() } else { self.stack.with_requirements(&left_running) };
         let slots = &self.managed() - &spared;
-        (self.travel.sent, self.travel.arrived, self.travel.letter) = (None, None, None);
+        (self.migration.sent, self.migration.arrived, self.migration.handover) = (None, None, None);
         for at in &slots {
             self.stack.slots[*at].condition = Condition::Stopping;
         }
-        if let Some(why) = self.hands_off(&left_running) {
+        if let Some(why) = self.blocked_by_unmanaged(&left_running) {
             spared.iter().for_each(|at| self.stack.slots[*at].condition = Condition::Stuck(why.clone()));
         }
-        self.tell_progress();
+        self.report_progress();
         let Some(failed) = self.stop_slots(&slots, epoch, Until::End).await else { return };
         if self.stop.blocked.is_none() {
             // Told once, and not again at each attempt.
-            failed.iter().for_each(|(at, error)| self.tell_failure(*at, error));
+            failed.iter().for_each(|(at, error)| self.record_failure(*at, error));
         }
         let mut failures: Vec<String> = failed.into_iter().map(|(_, error)| error.to_string()).collect();
         if failures.is_empty() && spared.is_empty() {
@@ -241,7 +245,7 @@ impl Group {
             let Some(now) = self.left_running(Until::End).await else { return };
             left_running = now;
         }
-        failures.extend(self.hands_off(&left_running));
+        failures.extend(self.blocked_by_unmanaged(&left_running));
         if failures.is_empty() {
             (self.stop.again, self.stop.at_rest, self.stop.lost) = (None, true, false);
             // What operators have stopped themselves.
@@ -255,7 +259,7 @@ impl Group {
             }
             // What stays as a replica is looked after at once.
             self.watch.looks.fill(clock::now());
-            self.tell_run();
+            self.report_run();
             self.shared.recorder.mark(clock::now(), Mark::Stopped { group: self.id.clone(), epoch });
             return self.report(Report::Stopped(self.id.clone(), epoch));
         }
@@ -273,7 +277,7 @@ impl Group {
     }
 
     /// A resource could not do what was asked of it.
-    pub(super) fn tell_failure(&self, at: usize, error: &ResourceError) {
+    pub(super) fn record_failure(&self, at: usize, error: &ResourceError) {
         let notice = Notice::failed(&self.id, &self.stack.slots[at].name, error.operation(), error.to_string());
         self.shared.recorder.notice(notice);
     }
@@ -306,17 +310,17 @@ impl Group {
     /// Has the group serve all its VIPs but these.
     pub(super) async fn withhold(&mut self, vips: &BTreeSet<IpAddr>) {
         // Also while what runs of it is with the target of a planned move: they are served here still.
-        let epoch = self.running.or(self.travel.sent.map(|(_, epoch)| epoch));
+        let epoch = self.running.or(self.migration.sent.map(|(_, epoch)| epoch));
         let context = epoch.map(|epoch| self.context(epoch));
-        let Self { id, stack: Stack { slots, addresses, .. }, shared, told, .. } = self;
+        let Self { id, stack: Stack { slots, addresses, .. }, shared, reported, .. } = self;
         let renewed = renew(id, slots.iter_mut().enumerate(), addresses, &shared.addresses, vips, context.as_ref());
         match renewed.await {
             // This is tried again.
             None => return,
-            Some(Ok(())) => told.withheld = Some(vips.clone()),
+            Some(Ok(())) => reported.withheld = Some(vips.clone()),
             Some(Err((at, error))) => {
-                told.withheld = Some(vips.clone());
-                self.tell_failure(at, &error);
+                reported.withheld = Some(vips.clone());
+                self.record_failure(at, &error);
             }
         }
         self.schedule = epoch.map(|_| Schedule::from(clock::now()));

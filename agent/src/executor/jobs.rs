@@ -14,7 +14,7 @@ use baton_telemetry::run::GroupRun;
 #[derive(Clone, Debug)]
 pub enum Job {
     /// Tell the new owner which flows without connections this node goes on serving.
-    TellFlows {
+    SendFlows {
         /// The group.
         group: GroupId,
         /// Its row in the gate.
@@ -46,7 +46,7 @@ impl Job {
     /// The group that it is for; `None`: all of them.
     pub fn group(&self) -> Option<&GroupId> {
         match self {
-            Self::TellFlows { group, .. }
+            Self::SendFlows { group, .. }
             | Self::Announce(group)
             | Self::LookAround(group)
             | Self::Restart(group, _)

@@ -9,7 +9,7 @@ use super::{
     group::{Group, renew},
     inbox::{Arrival, Until},
     jobs::Job,
-    planned_move::Letter,
+    planned_move::PendingHandover,
     stack::{Condition, Stack},
     time_limits::{each, settle},
     wanted::Wanted,
@@ -29,23 +29,23 @@ const STAYS_MAX: Nanos = 600_000 * MILLISECOND;
 
 /// What goes to another node by a planned move, or has come by one, before the group changes its owner.
 #[derive(Debug, Default)]
-pub(super) struct Travel {
+pub(super) struct Migration {
     /// The planned move for which a resource was sent away as it ran, and the epoch in which it ran here. Until the core says that the
     /// move is over, nothing of the group is started here: the other node may have it.
     pub sent: Option<(Index, Epoch)>,
     /// What could not be sent, and stays for a while.
-    pub stays: Option<Stays>,
+    pub stays: Option<FailedMigration>,
     /// The planned move for which the target was told last what the resources here know, or why they stay.
     pub exported: Option<Index>,
     /// What it was told, until that move is over.
-    pub letter: Option<Letter>,
+    pub handover: Option<PendingHandover>,
     /// The planned move by which a resource has come here as it ran. It goes on only if the group comes by that very move.
     pub arrived: Option<Index>,
 }
 
 /// A resource that could not be sent.
 #[derive(Debug)]
-pub(super) struct Stays {
+pub(super) struct FailedMigration {
     until: Nanos,
     pause: Nanos,
     why: String,
@@ -53,8 +53,8 @@ pub(super) struct Stays {
 
 impl Group {
     /// Sends what runs to the target, if the stack has such a resource, and says which. `None`: a job ended it. Unless it went well,
-    /// [`Self::go_on`] follows.
-    pub(super) async fn send_along(&mut self, movement: Index, to: VoterId) -> Option<Result<Option<String>, String>> {
+    /// [`Self::resume`] follows.
+    pub(super) async fn migrate(&mut self, movement: Index, to: VoterId) -> Option<Result<Option<String>, String>> {
         let runs = |at: &usize| self.stack.slots[*at].condition == Condition::Running;
         // What does not run is started there.
         let (Some(epoch), Some(at)) = (self.running, self.stack.migrating().filter(runs)) else {
@@ -65,7 +65,7 @@ impl Group {
             return Some(Err(format!("{name} is unmanaged: `baton resource manage {id} {name}`")));
         }
         let now = clock::now();
-        if let Some(stays) = self.travel.stays.as_ref().filter(|stays| now < stays.until) {
+        if let Some(stays) = self.migration.stays.as_ref().filter(|stays| now < stays.until) {
             let left = duration::show((stays.until - now).next_multiple_of(1_000 * MILLISECOND));
             let why = &stays.why;
             return Some(Err(format!("{why}; it is tried again in {left}, or after `baton group cleanup {id}`")));
@@ -75,20 +75,20 @@ impl Group {
             return Some(Err("other guests go first".to_owned()));
         };
         // The other node may have it from here on: it is not started here again on anybody's own accord.
-        (self.travel.sent, self.running) = (Some((movement, epoch)), None);
+        (self.migration.sent, self.running) = (Some((movement, epoch)), None);
         match self.send(at, movement, to).await? {
             Ok(()) => {
-                self.travel.stays = None;
+                self.migration.stays = None;
                 let (group, resource) = (self.id.clone(), self.stack.slots[at].resource.name().to_owned());
                 let mark = Mark::ResourceSent { group, epoch, resource: resource.clone() };
                 self.shared.recorder.mark(clock::now(), mark);
                 Some(Ok(Some(resource)))
             }
             Err(error) => {
-                self.tell_failure(at, &error);
-                let pause = self.travel.stays.take().map_or(STAYS_MIN, |before| STAYS_MAX.min(2 * before.pause));
+                self.record_failure(at, &error);
+                let pause = self.migration.stays.take().map_or(STAYS_MIN, |before| STAYS_MAX.min(2 * before.pause));
                 let why = error.to_string();
-                self.travel.stays = Some(Stays { until: clock::now() + pause, pause, why: why.clone() });
+                self.migration.stays = Some(FailedMigration { until: clock::now() + pause, pause, why: why.clone() });
                 Some(Err(why))
             }
         }
@@ -96,8 +96,8 @@ impl Group {
 
     /// It may take minutes, while the group is served here: what the network does to the other resources is no less urgent.
     async fn send(&mut self, at: usize, movement: Index, to: VoterId) -> Option<Result<(), ResourceError>> {
-        let context = self.travel.sent.map(|(_, epoch)| self.context(epoch));
-        let Self { stack, inbox, id, shared, told, .. } = self;
+        let context = self.migration.sent.map(|(_, epoch)| self.context(epoch));
+        let Self { stack, inbox, id, shared, reported, .. } = self;
         let Stack { slots, addresses, .. } = stack;
         let (before, rest) = slots.split_at_mut(at);
         let (slot, after) = rest.split_first_mut()?;
@@ -112,11 +112,11 @@ impl Group {
                 }
                 Arrival::Job(Job::Announce(_)) => each(others, Operation::Announce, |r| r.announce()).await,
                 Arrival::Job(job) => return Some(job),
-                Arrival::Wanted(Wanted { withheld: Some(vips), .. }) if told.withheld.as_ref() != Some(vips) => {
+                Arrival::Wanted(Wanted { withheld: Some(vips), .. }) if reported.withheld.as_ref() != Some(vips) => {
                     let source = &shared.addresses;
                     let renewed = renew(id, others.enumerate(), addresses, source, vips, context.as_ref()).await;
                     if renewed.is_some() {
-                        told.withheld = Some(vips.clone());
+                        reported.withheld = Some(vips.clone());
                     }
                     renewed.and_then(Result::err).into_iter().map(|(_, error)| error).collect()
                 }
@@ -131,8 +131,8 @@ impl Group {
     }
 
     /// What was sent for a planned move that cannot take it goes on here, or is started anew.
-    pub(super) async fn go_on(&mut self, movement: Index) {
-        let Some((_, epoch)) = self.travel.sent.filter(|(of, _)| *of == movement) else { return };
+    pub(super) async fn resume(&mut self, movement: Index) {
+        let Some((_, epoch)) = self.migration.sent.filter(|(of, _)| *of == movement) else { return };
         let Some(at) = self.stack.migrating() else { return };
         self.running = Some(epoch);
         let Self { stack, inbox, .. } = self;
@@ -142,6 +142,6 @@ impl Group {
             Some(Ok(Health::Running)) => self.look_later(),
             Some(_) => self.again(at, epoch, "its planned move was given up when it had left").await,
         }
-        self.travel.sent = None;
+        self.migration.sent = None;
     }
 }

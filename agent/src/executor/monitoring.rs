@@ -99,7 +99,7 @@ impl Group {
         }
         // The same failure is told once, however often it is tried.
         if slot.last_error.replace(text.clone()) != Some(text) {
-            self.tell_failure(at, &error);
+            self.record_failure(at, &error);
         }
     }
 
@@ -169,8 +169,8 @@ impl Group {
         // A resource that hangs must not hold up a takeover.
         let asked = first_unready(&mut stack.slots);
         let Some(unready) = inbox.unless(Until::Stop, asked).await else { return };
-        if self.told.unready != unready {
-            self.told.unready.clone_from(&unready);
+        if self.reported.unready != unready {
+            self.reported.unready.clone_from(&unready);
             self.report(Report::Readiness(self.id.clone(), unready));
         }
     }

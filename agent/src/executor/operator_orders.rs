@@ -26,7 +26,8 @@ const ASKS: &str = "check";
 impl Group {
     /// The slots that may be touched. What is on its way to another node, or has come, must be seen to at its end in any case.
     pub(super) fn managed(&self) -> BTreeSet<usize> {
-        let travels = self.stack.migrating().filter(|_| self.travel.sent.is_some() || self.travel.arrived.is_some());
+        let travels =
+            self.stack.migrating().filter(|_| self.migration.sent.is_some() || self.migration.arrived.is_some());
         let managed = |(at, slot): &(usize, &Slot)| !self.mode.unmanaged.contains(&slot.name) || travels == Some(*at);
         self.stack.slots.iter().enumerate().filter(managed).map(|(at, _)| at).collect()
     }
@@ -34,7 +35,7 @@ impl Group {
     /// Operators have switched something.
     pub(super) fn switch(&mut self, mode: Mode) {
         let before = std::mem::replace(&mut self.mode, mode);
-        self.told.switched = true;
+        self.reported.switched = true;
         for slot in &mut self.stack.slots {
             slot.resource.leave_alone(self.mode.maintenance || self.mode.unmanaged.contains(&slot.name));
         }
@@ -48,17 +49,19 @@ impl Group {
     }
 
     /// What was unmanaged when the agent before this one was told last. After a loss of power nothing runs, and nothing is known.
-    pub(super) fn word_left(&self) -> BTreeSet<String> {
+    pub(super) fn load_unmanaged(&self) -> BTreeSet<String> {
         let word = self.stack.unmanaged.as_ref().and_then(|file| fs::read(file).ok());
         word.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
     }
 
     /// Tells the next agent what is unmanaged: what it finds running it stops before the log has said so.
-    pub(super) async fn leave_word(&mut self) {
-        let Some(file) = self.stack.unmanaged.clone().filter(|_| self.told.word != self.mode.unmanaged) else { return };
-        self.told.word.clone_from(&self.mode.unmanaged);
-        let word = self.told.word.clone();
-        let left = tokio::task::spawn_blocking(move || common::leave_word(&file, &word)).await;
+    pub(super) async fn save_unmanaged(&mut self) {
+        let Some(file) = self.stack.unmanaged.clone().filter(|_| self.reported.unmanaged != self.mode.unmanaged) else {
+            return;
+        };
+        self.reported.unmanaged.clone_from(&self.mode.unmanaged);
+        let word = self.reported.unmanaged.clone();
+        let left = tokio::task::spawn_blocking(move || common::save_state(&file, &word)).await;
         if let Err(error) = left.unwrap_or_else(|error| Err(error.into())) {
             warn!(group = %self.id, %error, "an agent that starts after a crash will stop what is unmanaged: see `run_dir`");
         }
@@ -99,7 +102,7 @@ impl Group {
         };
         let Some(left_running) = self.left_running(Until::Stop).await else { return };
         let on_it = &self.stack.dependents(&BTreeSet::from([at])) & &left_running;
-        if let Some(why) = self.hands_off(&on_it) {
+        if let Some(why) = self.blocked_by_unmanaged(&on_it) {
             let text = format!("it is not restarted, since what stands on it would end: {why}");
             return self.shared.recorder.notice(Notice::failed(&self.id, name, Operation::Stop, text));
         }
@@ -113,7 +116,7 @@ impl Group {
             self.watch.failures.forget(at);
             slot.last_error = None;
         }
-        self.travel.stays = None;
+        self.migration.stays = None;
         if let Some((_, at)) = &mut self.stop.again {
             *at = clock::now();
         }
@@ -133,21 +136,21 @@ impl Group {
     }
 
     /// Why a group is not stopped while one of these runs.
-    pub(super) fn hands_off(&self, left_running: &BTreeSet<usize>) -> Option<String> {
+    pub(super) fn blocked_by_unmanaged(&self, left_running: &BTreeSet<usize>) -> Option<String> {
         let (group, name) = (&self.id, &self.stack.slots[*left_running.first()?].name);
         Some(format!("{name} is unmanaged and may run: stop it, or `baton resource manage {group} {name}`"))
     }
 
-    /// As [`Self::tell_run`], while something begins. Addresses alone are there at once: nothing is told ahead of them on the way
+    /// As [`Self::report_run`], while something begins. Addresses alone are there at once: nothing is told ahead of them on the way
     /// of a takeover.
-    pub(super) fn tell_progress(&mut self) {
+    pub(super) fn report_progress(&mut self) {
         if self.stack.slots.len() > 1 {
-            self.tell_run();
+            self.report_run();
         }
     }
 
     /// Reports how the resources run, whenever that changes.
-    pub(super) fn tell_run(&mut self) {
+    pub(super) fn report_run(&mut self) {
         let now = clock::now();
         let resources = self.stack.slots.iter().enumerate().map(|(at, slot)| {
             let state = match &slot.condition {
@@ -160,7 +163,7 @@ impl Group {
                 Condition::Stopping => RunState::Stopping,
                 Condition::Stuck(_) => RunState::Blocked,
             };
-            let before = self.told.run.as_ref().and_then(|run| run.resources.get(at)).filter(|r| r.state == state);
+            let before = self.reported.run.as_ref().and_then(|run| run.resources.get(at)).filter(|r| r.state == state);
             ResourceState {
                 name: slot.name.clone(),
                 kind: slot.kind.to_owned(),
@@ -174,8 +177,8 @@ impl Group {
         });
         let epoch = self.running.filter(|_| self.stop.again.is_none());
         let run = GroupRun { epoch, blocked: self.stop.blocked.clone(), resources: resources.collect() };
-        if self.told.run.as_ref() != Some(&run) {
-            self.told.run = Some(run.clone());
+        if self.reported.run.as_ref() != Some(&run) {
+            self.reported.run = Some(run.clone());
             self.report(Report::Run(self.id.clone(), run));
         }
     }

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use super::{Executor, Policy, Report, Slot, Stack, Stage, Surroundings};
+use super::{Executor, ExecutorContext, Policy, Report, Slot, Stack, Stage};
 use crate::inputs::Input;
 use baton_cluster::ids::{GroupId, Nanos, VoterId};
 use baton_host::clock;
@@ -73,11 +73,11 @@ pub fn pace(resources: usize, rounds: u64, realtime: bool) -> anyhow::Result<Vec
     });
     let group = GroupId::new("idle");
     let stack = Stack { slots: slots.collect(), stops_first: true, threshold: 1, ..Stack::default() };
-    let (reports, mut told) = unbounded_channel();
-    let surroundings = Surroundings {
-        reports,
+    let (sender, mut reports) = unbounded_channel();
+    let executor_context = ExecutorContext {
+        reports: sender,
         recorder: Recorder::start(VoterId(1), BTreeMap::new(), History::in_memory())?,
-        board: std::sync::Arc::default(),
+        handovers: std::sync::Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         leased: Box::new(|| true),
         addresses: Box::new(|_, _| Err("there are none".to_owned())),
@@ -85,23 +85,23 @@ pub fn pace(resources: usize, rounds: u64, realtime: bool) -> anyhow::Result<Vec
         starts_at_once: 1,
         realtime,
     };
-    let executor = Executor::start(BTreeMap::from([(group.clone(), stack)]), surroundings)?;
+    let executor = Executor::start(BTreeMap::from([(group.clone(), stack)]), executor_context)?;
     let mut round = |epoch| -> anyhow::Result<Pace> {
         let began = clock::now();
         executor.publish(&group, |wanted| wanted.order(Stage::Running { epoch, by_move: None }));
-        let start = wait(&mut told, |report| matches!(report, Report::Started(..)))? - began;
+        let start = wait(&mut reports, |report| matches!(report, Report::Started(..)))? - began;
         let began = clock::now();
         executor.publish(&group, |wanted| wanted.order_stop(epoch));
-        let stop = wait(&mut told, |report| matches!(report, Report::Stopped(..)))? - began;
+        let stop = wait(&mut reports, |report| matches!(report, Report::Stopped(..)))? - began;
         Ok(Pace { start, stop })
     };
     (1..=rounds).map(&mut round).collect()
 }
 
 /// When a report arrived; those of how the resources run are passed over.
-fn wait(told: &mut UnboundedReceiver<Input>, expected: impl Fn(&Report) -> bool) -> anyhow::Result<Nanos> {
+fn wait(reports: &mut UnboundedReceiver<Input>, expected: impl Fn(&Report) -> bool) -> anyhow::Result<Nanos> {
     loop {
-        match told.blocking_recv().context("the executor has ended")? {
+        match reports.blocking_recv().context("the executor has ended")? {
             Input::Executor(report) if expected(&report) => return Ok(clock::now()),
             Input::Executor(Report::Run(..) | Report::Readiness(..)) => {}
             other => bail!("the executor reports {other:?}"),

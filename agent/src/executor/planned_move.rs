@@ -24,9 +24,9 @@ use baton_telemetry::mark::Mark;
 
 /// How long a target waits for what the owner's resources know: longer than they take to tell. Without an answer they start with what
 /// they have.
-const KNOWLEDGE_WITHIN: Duration = Duration::from_secs(5);
+const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 /// How often the owner tells what they know, until the move is over: a letter may be lost.
-const TELL_AGAIN: Nanos = 1_000 * MILLISECOND;
+const RESEND_AFTER: Nanos = 1_000 * MILLISECOND;
 /// What it tells of a resource that it has sent as it ran.
 const SENT: &str = "sent as it runs";
 // It goes over as text within text, which may double it.
@@ -34,7 +34,7 @@ const _: () = assert!(2 * EXPORT_BYTES_MAX < MESSAGE_BYTES_MAX);
 
 /// What the owner of a group tells the target of a planned move.
 #[derive(Debug)]
-pub(super) struct Letter {
+pub(super) struct PendingHandover {
     pub movement: Index,
     pub to: VoterId,
     pub message: PeerMessage,
@@ -51,7 +51,7 @@ impl Group {
             Some(Ok(())) => Report::Received(self.id.clone(), movement),
             Some(Err(reason)) => {
                 // The next look at its readiness takes this back.
-                self.told.unready = Some(reason.clone());
+                self.reported.unready = Some(reason.clone());
                 Report::ReceiveFailed(self.id.clone(), movement, reason)
             }
         };
@@ -79,10 +79,10 @@ impl Group {
         if self.stack.knowledge {
             let sending =
                 self.stack.migrating().map(|at| self.stack.slots[at].resource.timeouts().of(Operation::Migrate));
-            let within = KNOWLEDGE_WITHIN + sending.unwrap_or_default();
+            let within = HANDOVER_WITHIN + sending.unwrap_or_default();
             let Self { inbox, shared, id, .. } = self;
-            let told = shared.board.take_knowledge(id, movement, within);
-            match inbox.unless(Until::Order, told).await? {
+            let reported = shared.handovers.take(id, movement, within);
+            match inbox.unless(Until::Order, reported).await? {
                 Some(Ok(resources)) => known = resources,
                 Some(Err(why)) => return Some(Err(format!("the owner cannot hand it over now: {why}"))),
                 // What runs may have left there, or not.
@@ -95,7 +95,7 @@ impl Group {
         for slot in &mut self.stack.slots {
             let resource = slot.resource.as_mut();
             if resource.migrates() && known.contains_key(resource.name()) {
-                self.travel.arrived = Some(movement);
+                self.migration.arrived = Some(movement);
             }
             // What must not run twice is not touched before its owner has stopped it.
             if self.stack.stops_first && !resource.runs_everywhere() {
@@ -138,53 +138,53 @@ impl Group {
             warn!(group = %self.id, why, "the group stays here: something would be lost by a move");
             resources.clear();
         } else {
-            match self.send_along(movement, to).await {
+            match self.migrate(movement, to).await {
                 None => return,
                 Some(Ok(sent)) => resources.extend(sent.map(|name| (name, SENT.to_owned()))),
                 Some(Err(why)) => refused = Some(why),
             }
         }
         let stays = refused.is_some();
-        let message = PeerMessage::Knowledge { group: self.id.clone(), movement, resources, refused };
-        self.travel.letter = Some(Letter { movement, to, message, due: 0 });
-        self.tell_again();
+        let message = PeerMessage::Handover { group: self.id.clone(), movement, resources, refused };
+        self.migration.handover = Some(PendingHandover { movement, to, message, due: 0 });
+        self.resend_handover();
         if stays {
-            self.go_on(movement).await;
+            self.resume(movement).await;
         }
     }
 
     /// Tells the target again what it may not have heard: it waits for that.
-    pub(super) fn tell_again(&mut self) {
+    pub(super) fn resend_handover(&mut self) {
         let now = clock::now();
-        let Some(letter) = self.travel.letter.as_mut().filter(|letter| letter.due <= now) else { return };
-        letter.due = now + TELL_AGAIN;
-        let (to, message) = (letter.to, letter.message.clone());
+        let Some(handover) = self.migration.handover.as_mut().filter(|handover| handover.due <= now) else { return };
+        handover.due = now + RESEND_AFTER;
+        let (to, message) = (handover.to, handover.message.clone());
         self.report(Report::Message(to, message));
     }
 
     /// Tells the new owner which flows without connections this node goes on serving. It accepts none any more, so these are all. The
     /// table is read on a thread of its own: a full one takes longer than other groups can wait.
-    pub(super) fn tell_flows(&self, slot: u32, epoch: Epoch, to: VoterId) {
+    pub(super) fn send_flows(&self, slot: u32, epoch: Epoch, to: VoterId) {
         let (group, source, reports) = (self.id.clone(), Arc::clone(&self.shared.flows), self.shared.reports.clone());
         tokio::task::spawn_blocking(move || {
             let flows = source(slot).unwrap_or_else(|error| {
                 warn!(%group, %error, "flows without connections cannot be read: they move to the new owner");
                 Vec::new()
             });
-            let mut letters: Vec<Vec<Flow>> = flows.chunks(FLOWS_MAX).map(<[Flow]>::to_vec).collect();
-            let last = letters.pop().unwrap_or_default();
-            let letters = letters.into_iter().map(|flows| (flows, false)).chain([(last, true)]);
-            for (flows, last) in letters {
-                let letter = PeerMessage::Flows { group: group.clone(), epoch, flows, last };
+            let mut messages: Vec<Vec<Flow>> = flows.chunks(FLOWS_MAX).map(<[Flow]>::to_vec).collect();
+            let last = messages.pop().unwrap_or_default();
+            let messages = messages.into_iter().map(|flows| (flows, false)).chain([(last, true)]);
+            for (flows, last) in messages {
+                let handover = PeerMessage::Flows { group: group.clone(), epoch, flows, last };
                 // The driver ends first only at a stop.
-                drop(reports.send(Input::Executor(Report::Message(to, letter))));
+                drop(reports.send(Input::Executor(Report::Message(to, handover))));
             }
         });
     }
 
     /// The group went to another node: what is open goes on, and nobody is told of the addresses any more.
     pub(super) async fn drain(&mut self, epoch: Epoch) {
-        (self.running, self.travel.letter, self.adopted) = (None, None, false);
+        (self.running, self.migration.handover, self.adopted) = (None, None, false);
         self.schedule = None;
         let context = self.context(epoch);
         for error in each(self.stack.slots.iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await {

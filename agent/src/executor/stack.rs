@@ -111,7 +111,7 @@ impl Stack {
     }
 
     /// These slots and what they require, directly or by others.
-    pub fn foundations(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
+    pub fn with_requirements(&self, of: &BTreeSet<usize>) -> BTreeSet<usize> {
         let (mut found, mut next) = (BTreeSet::new(), of.clone());
         while let Some(at) = next.pop_first() {
             if found.insert(at) {

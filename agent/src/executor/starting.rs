@@ -28,7 +28,7 @@ const LEASE_AGAIN: Duration = Duration::from_millis(100);
 
 /// How a group is brought up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum StartMode {
     /// Only while not too many other groups are starting: many that load disks and processors at once would all be late.
     InTurn,
     /// At once.
@@ -39,7 +39,7 @@ pub(super) enum Manner {
 
 /// How bringing a group up ended.
 #[derive(Debug, PartialEq, Eq)]
-enum Brought {
+enum StartOutcome {
     /// All runs that shall.
     Up,
     /// A job that waits ended it.
@@ -59,22 +59,22 @@ impl Group {
         for slot in &mut self.stack.slots {
             slot.condition = Condition::Stopped;
         }
-        let manner = if std::mem::take(&mut self.adopted) && self.mode.maintenance {
-            Manner::AsItIs
-        } else if self.stack.stops_first && self.travel.arrived.is_none() {
-            Manner::InTurn
+        let start_mode = if std::mem::take(&mut self.adopted) && self.mode.maintenance {
+            StartMode::AsItIs
+        } else if self.stack.stops_first && self.migration.arrived.is_none() {
+            StartMode::InTurn
         } else {
             // What has come as it ran stands still until then.
-            Manner::AtOnce
+            StartMode::AtOnce
         };
-        match self.bring_up(epoch, manner).await {
-            Brought::Interrupted => {}
-            Brought::GivenUp(reason) => {
+        match self.bring_up(epoch, start_mode).await {
+            StartOutcome::Interrupted => {}
+            StartOutcome::GivenUp(reason) => {
                 let mark = Mark::StartFailed { group: self.id.clone(), epoch, reason: reason.clone() };
                 self.shared.recorder.mark(clock::now(), mark);
                 self.report(Report::StartFailed(self.id.clone(), epoch, reason));
             }
-            Brought::Up => {
+            StartOutcome::Up => {
                 self.running = Some(epoch);
                 let now = clock::now();
                 let mut schedule = Schedule::from(now);
@@ -127,18 +127,18 @@ impl Group {
     /// Stops a slot and what requires it, and starts them again, for this reason.
     pub(super) async fn again(&mut self, at: usize, epoch: Epoch, why: &str) {
         let Some(affected) = self.affected(&BTreeSet::from([at]), Until::Stop).await else { return };
-        let brought = match self.stop_some(&affected, epoch).await {
+        let outcome = match self.stop_some(&affected, epoch).await {
             None => return,
-            Some(Err(reason)) => Brought::GivenUp(reason),
+            Some(Err(reason)) => StartOutcome::GivenUp(reason),
             Some(Ok(())) => match self.wait_before_restart(at).await {
                 false => return,
-                true => self.bring_up(epoch, Manner::AtOnce).await,
+                true => self.bring_up(epoch, StartMode::AtOnce).await,
             },
         };
-        match brought {
-            Brought::Interrupted => {}
-            Brought::GivenUp(reason) => self.give_up(epoch, reason),
-            Brought::Up => {
+        match outcome {
+            StartOutcome::Interrupted => {}
+            StartOutcome::GivenUp(reason) => self.give_up(epoch, reason),
+            StartOutcome::Up => {
                 let notice = Notice::of(Happened::ResourceRestarted, &self.id, why);
                 self.shared.recorder.notice(notice.resource(&self.stack.slots[at].name));
                 self.look_later();
@@ -147,11 +147,11 @@ impl Group {
     }
 
     /// Takes on what was unmanaged when the group was started, and is not any more.
-    pub(super) async fn take_back(&mut self) {
+    pub(super) async fn start_managed_again(&mut self) {
         let idle = |slot: &Slot| slot.condition == Condition::Stopped && !self.mode.unmanaged.contains(&slot.name);
         let Some(epoch) = self.running.filter(|_| self.stack.slots.iter().any(idle)) else { return };
-        let manner = if self.mode.maintenance { Manner::AsItIs } else { Manner::AtOnce };
-        if let Brought::GivenUp(reason) = self.bring_up(epoch, manner).await {
+        let start_mode = if self.mode.maintenance { StartMode::AsItIs } else { StartMode::AtOnce };
+        if let StartOutcome::GivenUp(reason) = self.bring_up(epoch, start_mode).await {
             self.give_up(epoch, reason);
         }
     }
@@ -160,7 +160,7 @@ impl Group {
     /// job ended the look.
     pub(super) async fn affected(&mut self, slots: &BTreeSet<usize>, until: Until) -> Option<BTreeSet<usize>> {
         let left_running = self.left_running(until).await?;
-        let spared = self.stack.foundations(&left_running);
+        let spared = self.stack.with_requirements(&left_running);
         Some(&(&self.stack.dependents(slots) & &self.managed()) - &spared)
     }
 
@@ -173,16 +173,16 @@ impl Group {
     }
 
     /// Starts what does not run, until all does or the policy says that it is enough. In maintenance what has failed before is not mended.
-    async fn bring_up(&mut self, epoch: Epoch, manner: Manner) -> Brought {
-        let (in_turn, as_it_is) = (manner == Manner::InTurn, manner == Manner::AsItIs);
+    async fn bring_up(&mut self, epoch: Epoch, start_mode: StartMode) -> StartOutcome {
+        let (in_turn, as_it_is) = (start_mode == StartMode::InTurn, start_mode == StartMode::AsItIs);
         if as_it_is && self.spare().await.is_none() {
-            return Brought::Interrupted;
+            return StartOutcome::Interrupted;
         }
         let turns = std::rc::Rc::clone(&self.shared);
         loop {
             let turn = if in_turn { self.inbox.unless(Until::Stop, turns.starts.acquire()).await } else { None };
             if in_turn && turn.is_none() {
-                return Brought::Interrupted;
+                return StartOutcome::Interrupted;
             }
             let maintenance = self.mode.maintenance;
             let down = |slot: &Slot| match slot.condition {
@@ -197,31 +197,31 @@ impl Group {
                 slot.condition = Condition::Starting;
                 slots.insert(at);
             }
-            self.tell_progress();
+            self.report_progress();
             // Only the first attempt finds it as it came.
-            let context = Context { arrived: self.travel.arrived.take().is_some(), ..self.context(epoch) };
+            let context = Context { arrived: self.migration.arrived.take().is_some(), ..self.context(epoch) };
             let addresses = self.stack.addresses;
             let Self { stack, inbox, shared, .. } = self;
             let begin = |slot| start(slot, context.clone(), &shared.recorder, addresses, as_it_is);
             let work = ordered(stack, &slots, Direction::Up, begin);
-            let Some(failed) = inbox.unless(Until::Stop, work).await else { return Brought::Interrupted };
-            let Some((at, error)) = failed.first() else { return Brought::Up };
+            let Some(failed) = inbox.unless(Until::Stop, work).await else { return StartOutcome::Interrupted };
+            let Some((at, error)) = failed.first() else { return StartOutcome::Up };
             let (at, reason) = (*at, error.to_string());
             if let Err(reason) = self.may_restart(at, &reason) {
-                return Brought::GivenUp(reason);
+                return StartOutcome::GivenUp(reason);
             }
             // What stands on them may run still, since an agent before this one.
             let failed = failed.iter().map(|(at, _)| *at).collect();
-            let Some(affected) = self.affected(&failed, Until::Stop).await else { return Brought::Interrupted };
+            let Some(affected) = self.affected(&failed, Until::Stop).await else { return StartOutcome::Interrupted };
             match self.stop_some(&affected, epoch).await {
-                None => return Brought::Interrupted,
-                Some(Err(reason)) => return Brought::GivenUp(reason),
+                None => return StartOutcome::Interrupted,
+                Some(Err(reason)) => return StartOutcome::GivenUp(reason),
                 Some(Ok(())) => {}
             }
             // Nobody waits for one that waits itself.
             drop(turn);
             if !self.wait_before_restart(at).await || !self.wait_for_lease().await {
-                return Brought::Interrupted;
+                return StartOutcome::Interrupted;
             }
         }
     }
@@ -247,7 +247,7 @@ impl Group {
     /// Stops some slots. `None`: a job ended it. An error: something of them may still run.
     async fn stop_some(&mut self, slots: &BTreeSet<usize>, epoch: Epoch) -> Option<Result<(), String>> {
         let failed = self.stop_slots(slots, epoch, Until::Stop).await?;
-        failed.iter().for_each(|(at, error)| self.tell_failure(*at, error));
+        failed.iter().for_each(|(at, error)| self.record_failure(*at, error));
         let failed = failed.into_iter().next();
         Some(failed.map_or(Ok(()), |(_, error)| Err(format!("it could not be stopped for a restart: {error}"))))
     }

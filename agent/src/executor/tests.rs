@@ -103,8 +103,8 @@ pub(super) fn start(stack: Stack) -> (Executor, UnboundedReceiver<Input>) {
 }
 
 /// One that finds here what other agents tell.
-pub(super) fn start_with(stack: Stack, board: Arc<Board>) -> (Executor, UnboundedReceiver<Input>) {
-    start_recorded(BTreeMap::from([(group(), stack)]), 4, History::in_memory(), board)
+pub(super) fn start_with(stack: Stack, handovers: Arc<HandoverInbox>) -> (Executor, UnboundedReceiver<Input>) {
+    start_recorded(BTreeMap::from([(group(), stack)]), 4, History::in_memory(), handovers)
 }
 
 fn start_all(stacks: BTreeMap<GroupId, Stack>, starts_at_once: usize) -> (Executor, UnboundedReceiver<Input>) {
@@ -115,20 +115,20 @@ fn start_recorded(
     stacks: BTreeMap<GroupId, Stack>,
     starts_at_once: usize,
     history: History,
-    board: Arc<Board>,
+    handovers: Arc<HandoverInbox>,
 ) -> (Executor, UnboundedReceiver<Input>) {
-    let (surroundings, told) = surroundings(history);
-    (Executor::start(stacks, Surroundings { board, starts_at_once, ..surroundings }).unwrap(), told)
+    let (executor_context, reports) = executor_context(history);
+    (Executor::start(stacks, ExecutorContext { handovers, starts_at_once, ..executor_context }).unwrap(), reports)
 }
 
 /// Those of an executor that is alone.
-pub(super) fn surroundings(history: History) -> (Surroundings, UnboundedReceiver<Input>) {
+pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedReceiver<Input>) {
     let recorder = Recorder::start(VoterId(1), BTreeMap::new(), history).unwrap();
-    let (reports, told) = unbounded_channel();
-    let surroundings = Surroundings {
-        reports,
+    let (sender, reports) = unbounded_channel();
+    let executor_context = ExecutorContext {
+        reports: sender,
         recorder,
-        board: Arc::default(),
+        handovers: Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         leased: Box::new(|| true),
         addresses: Box::new(|_, _| Err("there are none".to_owned())),
@@ -136,7 +136,7 @@ pub(super) fn surroundings(history: History) -> (Surroundings, UnboundedReceiver
         starts_at_once: 4,
         realtime: false,
     };
-    (surroundings, told)
+    (executor_context, reports)
 }
 
 /// The log gives a group to this node, and the core orders its start.
@@ -153,9 +153,9 @@ pub(super) fn end(executor: &Executor, epoch: Epoch) {
 }
 
 /// The next report, whatever it is.
-pub(super) fn report(told: &mut UnboundedReceiver<Input>) -> Report {
+pub(super) fn report(reports: &mut UnboundedReceiver<Input>) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let input = runtime.block_on(async { tokio::time::timeout(LIMIT, told.recv()).await });
+    let input = runtime.block_on(async { tokio::time::timeout(LIMIT, reports.recv()).await });
     match input.expect("a report within the limit") {
         Some(Input::Executor(report)) => report,
         other => panic!("{other:?}"),
@@ -163,9 +163,9 @@ pub(super) fn report(told: &mut UnboundedReceiver<Input>) -> Report {
 }
 
 /// The next report but for those of how resources run.
-pub(super) fn next(told: &mut UnboundedReceiver<Input>) -> Report {
+pub(super) fn next(reports: &mut UnboundedReceiver<Input>) -> Report {
     loop {
-        match report(told) {
+        match report(reports) {
             Report::Run(..) => {}
             other => return other,
         }
@@ -173,9 +173,9 @@ pub(super) fn next(told: &mut UnboundedReceiver<Input>) -> Report {
 }
 
 /// Waits until the group is blocked, and says why.
-fn blocked(told: &mut UnboundedReceiver<Input>) -> String {
+fn blocked(reports: &mut UnboundedReceiver<Input>) -> String {
     loop {
-        match report(told) {
+        match report(reports) {
             Report::Run(id, GroupRun { blocked: Some(why), resources, .. }) => {
                 assert_eq!((id, resources[0].state), (group(), RunState::Blocked));
                 return why;
@@ -188,13 +188,13 @@ fn blocked(told: &mut UnboundedReceiver<Input>) -> String {
 
 #[test]
 fn a_stop_that_fails_is_tried_until_it_can_be_reported() {
-    let (executor, mut told) =
+    let (executor, mut reports) =
         executor(Stubborn { broken: false, stops_to_fail: 2, hold: None, looks: Arc::default() });
     end(&executor, 4);
-    assert!(blocked(&mut told).contains("it will not"));
-    assert!(matches!(next(&mut told), Report::Stopped(id, 4) if id == group()));
+    assert!(blocked(&mut reports).contains("it will not"));
+    assert!(matches!(next(&mut reports), Report::Stopped(id, 4) if id == group()));
     begin(&executor, &group(), 5, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 5)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 5)));
 }
 
 /// What is on record once there are so many notices, or none more came.
@@ -222,14 +222,15 @@ fn failures_restarts_and_a_blocked_stop_are_on_record() {
     let stuck = Stubborn { broken: false, stops_to_fail: 2, hold: None, looks: Arc::default() };
     let stuck = Slot::plain("log", "test", Box::new(stuck));
     let stack = Stack { slots: vec![slot, stuck], threshold: 3, failure_timeout: u64::MAX, ..Stack::default() };
-    let (executor, mut told) = start_recorded(BTreeMap::from([(group(), stack)]), 4, history.clone(), Arc::default());
+    let (executor, mut reports) =
+        start_recorded(BTreeMap::from([(group(), stack)]), 4, history.clone(), Arc::default());
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     executor.send(Job::Died(group(), "data".into(), "killed".into()));
     // A stop would end the restart.
     assert_eq!(notices(&history, 1).len(), 1);
     end(&executor, 1);
-    assert!(matches!(next(&mut told), Report::Stopped(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     let expected = [
         (Happened::ResourceRestarted, Some("data"), None, "that was failure 1, and failure 3 moves the group"),
         (Happened::ResourceFailed, Some("log"), Some("stop"), "it will not; wait"),
@@ -248,7 +249,7 @@ fn failures_restarts_and_a_blocked_stop_are_on_record() {
 fn a_flood_of_network_events_costs_no_order_and_ends_in_a_look_at_everything() {
     let ((begins, begun), (release, hold)) = (mpsc::channel(), mpsc::channel());
     let looks = Arc::new(AtomicU32::new(0));
-    let (executor, mut told) =
+    let (executor, mut reports) =
         executor(Stubborn { broken: false, stops_to_fail: 0, hold: Some((begins, hold)), looks: Arc::clone(&looks) });
     begin(&executor, &group(), 1, None);
     begun.recv_timeout(LIMIT).unwrap();
@@ -266,8 +267,8 @@ fn a_flood_of_network_events_costs_no_order_and_ends_in_a_look_at_everything() {
     }
     end(&executor, 1);
     drop(release);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
-    assert!(matches!(next(&mut told), Report::Stopped(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     let deadline = std::time::Instant::now() + LIMIT;
     while executor.groups[&group()].waiting() > 0 {
         assert!(std::time::Instant::now() < deadline, "the events that waited are not looked at");
@@ -283,11 +284,11 @@ fn a_failure_that_is_ignored_holds_nothing_back() {
     };
     let ignored = Slot { policy: Policy::Ignore, ..Slot::plain("extra", "test", resource(true)) };
     let above = Slot { requires: vec![0], ..Slot::plain("vip", "test", resource(false)) };
-    let (executor, mut told) = start(Stack { slots: vec![ignored, above], ..Stack::default() });
+    let (executor, mut reports) = start(Stack { slots: vec![ignored, above], ..Stack::default() });
     begin(&executor, &group(), 1, None);
     let mut states = Vec::new();
     loop {
-        match report(&mut told) {
+        match report(&mut reports) {
             Report::Run(_, run) => states = run.resources.iter().map(|r| r.state).collect(),
             Report::Started(_, 1) => break,
             other => panic!("{other:?}"),
@@ -295,7 +296,7 @@ fn a_failure_that_is_ignored_holds_nothing_back() {
     }
     executor.send(Job::Look);
     while states != [RunState::Failed, RunState::Running] {
-        match report(&mut told) {
+        match report(&mut reports) {
             Report::Run(_, run) => states = run.resources.iter().map(|r| r.state).collect(),
             other => panic!("{other:?} with {states:?}"),
         }
@@ -311,10 +312,10 @@ fn a_group_that_waits_before_its_next_attempt_keeps_no_other_from_starting() {
     };
     let (bad, good) = (GroupId::new("bad"), GroupId::new("good"));
     let stacks = BTreeMap::from([(bad.clone(), stack(true)), (good.clone(), stack(false))]);
-    let (executor, mut told) = start_all(stacks, 1);
+    let (executor, mut reports) = start_all(stacks, 1);
     for group in [&bad, &good] {
         begin(&executor, group, 1, None);
     }
-    assert!(matches!(next(&mut told), Report::Started(id, 1) if id == good));
-    assert!(matches!(next(&mut told), Report::StartFailed(id, 1, _) if id == bad));
+    assert!(matches!(next(&mut reports), Report::Started(id, 1) if id == good));
+    assert!(matches!(next(&mut reports), Report::StartFailed(id, 1, _) if id == bad));
 }

@@ -58,7 +58,7 @@ pub(super) async fn ordered<'s>(
             let itself = BTreeSet::from([at]);
             // What is between two of them may be left alone.
             let others = match direction {
-                Direction::Up => stack.foundations(&itself),
+                Direction::Up => stack.with_requirements(&itself),
                 Direction::Down => stack.dependents(&itself),
             };
             &(&others & slots) - &itself

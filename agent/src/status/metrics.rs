@@ -95,7 +95,7 @@ impl Driver {
             outdated: group.outdated.clone(),
             stopped: group.stopped || cluster_stopped,
             at_risk: false,
-            conflicts: self.observed.effects.conflicts(&GroupId::new(&group.name)),
+            conflicts: self.observed.reachability.conflicts(&GroupId::new(&group.name)),
             failed_checks: group.checks.iter().map(|check| check.name.clone()).collect(),
             unseen: group.seen.as_ref().map(|seen| !seen.wrong.is_empty()),
             run: self.observed.runs.get(&GroupId::new(&group.name)).cloned(),

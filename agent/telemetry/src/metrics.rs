@@ -378,5 +378,4 @@ fn flag(on: bool) -> f64 {
 }
 
 #[cfg(test)]
-#[path = "metrics_tests.rs"]
 mod tests;

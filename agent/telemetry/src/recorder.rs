@@ -53,7 +53,7 @@ impl Recorder {
     pub fn start(me: VoterId, names: BTreeMap<VoterId, Arc<str>>, history: History) -> io::Result<Self> {
         let (inputs, waiting) = sync_channel(WAITING_MAX);
         let dropped = history.dropped_inputs();
-        let teller = Teller { story: Story::new(me), me, names, history };
+        let teller = RecorderThread { story: Story::new(me), me, names, history };
         thread::Builder::new()
             .name("baton-recorder".into())
             .stack_size(STACK_BYTES)
@@ -87,14 +87,14 @@ impl Recorder {
 }
 
 /// The thread's own.
-struct Teller {
+struct RecorderThread {
     story: Story,
     me: VoterId,
     names: BTreeMap<VoterId, Arc<str>>,
     history: History,
 }
 
-impl Teller {
+impl RecorderThread {
     fn run(mut self, waiting: &Receiver<(Nanos, Input)>) {
         loop {
             let next = if self.story.is_busy() {
@@ -193,5 +193,4 @@ fn wall_of(at: Nanos) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "recorder_tests.rs"]
 mod tests;

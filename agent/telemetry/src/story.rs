@@ -375,5 +375,4 @@ fn push(steps: &mut Vec<Step>, phase: PhaseName, at: Nanos, detail: String) {
 }
 
 #[cfg(test)]
-#[path = "story_tests.rs"]
 mod tests;

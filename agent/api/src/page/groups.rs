@@ -3,7 +3,7 @@
 use super::{html::Html, verdict::class};
 use crate::{
     status::{GroupStatus, StatusReport},
-    verdict::Gravity,
+    verdict::Severity,
 };
 use baton_telemetry::record::cause_sentence;
 
@@ -18,21 +18,21 @@ pub(super) fn render(report: &StatusReport) -> Html {
     let all_in_lines = groups.len() <= LINES;
     // That one failure would stop a group stands at the top of the page; here it has a colour.
     let has_more =
-        |(gravity, group): &&(Gravity, &GroupStatus)| *gravity == Gravity::Down || !group.remarks().is_empty();
+        |(severity, group): &&(Severity, &GroupStatus)| *severity == Severity::Down || !group.remarks().is_empty();
     let worth_a_line = groups.iter().take(LINES).filter(|group| all_in_lines || has_more(group)).count();
     let (lines, rest) = groups.split_at(worth_a_line);
     out.raw("<h2>Groups <span>").number(groups.len()).raw("</span></h2>");
     if !lines.is_empty() {
         out.raw("<table><tr><th>group<th>owner<th>next in line<th>addresses<th>why there</tr>");
-        lines.iter().for_each(|(gravity, g)| line(&mut out, *gravity, g));
+        lines.iter().for_each(|(severity, g)| line(&mut out, *severity, g));
         out.raw("</table>");
     }
     by_owner(&mut out, rest);
     out
 }
 
-fn line(out: &mut Html, gravity: Gravity, g: &GroupStatus) {
-    out.raw("<tr class=\"").raw(class(gravity)).raw("\"><th>").text(&g.name);
+fn line(out: &mut Html, severity: Severity, g: &GroupStatus) {
+    out.raw("<tr class=\"").raw(class(severity)).raw("\"><th>").text(&g.name);
     for remark in g.remarks() {
         out.raw(" <em>").text(&remark).raw("</em>");
     }
@@ -52,7 +52,7 @@ fn line(out: &mut Html, gravity: Gravity, g: &GroupStatus) {
     let came = g.cause.filter(|_| g.owner.is_some()).map(|cause| cause_sentence(cause, g.reason));
     match came {
         // That its owner serves it is what the line says.
-        Some(came) if gravity != Gravity::Down => {
+        Some(came) if severity != Severity::Down => {
             out.text(came);
         }
         Some(came) => {
@@ -65,7 +65,7 @@ fn line(out: &mut Html, gravity: Gravity, g: &GroupStatus) {
     out.raw("</tr>");
 }
 
-fn by_owner(out: &mut Html, rest: &[(Gravity, &GroupStatus)]) {
+fn by_owner(out: &mut Html, rest: &[(Severity, &GroupStatus)]) {
     let mut owners: Vec<Option<&str>> = rest.iter().map(|(_, g)| g.owner.as_deref()).collect();
     owners.sort_unstable();
     owners.dedup();
@@ -73,8 +73,8 @@ fn by_owner(out: &mut Html, rest: &[(Gravity, &GroupStatus)]) {
         let theirs = || rest.iter().filter(|(_, g)| g.owner.as_deref() == owner);
         out.raw("<h3>").text(owner.unwrap_or("nobody")).raw(" <span>").number(theirs().count()).raw("</span></h3>");
         out.raw("<ul class=\"many\">");
-        theirs().for_each(|(gravity, g)| {
-            out.raw(if *gravity == Gravity::Well { "<li>" } else { "<li class=\"risk\">" }).text(&g.name);
+        theirs().for_each(|(severity, g)| {
+            out.raw(if *severity == Severity::Well { "<li>" } else { "<li class=\"risk\">" }).text(&g.name);
         });
         out.raw("</ul>");
     }

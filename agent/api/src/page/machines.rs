@@ -5,7 +5,7 @@ use super::html::Html;
 use crate::{
     machine::Margin,
     status::{Life, LinkStatus, StatusReport, VoterStatus},
-    verdict::Gravity,
+    verdict::Severity,
 };
 use baton_cluster::ids::{Nanos, Role};
 
@@ -23,11 +23,11 @@ pub(super) fn render(report: &StatusReport) -> Html {
 }
 
 fn machine(out: &mut Html, report: &StatusReport, v: &VoterStatus, links: usize) {
-    let (gravity, word) = v.condition();
-    let state = match gravity {
-        Gravity::Down => "lost",
-        Gravity::AtRisk => "odd",
-        Gravity::Well => "fit",
+    let (severity, word) = v.condition();
+    let state = match severity {
+        Severity::Down => "lost",
+        Severity::AtRisk => "odd",
+        Severity::Well => "fit",
     };
     out.raw("<article class=\"").raw(state).raw(if v.me { " me" } else { "" }).raw("\">");
     front(out, report, v);

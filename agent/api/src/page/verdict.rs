@@ -4,7 +4,7 @@ use super::html::Html;
 use crate::{
     outlook::{Outcome, Risk},
     status::StatusReport,
-    verdict::{Concern, Gravity},
+    verdict::{Concern, Severity},
 };
 
 /// Warnings that are shown at once; the rest is a click away.
@@ -12,12 +12,12 @@ const SHOWN: usize = 8;
 
 pub(super) fn render(report: &StatusReport) -> Html {
     let mut out = Html::default();
-    let (gravity, sentence) = report.verdict();
-    out.raw("<h2 class=\"").raw(class(gravity)).raw("\">").text(&sentence).raw(".</h2>");
+    let (severity, sentence) = report.verdict();
+    out.raw("<h2 class=\"").raw(class(severity)).raw("\">").text(&sentence).raw(".</h2>");
     let concerns = report.concerns();
     let (first, rest) = concerns.split_at(concerns.len().min(SHOWN));
     // What is down comes before what would be.
-    let (down, others): (Vec<_>, Vec<_>) = first.iter().partition(|c| c.gravity == Gravity::Down);
+    let (down, others): (Vec<_>, Vec<_>) = first.iter().partition(|c| c.severity == Severity::Down);
     if concerns.is_empty() && report.risks.is_empty() {
         return out;
     }
@@ -34,16 +34,16 @@ pub(super) fn render(report: &StatusReport) -> Html {
     out
 }
 
-pub(super) const fn class(gravity: Gravity) -> &'static str {
-    match gravity {
-        Gravity::Down => "down",
-        Gravity::AtRisk => "risk",
-        Gravity::Well => "well",
+pub(super) const fn class(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Down => "down",
+        Severity::AtRisk => "risk",
+        Severity::Well => "well",
     }
 }
 
 fn concern(out: &mut Html, concern: &Concern) {
-    out.raw("<li class=\"").raw(class(concern.gravity)).raw("\"><p>").prose(&concern.text).raw("</p>");
+    out.raw("<li class=\"").raw(class(concern.severity)).raw("\"><p>").prose(&concern.text).raw("</p>");
     if let Some(next) = &concern.next {
         out.raw("<p class=\"next\">").prose(&next.text()).raw(" <span>").text(&next.why).raw("</span></p>");
     }

@@ -4,7 +4,7 @@ use crate::{fixture::healthy, outlook::Outcome, outlook::Risk};
 #[test]
 fn one_sentence_says_whether_clients_are_served_and_what_is_at_stake() {
     let mut status = healthy();
-    assert_eq!(status.verdict(), (Gravity::Well, "web is served, and any one machine may fail".to_owned()));
+    assert_eq!(status.verdict(), (Severity::Well, "web is served, and any one machine may fail".to_owned()));
     status.risks = vec![Risk {
         failure: "v1".into(),
         groups: vec!["web".into()],
@@ -14,12 +14,12 @@ fn one_sentence_says_whether_clients_are_served_and_what_is_at_stake() {
     }];
     assert_eq!(status.verdict().1, "web is served, but one more failure would stop it");
     status.groups[0].owner = None;
-    assert_eq!(status.verdict(), (Gravity::Down, "1 of 1 group is down: web".to_owned()));
+    assert_eq!(status.verdict(), (Severity::Down, "1 of 1 group is down: web".to_owned()));
     status.groups[0].stopped = true;
-    assert_eq!(status.verdict().0, Gravity::AtRisk, "what was ordered is no outage");
+    assert_eq!(status.verdict().0, Severity::AtRisk, "what was ordered is no outage");
     status.voters[1].life = Life::Silent;
     status.voters[2].life = Life::Silent;
-    assert_eq!(status.verdict().0, Gravity::Down);
+    assert_eq!(status.verdict().0, Severity::Down);
 }
 
 #[test]

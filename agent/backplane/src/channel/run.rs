@@ -166,12 +166,12 @@ async fn dial(inner: Arc<Inner>, peer: Arc<Peer>, index: usize, local: SocketAdd
     }
 }
 
-type Shaken = Result<(StatelessTransportState, Hello), handshake::HandshakeError>;
+type HandshakeResult = Result<(StatelessTransportState, Hello), handshake::HandshakeError>;
 
 /// Counts and logs a handshake that failed.
 fn settled(
     inner: &Inner,
-    shaken: Result<Shaken, tokio::time::error::Elapsed>,
+    shaken: Result<HandshakeResult, tokio::time::error::Elapsed>,
     other: SocketAddr,
 ) -> Option<(StatelessTransportState, Hello)> {
     match shaken {

@@ -23,7 +23,7 @@ use baton_joining::{
     draft::{Draft, Fence, Machine, Vip},
     files::{self, Undisturbed},
     host::{self, Host, News},
-    seats::Seats,
+    invitees::Invitees,
     token::{ADDRESSES_MAX, Token},
 };
 
@@ -97,7 +97,7 @@ struct Invitation {
     me: String,
     port: u16,
     key: ClusterKey,
-    seats: Seats,
+    invitees: Invitees,
     /// The configuration, unless other machines have still to say what belongs there.
     draft: Option<Draft>,
 }
@@ -105,19 +105,19 @@ struct Invitation {
 /// Invites, and waits until all machines have joined.
 pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
     let mut invitation = if absent(file) { drafted(args, file)? } else { existing(args, file)? };
-    if let Some(unknown) = args.only.iter().find(|only| !invitation.seats.waits_for().contains(only)) {
-        let free = invitation.seats.waits_for().join(", ");
+    if let Some(unknown) = args.only.iter().find(|only| !invitation.invitees.waits_for().contains(only)) {
+        let free = invitation.invitees.waits_for().join(", ");
         return Err(Failure::Wrong(format!("`--only {unknown}` names no other machine of the configuration: {free}")));
     }
     if !args.only.is_empty() {
-        invitation.seats.keep(&args.only);
+        invitation.invitees.keep(&args.only);
     }
     let until = Instant::now() + Duration::from_nanos(args.within);
     let (host, news) = open(args, &invitation, until)?;
     let mut offered = false;
     loop {
-        if !offered && let Some(seats) = host.complete() {
-            let texts = texts(&invitation, &seats, &args.own.settings, file)?;
+        if !offered && let Some(invitees) = host.complete() {
+            let texts = texts(&invitation, &invitees, &args.own.settings, file)?;
             if invitation.draft.is_some() {
                 place::write(file, &texts, false)?;
             }
@@ -127,7 +127,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
                 place::examine(file)?;
             }
         }
-        let waits = host.seats().waits_for();
+        let waits = host.invitees().waits_for();
         if waits.is_empty() {
             break;
         }
@@ -182,26 +182,32 @@ fn existing(args: &Args, file: &Path) -> Result<Invitation, Failure> {
     }
     let config = config::load(file, None)?.config;
     place::examine(file)?;
-    let mut seats = Seats::of(&config.shared);
-    seats.hold(&config.this.name);
-    Ok(Invitation { me: config.this.name.to_string(), port: config.shared.port, key: config.key, seats, draft: None })
+    let mut invitees = Invitees::of(&config.shared);
+    invitees.hold(&config.this.name);
+    Ok(Invitation {
+        me: config.this.name.to_string(),
+        port: config.shared.port,
+        key: config.key,
+        invitees,
+        draft: None,
+    })
 }
 
 /// Whether the same command wrote this file: then it goes on.
 fn wrote(args: &Args, config: &Config, text: &str) -> bool {
     let draft = args.draft();
     let me = args.own.machine.as_deref().unwrap_or(&config.this.name);
-    let mut seats = draft.seats();
-    for seat in &mut seats {
-        if seat.name == me && !args.own.front.is_empty() {
-            seat.front.clone_from(&args.own.front);
-        } else if seat.front.is_empty()
-            && let Some(voter) = config.shared.voter_named(&seat.name)
+    let mut invitees = draft.invitees();
+    for invitee in &mut invitees {
+        if invitee.name == me && !args.own.front.is_empty() {
+            invitee.front.clone_from(&args.own.front);
+        } else if invitee.front.is_empty()
+            && let Some(voter) = config.shared.voter_named(&invitee.name)
         {
-            seat.front.clone_from(&voter.front);
+            invitee.front.clone_from(&voter.front);
         }
     }
-    with_own(&draft.text(me, &seats), me, &args.own.settings) == text
+    with_own(&draft.text(me, &invitees), me, &args.own.settings) == text
 }
 
 /// There is none: the options say what it is to be.
@@ -224,20 +230,26 @@ fn drafted(args: &Args, file: &Path) -> Result<Invitation, Failure> {
     }
     let key_file = file.with_file_name("cluster.key");
     let key = if absent(&key_file) { ClusterKey::random()? } else { ClusterKey::read(&key_file)? };
-    let mut seats = Seats::open(draft.seats(), draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect());
+    let mut invitees =
+        Invitees::open(draft.invitees(), draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect());
     // Mistakes first, before anybody is asked for anything: of the fronts only those that were given can be wrong.
     let first = draft.nodes.first().map_or("", |node| &node.name);
-    let trial = with_own(&draft.text(first, seats.all()), first, &args.own.settings);
+    let trial = with_own(&draft.text(first, invitees.all()), first, &args.own.settings);
     let config = config::check_text(file, &trial, None, &key)?.config;
-    let me = seats.take(&args.own.hello(file)?).map_err(|refusal| Failure::Wrong(refusal.to_string()))?;
-    seats.hold(&me);
-    Ok(Invitation { me, port: config.shared.port, key, seats, draft: Some(draft) })
+    let me = invitees.take(&args.own.hello(file)?).map_err(|refusal| Failure::Wrong(refusal.to_string()))?;
+    invitees.hold(&me);
+    Ok(Invitation { me, port: config.shared.port, key, invitees, draft: Some(draft) })
 }
 
 /// Key and configuration as they are handed out: the other machines put their own part into it.
-fn texts(invitation: &Invitation, seats: &Seats, settings: &[(String, String)], file: &Path) -> Result<Texts, Failure> {
+fn texts(
+    invitation: &Invitation,
+    invitees: &Invitees,
+    settings: &[(String, String)],
+    file: &Path,
+) -> Result<Texts, Failure> {
     let configuration = match &invitation.draft {
-        Some(draft) => with_own(&draft.text(&invitation.me, seats.all()), &invitation.me, settings),
+        Some(draft) => with_own(&draft.text(&invitation.me, invitees.all()), &invitation.me, settings),
         None => config::read(file)?,
     };
     place::checked(file, configuration, &invitation.me, &invitation.key.to_text())
@@ -245,9 +257,9 @@ fn texts(invitation: &Invitation, seats: &Seats, settings: &[(String, String)], 
 
 /// Opens the door, and says what to type elsewhere.
 fn open(args: &Args, invitation: &Invitation, until: Instant) -> Result<(Arc<Host>, mpsc::Receiver<News>), Failure> {
-    let own = invitation.seats.all().iter().find(|seat| seat.name == invitation.me);
+    let own = invitation.invitees.all().iter().find(|invitee| invitee.name == invitation.me);
     let addresses =
-        if args.listen.is_empty() { own.map(|seat| seat.backplane.clone()) } else { Some(args.listen.clone()) };
+        if args.listen.is_empty() { own.map(|invitee| invitee.backplane.clone()) } else { Some(args.listen.clone()) };
     let mut addresses = addresses.unwrap_or_default();
     addresses.truncate(ADDRESSES_MAX);
     let port = args.port.unwrap_or_else(|| invitation.port.checked_add(1).unwrap_or(invitation.port - 1));
@@ -266,12 +278,12 @@ fn open(args: &Args, invitation: &Invitation, until: Instant) -> Result<(Arc<Hos
     let token =
         Token::new(bound.iter().map(|address| address.ip()).collect(), first.port()).map_err(Failure::Undone)?;
     let (sender, news) = mpsc::channel();
-    let host = Host::open(listeners, token.psk(), invitation.seats.clone(), until, sender)?;
+    let host = Host::open(listeners, token.psk(), invitation.invitees.clone(), until, sender)?;
     writeln!(
         io::stdout().lock(),
         "This machine is {}. On each of the others ({}), as root and within {}:\n\n  baton cluster join {token}\n",
         invitation.me,
-        invitation.seats.waits_for().join(", "),
+        invitation.invitees.waits_for().join(", "),
         shown(args.within)
     )?;
     Ok((host, news))

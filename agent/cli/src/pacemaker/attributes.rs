@@ -4,7 +4,7 @@ use std::env;
 
 use clap::Parser;
 
-use super::{Asked, ERROR, NO_SUCH, Said, USAGE, options};
+use super::{Asked, ERROR, NO_SUCH, ToolResult, USAGE, options};
 use baton_api::protocol::Request;
 use baton_cluster::state::attributes::SCORE;
 
@@ -122,7 +122,7 @@ struct Wish {
     change: Option<Option<String>>,
 }
 
-pub(super) fn run(tool: &str, words: &[String], cluster: &mut impl Asked) -> Said {
+pub(super) fn run(tool: &str, words: &[String], cluster: &mut impl Asked) -> ToolResult {
     match tool {
         "crm_master" => {
             let o: Master = options(tool, words)?;
@@ -175,7 +175,7 @@ fn score_of(instance: Option<String>) -> Result<String, (u8, String)> {
 }
 
 /// Shows or changes one attribute. What has the value already is left alone: agents set theirs at each look.
-fn settle(wish: &Wish, default: Option<String>, quiet: bool, cluster: &mut impl Asked) -> Said {
+fn settle(wish: &Wish, default: Option<String>, quiet: bool, cluster: &mut impl Asked) -> ToolResult {
     let peers = cluster.peers()?;
     let Wish { name, .. } = wish;
     let (node, known) = if wish.cluster {
@@ -204,7 +204,7 @@ fn settle(wish: &Wish, default: Option<String>, quiet: bool, cluster: &mut impl 
     Ok(String::new())
 }
 
-fn updater(o: Updater, cluster: &mut impl Asked) -> Said {
+fn updater(o: Updater, cluster: &mut impl Asked) -> ToolResult {
     let (name, reboot) = (o.name, true);
     if let Some(change) = change(o.update.or(o.update_both), o.delete) {
         return settle(&Wish { name, node: o.node, cluster: false, reboot, change: Some(change) }, None, true, cluster);

@@ -27,7 +27,7 @@ impl Fake {
         Self { peers, orders: Vec::new() }
     }
 
-    fn call(&mut self, line: &str) -> Said {
+    fn call(&mut self, line: &str) -> ToolResult {
         let mut words = line.split_whitespace().map(str::to_owned);
         let tool = words.next().unwrap();
         run(&tool, &words.collect::<Vec<_>>(), self)

@@ -11,7 +11,7 @@ use ratatui::{
 };
 
 use super::{groups, machines, pane, state::State};
-use baton_api::verdict::Gravity;
+use baton_api::verdict::Severity;
 
 /// An answer that is so late is worth a word.
 const LATE: Duration = Duration::from_secs(3);
@@ -66,11 +66,11 @@ fn halves(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
 }
 
 /// As on the page. What matters is also marked without colours.
-pub(super) fn style(gravity: Gravity) -> Style {
-    match gravity {
-        Gravity::Down => Style::new().fg(Color::Red).add_modifier(Modifier::BOLD),
-        Gravity::AtRisk => Style::new().fg(Color::Yellow),
-        Gravity::Well => Style::new().fg(Color::Green),
+pub(super) fn style(severity: Severity) -> Style {
+    match severity {
+        Severity::Down => Style::new().fg(Color::Red).add_modifier(Modifier::BOLD),
+        Severity::AtRisk => Style::new().fg(Color::Yellow),
+        Severity::Well => Style::new().fg(Color::Green),
     }
 }
 
@@ -80,17 +80,17 @@ pub(super) fn headed(titles: &[&str]) -> Row<'static> {
 }
 
 fn verdict(state: &State) -> Line<'_> {
-    let (gravity, sentence) = state.status.verdict();
+    let (severity, sentence) = state.status.verdict();
     let place = format!("  {} as {} sees it", state.status.cluster, state.status.node);
     let late = state.heard.elapsed();
     if state.silence.is_none() && late < LATE {
-        let sentence = Span::styled(format!(" {sentence} "), style(gravity).add_modifier(Modifier::REVERSED));
+        let sentence = Span::styled(format!(" {sentence} "), style(severity).add_modifier(Modifier::REVERSED));
         return vec![sentence, place.dim()].into();
     }
     // All that follows is old.
     let why = state.silence.as_deref().unwrap_or("the agent gives no answer");
     let text = format!(" As of {} s ago: {why} ", late.as_secs());
-    vec![Span::styled(text, style(Gravity::Down).add_modifier(Modifier::REVERSED)), place.dim()].into()
+    vec![Span::styled(text, style(Severity::Down).add_modifier(Modifier::REVERSED)), place.dim()].into()
 }
 
 fn footer(state: &State) -> Line<'_> {
@@ -99,7 +99,7 @@ fn footer(state: &State) -> Line<'_> {
     }
     match &state.said {
         Some(Ok(said)) => Line::raw(said).bold(),
-        Some(Err(why)) => Line::raw(why).style(style(Gravity::Down)),
+        Some(Err(why)) => Line::raw(why).style(style(Severity::Down)),
         None => Line::raw("q quit  ↑↓ choose  / look for  m move  Tab scroll below").dim(),
     }
 }

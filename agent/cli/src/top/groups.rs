@@ -11,7 +11,7 @@ use super::{
     draw::{headed, style},
     state::State,
 };
-use baton_api::{status::GroupStatus, verdict::Gravity};
+use baton_api::{status::GroupStatus, verdict::Severity};
 use baton_telemetry::record::cause_sentence;
 
 /// Terminals of fewer columns do without the addresses and who is next in line.
@@ -41,14 +41,14 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     widths.push(Constraint::Fill(1));
     titles.push("");
     let columns = widths.len();
-    let rows = groups.iter().map(|(gravity, g)| {
-        let mark = if *gravity == Gravity::Well { "  " } else { "! " };
+    let rows = groups.iter().map(|(severity, g)| {
+        let mark = if *severity == Severity::Well { "  " } else { "! " };
         let mut cells = vec![Cell::from(format!("{mark}{}", g.name)), Cell::from(owner(g))];
         if columns > 3 {
             cells.extend([next(g), addresses(g)].map(Cell::from));
         }
-        cells.push(Cell::from(remarks(*gravity, g)));
-        Row::new(cells).style(if *gravity == Gravity::Well { Style::new() } else { style(*gravity) })
+        cells.push(Cell::from(remarks(*severity, g)));
+        Row::new(cells).style(if *severity == Severity::Well { Style::new() } else { style(*severity) })
     });
     let table = Table::new(rows, widths)
         .header(headed(&titles))
@@ -74,10 +74,10 @@ fn addresses(g: &GroupStatus) -> String {
 }
 
 /// What is to be known of it, or how it came there.
-fn remarks(gravity: Gravity, g: &GroupStatus) -> String {
+fn remarks(severity: Severity, g: &GroupStatus) -> String {
     let mut remarks = g.remarks();
     match g.cause.filter(|_| g.owner.is_some()) {
-        _ if gravity == Gravity::Down => remarks.push(g.why.clone()),
+        _ if severity == Severity::Down => remarks.push(g.why.clone()),
         Some(cause) if remarks.is_empty() => remarks.push(cause_sentence(cause, g.reason).to_owned()),
         _ => {}
     }

@@ -10,7 +10,7 @@ use super::{
     state::{Pane, State},
 };
 use crate::{bars, terminal::Terminal};
-use baton_api::{explain::Explanation, verdict::Gravity};
+use baton_api::{explain::Explanation, verdict::Severity};
 use baton_config::duration::brief;
 use baton_telemetry::{
     event::Event,
@@ -55,7 +55,7 @@ pub(super) fn lines(state: &State, width: usize) -> Vec<Line<'static>> {
     match &state.pane {
         Pane::Overview => overview(state, &fold),
         Pane::Explanation(None) => vec![Line::raw("asking the agent …")],
-        Pane::Explanation(Some(Err(why))) => fold.lines(why, style(Gravity::Down)),
+        Pane::Explanation(Some(Err(why))) => fold.lines(why, style(Severity::Down)),
         Pane::Explanation(Some(Ok(explanation))) => explain(explanation, &fold),
         Pane::Failovers => failovers(state, &fold),
         Pane::Events => {
@@ -80,14 +80,14 @@ impl Fold {
 
 fn overview(state: &State, fold: &Fold) -> Vec<Line<'static>> {
     let concerns = state.status.concerns();
-    let (down, others): (Vec<_>, Vec<_>) = concerns.iter().partition(|concern| concern.gravity == Gravity::Down);
+    let (down, others): (Vec<_>, Vec<_>) = concerns.iter().partition(|concern| concern.severity == Severity::Down);
     let say = |concern: &&baton_api::verdict::Concern| {
         let next = concern.next.as_ref().map_or_else(String::new, |next| format!("; {}", next.text()));
-        fold.lines(&format!("! {}{next}", concern.text), style(concern.gravity))
+        fold.lines(&format!("! {}{next}", concern.text), style(concern.severity))
     };
     // What is down comes before what would be.
     let mut lines: Vec<Line<'static>> = down.iter().flat_map(say).collect();
-    lines.extend(state.status.risks.iter().flat_map(|risk| fold.lines(&format!("! {risk}"), style(Gravity::AtRisk))));
+    lines.extend(state.status.risks.iter().flat_map(|risk| fold.lines(&format!("! {risk}"), style(Severity::AtRisk))));
     lines.extend(others.iter().flat_map(say));
     let found = together(state.events.iter().filter_map(Event::failover));
     let newest = &found[..found.len().min(NEWEST)];
@@ -187,13 +187,13 @@ fn explain(e: &Explanation, fold: &Fold) -> Vec<Line<'static>> {
     for c in &e.nodes {
         let owner = Some(&c.node) == e.owner.as_ref();
         let against = c.against.join("; ");
-        let (could, gravity) = match (owner, against.is_empty()) {
-            (true, true) => ("has it".to_owned(), Gravity::Well),
-            (true, false) => (format!("has it, although {against}"), Gravity::AtRisk),
-            (false, true) => ("could have it".to_owned(), Gravity::Well),
-            (false, false) => (format!("no: {against}"), Gravity::AtRisk),
+        let (could, severity) = match (owner, against.is_empty()) {
+            (true, true) => ("has it".to_owned(), Severity::Well),
+            (true, false) => (format!("has it, although {against}"), Severity::AtRisk),
+            (false, true) => ("could have it".to_owned(), Severity::Well),
+            (false, false) => (format!("no: {against}"), Severity::AtRisk),
         };
-        lines.extend(fold.lines(&format!("  {:<longest$}  {:>6}  {could}", c.node, c.score), style(gravity)));
+        lines.extend(fold.lines(&format!("  {:<longest$}  {:>6}  {could}", c.node, c.score), style(severity)));
     }
     lines.extend(e.notes.iter().flat_map(|note| fold.lines(note, Style::new())));
     if e.next.is_empty() {

@@ -11,7 +11,7 @@ use super::{
 use baton_api::{
     explain::Explanation,
     status::{GroupStatus, StatusReport},
-    verdict::Gravity,
+    verdict::Severity,
 };
 use baton_telemetry::event::Event;
 
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// The groups that are looked for, the gravest first.
-    pub fn groups(&self) -> Vec<(Gravity, &GroupStatus)> {
+    pub fn groups(&self) -> Vec<(Severity, &GroupStatus)> {
         let wanted = self.filter.to_lowercase();
         let has = |text: &str| text.to_lowercase().contains(&wanted);
         let fits = |g: &GroupStatus| {
@@ -144,7 +144,7 @@ impl State {
     }
 
     /// The place of the chosen group among them; the first, where it is not among them.
-    pub fn place(&self, groups: &[(Gravity, &GroupStatus)]) -> usize {
+    pub fn place(&self, groups: &[(Severity, &GroupStatus)]) -> usize {
         groups.iter().position(|(_, group)| Some(&group.name) == self.chosen.as_ref()).unwrap_or(0)
     }
 

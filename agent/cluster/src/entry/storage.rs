@@ -10,7 +10,8 @@ use crate::ids::{Epoch, Incarnation, Index, VoterId};
 pub enum StorageEntry {
     /// Whether the group has storage that must be fenced, as the configuration says. Comes only once every voter's program knows
     /// what follows from it.
-    Held {
+    #[serde(rename = "held")]
+    NeedsFence {
         /// The group's epoch: in a later one somebody may have lost it who has not stopped it.
         epoch: Epoch,
         /// Whether it has.
@@ -105,9 +106,11 @@ impl StorageEntry {
     pub const fn number(&self) -> Option<(Tenure, u64)> {
         match self {
             Self::Claim { by, number, .. } | Self::Outdate { by, number, .. } => Some((*by, *number)),
-            Self::Held { .. } | Self::Disown(_) | Self::Fenced { .. } | Self::UpToDate { .. } | Self::Accept { .. } => {
-                None
-            }
+            Self::NeedsFence { .. }
+            | Self::Disown(_)
+            | Self::Fenced { .. }
+            | Self::UpToDate { .. }
+            | Self::Accept { .. } => None,
         }
     }
 }

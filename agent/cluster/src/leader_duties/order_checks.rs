@@ -22,7 +22,8 @@ pub(crate) fn check(situation: &Situation<'_>, order: &Order) -> Result<(), Orde
             let owned = situation.state.groups.iter().filter(|(_, g)| g.owner == Some(*node));
             let held = owned.filter_map(|(id, _)| Some((id, situation.state.held(id)?)));
             let mut held = held.filter(|(_, why)| !matches!(why, StayReason::Stopped | StayReason::Halted));
-            held.next().map_or(Ok(()), |(group, why)| Err(OrderRefused::Held { group: group.clone(), why }))
+            held.next()
+                .map_or(Ok(()), |(group, why)| Err(OrderRefused::StoppedOrInMaintenance { group: group.clone(), why }))
         }
         Order::Standby { .. } => Ok(()),
         Order::Voter { voter, on } => voters::check(situation, *voter, *on),
@@ -49,7 +50,7 @@ pub(crate) fn check(situation: &Situation<'_>, order: &Order) -> Result<(), Orde
                 return Err(OrderRefused::NotANode(*to));
             }
             if let Some(why) = situation.state.held(group) {
-                return Err(OrderRefused::Held { group: group.clone(), why });
+                return Err(OrderRefused::StoppedOrInMaintenance { group: group.clone(), why });
             }
             match state.owner {
                 None => return Err(OrderRefused::NoOwner(group.clone())),

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    backoff::Repeats,
     entry::MoveReason,
     ids::{GroupId, MILLISECOND, Nanos},
-    repeats::Repeats,
 };
 
 /// How long a node must have been better before a group moves a second time; twice as long for each one after that.

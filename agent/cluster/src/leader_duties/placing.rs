@@ -11,7 +11,7 @@ use crate::{
         world::{Failback, Halt},
     },
     rounds::SETTLE,
-    settings::{ALONG_AT_ONCE, GroupSettings},
+    settings::{GroupSettings, MIGRATIONS_AT_ONCE},
     situation::Situation,
     state::GroupState,
     step_output::Out,
@@ -42,7 +42,7 @@ impl LeaderDuties {
                 (Some(from), Some(to)) => {
                     let along = goes_along(situation, &step.group);
                     let before = leaving.entry(from).or_default();
-                    if !along || *before < ALONG_AT_ONCE {
+                    if !along || *before < MIGRATIONS_AT_ONCE {
                         *before += usize::from(along);
                         let reason =
                             plan.places.get(&step.group).map_or(MoveReason::Unsaid, |place| reason(&place.why));

@@ -51,7 +51,7 @@ pub(super) fn note_storage(situation: &Situation<'_>, out: &mut Out<'_>) {
         if let Some(state) =
             situation.state.groups.get(&group.id).filter(|g| !group.storage || left_nowhere(situation, group, g))
         {
-            let what = StorageEntry::Held { epoch: state.epoch, on: group.storage };
+            let what = StorageEntry::NeedsFence { epoch: state.epoch, on: group.storage };
             out.propose(Entry::Storage { group: group.id.clone(), what });
         }
     }

@@ -68,7 +68,7 @@ fn after(bench: &mut Bench, nanos: Nanos) -> Vec<PairCommand> {
 fn an_owner_whose_replicated_disk_is_frozen_waits_for_no_agent() {
     let mut bench = bench(A);
     let group = GroupId::new("web");
-    bench.apply(&Entry::Storage { group: group.clone(), what: StorageEntry::Held { epoch: 1, on: true } });
+    bench.apply(&Entry::Storage { group: group.clone(), what: StorageEntry::NeedsFence { epoch: 1, on: true } });
     bench.settle();
     bench.beating.clear();
     bench.core.on_ask(bench.now, group, Ask::Outdate { replica: B });

@@ -127,7 +127,7 @@ impl State {
             return Err(Refusal::StaleIncarnation(m.from));
         }
         if self.ends(id) {
-            return Err(Refusal::Held(id.clone()));
+            return Err(Refusal::StoppedOrInMaintenance(id.clone()));
         }
         // The cause follows from the state, so that every replica names the same one.
         let standby = self.voters.get(&m.from).is_some_and(|v| v.standby);

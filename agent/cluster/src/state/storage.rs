@@ -88,7 +88,7 @@ impl State {
         m: &Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
         match what {
-            StorageEntry::Held { epoch, on } => self.hold_storage(group, *epoch, *on),
+            StorageEntry::NeedsFence { epoch, on } => self.hold_storage(group, *epoch, *on),
             StorageEntry::Disown(by) => {
                 let effects = self.release(index, group, by.epoch, by.node, by.incarnation, Cause::Resource)?;
                 self.note_unfenced(group, by.node, by.epoch);

@@ -93,7 +93,7 @@ impl State {
     /// Whether the group may be given to the node now.
     pub(super) fn check_held(&self, group: &GroupId, to: VoterId) -> Result<(), Refusal> {
         if self.held(group).is_some() || self.in_maintenance(to) {
-            return Err(Refusal::Held(group.clone()));
+            return Err(Refusal::StoppedOrInMaintenance(group.clone()));
         }
         Ok(())
     }

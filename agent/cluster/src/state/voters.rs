@@ -31,7 +31,7 @@ impl Change {
     }
 
     /// The voter that is on its way in or out.
-    pub fn passing(&self) -> Option<(VoterId, Passage)> {
+    pub fn passing(&self) -> Option<(VoterId, MembershipPhase)> {
         self.open.and_then(|open| open.passing)
     }
 }
@@ -42,13 +42,13 @@ pub struct Open {
     /// The longest lease of before, ns.
     pub lease_ns: Nanos,
     /// The voter that comes or goes; none where the lease changes.
-    pub passing: Option<(VoterId, Passage)>,
+    pub passing: Option<(VoterId, MembershipPhase)>,
 }
 
 /// How far a voter is on its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Passage {
+pub enum MembershipPhase {
     /// It acknowledges and reports, and does not count: majorities are those of the others.
     Joins,
     /// Majorities with and without it are needed, and soon it counts as any other.
@@ -78,7 +78,8 @@ impl State {
     /// The two machines of a cluster without a third vote (rule 12): from the moment when the third one vacates, and until one that is
     /// added has settled.
     pub fn pair(&self) -> Option<[VoterId; 2]> {
-        let third = self.change.passing().filter(|(_, passage)| *passage != Passage::Leaves).map(|(voter, _)| voter);
+        let third =
+            self.change.passing().filter(|(_, passage)| *passage != MembershipPhase::Leaves).map(|(voter, _)| voter);
         let mut voters = self.voters.keys().copied().filter(|voter| Some(*voter) != third);
         let pair = [voters.next()?, voters.next()?];
         voters.next().is_none().then_some(pair)
@@ -86,7 +87,7 @@ impl State {
 
     /// Whether an owner keeps its lease by itself: one of two machines does, until a third one begins to count.
     pub fn keeps_own_lease(&self) -> bool {
-        self.pair().is_some() && !self.change.passing().is_some_and(|(_, passage)| passage == Passage::Comes)
+        self.pair().is_some() && !self.change.passing().is_some_and(|(_, passage)| passage == MembershipPhase::Comes)
     }
 
     /// Whose acknowledgements and promises count, as [`VoterId::bit`]s.
@@ -99,11 +100,11 @@ impl State {
             return all;
         };
         let without = all & !voter.bit();
-        if passage == Passage::Comes && self.pair().is_some() {
+        if passage == MembershipPhase::Comes && self.pair().is_some() {
             // No lease has ever counted by the two alone.
             return all;
         }
-        if passage == Passage::Joins || without.count_ones().is_multiple_of(2) { without } else { all }
+        if passage == MembershipPhase::Joins || without.count_ones().is_multiple_of(2) { without } else { all }
     }
 
     /// How many of [`Self::electorate`] make a majority; no number does while there are none.
@@ -121,7 +122,8 @@ impl State {
 
     /// Who votes in raft: all but one that was admitted and does not count yet.
     pub fn members(&self) -> impl Iterator<Item = VoterId> {
-        let joins = self.change.passing().filter(|(_, passage)| *passage == Passage::Joins).map(|(voter, _)| voter);
+        let joins =
+            self.change.passing().filter(|(_, passage)| *passage == MembershipPhase::Joins).map(|(voter, _)| voter);
         self.voters.keys().copied().filter(move |voter| Some(*voter) != joins)
     }
 
@@ -133,7 +135,7 @@ impl State {
     /// Why the voter cannot be removed now, if so.
     pub fn check_removal(&self, voter: VoterId) -> Result<(), Refusal> {
         let role = self.voters.get(&voter).ok_or(Refusal::UnknownVoter(voter))?.role;
-        if self.change.passing() == Some((voter, Passage::Joins)) {
+        if self.change.passing() == Some((voter, MembershipPhase::Joins)) {
             return Ok(());
         }
         let nodes = self.voters.values().filter(|v| v.role == Role::Node).count();
@@ -179,12 +181,12 @@ impl State {
                 return Ok(vec![Effect::Voters(what)]);
             }
             VotersEntry::Both => match (self.change.open, passing) {
-                (Some(open), Some((voter, Passage::Joins))) => {
-                    Some(Open { passing: Some((voter, Passage::Comes)), ..open })
+                (Some(open), Some((voter, MembershipPhase::Joins))) => {
+                    Some(Open { passing: Some((voter, MembershipPhase::Comes)), ..open })
                 }
                 _ => return Err(Refusal::OtherChange),
             },
-            VotersEntry::Remove(voter) if passing == Some((voter, Passage::Joins)) => {
+            VotersEntry::Remove(voter) if passing == Some((voter, MembershipPhase::Joins)) => {
                 // It never counted: nothing has to be waited for.
                 self.forget_voter(voter);
                 None
@@ -192,18 +194,18 @@ impl State {
             _ if self.change.open.is_some() => return Err(Refusal::ChangeOpen),
             VotersEntry::Admit { voter, role } => {
                 self.admit(index, voter, role)?;
-                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, Passage::Joins)) })
+                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, MembershipPhase::Joins)) })
             }
             VotersEntry::Remove(voter) => {
                 self.check_removal(voter)?;
-                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, Passage::Leaves)) })
+                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, MembershipPhase::Leaves)) })
             }
             VotersEntry::Vacate(voter) => {
                 self.pair_without(voter).ok_or(Refusal::TooFewVoters(voter))?;
                 self.check_unneeded(voter)?;
                 // In a pair no round ends, so a promise that is open would keep its floor infinite for good.
                 self.voters.values_mut().for_each(|v| v.concluded = index);
-                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, Passage::Vacates)) })
+                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, MembershipPhase::Vacates)) })
             }
             VotersEntry::Lease(lease_ns) => {
                 if lease_ns == 0 {
@@ -225,14 +227,14 @@ impl State {
     /// The new voters alone count, and the new lease.
     fn settle(&mut self) -> Result<(), Refusal> {
         let passing = self.change.passing();
-        if self.change.open.is_none() || passing.is_some_and(|(_, passage)| passage == Passage::Joins) {
+        if self.change.open.is_none() || passing.is_some_and(|(_, passage)| passage == MembershipPhase::Joins) {
             return Err(Refusal::OtherChange);
         }
-        if let Some((voter, Passage::Leaves | Passage::Vacates)) = passing {
+        if let Some((voter, MembershipPhase::Leaves | MembershipPhase::Vacates)) = passing {
             self.forget_voter(voter);
         }
         // With a third vote nobody is alone any more, whoever of the two is down.
-        self.alone = self.alone.filter(|_| !passing.is_some_and(|(_, passage)| passage == Passage::Comes));
+        self.alone = self.alone.filter(|_| !passing.is_some_and(|(_, passage)| passage == MembershipPhase::Comes));
         self.change.open = None;
         Ok(())
     }

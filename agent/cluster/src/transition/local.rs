@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::storage;
 use crate::{
+    backoff::Repeats,
     command::{Command, GateRole},
     entry::{Cause, DrainSummary, Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
-    repeats::Repeats,
     settings::GroupSettings,
     situation::Situation,
     state::{GroupState, Movement},

@@ -122,7 +122,7 @@ fn right_to_what_was_left(situation: &Situation<'_>, id: &GroupId) -> StorageRig
     let removed = situation.outside() && situation.state.newest_incarnation(me).is_some();
     if !situation.started() && !removed {
         // It may be this node's: its lease says so until the log does.
-        return StorageRight::Held;
+        return StorageRight::Owned;
     }
     let owned = situation.state.groups.get(id).is_some_and(|group| group.owner == Some(me));
     let unfenced = situation.state.unfenced(id).is_some_and(|writer| writer.node == me);
@@ -145,7 +145,7 @@ impl Local {
                 owned(0) || group.and_then(|g| g.movement).is_some_and(here)
             }
         };
-        if held { StorageRight::Held } else { StorageRight::Lost }
+        if held { StorageRight::Owned } else { StorageRight::Lost }
     }
 
     /// What this node has to say of the group's storage: that it has stopped what it lost, and who has caught up.

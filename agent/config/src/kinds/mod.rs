@@ -12,8 +12,6 @@
 
 mod keys;
 #[cfg(test)]
-mod pages;
-#[cfg(test)]
 mod tests;
 
 use serde::Serialize;

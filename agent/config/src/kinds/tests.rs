@@ -1,5 +1,7 @@
 //! The examples of docs/resources are good, and mean what they say.
 
+mod doc_examples;
+
 use std::{fs, path::Path};
 
 use super::{keys::SECOND, *};

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::{Account, Door, Process, born};
+use super::{Account, CgroupEntry, Process, setup};
 
 /// Where programs are looked for by what Baton starts, unless the configuration says otherwise.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -27,7 +27,7 @@ pub struct Launch<'a> {
     /// In a session of its own; otherwise in a process group of its own.
     pub session: bool,
     /// The control groups that it is in before it does anything.
-    pub cgroups: &'a [Door],
+    pub cgroups: &'a [CgroupEntry],
     /// Where both its outputs go.
     pub output: File,
 }
@@ -38,7 +38,7 @@ pub struct Launch<'a> {
 /// The kernel's; `InvalidInput` without a program.
 pub fn launch(launch: Launch<'_>) -> io::Result<Process> {
     if launch.session || launch.account.is_some() || !launch.cgroups.is_empty() {
-        return ours(born::start(&launch)?);
+        return ours(setup::start(&launch)?);
     }
     let (program, arguments) = launch.words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);

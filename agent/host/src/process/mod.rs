@@ -2,9 +2,9 @@
 //! taken for the process that had it before.
 
 pub mod account;
-mod born;
 mod launch;
 mod run;
+mod setup;
 mod supervised;
 
 use std::{
@@ -20,9 +20,9 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 pub use account::Account;
-pub use born::Door;
 pub use launch::{Launch, PATH, launch};
 pub use run::{Finished, run, run_with_input, spawn};
+pub use setup::CgroupEntry;
 pub use supervised::{supervise, supervise_by};
 use tokio::io::{Interest, unix::AsyncFd};
 

@@ -89,9 +89,9 @@ fn until_the_old_owner_has_told_its_flows_it_gets_all_that_are_unknown() {
         // What arrives over the backplane has come by the old owner, which does not want it.
         assert_eq!(node.taken(&udp(family, 4)), Pass);
         node.0.learn_flows(SLOT, &[flow(family, 5, 1_000)]).expect("learnt");
-        tables.flows_told(SLOT, epoch + 1);
+        tables.flows_received(SLOT, epoch + 1);
         assert_eq!(node.front(&udp(family, 6)), ToPeer, "that was another epoch");
-        tables.flows_told(SLOT, epoch);
+        tables.flows_received(SLOT, epoch);
         let fates = [1, 2, 4, 5, 6, 7].map(|port| node.front(&udp(family, port)));
         assert_eq!(fates, [Pass, ToPeer, Pass, ToPeer, ToPeer, Pass], "{family:?}");
     }

@@ -15,8 +15,8 @@ use crate::support::{
 use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_host::clock;
 use baton_kernel::{
-    self as kernel, Chain, Device, Features, GroupMac, Kernel, KernelConfig, LinkConfig, LinkHook, Path, Said, Tables,
-    VipRow,
+    self as kernel, BeatFields, Chain, Device, Features, GroupMac, Kernel, KernelConfig, LinkConfig, LinkHook, Path,
+    Tables, VipRow,
 };
 
 const SLOT: u32 = 3;
@@ -228,7 +228,7 @@ fn learn(node: &Node, other: &Node) {
     let mut sequence = 0;
     wait_until("a heartbeat", || {
         sequence += 1;
-        let beat = tables.beat(VoterId(other.me), 0, sequence, &Said::default());
+        let beat = tables.beat(VoterId(other.me), 0, sequence, &BeatFields::default());
         socket.send_to(&beat, to).expect("sent");
         theirs.peer_mac(VoterId(node.me), 0).is_some()
     });

@@ -130,7 +130,7 @@ pub(super) fn forced(message: Message, command: Command) -> Message {
 
 /// What the kernel tells, asked or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Told<'a> {
+pub(super) struct Notification<'a> {
     pub command: u8,
     pub context: Context,
     /// The return code of a command.
@@ -138,7 +138,7 @@ pub(super) struct Told<'a> {
     payload: &'a [u8],
 }
 
-impl<'a> Told<'a> {
+impl<'a> Notification<'a> {
     /// Reads the payload of a message of the family.
     pub fn read(payload: &'a [u8]) -> Option<Self> {
         let minor = u32_at(payload, generic::HEADER_LEN)?;
@@ -265,7 +265,7 @@ fn flag(list: &[u8], key: u16) -> bool {
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("drbd", |bytes| {
     for version in [1, 2] {
-        if let Some(told) = Told::read(bytes) {
+        if let Some(told) = Notification::read(bytes) {
             let mut resource = Resource::default();
             told.apply(&mut resource, version);
             drop((resource.to_string(), told.refusal(), told.event(), told.fencing(version)));
@@ -318,7 +318,7 @@ mod tests {
         let named = "r0".to_owned();
         for message in &messages {
             let bytes = bytes(message);
-            let told = Told::read(&bytes).unwrap();
+            let told = Notification::read(&bytes).unwrap();
             let of_disk = told.command == DEVICE_STATE;
             assert_eq!(
                 told.event(),
@@ -353,7 +353,7 @@ mod tests {
             [(nine, 2, 3, &["10.0.0.2", "10.0.0.12"][..]), (eight, 1, 0, &["10.0.0.2"])]
         {
             let mut resource = Resource::default();
-            Told::read(&bytes(&message)).unwrap().apply(&mut resource, version);
+            Notification::read(&bytes(&message)).unwrap().apply(&mut resource, version);
             let peer = &resource.peers[&node];
             assert_eq!(peer.ips().map(|ip| ip.to_string()).collect::<Vec<_>>(), expected);
             assert_eq!(peer.paths[0].own, address(1));
@@ -365,9 +365,9 @@ mod tests {
         let mut reply = Vec::new();
         put(&mut reply, 1 | 0x4000, b"unknown minor\0");
         let refused = bytes(&told(14, 9, 127).with(REPLY, &reply));
-        assert_eq!(Told::read(&refused).unwrap().refusal().unwrap(), "there is no such device (unknown minor)");
+        assert_eq!(Notification::read(&refused).unwrap().refusal().unwrap(), "there is no such device (unknown minor)");
         for (code, good) in [(101, true), (1, true), (2, true), (0, false), (-2, false), (-999, false), (162, false)] {
-            assert_eq!(Told::read(&bytes(&told(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
+            assert_eq!(Notification::read(&bytes(&told(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
         }
     }
 
@@ -381,7 +381,7 @@ mod tests {
             if let Some(first) = bytes.first_mut() {
                 *first = command;
             }
-            if let Some(told) = Told::read(&bytes) {
+            if let Some(told) = Notification::read(&bytes) {
                 let mut resource = Resource::default();
                 told.apply(&mut resource, version);
                 resource.to_string();
@@ -407,7 +407,7 @@ mod tests {
                 message = message.with(*kind, &list);
             }
             let bytes = bytes(&message);
-            let told = Told::read(&bytes).unwrap();
+            let told = Notification::read(&bytes).unwrap();
             let mut resource = Resource::default();
             told.apply(&mut resource, version);
             resource.to_string();

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 
 pub use self::{error::DrbdError, watch::Watch};
 use self::{
-    message::{Command, Context, Told, forced},
+    message::{Command, Context, Notification, forced},
     state::{Connection, Disk, Peer, Resource, Role},
 };
 use super::{NetlinkError, RequestSocket, generic::Family};
@@ -186,7 +186,7 @@ impl Drbd {
         let (_, answer) = self.with_family(|socket, family| {
             socket.get(family.id, &forced(context.command(command, family.version), command), object)
         })?;
-        let told = Told::read(&answer);
+        let told = Notification::read(&answer);
         let (code, cause) = match &told {
             Some(told) => (told.code, told.refusal()),
             None => (0, Some("its answer makes no sense".to_owned())),
@@ -194,12 +194,12 @@ impl Drbd {
         cause.map_or(Ok(()), |cause| Err(DrbdError::Refused { action, object: object.to_owned(), code, cause }))
     }
 
-    fn list(&mut self, command: Command, name: &str, mut each: impl FnMut(&Told<'_>)) -> Result<(), DrbdError> {
+    fn list(&mut self, command: Command, name: &str, mut each: impl FnMut(&Notification<'_>)) -> Result<(), DrbdError> {
         let context = Context { resource: name.to_owned(), ..Context::default() };
         let listed =
             self.with_family(|socket, family| socket.dump(family.id, &context.command(command, family.version)))?;
         for (kind, payload) in listed {
-            if let Some(told) = Told::read(&payload).filter(|_| kind == self.family.id) {
+            if let Some(told) = Notification::read(&payload).filter(|_| kind == self.family.id) {
                 each(&told);
             }
         }

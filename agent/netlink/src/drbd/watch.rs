@@ -9,7 +9,7 @@ use rustix::{
 };
 use tokio::io::unix::AsyncFd;
 
-use super::{Drbd, DrbdError, message::Told};
+use super::{Drbd, DrbdError, message::Notification};
 use crate::{
     NetlinkError,
     socket::errno_of,
@@ -75,7 +75,7 @@ impl Watch {
             match recv(&guard.get_inner().0, &mut self.buffer[..], RecvFlags::empty()) {
                 Ok((length, _)) => {
                     let messages = wire::messages(self.buffer.get(..length).unwrap_or_default());
-                    let told = messages.filter(|m| m.kind == self.family).filter_map(|m| Told::read(m.payload));
+                    let told = messages.filter(|m| m.kind == self.family).filter_map(|m| Notification::read(m.payload));
                     self.queue.extend(told.filter_map(|told| told.event()));
                 }
                 Err(Errno::INTR) => {}

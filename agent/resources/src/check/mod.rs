@@ -21,7 +21,8 @@ use tokio::{
 use tracing::{info, warn};
 
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, Timeouts, What, Work, call::Caller,
+    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, Timeouts, What, Work,
+    program_call::Caller,
 };
 use baton_config::kinds::{self, Probe, Scope};
 use baton_host::process::Ended;

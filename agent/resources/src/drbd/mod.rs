@@ -32,8 +32,8 @@ use self::{
 };
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Readiness, Replica, Resource, ResourceError, Timeouts, Work,
-    call::Caller,
-    calls::{self, Calls},
+    blocking_calls::{self, Calls},
+    program_call::Caller,
 };
 use crate::fencing::Fence;
 use baton_cluster::ids::VoterId;
@@ -264,7 +264,7 @@ fn remedy(error: &DrbdError, name: &str) -> String {
 /// When a change of role is given up, and until when it may be tried again. A tenth of the time is left to the last attempt: what DRBD
 /// says to it tells more than that a call has not come back.
 fn limits(timeout: Duration) -> (Instant, std::time::Instant) {
-    let until = calls::limit(timeout);
+    let until = blocking_calls::limit(timeout);
     (until, (until - timeout / 10).into_std())
 }
 

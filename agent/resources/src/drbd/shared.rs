@@ -12,8 +12,8 @@ use tracing::warn;
 use super::{fitness::SplitBrain, side::Side};
 use crate::{
     Common, Operation, ResourceError,
-    call::Caller,
-    calls::{Calls, Hung},
+    blocking_calls::{Calls, Hung},
+    program_call::Caller,
 };
 use baton_netlink::drbd::{Drbd as Kernel, DrbdError, state};
 

@@ -11,7 +11,7 @@ use super::{
     fitness::{SplitBrain, lacks, unfit},
     lock, role,
 };
-use crate::{Notifier, What, calls};
+use crate::{Notifier, What, blocking_calls};
 use baton_host::process::Ended;
 use baton_netlink::drbd::{
     DrbdError, Watch,
@@ -90,7 +90,7 @@ impl Shared {
     /// What the kernel says of it now. Without an answer what was known stays, and the error says that it is from before.
     pub(super) async fn look(&self) -> Result<Option<Resource>, Trouble<DrbdError>> {
         let side = Arc::clone(&self.side);
-        let until = calls::limit(CALL_LIMIT.min(self.common.timeouts.monitor));
+        let until = blocking_calls::limit(CALL_LIMIT.min(self.common.timeouts.monitor));
         let looked = match self.call("the look at its state", until, move |drbd| side.look(drbd)).await {
             Err(trouble) if trouble.is_missing() => {
                 self.side.follow(None);

@@ -29,8 +29,8 @@ use self::{
 };
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
-    call::Caller,
-    calls::{Calls, limit},
+    blocking_calls::{Calls, limit},
+    program_call::Caller,
 };
 use baton_config::kinds;
 
@@ -100,7 +100,7 @@ impl Filesystem {
     }
 
     /// The error of a call that does not come back.
-    fn hung(&self, operation: Operation, hung: &super::calls::Hung) -> ResourceError {
+    fn hung(&self, operation: Operation, hung: &super::blocking_calls::Hung) -> ResourceError {
         let object = format!("{} on {}", self.spec.device, self.spec.mount.display());
         let remedy = "see whether its server or device answers, and what the kernel says (dmesg)";
         self.common.failed(operation, object, hung.to_string(), remedy)

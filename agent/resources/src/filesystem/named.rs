@@ -6,7 +6,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::{look::Seen, target::Target};
-use crate::{Common, common::leave_word};
+use crate::{Common, common::save_state};
 use baton_config::kinds::Filesystem;
 
 #[derive(Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub fn learn(common: &Common, spec: &Filesystem) -> io::Result<Option<Target>> {
     let Some(top) = Seen::look(spec, None)?.top else { return Ok(None) };
     if !Target::Network(spec.device.clone()).is_of(&top) {
         let record = Record { device: spec.device.clone(), source: top.source.clone() };
-        leave_word(&common.file("source"), &record)?;
+        save_state(&common.file("source"), &record)?;
     }
     Ok(Some(Target::Network(top.source)))
 }

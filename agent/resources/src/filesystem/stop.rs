@@ -15,7 +15,7 @@ use super::{
     mounting::Failure,
     unmount::{Attempt, Report, attempt},
 };
-use crate::{Operation, ResourceError, calls::limit};
+use crate::{Operation, ResourceError, blocking_calls::limit};
 use baton_config::kinds::Busy;
 use baton_host::process::Process;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tokio::time::{Instant, timeout_at};
 
 use super::{mounting::Failure, options::for_helper};
-use crate::call::{Answer, Caller};
+use crate::program_call::{Answer, Caller};
 use baton_config::kinds::{Filesystem, Fsck};
 use baton_host::process::Ended;
 

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::{Setup, answer::Info, cfg::Cfg, check, look::RELEASE_MIN, runtime::Client};
 use crate::{
-    common::leave_word,
+    common::save_state,
     systemd::{GROUP_ROOTS, find_folder},
 };
 use baton_config::Managed;
@@ -172,7 +172,7 @@ fn start(setup: &Setup, cfg: &Cfg, client: &Client) -> Result<Process, String> {
 
 fn remember(setup: &Setup, master: &Process) -> io::Result<()> {
     let record = Record { master: master.identity()?, config: setup.config.clone(), binary: setup.spec.binary.clone() };
-    leave_word(&place(setup, "json"), &record)
+    save_state(&place(setup, "json"), &record)
 }
 
 /// The process of a unit that systemd started itself.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::virsh;
 use crate::{
     Common, Operation, ResourceError,
-    common::leave_word,
+    common::save_state,
     isolation::{Isolate, of_living},
 };
 use baton_cluster::ids::Epoch;
@@ -153,7 +153,7 @@ impl Domain {
         let identity = running.qemu.identity()?;
         let qemu = Process::find(&identity)?;
         let record = Record { guest: running.guest.clone(), qemu: identity };
-        leave_word(&self.common.file("json"), &record)?;
+        save_state(&self.common.file("json"), &record)?;
         self.lock().running = Some(Arc::new(Running { guest: record.guest, qemu, stray: false }));
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Domain {
         let process = spawn(Path::new(program), arguments, &self.common.file("log"))?;
         // One that has ended already need not be remembered.
         if let Ok(identity) = process.identity() {
-            leave_word(&self.common.file(file), &identity)?;
+            save_state(&self.common.file(file), &identity)?;
         }
         Ok(Arc::new(process))
     }
@@ -275,7 +275,7 @@ impl Domain {
 
     fn remember(&self, known: &mut Known, tenure: Tenure) -> io::Result<()> {
         known.tenure = Some(tenure);
-        leave_word(&self.common.file("tenure"), &tenure)
+        save_state(&self.common.file("tenure"), &tenure)
     }
 
     /// An operation on it failed.

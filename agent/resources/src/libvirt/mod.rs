@@ -14,12 +14,12 @@ mod definition;
 mod domain;
 mod events;
 mod migration;
+#[cfg(test)]
+mod pending_migrations;
 mod shutdown;
 mod standby;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod travels;
 mod virsh;
 mod watch;
 

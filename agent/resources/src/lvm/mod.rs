@@ -19,7 +19,7 @@ use self::{
 };
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work,
-    calls::{Calls, limit},
+    blocking_calls::{Calls, limit},
     device,
 };
 use baton_config::kinds;

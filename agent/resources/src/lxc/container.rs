@@ -8,10 +8,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::tools::{self, Told};
+use super::tools::{self, ContainerState};
 use crate::{
     Common, Operation, ResourceError,
-    common::leave_word,
+    common::save_state,
     isolation::{Isolate, of_living},
     process::cgroup::Mounts,
 };
@@ -101,7 +101,7 @@ impl Container {
         }
         let stopping = || Ok(Found::Between("STOPPING".to_owned()));
         match tools::ask(&self.spec.place)? {
-            Told::Running(pid) => match self.meet(pid) {
+            ContainerState::Running(pid) => match self.meet(pid) {
                 Ok(running) => {
                     let running = Arc::new(running);
                     *self.lock() = Some(Arc::clone(&running));
@@ -111,10 +111,10 @@ impl Container {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => stopping(),
                 Err(e) => Err(e),
             },
-            Told::Between(state) => Ok(Found::Between(state)),
+            ContainerState::Between(state) => Ok(Found::Between(state)),
             // Its hooks may run still, on what other resources are about to take away.
-            Told::Stopped if before.is_some_and(|running| running.is_monitored()) => stopping(),
-            Told::Stopped => Ok(Found::Nothing),
+            ContainerState::Stopped if before.is_some_and(|running| running.is_monitored()) => stopping(),
+            ContainerState::Stopped => Ok(Found::Nothing),
         }
     }
 
@@ -123,7 +123,7 @@ impl Container {
         let monitor = Process::open(init.parent()?)?;
         let place = self.spec.place.clone();
         let record = Record { place: place.clone(), init: init.identity()?, monitor: monitor.identity()? };
-        leave_word(&self.common.file("json"), &record)?;
+        save_state(&self.common.file("json"), &record)?;
         Ok(Running { place, init, monitor: Some(monitor) })
     }
 

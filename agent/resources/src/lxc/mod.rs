@@ -28,8 +28,8 @@ use self::container::{Container, Found, Running};
 use super::{
     Build, Common, Context, Health, Isolate, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, What,
     Work,
-    call::Caller,
     process::{KILL_PART, OWN_PART, blocking, named, part},
+    program_call::Caller,
 };
 use baton_config::kinds;
 use baton_host::process::Ended;

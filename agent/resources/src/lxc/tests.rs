@@ -61,7 +61,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         for container in &self.containers {
             let place = Place { path: self.dir.path().to_owned(), container: container.clone() };
-            if let Ok(tools::Told::Running(pid)) = tools::ask(&place) {
+            if let Ok(tools::ContainerState::Running(pid)) = tools::ask(&place) {
                 let init = Process::open(pid).unwrap();
                 init.signal(Signal::KILL).unwrap();
                 init.end(PATIENCE);
@@ -172,7 +172,7 @@ fn one_whose_monitor_was_killed_is_not_started_twice() {
         let monitor = running.monitor.as_ref().unwrap();
         monitor.signal(Signal::KILL).unwrap();
         monitor.gone().await.unwrap();
-        assert_eq!(tools::ask(&lab.spec(0).place).unwrap(), tools::Told::Stopped, "LXC has forgotten it");
+        assert_eq!(tools::ask(&lab.spec(0).place).unwrap(), tools::ContainerState::Stopped, "LXC has forgotten it");
         let mut next = lab.resource(lab.spec(0));
         assert_eq!(done(next.probe()).await, Ok(Health::Running));
         done(next.start(&context(2))).await.unwrap();
@@ -193,7 +193,7 @@ fn one_that_the_configuration_named_before_is_stopped_first() {
         done(next.start(&context(2))).await.unwrap();
         until(|| lab.count(1, "start") == 1).await;
         assert_eq!(lab.count(0, "halt"), 1);
-        assert_eq!(tools::ask(&lab.spec(0).place).unwrap(), tools::Told::Stopped);
+        assert_eq!(tools::ask(&lab.spec(0).place).unwrap(), tools::ContainerState::Stopped);
         done(next.stop(&context(2))).await.unwrap();
     });
 }

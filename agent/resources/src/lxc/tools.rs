@@ -13,7 +13,7 @@ const INFO_LIMIT: Duration = Duration::from_secs(10);
 
 /// What LXC says of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum ContainerState {
     /// Nothing of it runs, or LXC does not know it.
     Stopped,
     /// It runs; the number of its first process.
@@ -94,10 +94,10 @@ pub fn installed() -> bool {
 ///
 /// # Errors
 /// The kernel's, `TimedOut` for one; or words of `lxc-info` that nobody understands.
-pub fn ask(place: &Place) -> io::Result<Told> {
+pub fn ask(place: &Place) -> io::Result<ContainerState> {
     // Without its programs, or the folder that a running container keeps busy, LXC runs none.
     if !installed() || !place.path.is_dir() {
-        return Ok(Told::Stopped);
+        return Ok(ContainerState::Stopped);
     }
     let mut words = words("lxc-info", place);
     words.extend(["-s", "-p", "-H"].map(str::to_owned));
@@ -108,16 +108,16 @@ pub fn ask(place: &Place) -> io::Result<Told> {
 }
 
 /// Reads the answer of `lxc-info -s -p -H`.
-fn read(text: &str, success: bool) -> Option<Told> {
+fn read(text: &str, success: bool) -> Option<ContainerState> {
     if !success {
-        return text.trim_end().ends_with("doesn't exist").then_some(Told::Stopped);
+        return text.trim_end().ends_with("doesn't exist").then_some(ContainerState::Stopped);
     }
     let field = |name: &str| text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim()));
     Some(match (field("State:")?, field("PID:").and_then(|pid| pid.parse().ok())) {
-        ("STOPPED", _) => Told::Stopped,
+        ("STOPPED", _) => ContainerState::Stopped,
         // A frozen one holds all that a running one does.
-        ("RUNNING" | "FREEZING" | "FROZEN" | "THAWED", Some(pid)) => Told::Running(pid),
-        (state, _) => Told::Between(state.to_owned()),
+        ("RUNNING" | "FREEZING" | "FROZEN" | "THAWED", Some(pid)) => ContainerState::Running(pid),
+        (state, _) => ContainerState::Between(state.to_owned()),
     })
 }
 
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn answers_are_understood() {
-        assert_eq!(read("State:          RUNNING\nPID:            4432\n", true), Some(Told::Running(4432)));
-        assert_eq!(read("State: FROZEN\nPID: 7\n", true), Some(Told::Running(7)));
-        assert_eq!(read("State:          STOPPED\n", true), Some(Told::Stopped));
-        assert_eq!(read("State: STARTING\n", true), Some(Told::Between("STARTING".into())));
-        assert_eq!(read("nope doesn't exist\n", false), Some(Told::Stopped));
+        assert_eq!(read("State:          RUNNING\nPID:            4432\n", true), Some(ContainerState::Running(4432)));
+        assert_eq!(read("State: FROZEN\nPID: 7\n", true), Some(ContainerState::Running(7)));
+        assert_eq!(read("State:          STOPPED\n", true), Some(ContainerState::Stopped));
+        assert_eq!(read("State: STARTING\n", true), Some(ContainerState::Between("STARTING".into())));
+        assert_eq!(read("nope doesn't exist\n", false), Some(ContainerState::Stopped));
         assert_eq!(read("Insufficient privileges to control c\n", false), None);
     }
 }

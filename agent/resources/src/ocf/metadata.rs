@@ -76,7 +76,7 @@ impl MetaData {
         let words = ["-i".to_owned(), search, "LC_ALL=C".to_owned(), root, program, action];
         let done = process::run(std::path::Path::new("/usr/bin/env"), &words, LIMIT)?;
         if !done.success {
-            let said = crate::call::said(done.output.as_bytes());
+            let said = crate::program_call::said(done.output.as_bytes());
             return Err(MetaDataError::Refused(format!("{}: {said}", done.status)));
         }
         Self::parse(&done.output)

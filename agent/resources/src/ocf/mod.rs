@@ -28,7 +28,7 @@ use self::{
 };
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
-    call::{Answer, Caller},
+    program_call::{Answer, Caller},
 };
 use baton_cluster::ids::Epoch;
 use baton_config::{

@@ -10,7 +10,7 @@ use std::{
 
 use rustix::process::Signal;
 
-use baton_host::process::{Door, Process, lives};
+use baton_host::process::{CgroupEntry, Process, lives};
 
 /// Below the root of each hierarchy: not below the agent's own group, which systemd empties when the agent ends.
 const PARENT: &str = "baton";
@@ -164,12 +164,12 @@ impl Mounts {
 ///
 /// # Errors
 /// The kernel's.
-pub fn doors(folders: &[PathBuf]) -> io::Result<Vec<Door>> {
+pub fn doors(folders: &[PathBuf]) -> io::Result<Vec<CgroupEntry>> {
     let door = |folder: &PathBuf| {
         let procs = OpenOptions::new().write(true).open(folder.join("cgroup.procs"))?;
         // Groups of version 1 have no type.
         let folder = folder.join("cgroup.type").exists().then(|| File::open(folder)).transpose()?;
-        Ok(Door { procs, folder })
+        Ok(CgroupEntry { procs, folder })
     };
     folders.iter().map(door).collect()
 }

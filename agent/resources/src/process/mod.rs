@@ -33,7 +33,8 @@ use self::{
     unit::{Begun, Found, Phase, Refused, Running, Unit},
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, What, Work, call::Caller,
+    Build, Common, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, What, Work,
+    program_call::Caller,
 };
 use baton_config::kinds::{self, Ready};
 use baton_host::{secrets, shown};

@@ -11,7 +11,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::call::Caller;
+use crate::program_call::Caller;
 use baton_host::process::Ended;
 
 /// Between two attempts to connect, and how long one may take.

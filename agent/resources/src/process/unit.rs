@@ -17,7 +17,7 @@ use super::{
     record::{Record, settings},
     scope::{Scope, named},
 };
-use crate::{Common, call::own_environment, output::Output};
+use crate::{Common, output::Output, program_call::own_environment};
 use baton_config::kinds;
 use baton_host::process::{Account, Ended, Launch, Process, launch};
 

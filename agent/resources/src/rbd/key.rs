@@ -7,9 +7,9 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 /// A key in the calling thread's own keyring (keyrings(7)); gone when this is dropped.
 #[derive(Debug)]
-pub struct Lent(libc::c_long);
+pub struct KeyringKey(libc::c_long);
 
-impl Lent {
+impl KeyringKey {
     /// Gives the kernel a user's key, under the user's name. The same thread must map the image.
     ///
     /// # Errors
@@ -24,14 +24,14 @@ impl Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for KeyringKey {
     fn drop(&mut self) {
         // SAFETY: takes numbers alone.
         unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_REVOKE, self.0) };
     }
 }
 
-fn add(user: &str, key: &[u8]) -> io::Result<Lent> {
+fn add(user: &str, key: &[u8]) -> io::Result<KeyringKey> {
     let name = std::ffi::CString::new(user)?;
     // SAFETY: both texts end with a zero, and the key is as long as said; the kernel copies all of it.
     let id = unsafe {
@@ -44,7 +44,7 @@ fn add(user: &str, key: &[u8]) -> io::Result<Lent> {
             libc::KEY_SPEC_THREAD_KEYRING,
         )
     };
-    if id < 0 { Err(io::Error::last_os_error()) } else { Ok(Lent(id)) }
+    if id < 0 { Err(io::Error::last_os_error()) } else { Ok(KeyringKey(id)) }
 }
 
 /// The key of a user in the text of a keyring: `key = …` in its section.
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(find(TEXT, "client.admin"), None);
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("keyring");
-        let error = |user: &str| Lent::new(&file, user).unwrap_err();
+        let error = |user: &str| KeyringKey::new(&file, user).unwrap_err();
         assert!(error("client.baton").contains("cannot be read"));
         fs::write(&file, TEXT).unwrap();
         assert!(error("client.admin").ends_with("has no key of [client.admin]"));

@@ -36,9 +36,9 @@ use self::{
 };
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
-    call::Caller,
-    calls::{Calls, limit},
+    blocking_calls::{Calls, limit},
     device,
+    program_call::Caller,
 };
 use baton_config::kinds::{self, Driver};
 

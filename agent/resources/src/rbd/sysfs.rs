@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     driver::{MapError, Mapping},
-    key::Lent,
+    key::KeyringKey,
     tool::is_of,
 };
 use baton_config::kinds::Rbd;
@@ -74,7 +74,7 @@ fn look(folder: &Path, spec: &Rbd) -> Option<Mapping> {
 pub fn map(spec: &Rbd, monitors: Duration, lock: Duration) -> Result<(), MapError> {
     let user = format!("client.{}", spec.user);
     // The kernel looks for the key while it maps.
-    let _key = Lent::new(&spec.keyring, &user).map_err(MapError::Key)?;
+    let _key = KeyringKey::new(&spec.keyring, &user).map_err(MapError::Key)?;
     write("add", &words(spec, &user, monitors, lock)).map_err(MapError::Kernel)
 }
 

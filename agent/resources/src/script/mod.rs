@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work,
-    call::{Answer, Caller},
+    program_call::{Answer, Caller},
 };
 use baton_cluster::ids::Epoch;
 use baton_config::kinds::Script as Spec;

@@ -25,8 +25,8 @@ use tracing::{error, info, warn};
 use self::bus::{Bus, BusError, State};
 use super::{
     Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, What, Work,
-    call::Caller,
     process::{cgroup::members, named},
+    program_call::Caller,
 };
 use baton_config::kinds;
 use baton_host::process::Ended;

@@ -13,7 +13,7 @@ mod check;
 mod front;
 mod loopback;
 mod network;
-mod paths;
+mod routes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,8 +26,8 @@ pub use check::{check_here, taken};
 use front::{Front, Stamps, is_misfit};
 pub use front::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
 use loopback::Loopback;
-pub use paths::PathSpecs;
-use paths::Paths;
+pub use routes::PathSpecs;
+use routes::Paths;
 use rustix::io::Errno;
 
 use super::{Context, Health, Milestone, Operation, Resource, ResourceError, Timeouts, Work};

@@ -176,13 +176,13 @@ impl Resource for Here {
 /// Both nodes, and what the core of each does.
 struct Pair {
     executors: [(Executor, UnboundedReceiver<Input>); 2],
-    boards: [Arc<Board>; 2],
-    told: [Vec<Report>; 2],
+    boards: [Arc<HandoverInbox>; 2],
+    reports: [Vec<Report>; 2],
 }
 
 impl Pair {
     fn new(world: &Shared) -> Self {
-        let boards = [Arc::<Board>::default(), Arc::default()];
+        let boards = [Arc::<HandoverInbox>::default(), Arc::default()];
         let executors = [0, 1].map(|at| {
             let resource = Box::new(Here { at, world: Arc::clone(world) });
             let slot = Slot { policy: Policy::Restart, ..Slot::plain(GUEST, "test", resource) };
@@ -197,7 +197,7 @@ impl Pair {
             };
             start_with(stack, Arc::clone(&boards[at]))
         });
-        Self { executors, boards, told: [Vec::new(), Vec::new()] }
+        Self { executors, boards, reports: [Vec::new(), Vec::new()] }
     }
 
     fn send(&self, node: usize, job: Job) {
@@ -238,12 +238,12 @@ impl Pair {
                 match input {
                     Input::Executor(Report::Message(
                         _,
-                        PeerMessage::Knowledge { group, movement, resources, refused },
+                        PeerMessage::Handover { group, movement, resources, refused },
                     )) => {
                         let known = refused.map_or(Ok(resources), Err);
-                        self.boards[1 - from].knowledge_has_come(group, movement, known);
+                        self.boards[1 - from].put(group, movement, known);
                     }
-                    Input::Executor(report) => self.told[from].push(report),
+                    Input::Executor(report) => self.reports[from].push(report),
                     other => panic!("{other:?}"),
                 }
             }
@@ -255,10 +255,10 @@ impl Pair {
         let deadline = Instant::now() + LIMIT;
         loop {
             self.pump();
-            if let Some(at) = self.told[node].iter().position(&wanted) {
-                return self.told[node].drain(..=at).next_back().unwrap();
+            if let Some(at) = self.reports[node].iter().position(&wanted) {
+                return self.reports[node].drain(..=at).next_back().unwrap();
             }
-            assert!(Instant::now() < deadline, "node {node} told {:?}", self.told[node]);
+            assert!(Instant::now() < deadline, "node {node} told {:?}", self.reports[node]);
             std::thread::sleep(Duration::from_micros(100));
         }
     }

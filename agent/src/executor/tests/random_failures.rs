@@ -258,15 +258,15 @@ fn stack(random: &mut SmallRng) -> (Stack, Shared) {
 fn run(seed: u64) -> BTreeMap<Operation, u32> {
     let mut random = SmallRng::seed_from_u64(seed);
     let (stack, world) = stack(&mut random);
-    let (executor, mut told) = start(stack);
+    let (executor, mut reports) = start(stack);
     let check = |at: &str| {
         let world = lock(&world);
         assert!(world.violations.is_empty(), "seed {seed}, {at}: {:#?}", world.violations);
     };
-    let stop = |told: &mut _, epoch: Epoch| {
+    let stop = |reports: &mut _, epoch: Epoch| {
         end(&executor, epoch);
         loop {
-            match next(told) {
+            match next(reports) {
                 Report::Stopped(_, e) if e == epoch => break,
                 // Of a start that was under way, or of a stop that nobody has waited for.
                 Report::Started(..) | Report::StartFailed(..) | Report::Failed(..) | Report::Stopped(..) => {}
@@ -285,7 +285,7 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
                 Report::Started(_, e) | Report::StartFailed(_, e, _) | Report::Failed(_, e, _) => e == epoch,
                 _ => false,
             };
-            while !of_it(next(&mut told)) {}
+            while !of_it(next(&mut reports)) {}
         }
         check("before the stop");
         if random.random_ratio(1, 3) {
@@ -293,17 +293,17 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
             end(&executor, epoch);
             continue;
         }
-        stop(&mut told, epoch);
+        stop(&mut reports, epoch);
         check("after the stop");
     }
-    stop(&mut told, 8);
+    stop(&mut reports, 8);
     lock(&world).calm = true;
     begin(&executor, &group(), 9, None);
-    let report = next(&mut told);
+    let report = next(&mut reports);
     assert!(matches!(report, Report::Started(_, 9)), "seed {seed}: nothing fails any more, but {report:?}");
     let states = lock(&world).states();
     assert!(states.iter().all(|s| *s == State::Up), "seed {seed}: started with {states:?}");
-    stop(&mut told, 9);
+    stop(&mut reports, 9);
     check("at the end");
     lock(&world).failed.clone()
 }

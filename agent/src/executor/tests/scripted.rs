@@ -156,9 +156,9 @@ fn stack(slots: Vec<Slot>) -> Stack {
 
 /// The executor of an agent that goes on with what the one before it has left.
 fn adopting(slots: Vec<Slot>) -> (Executor, UnboundedReceiver<Input>) {
-    let (surroundings, told) = surroundings(History::in_memory());
-    let surroundings = Surroundings { adopted: BTreeSet::from([group()]), ..surroundings };
-    (Executor::start(BTreeMap::from([(group(), stack(slots))]), surroundings).unwrap(), told)
+    let (executor_context, reports) = executor_context(History::in_memory());
+    let executor_context = ExecutorContext { adopted: BTreeSet::from([group()]), ..executor_context };
+    (Executor::start(BTreeMap::from([(group(), stack(slots))]), executor_context).unwrap(), reports)
 }
 
 /// Operators have switched this.
@@ -179,9 +179,9 @@ fn leave(executor: &Executor, group: &str, movement: Index) {
 }
 
 /// Waits until the group runs like this.
-fn runs(told: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) {
+fn runs(reports: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) {
     loop {
-        match report(told) {
+        match report(reports) {
             Report::Run(_, run) if so(&run) => return,
             Report::Run(..) => {}
             other => panic!("{other:?}"),
@@ -189,8 +189,8 @@ fn runs(told: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) {
     }
 }
 
-fn all_run(told: &mut UnboundedReceiver<Input>) {
-    runs(told, |run| run.resources.iter().all(|r| r.state == RunState::Running));
+fn all_run(reports: &mut UnboundedReceiver<Input>) {
+    runs(reports, |run| run.resources.iter().all(|r| r.state == RunState::Running));
 }
 
 #[test]
@@ -200,37 +200,37 @@ fn a_restart_in_maintenance_leaves_alone_what_was_stopped_by_hand() {
     let [data, db, guest] = ["data", "db", "guest"].map(|name| Scripted::new(name, &machine));
     // One that runs may fail its start: it is not touched for that.
     let db = Scripted { broken: 1, ..db };
-    let (executor, mut told) = adopting(vec![data.on(&[]), db.on(&[0]), guest.on(&[])]);
+    let (executor, mut reports) = adopting(vec![data.on(&[]), db.on(&[0]), guest.on(&[])]);
     switch(&executor, true, &[]);
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     assert_eq!(lock(&machine).asked, ["start data", "start db"]);
     assert_eq!(lock(&machine).alone, BTreeSet::from(["data", "db", "guest"]));
     switch(&executor, false, &[]);
-    all_run(&mut told);
+    all_run(&mut reports);
     assert!(lock(&machine).alone.is_empty());
     assert!(lock(&machine).running.contains("guest"), "it is started when the maintenance is over");
 }
 
 /// The executor of a node whose lease comes and goes.
 fn leased(slots: Vec<Slot>, held: &Arc<AtomicBool>) -> (Executor, UnboundedReceiver<Input>) {
-    let ((surroundings, told), held) = (surroundings(History::in_memory()), Arc::clone(held));
-    let surroundings = Surroundings { leased: Box::new(move || held.load(SeqCst)), ..surroundings };
-    (Executor::start(BTreeMap::from([(group(), stack(slots))]), surroundings).unwrap(), told)
+    let ((executor_context, reports), held) = (executor_context(History::in_memory()), Arc::clone(held));
+    let executor_context = ExecutorContext { leased: Box::new(move || held.load(SeqCst)), ..executor_context };
+    (Executor::start(BTreeMap::from([(group(), stack(slots))]), executor_context).unwrap(), reports)
 }
 
 #[test]
 fn what_fails_without_a_lease_is_left_until_there_is_one() {
     let (machine, held) = (Shared::default(), Arc::new(AtomicBool::new(true)));
-    let (executor, mut told) = leased(vec![Scripted::new("disk", &machine).on(&[])], &held);
+    let (executor, mut reports) = leased(vec![Scripted::new("disk", &machine).on(&[])], &held);
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     held.store(false, SeqCst);
     lock(&machine).running.clear();
-    runs(&mut told, |run| run.resources[0].state == RunState::Failed);
+    runs(&mut reports, |run| run.resources[0].state == RunState::Failed);
     assert_eq!(lock(&machine).asked, ["start disk"]);
     held.store(true, SeqCst);
-    all_run(&mut told);
+    all_run(&mut reports);
     assert_eq!(lock(&machine).asked, ["start disk", "stop disk", "start disk"]);
 }
 
@@ -239,11 +239,11 @@ fn a_start_that_fails_without_a_lease_does_not_count() {
     let (machine, held) = (Shared::default(), Arc::new(AtomicBool::new(false)));
     // As many failures as are too many.
     let disk = Scripted { broken: 3, ..Scripted::new("disk", &machine) };
-    let (executor, mut told) = leased(vec![disk.on(&[])], &held);
+    let (executor, mut reports) = leased(vec![disk.on(&[])], &held);
     begin(&executor, &group(), 1, None);
     asked(&machine, "stop disk");
     held.store(true, SeqCst);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
 }
 
 #[test]
@@ -251,9 +251,9 @@ fn storage_is_not_taken_from_under_what_runs_on_it() {
     let machine = Shared::default();
     lock(&machine).running.extend(["data", "db"]);
     let data = Scripted { broken: 1, ..Scripted::new("data", &machine) };
-    let (executor, mut told) = adopting(vec![data.on(&[]), Scripted::new("db", &machine).on(&[0])]);
+    let (executor, mut reports) = adopting(vec![data.on(&[]), Scripted::new("db", &machine).on(&[0])]);
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     assert_eq!(lock(&machine).asked, ["start data", "stop db", "stop data", "start data", "start db"]);
 }
 
@@ -261,24 +261,24 @@ fn storage_is_not_taken_from_under_what_runs_on_it() {
 fn what_is_unmanaged_is_left_alone_and_started_when_it_is_managed_again() {
     let machine = Shared::default();
     let [guest, page] = ["guest", "page"].map(|name| Scripted::new(name, &machine));
-    let (executor, mut told) = start(stack(vec![guest.on(&[]), page.on(&[0])]));
+    let (executor, mut reports) = start(stack(vec![guest.on(&[]), page.on(&[0])]));
     switch(&executor, false, &["guest"]);
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     assert_eq!(lock(&machine).asked, ["start page"]);
     assert_eq!(lock(&machine).alone, BTreeSet::from(["guest"]));
     switch(&executor, false, &[]);
-    all_run(&mut told);
+    all_run(&mut reports);
     assert_eq!(lock(&machine).asked, ["start page", "start guest"]);
     // It is taken out again, and ended by hand: what requires it is not restarted for that.
     switch(&executor, false, &["guest"]);
-    runs(&mut told, |run| run.resources[0].state == RunState::Unmanaged);
+    runs(&mut reports, |run| run.resources[0].state == RunState::Unmanaged);
     lock(&machine).running.remove("guest");
     executor.send(Job::Died(group(), "guest".into(), "shut down".into()));
-    runs(&mut told, |run| run.resources[0].last_error.is_some());
+    runs(&mut reports, |run| run.resources[0].last_error.is_some());
     assert_eq!(lock(&machine).asked, ["start page", "start guest"]);
     switch(&executor, false, &[]);
-    all_run(&mut told);
+    all_run(&mut reports);
     assert!(lock(&machine).running.contains("guest"));
 }
 
@@ -290,27 +290,27 @@ fn site(machine: &Shared) -> Stack {
 
 /// It runs, and then "db" is unmanaged.
 fn with_a_database_of_the_operators(machine: &Shared, site: Stack) -> (Executor, UnboundedReceiver<Input>) {
-    let (executor, mut told) = start(site);
+    let (executor, mut reports) = start(site);
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     switch(&executor, false, &["db"]);
-    runs(&mut told, |run| run.resources[1].state == RunState::Unmanaged);
+    runs(&mut reports, |run| run.resources[1].state == RunState::Unmanaged);
     lock(machine).asked.clear();
-    (executor, told)
+    (executor, reports)
 }
 
 #[test]
 fn a_stop_leaves_what_is_unmanaged_its_storage() {
     let machine = Shared::default();
-    let (executor, mut told) = with_a_database_of_the_operators(&machine, site(&machine));
+    let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
     end(&executor, 1);
-    runs(&mut told, |run| run.blocked.as_ref().is_some_and(|why| why.contains("db is unmanaged and may run")));
+    runs(&mut reports, |run| run.blocked.as_ref().is_some_and(|why| why.contains("db is unmanaged and may run")));
     assert_eq!(lock(&machine).asked, ["stop page"]);
     lock(&machine).running.remove("db");
     executor.send(Job::Cleanup(group(), None));
-    assert!(matches!(next(&mut told), Report::Stopped(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     switch(&executor, false, &[]);
-    runs(&mut told, |run| run.resources.iter().all(|r| r.state == RunState::Stopped));
+    runs(&mut reports, |run| run.resources.iter().all(|r| r.state == RunState::Stopped));
     assert!(lock(&machine).running.is_empty());
 }
 
@@ -318,17 +318,17 @@ fn a_stop_leaves_what_is_unmanaged_its_storage() {
 fn what_another_node_has_by_now_is_taken_also_from_under_what_is_unmanaged() {
     for blocked_before in [false, true] {
         let machine = Shared::default();
-        let (executor, mut told) = with_a_database_of_the_operators(&machine, site(&machine));
+        let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
         if blocked_before {
             end(&executor, 1);
-            runs(&mut told, |run| run.blocked.is_some());
+            runs(&mut reports, |run| run.blocked.is_some());
         }
         executor.publish(&group(), |wanted| {
             wanted.elsewhere = true;
             true
         });
         end(&executor, 1);
-        runs(&mut told, |run| run.resources[0].state == RunState::Stopped);
+        runs(&mut reports, |run| run.resources[0].state == RunState::Stopped);
         assert_eq!(lock(&machine).asked[0], "stop page");
         assert_eq!(lock(&machine).running, BTreeSet::from(["db"]));
     }
@@ -337,16 +337,16 @@ fn what_another_node_has_by_now_is_taken_also_from_under_what_is_unmanaged() {
 #[test]
 fn a_restart_leaves_what_is_unmanaged_its_storage() {
     let machine = Shared::default();
-    let (executor, mut told) = with_a_database_of_the_operators(&machine, site(&machine));
+    let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
     executor.send(Job::Died(group(), "data".into(), "killed".into()));
-    runs(&mut told, |run| run.resources[0].failures == 1 && run.resources[2].state == RunState::Running);
+    runs(&mut reports, |run| run.resources[0].failures == 1 && run.resources[2].state == RunState::Running);
     assert_eq!(lock(&machine).asked, ["stop page", "start data", "start page"]);
     // To start it again is no restart.
     executor.send(Job::Restart(group(), "data".into()));
     executor.send(Job::Cleanup(group(), None));
-    runs(&mut told, |run| run.resources[0].failures == 0);
+    runs(&mut reports, |run| run.resources[0].failures == 0);
     end(&executor, 1);
-    runs(&mut told, |run| run.blocked.is_some());
+    runs(&mut reports, |run| run.blocked.is_some());
     assert_eq!(lock(&machine).asked[3..], ["stop page"]);
 }
 
@@ -356,17 +356,17 @@ fn the_next_agent_leaves_alone_what_is_unmanaged_until_the_log_says_otherwise() 
     let file = dir.path().join("web.unmanaged");
     let site = || Stack { unmanaged: Some(file.clone()), ..site(&machine) };
     drop(with_a_database_of_the_operators(&machine, site()));
-    let (executor, mut told) = start(site());
+    let (executor, mut reports) = start(site());
     switch(&executor, false, &["db"]);
     end(&executor, 0);
-    runs(&mut told, |run| run.blocked.is_some());
+    runs(&mut reports, |run| run.blocked.is_some());
     assert_eq!(lock(&machine).running, BTreeSet::from(["data", "db"]));
     drop(executor);
     // It is managed again while no agent runs.
-    let (executor, mut told) = start(site());
+    let (executor, mut reports) = start(site());
     switch(&executor, false, &[]);
     end(&executor, 0);
-    assert!(matches!(next(&mut told), Report::Stopped(_, 0)));
+    assert!(matches!(next(&mut reports), Report::Stopped(_, 0)));
     assert!(lock(&machine).running.is_empty());
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "[]");
 }
@@ -376,17 +376,17 @@ fn a_replica_that_stays_behind_is_told_of_until_the_log_knows_and_it_has_caught_
     let machine = Shared::default();
     lock(&machine).replica = Some(Replica::Behind);
     let disk = Scripted::new("disk", &machine).on(&[]);
-    let (executor, mut told) = start(Stack { replicas: vec![VoterId(2)], ..stack(vec![disk]) });
+    let (executor, mut reports) = start(Stack { replicas: vec![VoterId(2)], ..stack(vec![disk]) });
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
-    assert!(matches!(next(&mut told), Report::Behind(_, VoterId(2))));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Behind(_, VoterId(2))));
     executor.publish(&group(), |wanted| {
         wanted.outdated = [(VoterId(2), 7)].into();
         true
     });
     lock(&machine).replica = Some(Replica::UpToDate);
     loop {
-        match next(&mut told) {
+        match next(&mut reports) {
             Report::CaughtUp(_, VoterId(2), 7) => break,
             // It was on its way.
             Report::Behind(..) => {}
@@ -400,31 +400,31 @@ fn who_cannot_receive_says_so_before_anything_is_sent() {
     let machine = Shared::default();
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
     let proxy = Scripted { strict: true, ..Scripted::new("proxy", &machine) };
-    let (executor, mut told) = start(stack(vec![guest.on(&[]), proxy.on(&[])]));
+    let (executor, mut reports) = start(stack(vec![guest.on(&[]), proxy.on(&[])]));
     executor.publish(&group(), |wanted| wanted.order(Stage::Receiving(7)));
     // Nothing has come of the owner.
-    assert!(matches!(next(&mut told), Report::ReceiveFailed(_, 7, why) if why.contains("it will not")));
+    assert!(matches!(next(&mut reports), Report::ReceiveFailed(_, 7, why) if why.contains("it will not")));
 }
 
 #[test]
 fn what_has_come_as_it_runs_does_not_wait_for_others_to_start() {
-    let (machine, board, slow) = (Shared::default(), Arc::<Board>::default(), GroupId::new("slow"));
+    let (machine, handovers, slow) = (Shared::default(), Arc::<HandoverInbox>::default(), GroupId::new("slow"));
     let hold = Arc::new(Semaphore::new(0));
     let waits = Scripted { hold: Some(Arc::clone(&hold)), ..Scripted::new("slow", &machine) };
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
     let stacks = BTreeMap::from([(slow.clone(), stack(vec![waits.on(&[])])), (group(), stack(vec![guest.on(&[])]))]);
-    let (surroundings, mut told) = surroundings(History::in_memory());
-    let surroundings = Surroundings { board: Arc::clone(&board), starts_at_once: 1, ..surroundings };
-    let executor = Executor::start(stacks, surroundings).unwrap();
+    let (executor_context, mut reports) = executor_context(History::in_memory());
+    let executor_context = ExecutorContext { handovers: Arc::clone(&handovers), starts_at_once: 1, ..executor_context };
+    let executor = Executor::start(stacks, executor_context).unwrap();
     begin(&executor, &slow, 1, None);
     asked(&machine, "start slow");
-    board.knowledge_has_come(group(), 7, Ok(BTreeMap::from([("guest".to_owned(), "sent".to_owned())])));
+    handovers.put(group(), 7, Ok(BTreeMap::from([("guest".to_owned(), "sent".to_owned())])));
     executor.publish(&group(), |wanted| wanted.order(Stage::Receiving(7)));
-    assert!(matches!(next(&mut told), Report::Received(_, 7)));
+    assert!(matches!(next(&mut reports), Report::Received(_, 7)));
     begin(&executor, &group(), 2, Some(7));
-    assert!(matches!(next(&mut told), Report::Started(id, 2) if id == group()));
+    assert!(matches!(next(&mut reports), Report::Started(id, 2) if id == group()));
     hold.add_permits(1);
-    assert!(matches!(next(&mut told), Report::Started(id, 1) if id == slow));
+    assert!(matches!(next(&mut reports), Report::Started(id, 1) if id == slow));
 }
 
 #[test]
@@ -436,19 +436,19 @@ fn only_a_few_are_sent_at_once() {
         let guest = Scripted { migrates: true, hold: Some(Arc::clone(&hold)), ..Scripted::new(name, &machine) };
         (GroupId::new(name), stack(vec![guest.on(&[])]))
     });
-    let (surroundings, mut told) = surroundings(History::in_memory());
-    let executor = Executor::start(BTreeMap::from(stacks), surroundings).unwrap();
+    let (executor_context, mut reports) = executor_context(History::in_memory());
+    let executor = Executor::start(BTreeMap::from(stacks), executor_context).unwrap();
     hold.add_permits(names.len());
     for name in names {
         begin(&executor, &GroupId::new(name), 1, None);
-        assert!(matches!(next(&mut told), Report::Started(..)));
+        assert!(matches!(next(&mut reports), Report::Started(..)));
     }
     for name in ["a", "b"] {
         leave(&executor, name, 1);
         asked(&machine, &format!("send {name}"));
     }
     let mut answer = |name: &str, movement: Index| loop {
-        if let Report::Message(_, PeerMessage::Knowledge { group, movement: of, refused, .. }) = next(&mut told)
+        if let Report::Message(_, PeerMessage::Handover { group, movement: of, refused, .. }) = next(&mut reports)
             && (group, of) == (GroupId::new(name), movement)
         {
             return refused;
@@ -477,18 +477,18 @@ fn asked(machine: &Shared, what: &str) {
 fn a_group_that_was_lost_and_regained_unseen_is_stopped_before_it_starts() {
     let machine = Shared::default();
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
-    let (executor, mut told) = start(stack(vec![guest.on(&[])]));
+    let (executor, mut reports) = start(stack(vec![guest.on(&[])]));
     begin(&executor, &group(), 1, None);
-    assert!(matches!(next(&mut told), Report::Started(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     leave(&executor, "web", 7);
-    assert!(matches!(next(&mut told), Report::Message(..)));
+    assert!(matches!(next(&mut reports), Report::Message(..)));
     // By epoch 3 another node has had it, and the task sees that alone.
     executor.publish(&group(), |wanted| {
         (wanted.owned, wanted.leaving) = (Some(3), None);
         wanted.order_stop(1);
         wanted.order(Stage::Running { epoch: 3, by_move: None })
     });
-    assert!(matches!(next(&mut told), Report::Stopped(_, 1)));
-    assert!(matches!(next(&mut told), Report::Started(_, 3)));
+    assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
+    assert!(matches!(next(&mut reports), Report::Started(_, 3)));
     assert_eq!(lock(&machine).asked, ["start guest", "send guest", "stop guest", "start guest"]);
 }

@@ -13,7 +13,8 @@ use std::{
 };
 
 use baton_api::{
-    Backend, OrderError, control::Control, http::Http, mend::Mend, outlook, protocol::ErrorKind, status::*,
+    Backend, OrderError, control::Control, http::Http, outlook, protocol::ErrorKind, resource_order::ResourceOrder,
+    status::*,
 };
 use baton_cluster::{
     entry::{Attribute, Cause, Scope, StandingOrder, Switch},
@@ -87,14 +88,16 @@ impl Backend for Fake {
         Ok(format!("restarts within {within} ns, exit {exit}"))
     }
 
-    async fn mend(&self, mend: Mend) -> Result<String, OrderError> {
-        match mend {
-            Mend::Restart { resource, .. } if resource == "daemon" => {
+    async fn resource_order(&self, resource_order: ResourceOrder) -> Result<String, OrderError> {
+        match resource_order {
+            ResourceOrder::Restart { resource, .. } if resource == "daemon" => {
                 let message = "lb1: daemon is unmanaged; `baton resource manage web daemon` ends that".into();
                 Err(OrderError { kind: ErrorKind::Refused, message })
             }
-            Mend::Restart { resource, .. } => Ok(format!("lb1: restarting {resource}")),
-            Mend::Cleanup { resource, .. } => Ok(format!("lb1: {} forgotten", resource.as_deref().unwrap_or("all"))),
+            ResourceOrder::Restart { resource, .. } => Ok(format!("lb1: restarting {resource}")),
+            ResourceOrder::Cleanup { resource, .. } => {
+                Ok(format!("lb1: {} forgotten", resource.as_deref().unwrap_or("all")))
+            }
         }
     }
 

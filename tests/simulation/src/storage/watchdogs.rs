@@ -47,7 +47,7 @@ impl World {
             let lease = machine.kernel.as_ref()?.control.lease_end;
             Some(match agent.core.storage_right(&group) {
                 StorageRight::Idle => true,
-                StorageRight::Held => fed_always || machine.local(now) < lease,
+                StorageRight::Owned => fed_always || machine.local(now) < lease,
                 StorageRight::Lost => fed_always,
             })
         };

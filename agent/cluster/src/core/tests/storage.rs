@@ -58,7 +58,7 @@ fn said(what: StorageEntry) -> Entry {
 }
 
 fn held(epoch: Epoch, on: bool) -> Entry {
-    said(StorageEntry::Held { epoch, on })
+    said(StorageEntry::NeedsFence { epoch, on })
 }
 
 fn lost(node: VoterId, last: Index, epoch: Epoch, to: VoterId) -> Entry {
@@ -153,11 +153,11 @@ fn what_an_earlier_start_may_have_left_running_is_not_idle() {
     let settings = Bench::unstarted(A, Mutations::default()).core.settings().clone();
     let mut bench = Bench::of(Settings { groups: vec![db()], incarnation: 2, ..settings });
     let right = |bench: &Bench| bench.core.storage_right(&[web()]);
-    assert_eq!(right(&bench), StorageRight::Held, "it has no log");
+    assert_eq!(right(&bench), StorageRight::Owned, "it has no log");
     bench.apply_all(&formation());
     bench.apply(&held(1, true));
     bench.settle();
-    assert_eq!(right(&bench), StorageRight::Held, "the log does not know of this start");
+    assert_eq!(right(&bench), StorageRight::Owned, "the log does not know of this start");
     bench.apply(&Entry::Barrier { voter: A, incarnation: 2 });
     bench.settle();
     bench.apply(&lost(A, 0, 1, B));

@@ -66,10 +66,13 @@ fn in_maintenance_nothing_moves_and_a_lost_owner_is_followed_by_nobody() {
         let now = lab.now;
         let order = Order::Move { group: g(), to: v(2), force: false };
         let refused = lab.host(v(1)).core.on_order(now, order).unwrap_err();
-        assert!(matches!(refused, OrderRefused::Held { why, .. } if why != StayReason::Stopped), "{refused}");
+        assert!(
+            matches!(refused, OrderRefused::StoppedOrInMaintenance { why, .. } if why != StayReason::Stopped),
+            "{refused}"
+        );
         assert!(refused.to_string().contains("baton maintenance off"), "{refused}");
         let standby = Order::Standby { node: v(1), on: true };
-        assert!(matches!(lab.host(v(3)).core.on_order(now, standby), Err(OrderRefused::Held { .. })));
+        assert!(matches!(lab.host(v(3)).core.on_order(now, standby), Err(OrderRefused::StoppedOrInMaintenance { .. })));
         // A front link that somebody works at costs nothing.
         lab.host(v(1)).front_up = false;
         lab.run_ms(500);

@@ -89,7 +89,7 @@ fn any_of_storage() -> impl Strategy<Value = StorageEntry> {
     let by = || (node(), 1u64..3, 0u64..4).prop_map(|(node, incarnation, epoch)| Tenure { node, incarnation, epoch });
     let text = || "[a-c]";
     prop_oneof![
-        4 => (0u64..4, proptest::bool::weighted(0.9)).prop_map(|(epoch, on)| StorageEntry::Held { epoch, on }),
+        4 => (0u64..4, proptest::bool::weighted(0.9)).prop_map(|(epoch, on)| StorageEntry::NeedsFence { epoch, on }),
         1 => by().prop_map(StorageEntry::Disown),
         2 => (writer(), by(), text()).prop_map(|(writer, by, fences)| StorageEntry::Fenced { writer, by: Voucher::Owner { by, fences } }),
         2 => (writer(), 1u64..3).prop_map(|(writer, i)| StorageEntry::Fenced { writer, by: Voucher::Itself(i) }),

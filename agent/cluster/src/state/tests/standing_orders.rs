@@ -47,9 +47,13 @@ fn in_a_stopped_cluster_nobody_gets_anything_until_it_is_started() {
     assert_eq!(halted.groups, owned().groups, "the owners themselves give their groups up");
     assert_eq!((halted.held(&web()), halted.ends(&web())), (Some(StayReason::Halted), true));
     let stopping = applied(&moving(), &[order(Halt(true))]);
-    assert_eq!(refused(&stopping, &diverted(1, 6, 1)), Refusal::Held(web()), "nor by a move that has begun");
+    assert_eq!(
+        refused(&stopping, &diverted(1, 6, 1)),
+        Refusal::StoppedOrInMaintenance(web()),
+        "nor by a move that has begun"
+    );
     let free = applied(&halted, &[release(1, A, 1)]);
-    assert_eq!(refused(&free, &assign(1, B)), Refusal::Held(web()));
+    assert_eq!(refused(&free, &assign(1, B)), Refusal::StoppedOrInMaintenance(web()));
     assert_eq!(applied(&free, &[order(Halt(false)), assign(1, B)]).groups[&web()].owner, Some(B));
 }
 

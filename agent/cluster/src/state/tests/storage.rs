@@ -33,7 +33,7 @@ fn up_to_date(by: Tenure, replica: VoterId, since: Index) -> Entry {
 }
 
 fn held(epoch: Epoch, on: bool) -> Entry {
-    of(StorageEntry::Held { epoch, on })
+    of(StorageEntry::NeedsFence { epoch, on })
 }
 
 /// As [`owned`], and the group has storage (entry 6).

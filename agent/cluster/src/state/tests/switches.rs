@@ -44,16 +44,16 @@ fn a_switch_is_on_until_it_is_off_and_changes_nothing_else() {
 fn what_is_held_begins_no_move_and_a_conclusion_leaves_it_without_an_owner() {
     for what in holding() {
         let held = applied(&owned(), &[on(what.clone())]);
-        assert_eq!(refused(&held, &prepare(1, B, 1)), Refusal::Held(web()), "{what:?}");
+        assert_eq!(refused(&held, &prepare(1, B, 1)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
         // The leader had not heard of the switch.
         let after = applied(&held, &[lost(0, Some(B))]);
         assert_eq!((after.groups[&web()].owner, after.groups[&web()].epoch), (None, 2), "{what:?}");
-        assert_eq!(refused(&after, &assign(2, B)), Refusal::Held(web()), "{what:?}");
+        assert_eq!(refused(&after, &assign(2, B)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
         let again = applied(&after, &[off(what.clone()), assign(2, B)]);
         assert_eq!((again.groups[&web()].owner, again.waiting.len()), (Some(B), 0));
         // A group that its owner gave up itself waits as well.
         let given_up = applied(&held, &[release(1, A, 1)]);
-        assert_eq!(refused(&given_up, &assign(1, B)), Refusal::Held(web()), "{what:?}");
+        assert_eq!(refused(&given_up, &assign(1, B)), Refusal::StoppedOrInMaintenance(web()), "{what:?}");
     }
     assert_eq!(applied(&owned(), &[lost(0, Some(B))]).groups[&web()].owner, Some(B), "and without a switch it moves");
 }
@@ -64,7 +64,7 @@ fn a_move_that_has_begun_ends_in_maintenance_but_not_in_a_stopped_group() {
     let moved = applied(&moving(), &[on(cluster), diverted(1, 6, 1)]);
     assert_eq!(moved.groups[&web()].owner, Some(B));
     let stopping = applied(&moving(), &[on(stopped())]);
-    assert_eq!(refused(&stopping, &diverted(1, 6, 1)), Refusal::Held(web()));
+    assert_eq!(refused(&stopping, &diverted(1, 6, 1)), Refusal::StoppedOrInMaintenance(web()));
     let free = applied(&stopping, &[release(1, A, 1)]);
     assert_eq!((free.groups[&web()].owner, free.groups[&web()].movement), (None, None));
 }

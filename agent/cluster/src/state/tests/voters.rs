@@ -25,7 +25,7 @@ fn a_change_waits_until_the_one_before_it_is_settled() {
     assert_eq!(refused(&state, &step(0, VotersEntry::Both)), Refusal::OtherChange);
     assert_eq!(refused(&state, &admit(3)), Refusal::OtherChange);
     let open = applied(&state, &[admit(0)]);
-    assert_eq!(open.change.passing(), Some((FOURTH, Passage::Joins)));
+    assert_eq!(open.change.passing(), Some((FOURTH, MembershipPhase::Joins)));
     assert_eq!(refused(&open, &step(6, VotersEntry::Lease(60))), Refusal::ChangeOpen);
     assert_eq!(refused(&open, &step(6, VotersEntry::Settled)), Refusal::OtherChange, "both come between");
     let both = applied(&open, &[step(6, VotersEntry::Both)]);
@@ -43,8 +43,8 @@ fn while_a_voter_comes_or_goes_a_majority_is_one_of_both_lists() {
     for voters in 3..=VoterId::MAX {
         let all: Vec<_> = (1..=voters).map(|id| (VoterId(id), Role::Node)).collect();
         let passing = VoterId(voters);
-        for passage in [Passage::Comes, Passage::Leaves] {
-            if (voters, passage) == (3, Passage::Comes) {
+        for passage in [MembershipPhase::Comes, MembershipPhase::Leaves] {
+            if (voters, passage) == (3, MembershipPhase::Comes) {
                 // Two machines had no majority before.
                 continue;
             }

@@ -3,10 +3,10 @@
 //! A node is off once its devices *say* that it is, whatever they answered to the order.
 
 mod agent;
-mod due;
 mod fence;
 pub mod metadata;
 mod one;
+mod power_on_due;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,8 +26,8 @@ pub(super) use self::fence::ByDevice;
 use self::{agent::Cause, one::Device};
 pub use self::{
     agent::Power,
-    due::Due,
     fence::{IsSilent, PowerSwitch},
+    power_on_due::Due,
 };
 
 /// The fence devices of a cluster. Clones share them: one device does one thing at a time.

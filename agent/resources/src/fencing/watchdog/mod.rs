@@ -66,7 +66,7 @@ impl Watchdog {
             marker: config.this.run_dir.join("watchdog-armed"),
             groups: groups.map(|group| group.id.clone()).collect(),
             // Until the core has looked: what was left running here may write.
-            right: AtomicU8::new(StorageRight::Held as u8),
+            right: AtomicU8::new(StorageRight::Owned as u8),
             holds_lease: Box::new(holds_lease),
             timer: Mutex::default(),
         };
@@ -132,7 +132,7 @@ impl Watchdog {
     /// Feeds it if it may be; `false` once it is disarmed.
     fn feed(&self) -> bool {
         let right = self.0.right.load(Relaxed);
-        let may = right == StorageRight::Idle as u8 || (right == StorageRight::Held as u8 && (self.0.holds_lease)());
+        let may = right == StorageRight::Idle as u8 || (right == StorageRight::Owned as u8 && (self.0.holds_lease)());
         let mut timer = self.timer();
         let Some(timer) = &mut *timer else { return false };
         if may && let Err(error) = timer.feed() {

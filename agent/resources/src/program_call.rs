@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use tracing::warn;
 
 use super::{
-    common::leave_word,
+    common::save_state,
     output::{self, Output},
 };
 use baton_host::{
@@ -166,7 +166,7 @@ impl Shared {
         })?);
         *seat = Some(Arc::clone(&process));
         // Without it only an agent that ends just now, and the next one, would not know of it.
-        if let Err(error) = process.identity().and_then(|i| leave_word(&self.record, &i)) {
+        if let Err(error) = process.identity().and_then(|i| save_state(&self.record, &i)) {
             warn!(record = %self.record.display(), %error, "what runs cannot be remembered");
         }
         Ok((process, from))

@@ -8,7 +8,7 @@ use baton_config::Shared;
 
 /// A machine of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct Invitee {
     /// Its name.
     pub name: String,
     /// Node or arbiter.
@@ -25,7 +25,7 @@ pub struct Seat {
     shut: bool,
 }
 
-impl Seat {
+impl Invitee {
     /// A machine that nobody has claimed.
     pub fn new(name: &str, role: Role, backplane: Vec<IpAddr>, front: Vec<String>) -> Self {
         Self { name: name.to_owned(), role, backplane, front, claim: None, joined: false, shut: false }
@@ -34,26 +34,26 @@ impl Seat {
 
 /// All machines of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seats {
-    seats: Vec<Seat>,
+pub struct Invitees {
+    invitees: Vec<Invitee>,
     /// The VIPs with the prefix lengths of their networks: they tell where the clients are.
     vips: Vec<(IpAddr, u8)>,
     /// Whether a configuration is there already, in which the fronts stand.
     fixed: bool,
 }
 
-impl Seats {
+impl Invitees {
     /// The machines of a configuration that is still to be written.
-    pub fn open(seats: Vec<Seat>, vips: Vec<(IpAddr, u8)>) -> Self {
-        Self { seats, vips, fixed: false }
+    pub fn open(invitees: Vec<Invitee>, vips: Vec<(IpAddr, u8)>) -> Self {
+        Self { invitees, vips, fixed: false }
     }
 
     /// The machines of a configuration that is there.
     pub fn of(shared: &Shared) -> Self {
-        let seat = |v: &baton_config::Voter| {
-            Seat::new(&v.name, v.role, v.links.iter().map(|l| l.address).collect(), v.front.clone())
+        let invitee = |v: &baton_config::Voter| {
+            Invitee::new(&v.name, v.role, v.links.iter().map(|l| l.address).collect(), v.front.clone())
         };
-        Self { seats: shared.voters.values().map(seat).collect(), vips: Vec::new(), fixed: true }
+        Self { invitees: shared.voters.values().map(invitee).collect(), vips: Vec::new(), fixed: true }
     }
 
     /// Gives a machine its seat, or says why not. The same machine may ask as often as it likes.
@@ -61,11 +61,12 @@ impl Seats {
     /// # Errors
     /// The refusal, for the machine to show.
     pub fn take(&mut self, hello: &Hello) -> Result<String, Refusal> {
-        let has =
-            |seat: &Seat| hello.devices.iter().flat_map(|d| &d.addresses).any(|(a, _)| seat.backplane.contains(a));
+        let has = |invitee: &Invitee| {
+            hello.devices.iter().flat_map(|d| &d.addresses).any(|(a, _)| invitee.backplane.contains(a))
+        };
         let found = match &hello.name {
-            Some(name) => self.seats.iter().position(|s| s.name == *name),
-            None => self.seats.iter().position(has),
+            Some(name) => self.invitees.iter().position(|s| s.name == *name),
+            None => self.invitees.iter().position(has),
         };
         let Some(found) = found else {
             let free = self.waits_for();
@@ -74,16 +75,16 @@ impl Seats {
                 None => Refusal::Nameless { free },
             });
         };
-        let seat = &self.seats[found];
-        if seat.shut {
-            return Err(Refusal::NotInvited { name: seat.name.clone(), free: self.waits_for() });
+        let invitee = &self.invitees[found];
+        if invitee.shut {
+            return Err(Refusal::NotInvited { name: invitee.name.clone(), free: self.waits_for() });
         }
-        if seat.claim.as_ref().is_some_and(|claim| *claim != hello.claim) {
-            return Err(Refusal::Taken { name: seat.name.clone() });
+        if invitee.claim.as_ref().is_some_and(|claim| *claim != hello.claim) {
+            return Err(Refusal::Taken { name: invitee.name.clone() });
         }
-        let front = if seat.role == Role::Node { self.front(seat, hello)? } else { Vec::new() };
+        let front = if invitee.role == Role::Node { self.front(invitee, hello)? } else { Vec::new() };
         // Its own earlier place, taken by a wrong `--as`, is free again.
-        for (at, other) in self.seats.iter_mut().enumerate() {
+        for (at, other) in self.invitees.iter_mut().enumerate() {
             if at != found && !other.shut && other.claim.as_ref() == Some(&hello.claim) {
                 (other.claim, other.joined) = (None, false);
                 if !self.fixed {
@@ -91,19 +92,19 @@ impl Seats {
                 }
             }
         }
-        let seat = &mut self.seats[found];
-        seat.front = front;
-        seat.claim = Some(hello.claim.clone());
-        Ok(seat.name.clone())
+        let invitee = &mut self.invitees[found];
+        invitee.front = front;
+        invitee.claim = Some(hello.claim.clone());
+        Ok(invitee.name.clone())
     }
 
-    fn front(&self, seat: &Seat, hello: &Hello) -> Result<Vec<String>, Refusal> {
-        let name = seat.name.clone();
-        if self.fixed && !hello.front.is_empty() && hello.front != seat.front {
-            return Err(Refusal::OtherFront { name, front: seat.front.clone() });
+    fn front(&self, invitee: &Invitee, hello: &Hello) -> Result<Vec<String>, Refusal> {
+        let name = invitee.name.clone();
+        if self.fixed && !hello.front.is_empty() && hello.front != invitee.front {
+            return Err(Refusal::OtherFront { name, front: invitee.front.clone() });
         }
         let devices: Vec<String> = hello.devices.iter().map(|d| d.name.clone()).collect();
-        let wanted = if hello.front.is_empty() { &seat.front } else { &hello.front };
+        let wanted = if hello.front.is_empty() { &invitee.front } else { &hello.front };
         if let Some(device) = wanted.iter().find(|device| !devices.contains(device)) {
             return Err(Refusal::NoDevice { name, device: device.clone(), devices, fixed: self.fixed });
         }
@@ -116,7 +117,7 @@ impl Seats {
         let cable = |address: &IpAddr| matches!(address, IpAddr::V4(a) if a.is_link_local());
         let other = |d: &&Device| {
             d.addresses.iter().any(|(address, _)| !cable(address))
-                && !d.addresses.iter().any(|(address, _)| seat.backplane.contains(address))
+                && !d.addresses.iter().any(|(address, _)| invitee.backplane.contains(address))
         };
         let only = |devices: Vec<&Device>| match devices[..] {
             [device] => Some(vec![device.name.clone()]),
@@ -129,7 +130,7 @@ impl Seats {
 
     /// A machine has all that it needs.
     pub fn joined(&mut self, name: &str) {
-        self.seats.iter_mut().filter(|s| s.name == name).for_each(|s| s.joined = true);
+        self.invitees.iter_mut().filter(|s| s.name == name).for_each(|s| s.joined = true);
     }
 
     /// The configuration is written: the fronts stand in it from now on.
@@ -139,39 +140,41 @@ impl Seats {
 
     /// This is the first machine itself, or one that needs nothing: nobody may join as it.
     pub fn hold(&mut self, name: &str) {
-        for seat in self.seats.iter_mut().filter(|s| s.name == name) {
-            (seat.joined, seat.shut) = (true, true);
+        for invitee in self.invitees.iter_mut().filter(|s| s.name == name) {
+            (invitee.joined, invitee.shut) = (true, true);
         }
     }
 
     /// Only these are waited for, and may join: all others are in the cluster already.
     pub fn keep(&mut self, names: &[String]) {
-        let others: Vec<String> = self.seats.iter().map(|s| s.name.clone()).filter(|s| !names.contains(s)).collect();
+        let others: Vec<String> = self.invitees.iter().map(|s| s.name.clone()).filter(|s| !names.contains(s)).collect();
         others.iter().for_each(|name| self.hold(name));
     }
 
     /// Who has not joined yet.
     pub fn waits_for(&self) -> Vec<String> {
-        self.seats.iter().filter(|s| !s.joined).map(|s| s.name.clone()).collect()
+        self.invitees.iter().filter(|s| !s.joined).map(|s| s.name.clone()).collect()
     }
 
     /// Whose front is not known yet.
     pub fn incomplete(&self) -> Vec<String> {
-        let lacks = |s: &&Seat| s.role == Role::Node && s.front.is_empty();
-        self.seats.iter().filter(lacks).map(|s| s.name.clone()).collect()
+        let lacks = |s: &&Invitee| s.role == Role::Node && s.front.is_empty();
+        self.invitees.iter().filter(lacks).map(|s| s.name.clone()).collect()
     }
 
     /// All machines.
-    pub fn all(&self) -> &[Seat] {
-        &self.seats
+    pub fn all(&self) -> &[Invitee] {
+        &self.invitees
     }
 
     /// What the fuzzer and the tests join.
     #[cfg(any(test, fuzzing))]
     pub(super) fn example() -> Self {
-        let seat = |name: &str, role, host: u8| Seat::new(name, role, vec![IpAddr::from([10, 0, 0, host])], Vec::new());
-        let seats = vec![seat("lb1", Role::Node, 1), seat("lb2", Role::Node, 2), seat("arb", Role::Arbiter, 3)];
-        Self::open(seats, vec![(IpAddr::from([192, 0, 2, 10]), 24)])
+        let invitee =
+            |name: &str, role, host: u8| Invitee::new(name, role, vec![IpAddr::from([10, 0, 0, host])], Vec::new());
+        let invitees =
+            vec![invitee("lb1", Role::Node, 1), invitee("lb2", Role::Node, 2), invitee("arb", Role::Arbiter, 3)];
+        Self::open(invitees, vec![(IpAddr::from([192, 0, 2, 10]), 24)])
     }
 }
 
@@ -191,14 +194,14 @@ mod tests {
 
     #[test]
     fn a_place_that_was_taken_by_mistake_is_free_again() {
-        let mut seats = Seats::example();
+        let mut invitees = Invitees::example();
         let wrong = Hello { name: Some("lb1".into()), ..hello("b", &[("ens1", "10.0.0.2"), ("ens3", "192.0.2.7")]) };
-        assert_eq!(seats.take(&wrong), Ok("lb1".into()));
-        seats.joined("lb1");
-        assert_eq!(seats.take(&Hello { name: None, ..wrong }), Ok("lb2".into()));
-        assert_eq!(seats.waits_for(), ["lb1", "lb2", "arb"]);
-        assert_eq!(seats.all()[0].front, [""; 0]);
-        assert_eq!(seats.take(&hello("a", &[("eth0", "10.0.0.1"), ("eth1", "192.0.2.6")])), Ok("lb1".into()));
+        assert_eq!(invitees.take(&wrong), Ok("lb1".into()));
+        invitees.joined("lb1");
+        assert_eq!(invitees.take(&Hello { name: None, ..wrong }), Ok("lb2".into()));
+        assert_eq!(invitees.waits_for(), ["lb1", "lb2", "arb"]);
+        assert_eq!(invitees.all()[0].front, [""; 0]);
+        assert_eq!(invitees.take(&hello("a", &[("eth0", "10.0.0.1"), ("eth1", "192.0.2.6")])), Ok("lb1".into()));
     }
 
     fn hello(claim: &str, devices: &[(&str, &str)]) -> Hello {
@@ -217,46 +220,46 @@ mod tests {
 
     #[test]
     fn a_machine_is_known_by_its_backplane_and_its_front_by_the_vip() {
-        let mut seats = Seats::example();
+        let mut invitees = Invitees::example();
         let lb2 = hello("b", &[("lo", ""), ("bp0", "10.0.0.2"), ("mgmt", "172.16.0.2"), ("ens3", "192.0.2.2")]);
-        assert_eq!(seats.take(&lb2), Ok("lb2".into()));
-        assert_eq!(seats.all()[1].front, ["ens3"]);
-        assert_eq!(seats.incomplete(), ["lb1"]);
-        assert_eq!(seats.take(&lb2), Ok("lb2".into()), "it may ask again");
-        assert_eq!(seats.take(&Hello { claim: "x".into(), ..lb2 }), Err(Refusal::Taken { name: "lb2".into() }));
-        assert_eq!(seats.take(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()), "an arbiter needs no front");
-        seats.joined("lb2");
-        assert_eq!(seats.waits_for(), ["lb1", "arb"]);
+        assert_eq!(invitees.take(&lb2), Ok("lb2".into()));
+        assert_eq!(invitees.all()[1].front, ["ens3"]);
+        assert_eq!(invitees.incomplete(), ["lb1"]);
+        assert_eq!(invitees.take(&lb2), Ok("lb2".into()), "it may ask again");
+        assert_eq!(invitees.take(&Hello { claim: "x".into(), ..lb2 }), Err(Refusal::Taken { name: "lb2".into() }));
+        assert_eq!(invitees.take(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()), "an arbiter needs no front");
+        invitees.joined("lb2");
+        assert_eq!(invitees.waits_for(), ["lb1", "arb"]);
     }
 
     #[test]
     fn what_is_not_clear_is_asked_for() {
-        let mut seats = Seats::example();
+        let mut invitees = Invitees::example();
         let mut stranger = hello("a", &[("eth0", "172.16.0.9"), ("eth1", "172.16.1.9")]);
-        assert!(matches!(seats.take(&stranger), Err(Refusal::Nameless { free }) if free.len() == 3));
+        assert!(matches!(invitees.take(&stranger), Err(Refusal::Nameless { free }) if free.len() == 3));
         stranger.name = Some("lb9".into());
-        assert!(matches!(seats.take(&stranger), Err(Refusal::Unknown { .. })));
+        assert!(matches!(invitees.take(&stranger), Err(Refusal::Unknown { .. })));
         stranger.name = Some("lb1".into());
-        assert!(matches!(seats.take(&stranger), Err(Refusal::WhichFront { .. })));
+        assert!(matches!(invitees.take(&stranger), Err(Refusal::WhichFront { .. })));
         stranger.front = vec!["eth7".into()];
-        assert!(matches!(seats.take(&stranger), Err(Refusal::NoDevice { device, .. }) if device == "eth7"));
-        assert_eq!(seats.waits_for().len(), 3);
+        assert!(matches!(invitees.take(&stranger), Err(Refusal::NoDevice { device, .. }) if device == "eth7"));
+        assert_eq!(invitees.waits_for().len(), 3);
         stranger.front = vec!["eth1".into()];
-        assert_eq!(seats.take(&stranger), Ok("lb1".into()), "a refusal takes no seat");
-        assert_eq!(seats.all()[0].front, ["eth1"]);
-        seats.settle();
-        assert_eq!(seats.take(&stranger), Ok("lb1".into()));
+        assert_eq!(invitees.take(&stranger), Ok("lb1".into()), "a refusal takes no seat");
+        assert_eq!(invitees.all()[0].front, ["eth1"]);
+        invitees.settle();
+        assert_eq!(invitees.take(&stranger), Ok("lb1".into()));
         stranger.front = vec!["eth0".into()];
-        assert!(matches!(seats.take(&stranger), Err(Refusal::OtherFront { .. })), "it is written already");
+        assert!(matches!(invitees.take(&stranger), Err(Refusal::OtherFront { .. })), "it is written already");
     }
 
     #[test]
     fn only_those_who_are_invited_may_join() {
-        let mut seats = Seats::example();
-        seats.keep(&["arb".into()]);
-        assert_eq!(seats.waits_for(), ["arb"]);
+        let mut invitees = Invitees::example();
+        invitees.keep(&["arb".into()]);
+        assert_eq!(invitees.waits_for(), ["arb"]);
         let lb2 = hello("b", &[("bp0", "10.0.0.2"), ("ens3", "192.0.2.2")]);
-        assert_eq!(seats.take(&lb2), Err(Refusal::NotInvited { name: "lb2".into(), free: vec!["arb".into()] }));
+        assert_eq!(invitees.take(&lb2), Err(Refusal::NotInvited { name: "lb2".into(), free: vec!["arb".into()] }));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use baton_cluster::ids::GroupId;
 /// A request to the nodes of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Mend {
+pub enum ResourceOrder {
     /// Stop a resource and what requires it, and start them again: for the owner.
     Restart {
         /// The group.
@@ -24,7 +24,7 @@ pub enum Mend {
     },
 }
 
-impl Mend {
+impl ResourceOrder {
     /// The group that it is about.
     pub const fn group(&self) -> &GroupId {
         match self {

@@ -29,7 +29,7 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// A control group that a process enters.
 #[derive(Debug)]
-pub struct Door {
+pub struct CgroupEntry {
     /// Its `cgroup.procs`, open for writing.
     pub procs: File,
     /// Its folder, if it is of version 2: a process can be born there.

@@ -27,7 +27,7 @@ const FOLLOWERS_MAX: usize = 64;
 
 /// The page as it is.
 #[derive(Debug)]
-struct Edition {
+struct Rendered {
     /// Grows with each edition, over restarts of the agent too.
     number: u64,
     document: String,
@@ -38,7 +38,7 @@ struct Edition {
     news: Arc<str>,
 }
 
-impl Edition {
+impl Rendered {
     /// What somebody needs who has the page as of an earlier edition.
     fn since(&self, number: u64) -> Arc<str> {
         if number + 1 == self.number {
@@ -63,15 +63,15 @@ fn message(number: u64, parts: &Parts, wanted: impl Fn(usize) -> bool) -> String
 
 /// Renders the page when somebody wants it, and hands it to all.
 #[derive(Debug)]
-pub(super) struct Board<B> {
+pub(super) struct PageCache<B> {
     backend: Arc<B>,
-    newest: Mutex<Option<(Instant, Arc<Edition>)>>,
-    editions: watch::Sender<Option<Arc<Edition>>>,
+    newest: Mutex<Option<(Instant, Arc<Rendered>)>>,
+    editions: watch::Sender<Option<Arc<Rendered>>>,
     followers: AtomicUsize,
     wanted: Notify,
 }
 
-impl<B: Backend> Board<B> {
+impl<B: Backend> PageCache<B> {
     /// Nothing is rendered yet.
     pub fn new(backend: Arc<B>) -> Self {
         let (editions, _) = watch::channel(None);
@@ -80,19 +80,19 @@ impl<B: Backend> Board<B> {
 
     /// The document; `None`: the agent gave no answer in time.
     pub async fn document(&self) -> Option<String> {
-        Some(self.edition().await?.document.clone())
+        Some(self.rendered().await?.document.clone())
     }
 
     /// The newest edition: whoever comes while it is rendered, or shortly afterwards, gets the same.
-    async fn edition(&self) -> Option<Arc<Edition>> {
+    async fn rendered(&self) -> Option<Arc<Rendered>> {
         let mut newest = self.newest.lock().await;
-        if let Some((_, edition)) = newest.as_ref().filter(|(at, _)| at.elapsed() < PACE) {
-            return Some(edition.clone());
+        if let Some((_, rendered)) = newest.as_ref().filter(|(at, _)| at.elapsed() < PACE) {
+            return Some(rendered.clone());
         }
         let (report, numbers) = timeout(ANSWER_TIME, self.backend.overview()).await.ok()?;
         let scene = Scene { report, numbers, events: self.backend.history().since(0) };
         let parts = page::parts(&scene);
-        let before = newest.as_ref().map(|(_, edition)| edition);
+        let before = newest.as_ref().map(|(_, rendered)| rendered);
         let number = before.map_or_else(|| clock::today().saturating_mul(1_000), |before| before.number + 1);
         let changed = std::array::from_fn(|part| match before {
             Some(before) if before.parts[part] == parts[part] => before.changed[part],
@@ -100,9 +100,9 @@ impl<B: Backend> Board<B> {
         });
         let news = message(number, &parts, |part| changed[part] == number).into();
         let document = page::document(number, &scene.report, &parts);
-        let edition = Arc::new(Edition { number, document, parts, changed, news });
-        *newest = Some((Instant::now(), edition.clone()));
-        Some(edition)
+        let rendered = Arc::new(Rendered { number, document, parts, changed, news });
+        *newest = Some((Instant::now(), rendered.clone()));
+        Some(rendered)
     }
 
     /// Renders for those who follow, for as long as there are any.
@@ -111,8 +111,8 @@ impl<B: Backend> Board<B> {
             if self.followers.load(Relaxed) == 0 {
                 self.wanted.notified().await;
             }
-            if let Some(edition) = self.edition().await {
-                self.editions.send_replace(Some(edition));
+            if let Some(rendered) = self.rendered().await {
+                self.editions.send_replace(Some(rendered));
             }
             sleep(PACE).await;
         }
@@ -130,9 +130,9 @@ impl<B: Backend> Board<B> {
         self.wanted.notify_one();
         Some(stream::unfold((place, editions, since), |(place, mut editions, since)| async move {
             editions.changed().await.ok()?;
-            let edition = editions.borrow_and_update().clone()?;
-            let piece = Piece(edition.since(since));
-            Some((Ok(piece), (place, editions, edition.number)))
+            let rendered = editions.borrow_and_update().clone()?;
+            let piece = Piece(rendered.since(since));
+            Some((Ok(piece), (place, editions, rendered.number)))
         }))
     }
 }
@@ -154,13 +154,13 @@ impl From<Piece> for axum::body::Bytes {
 }
 
 /// One who follows; gives its place back when it leaves.
-struct Place<B>(Arc<Board<B>>);
+struct Place<B>(Arc<PageCache<B>>);
 
 impl<B> Place<B> {
-    fn take(board: Arc<Board<B>>) -> Option<Self> {
+    fn take(page_cache: Arc<PageCache<B>>) -> Option<Self> {
         let free = |followers| (followers < FOLLOWERS_MAX).then_some(followers + 1);
-        board.followers.fetch_update(Relaxed, Relaxed, free).ok()?;
-        Some(Self(board))
+        page_cache.followers.fetch_update(Relaxed, Relaxed, free).ok()?;
+        Some(Self(page_cache))
     }
 }
 

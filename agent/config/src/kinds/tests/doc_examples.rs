@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{keys::SECOND, *};
+use crate::kinds::{keys::SECOND, *};
 use crate::{ClusterKey, Config, Fence, check};
 use baton_cluster::ids::GroupId;
 
@@ -14,7 +14,7 @@ fn example(page: &str) -> Config {
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
     let shipped =
-        include_str!("../../../../config/lb-pair.toml").replace("/etc/baton/cluster.key", key.to_str().unwrap());
+        include_str!("../../../../../config/lb-pair.toml").replace("/etc/baton/cluster.key", key.to_str().unwrap());
     let loaded = check(&dir.path().join("x.toml"), &format!("{shipped}\n{example}"), None).unwrap();
     assert!(loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
     loaded.config
@@ -22,7 +22,7 @@ fn example(page: &str) -> Config {
 
 #[test]
 fn the_page_of_filesystems_is_right() {
-    let config = example(include_str!("../../../../docs/resources/filesystem.md"));
+    let config = example(include_str!("../../../../../docs/resources/filesystem.md"));
     let group = &config.shared.groups[&GroupId::new("files")];
     assert_eq!(group.fence, [Fence::Local]);
     let [Kind::Filesystem(data), Kind::Filesystem(pictures)] = [&group.resources[0].kind, &group.resources[1].kind]
@@ -38,7 +38,7 @@ fn the_page_of_filesystems_is_right() {
 
 #[test]
 fn the_page_of_ocf_agents_is_right() {
-    let config = example(include_str!("../../../../docs/resources/ocf.md"));
+    let config = example(include_str!("../../../../../docs/resources/ocf.md"));
     let group = &config.shared.groups[&GroupId::new("net")];
     let [Kind::Ocf(address), Kind::Ocf(state)] = [&group.resources[0].kind, &group.resources[1].kind] else {
         panic!("{group:?}")
@@ -52,7 +52,7 @@ fn the_page_of_ocf_agents_is_right() {
 
 #[test]
 fn the_page_of_images_is_right() {
-    let config = example(include_str!("../../../../docs/resources/rbd.md"));
+    let config = example(include_str!("../../../../../docs/resources/rbd.md"));
     let group = &config.shared.groups[&GroupId::new("db")];
     let [Kind::Rbd(image), Kind::Filesystem(data)] = [&group.resources[0].kind, &group.resources[1].kind] else {
         panic!("{group:?}")
@@ -63,7 +63,7 @@ fn the_page_of_images_is_right() {
     assert_eq!(image.link(), Path::new(&data.device));
     assert_eq!(image.driver, Driver::Kernel);
     let page =
-        include_str!("../../../../docs/resources/rbd.md").replacen("image =", "driver = \"rbd-nbd\"\nimage =", 1);
+        include_str!("../../../../../docs/resources/rbd.md").replacen("image =", "driver = \"rbd-nbd\"\nimage =", 1);
     let config = example(&page);
     let Kind::Rbd(image) = &config.shared.groups[&GroupId::new("db")].resources[0].kind else { panic!("{page}") };
     assert_eq!(image.driver, Driver::Nbd);
@@ -71,7 +71,7 @@ fn the_page_of_images_is_right() {
 
 #[test]
 fn the_page_of_volumes_is_right() {
-    let config = example(include_str!("../../../../docs/resources/lvm.md"));
+    let config = example(include_str!("../../../../../docs/resources/lvm.md"));
     let group = &config.shared.groups[&GroupId::new("store")];
     let Kind::Lvm(volumes) = &group.resources[1].kind else { panic!("{group:?}") };
     let expected = Lvm {
@@ -89,19 +89,19 @@ fn the_example_of_postgresql_on_drbd_is_right() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
-    let shipped = include_str!("../../../../config/postgresql-drbd.toml");
+    let shipped = include_str!("../../../../../config/postgresql-drbd.toml");
     let text = shipped.replace("/etc/baton/cluster.key", key.to_str().unwrap());
     let loaded = check(&dir.path().join("x.toml"), &text, Some("db1")).unwrap();
     assert!(loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
     let group = &loaded.config.shared.groups[&GroupId::new("postgresql")];
     let Kind::Drbd(disk) = &group.resources[0].kind else { panic!("{group:?}") };
-    let drbd = include_str!("../../../../config/postgresql-drbd.res");
+    let drbd = include_str!("../../../../../config/postgresql-drbd.res");
     assert!(drbd.contains(&format!("resource {} {{", disk.resource)));
 }
 
 #[test]
 fn the_page_of_guests_is_right() {
-    let page = include_str!("../../../../docs/resources/libvirt.md");
+    let page = include_str!("../../../../../docs/resources/libvirt.md");
     let config = example(page);
     let group = &config.shared.groups[&GroupId::new("web1")];
     let mut expected = Libvirt {
@@ -125,7 +125,7 @@ fn the_example_of_guests_is_right() {
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
     let text =
-        include_str!("../../../../config/kvm-hosts.toml").replace("/etc/baton/cluster.key", key.to_str().unwrap());
+        include_str!("../../../../../config/kvm-hosts.toml").replace("/etc/baton/cluster.key", key.to_str().unwrap());
     let loaded = check(&dir.path().join("x.toml"), &text, None).unwrap();
     assert!(loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
     let groups = &loaded.config.shared.groups;
@@ -137,10 +137,10 @@ fn the_example_of_guests_is_right() {
     else {
         panic!("{groups:?}")
     };
-    let drbd = include_str!("../../../../config/kvm-hosts.res");
+    let drbd = include_str!("../../../../../config/kvm-hosts.res");
     assert!(drbd.contains(&format!("resource {} {{", disk.resource)));
     assert!(drbd.contains(&format!("device    {} minor", volumes.devices[0])));
-    let definition = include_str!("../../../../config/kvm-hosts.xml");
+    let definition = include_str!("../../../../../config/kvm-hosts.xml");
     assert!(definition.contains(&format!("<name>{}</name>", spec.guest.domain)));
     assert!(definition.contains(&format!("/dev/{}/system", volumes.vg)));
 }
@@ -150,7 +150,7 @@ fn the_example_of_containers_on_images_of_ceph_is_right() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
-    let shipped = include_str!("../../../../config/lxc-ceph.toml");
+    let shipped = include_str!("../../../../../config/lxc-ceph.toml");
     let text = shipped.replace("/etc/baton/cluster.key", key.to_str().unwrap());
     let loaded = check(&dir.path().join("x.toml"), &text, None).unwrap();
     assert!(loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
@@ -168,7 +168,7 @@ fn the_example_of_containers_on_images_of_ceph_is_right() {
 
 #[test]
 fn the_page_of_drbd_is_right() {
-    let config = example(include_str!("../../../../docs/resources/drbd.md"));
+    let config = example(include_str!("../../../../../docs/resources/drbd.md"));
     let group = &config.shared.groups[&GroupId::new("db")];
     let [Kind::Drbd(disk), Kind::Filesystem(data)] = [&group.resources[0].kind, &group.resources[1].kind] else {
         panic!("{group:?}")
