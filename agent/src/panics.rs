@@ -1,17 +1,21 @@
 //! A panic ends the process: an agent that has lost a part must not live on by the others. Without the core nothing closes a gate,
 //! without the pulse nothing renews the lease, and a task that is gone leaves its part deaf. The lease then runs out by itself.
 
-use std::{panic, process, thread};
+use std::{backtrace::Backtrace, env, panic, process, thread};
 
 /// Threads that may panic without an end of the process: the main thread ends it in order, or goes on without the one task of
 /// a client; what the others do fails with an error at whoever waits for it, or only records.
 const SPARED: [&str; 4] = ["main", "tokio-rt-worker", "baton-recorder", "baton-journal"];
 
-/// From now on a panic is printed as ever, and then the process is aborted.
+/// From now on a panic is printed with its backtrace, and then the process is aborted.
 pub fn end_the_process() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         print(info);
+        // A panic is rare, and seldom repeats for whoever sets the variable afterwards.
+        if env::var_os("RUST_BACKTRACE").is_none() {
+            eprintln!("{}", Backtrace::force_capture());
+        }
         if !thread::current().name().is_some_and(|name| SPARED.contains(&name)) {
             process::abort();
         }
@@ -40,12 +44,15 @@ mod tests {
             format!("{module}::a_panic_of_a_working_thread_ends_the_process_and_one_that_serves_a_client_does_not");
         for (name, aborts) in [("core", true), ("pulse", true), ("executor", true), ("main", false)] {
             let child = Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", &test])
+                .args(["--exact", &test, "--nocapture"])
+                .env_remove("RUST_BACKTRACE")
                 .env(THREAD, name)
                 .output()
                 .unwrap();
             let ran = String::from_utf8_lossy(&child.stdout);
             assert!(ran.contains("running 1 test"), "{ran}");
+            let said = String::from_utf8_lossy(&child.stderr);
+            assert!(said.contains("thread_start"), "no backtrace: {said}");
             assert_eq!(child.status.signal() == Some(libc::SIGABRT), aborts, "{name}: {:?}", child.status);
             assert!(aborts || child.status.success(), "{name}: {:?}", child.status);
         }
