@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::Command,
@@ -78,8 +78,9 @@ impl Bmc {
         command.arg("-n").arg("-c").arg(folder.join("lan.conf"));
         command.arg("-f").arg(folder.join("commands")).arg("-s").arg(folder.join("state"));
         let process = Proc::spawn(home, &at.ns, &format!("ipmi-{name}"), command)?;
-        let taken = move || Ok(UdpSocket::bind(address).is_err());
-        wait::until(LIMIT, "the controller to listen", || at.ns.run(taken)?)?;
+        // To try the port would take it from the simulator, should that come in the same moment.
+        let (sockets, port) = (format!("/proc/{}/net/udp", process.pid()), format!(":{:04X} ", address.port()));
+        wait::until(LIMIT, "the controller to listen", || Ok(fs::read_to_string(&sockets)?.contains(&port)))?;
         Ok(Self { process, folder, address })
     }
 
