@@ -13,7 +13,7 @@ use baton_api::status::{
 use baton_cluster::{
     command::GateRole,
     entry::{Scope, Switch},
-    ids::{GroupId, Incarnation, Nanos, Role, VoterId},
+    ids::{GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
     state::{GroupState, StayReason},
     timing::majority,
 };
@@ -37,6 +37,9 @@ pub struct Facts {
     /// The device of each backplane link.
     pub backplane: Vec<String>,
 }
+
+/// By when the connections to a voter that fell silent are surely closed.
+const CLOSED_WITHIN: Nanos = 1_000 * MILLISECOND;
 
 impl Driver {
     /// The status report.
@@ -193,10 +196,25 @@ impl Driver {
                 self.core.report_of(voter.id).is_some_and(|report| report.disk_hangs)
             },
             doubted: self.core.is_doubted(voter.id),
-            hindrance: self.backplane.channel.hindrance(voter.id),
+            hindrance: self.hindrance(now, voter.id, row.last_seen),
             keys: keys.map(|key| format!("{key:08x}")).collect(),
             links: if me { Vec::new() } else { self.link_statuses(now, voter) },
         }
+    }
+
+    /// What is in the way of a voter's connections, or of its heartbeats.
+    fn hindrance(&self, now: Nanos, voter: VoterId, last_seen: Nanos) -> Option<String> {
+        // A connection is closed when the heartbeats stop, so one that is there has been made since: the agent at its end lives.
+        let connected = self.backplane.channel.connected(voter).contains(&true);
+        let unheard = now.saturating_sub(last_seen.max(self.facts.started));
+        if !connected || unheard <= self.patience() + CLOSED_WITHIN {
+            return self.backplane.channel.hindrance(voter);
+        }
+        Some(format!(
+            "its agent is connected, and its heartbeats do not arrive: a firewall drops UDP port {} (`nft list ruleset` on both \
+             machines, and what is between them)",
+            self.facts.config.shared.port
+        ))
     }
 
     fn link_statuses(&self, now: Nanos, voter: &Voter) -> Vec<LinkStatus> {

@@ -24,6 +24,8 @@ struct Loss {
     to: Option<String>,
     /// So many of a hundred, at random.
     percent: u8,
+    /// Whether TCP and all else but UDP still passes.
+    udp_only: bool,
 }
 
 /// The faults in force on a lab's networks.
@@ -66,6 +68,11 @@ impl Wires {
     /// Loses what a machine should receive: it hears nobody, but everybody hears it.
     pub fn deafen(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
         self.lose(networks.iter().map(|n| loss(n, None, Some(machine))))
+    }
+
+    /// Loses the UDP that a machine sends, as a firewall does that was opened for TCP alone.
+    pub fn block_udp(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
+        self.lose(networks.iter().map(|n| Loss { udp_only: true, ..loss(n, Some(machine), None) }))
     }
 
     /// Loses some of what a machine sends and receives, in percent: a bad cable, or a port that is overloaded.
@@ -127,7 +134,7 @@ impl Wires {
 
 fn loss(network: &impl AsRef<str>, from: Option<&str>, to: Option<&str>) -> Loss {
     let network = network.as_ref().to_owned();
-    Loss { network, from: from.map(str::to_owned), to: to.map(str::to_owned), percent: 100 }
+    Loss { network, from: from.map(str::to_owned), to: to.map(str::to_owned), percent: 100, udp_only: false }
 }
 
 /// The whole rule set; naming the table before deleting it makes the first use and every later one alike.
@@ -136,13 +143,16 @@ fn rules(losses: &BTreeSet<Loss>) -> String {
         "table bridge lab\ndelete table bridge lab\ntable bridge lab {\n chain forward {\n  \
          type filter hook forward priority 0; policy accept;\n",
     );
-    for Loss { network, from, to, percent } in losses {
+    for Loss { network, from, to, percent, udp_only } in losses {
         text.push_str("  ");
         for (word, machine) in [("iifname", from), ("oifname", to)] {
             if let Some(machine) = machine {
                 // Writing to a string cannot fail.
                 write!(text, "{word} \"{}\" ", wire_end(machine, network)).unwrap_or_default();
             }
+        }
+        if *udp_only {
+            text.push_str("meta l4proto udp ");
         }
         if *percent < 100 {
             write!(text, "numgen random mod 100 < {percent} ").unwrap_or_default();

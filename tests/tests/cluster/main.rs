@@ -11,6 +11,7 @@ mod dashboard;
 mod differing;
 mod disks;
 mod fenced;
+mod firewall;
 mod forced;
 mod fronts;
 mod joined;
