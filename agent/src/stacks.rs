@@ -29,8 +29,7 @@ use baton_resources::fencing::{
     watchdog::{GUARD, Guard, Watchdog},
 };
 use baton_resources::{
-    Common, Notifier,
-    factory::build,
+    Common, Notifier, factory,
     haproxy::{Haproxy, Setup},
     vip::{PathSpecs, Vip, VipSpec},
 };
@@ -97,11 +96,11 @@ fn stack(
         .iter()
         .map(|resource| Slot {
             policy: policy(resource.on_failure),
-            holds: resource.kind.holds(),
+            holds: resource.holds(),
             ..Slot::plain(
                 &resource.name,
                 resource.kind.word(),
-                build(Common::of(config, group, resource), &resource.kind, notifier),
+                factory::configured(Common::of(config, group, resource), resource, notifier),
             )
         })
         .collect();

@@ -208,10 +208,13 @@ impl Group {
         self.resources.iter().any(|r| matches!(&r.kind, Kind::Drbd(drbd) if drbd.resource == name))
     }
 
-    /// How long its resources may take to stop, one after the other at worst; `None` for a group of addresses and HAProxys alone.
+    /// How long its resources may take to stop, one after the other at worst; `None` for a group of which nothing has to be stopped
+    /// before another node starts it.
     pub fn stop_limit(&self) -> Option<Nanos> {
         let limits = self.resources.iter().map(|r| r.stop_timeout_ns * if r.kind.keys().is_demoted() { 2 } else { 1 });
-        (!self.resources.is_empty()).then(|| limits.fold(0, Nanos::saturating_add))
+        let fenced = self.fence.iter().any(|fence| fence.is_awaited());
+        (fenced || self.resources.iter().any(Resource::must_not_run_twice))
+            .then(|| limits.fold(0, Nanos::saturating_add))
     }
 }
 
@@ -298,6 +301,26 @@ pub struct Resource {
     pub monitor_timeout_ns: Nanos,
     /// Between two looks at it; 0: it reports by itself.
     pub monitor_interval_ns: Nanos,
+    /// Whether it runs on every node of the group, and goes on when the group leaves.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub everywhere: bool,
+}
+
+impl Resource {
+    /// What it holds on a machine while its group runs there ([`Kind::holds`]). Nothing ever stops one that runs everywhere.
+    pub fn holds(&self) -> Option<String> {
+        self.kind.holds().filter(|_| !self.everywhere)
+    }
+
+    /// Whether it runs on the standbys too.
+    pub(super) fn replicates(&self) -> bool {
+        self.everywhere || self.kind.keys().replicates()
+    }
+
+    /// Whether it has to be stopped on one node before it starts on another. A check runs nothing.
+    fn must_not_run_twice(&self) -> bool {
+        !self.everywhere && !matches!(self.kind, Kind::Check(_))
+    }
 }
 
 /// What a resource's failure means.

@@ -41,6 +41,7 @@ pub(super) struct RawResource {
     stop_timeout: Option<At<String>>,
     monitor_timeout: Option<At<String>>,
     monitor_interval: Option<At<String>>,
+    everywhere: Option<At<bool>>,
 }
 
 impl RawResource {
@@ -58,6 +59,7 @@ impl RawResource {
             stop_timeout: t.string(m, "stop_timeout"),
             monitor_timeout: t.string(m, "monitor_timeout"),
             monitor_interval: t.string(m, "monitor_interval"),
+            everywhere: t.boolean(m, "everywhere"),
         };
         match &kind {
             Some(kind) => raw.kind = kinds::read(kind, &mut t, m),
@@ -137,6 +139,7 @@ pub(super) fn check(raw: &[RawResource], m: &mut Mistakes<'_>) -> Vec<Resource> 
             stop_timeout_ns: time(&r.stop_timeout, "stop_timeout", TIMEOUT, usual.stop, m),
             monitor_timeout_ns: time(&r.monitor_timeout, "monitor_timeout", TIMEOUT, usual.monitor, m),
             monitor_interval_ns: time(&r.monitor_interval, "monitor_interval", INTERVAL, usual.interval, m),
+            everywhere: check_everywhere(r, kind, m),
         });
     }
     kinds::introduce(checked.iter_mut().map(|resource| &mut resource.kind));
@@ -146,10 +149,23 @@ pub(super) fn check(raw: &[RawResource], m: &mut Mistakes<'_>) -> Vec<Resource> 
     checked
 }
 
+/// Whether it runs on every node of its group, which only a plain service can.
+fn check_everywhere(r: &RawResource, kind: &Kind, m: &mut Mistakes<'_>) -> bool {
+    let Some(given) = r.everywhere.as_ref().filter(|given| given.value) else { return false };
+    let help = match kind {
+        _ if kind.keys().may_run_everywhere() => return true,
+        Kind::Check(_) => "write `scope = \"node\"`: then every node asks",
+        Kind::Ocf(_) => "write `replicas = true`: then it runs on every node, and is promoted on the owner",
+        _ => "take it out: it is for the kinds systemd, process, script and ocf",
+    };
+    m.error(&given.span, format!("this resource of kind \"{}\" cannot run on every node alike", kind.word()), help);
+    false
+}
+
 /// What runs on every node cannot stand on what runs on the owner alone.
 fn check_replicas(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_>) {
-    let replicates = |name: &str| resources.iter().any(|r| r.name == name && r.kind.keys().replicates());
-    for r in resources.iter().filter(|r| r.kind.keys().replicates()) {
+    let replicates = |name: &str| resources.iter().any(|r| r.name == name && r.replicates());
+    for r in resources.iter().filter(|r| r.replicates()) {
         let Some(below) = r.requires.iter().find(|name| !replicates(name)) else { continue };
         let Some(place) = raw.iter().find(|o| o.name.as_ref().is_some_and(|n| n.value == r.name)) else { continue };
         let message = format!(

@@ -76,6 +76,17 @@ impl Notifier {
         Self { memory: Some(memory), ..self }
     }
 
+    /// The same; `observe` sees each event before it is handed on.
+    #[must_use]
+    pub fn observed_by(&self, observe: impl Fn(&ResourceEvent) + Send + Sync + 'static) -> Self {
+        let tell = Arc::clone(&self.tell);
+        let tell = Arc::new(move |event| {
+            observe(&event);
+            tell(event);
+        });
+        Self { tell, ..self.clone() }
+    }
+
     /// The way to that, if there is one.
     pub fn memory(&self) -> Option<Memory> {
         self.memory.clone()

@@ -1,7 +1,7 @@
 //! Makes the resource that the configuration describes.
 
-use super::{Common, Notifier, Resource};
-use baton_config::Kind;
+use super::{Common, Notifier, Resource, everywhere::Everywhere};
+use baton_config::{self as config, Kind, OnFailed};
 
 /// The keys of a kind, of which its resource is made.
 pub trait Build {
@@ -15,6 +15,16 @@ macro_rules! build {
             $(Kind::$keys(keys) => keys.build($common, $notifier),)*
         }
     };
+}
+
+/// A resource of the configuration. Nothing is started, and nothing is looked at.
+pub fn configured(common: Common, resource: &config::Resource, notifier: &Notifier) -> Box<dyn Resource> {
+    if !resource.everywhere {
+        return build(common, &resource.kind, notifier);
+    }
+    let required = resource.on_failure != OnFailed::Ignore;
+    let service = |notifier: &Notifier| build(common.clone(), &resource.kind, notifier);
+    Box::new(Everywhere::new(&common, required, notifier, service))
 }
 
 /// The resource of a kind. Nothing is started, and nothing is looked at.

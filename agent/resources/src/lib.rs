@@ -10,6 +10,7 @@ mod device;
 pub mod drbd;
 pub mod error;
 pub mod event;
+mod everywhere;
 pub mod factory;
 pub mod fencing;
 pub mod filesystem;
@@ -60,6 +61,14 @@ impl<'a, T> Work<'a, T> {
     /// Work that goes on as a future.
     pub fn pending(future: impl Future<Output = Result<T, ResourceError>> + Send + 'a) -> Self {
         Self::Pending(Box::pin(future))
+    }
+
+    /// The result, without a limit: for a resource that wraps another one, within its own.
+    async fn done(self) -> Result<T, ResourceError> {
+        match self {
+            Self::Done(result) => result,
+            Self::Pending(future) => future.await,
+        }
     }
 
     /// The result, at the latest after `limit`; nothing is awaited when the work is done already.
@@ -215,6 +224,9 @@ pub trait Resource: Send {
     /// Stop it. When this succeeds nothing of it runs here, but for the replica of a kind that has them ([`Self::replicates`]).
     fn stop(&mut self, context: &Context) -> Work<'_, ()>;
 
+    /// An operator wants it restarted. Only what [`Self::stop`] leaves running has to know.
+    fn restart_at_next_start(&mut self) {}
+
     /// Is it well? May repair what can be repaired in place at once, and then reports what is the case afterwards.
     fn monitor(&mut self) -> Work<'_, Health>;
 
@@ -230,8 +242,8 @@ pub trait Resource: Send {
         false
     }
 
-    /// Whether it runs on every node of its group, in the active role on the owner alone. Then [`Self::attend`] starts it, and
-    /// [`Self::stop`] leaves it running.
+    /// Whether it runs on every node of its group; if it has roles, in the active one on the owner alone. Then [`Self::attend`] starts it,
+    /// and [`Self::stop`] leaves it running.
     fn replicates(&self) -> bool {
         false
     }

@@ -72,7 +72,7 @@ pub(super) struct Group {
 /// How far a stop of the group has come.
 #[derive(Debug, Default)]
 pub(super) struct StopState {
-    /// Nothing of it is to run here, but for replicas: it was stopped since it last ran.
+    /// Nothing of it is to run here, but for replicas: it was stopped since it last ran, or drains.
     pub at_rest: bool,
     /// The epoch of a stop that has failed so far, and when it is tried again: the core waits for its report.
     pub again: Option<(Epoch, Nanos)>,
@@ -191,7 +191,7 @@ impl Group {
         let mut left = BTreeSet::new();
         for (at, slot) in self.stack.slots.iter_mut().enumerate() {
             let found = settle(slot.resource.as_mut(), Operation::Probe, |r| r.probe()).await;
-            if found.is_ok_and(|health| health != Health::Stopped) {
+            if found.is_ok_and(|health| health != Health::Stopped) && !slot.is_clone() {
                 left.insert(at);
             }
         }

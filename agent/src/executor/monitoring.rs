@@ -61,11 +61,12 @@ impl Group {
             && !self.mode.unmanaged.contains(&slot.name)
     }
 
-    /// The next looks are an interval away.
+    /// The next looks are an interval away; but a start has not looked at what runs everywhere.
     pub(super) fn look_later(&mut self) {
         let now = clock::now();
         for (slot, due) in self.stack.slots.iter().zip(&mut self.watch.looks) {
-            *due = now + slot.interval_ns();
+            let later = now + slot.interval_ns();
+            *due = if slot.is_clone() { later.min(*due) } else { later };
         }
     }
 

@@ -106,6 +106,7 @@ impl Group {
             let text = format!("it is not restarted, since what stands on it would end: {why}");
             return self.shared.recorder.notice(Notice::failed(&self.id, name, Operation::Stop, text));
         }
+        self.stack.slots[at].resource.restart_at_next_start();
         self.again(at, epoch, "an operator asked for it").await;
     }
 
@@ -128,6 +129,8 @@ impl Group {
         let managed = self.managed();
         let Self { stack, inbox, .. } = self;
         let unmanaged = stack.slots.iter_mut().enumerate().filter(|(at, _)| !managed.contains(at));
+        // Its group counts as stopped while it runs.
+        let unmanaged = unmanaged.filter(|(_, slot)| !slot.is_clone());
         let looks = unmanaged.map(|(at, slot)| async move {
             (at, settle(slot.resource.as_mut(), Operation::Probe, |r| r.probe()).await)
         });

@@ -186,6 +186,8 @@ impl Group {
     pub(super) async fn drain(&mut self, epoch: Epoch) {
         (self.running, self.migration.handover, self.adopted) = (None, None, false);
         self.schedule = None;
+        // What runs everywhere serves the open connections, and is looked after as on a standby.
+        self.stop.at_rest = true;
         let context = self.context(epoch);
         for error in each(self.stack.slots.iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await {
             error!(group = %self.id, %error, "open connections may break");

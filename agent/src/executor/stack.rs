@@ -98,6 +98,11 @@ impl Slot {
         Self { resource, name: name.to_owned(), kind, holds: None, requires, policy, condition, last_error: None }
     }
 
+    /// Whether it runs on every node alike (`everywhere = true`), whoever has its group.
+    pub fn is_clone(&self) -> bool {
+        self.resource.runs_everywhere() && self.resource.replicates()
+    }
+
     /// How often it is looked at while it runs, in nanoseconds; 0: it is not.
     pub fn interval_ns(&self) -> Nanos {
         self.resource.monitor_interval().map_or(0, |i| u64::try_from(i.as_nanos()).unwrap_or(Nanos::MAX / 2))

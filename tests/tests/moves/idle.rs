@@ -19,27 +19,27 @@ const COUNT: usize = 100;
 #[test]
 fn upgraded_connections_outlive_a_move_in_silence() -> Result<()> {
     let _one = Exclusive::take()?;
-    outlive_a_move(with_haproxy("idle")?, proxy::PORT)
+    outlive_a_move(&mut with_haproxy("idle")?, proxy::PORT)
 }
 
 /// Connections to this port of the VIPs say nothing for longer than a drain lasts at least, while the group moves.
-pub(super) fn outlive_a_move(mut stage: Stage, port: u16) -> Result<()> {
+pub(super) fn outlive_a_move(stage: &mut Stage, port: u16) -> Result<()> {
     let owner = stage.steady(LIMIT)?;
     let client = stage.client()?;
     let mut idle = Vec::new();
     for target in at_vips(port) {
         idle.push(Idle::open(&client, target, COUNT / 2)?);
     }
-    divert_to(&stage, 1 - owner)?;
+    divert_to(stage, 1 - owner)?;
     // Long enough for neighbours to forget, and for a proxy that ends its idle connections to do so.
     thread::sleep(Duration::from_secs(5));
-    ensure!(draining_on(&stage)? == Some(owner), "the drain ended with {COUNT} connections open");
+    ensure!(draining_on(stage)? == Some(owner), "the drain ended with {COUNT} connections open");
     for connections in &mut idle {
         let failed = connections.exchange("still there?");
         ensure!(failed.is_empty(), "idle connections broke: {failed:?}");
     }
     drop(idle);
-    drained(&stage)?;
+    drained(stage)?;
     ensure!(stage.steady(LIMIT)? == 1 - owner);
     stage.one_owner_at_a_time()
 }

@@ -5,6 +5,7 @@
 
 mod calm;
 mod deaths;
+mod everywhere;
 mod flows;
 mod haproxy;
 mod idle;

@@ -89,7 +89,7 @@ fn flows_into_containers_outlive_a_move() -> Result<()> {
 #[test]
 fn idle_connections_into_a_container_outlive_a_move() -> Result<()> {
     let _one = Exclusive::take()?;
-    let stage = without_haproxy("nat-idle", 60)?;
+    let mut stage = without_haproxy("nat-idle", 60)?;
     let _containers = [container(&stage, 0)?, container(&stage, 1)?];
-    outlive_a_move(stage, PORT)
+    outlive_a_move(&mut stage, PORT)
 }

@@ -63,6 +63,11 @@ pub(crate) trait Keys {
         false
     }
 
+    /// Whether it is a plain service, which may have `everywhere = true`.
+    fn may_run_everywhere(&self) -> bool {
+        false
+    }
+
     /// Whether a planned move takes it along as it runs.
     fn migrates(&self) -> bool {
         false

@@ -23,6 +23,16 @@ fn load(resources: &str) -> Config {
     }
 }
 
+fn refused(resources: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    ClusterKey::generate(&dir.path().join("cluster.key")).unwrap();
+    let text = format!("{HEAD}{resources}");
+    match check_file(&dir.path().join("x.toml"), &text, None) {
+        Ok(_) => panic!("no mistake is found in\n{resources}"),
+        Err(e) => e.render(false),
+    }
+}
+
 fn kinds(resources: &str) -> Vec<Kind> {
     let config = load(resources);
     config.shared.groups.values().next().unwrap().resources.iter().map(|r| r.kind.clone()).collect()
@@ -128,6 +138,25 @@ fn a_url_is_taken_apart() {
 }
 
 #[test]
+fn only_what_must_not_run_twice_is_stopped_before_a_move() {
+    let resource = |name: &str, keys: &str| format!("[[group.resource]]\nname = \"{name}\"\n{keys}\n");
+    let stops_first = |resources: &str| load(resources).shared.groups.values().next().unwrap().stop_limit().is_some();
+    let web = resource("web", "kind = \"systemd\"\nunit = \"nginx.service\"\neverywhere = true");
+    let check = resource("page", "kind = \"check\"\ntcp = \"127.0.0.1:80\"");
+    let script = resource("s", "kind = \"script\"\ncommand = \"/s\"");
+    assert!(!stops_first(&format!("{web}{check}")));
+    assert!(stops_first(&format!("{web}{script}")));
+    assert!(stops_first(&format!("fence = [\"manual\"]\n{check}")), "a fence counts on the stop");
+
+    assert!(refused(&format!("{script}{web}")).contains("\"web\" runs on every node of the group, but requires \"s\""));
+    assert!(refused(&format!("{check}everywhere = true")).contains("scope = \"node\""));
+    let disk = resource("d", "kind = \"lvm\"\nvg = \"data\"\neverywhere = true");
+    assert!(refused(&disk).contains("cannot run on every node alike"));
+    let promoted = resource("p", "kind = \"ocf\"\nagent = \"ocf:test:Pair\"\nrole = \"promoted\"\neverywhere = true");
+    assert!(refused(&promoted).contains("replicas = true"));
+}
+
+#[test]
 fn a_replica_runs_everywhere_so_it_cannot_stand_on_what_does_not() {
     let pair = |name: &str, more: &str| {
         format!(
@@ -141,15 +170,6 @@ fn a_replica_runs_everywhere_so_it_cannot_stand_on_what_does_not() {
     assert_eq!(group.stop_limit(), Some(40 * SECOND), "each is demoted, then stopped");
 
     let script = "[[group.resource]]\nname = \"s\"\nkind = \"script\"\ncommand = \"/s\"\n";
-    let refused = |resources: &str| {
-        let dir = tempfile::tempdir().unwrap();
-        ClusterKey::generate(&dir.path().join("cluster.key")).unwrap();
-        let text = format!("{HEAD}{resources}");
-        match check_file(&dir.path().join("x.toml"), &text, None) {
-            Ok(_) => panic!("no mistake is found in\n{resources}"),
-            Err(e) => e.render(false),
-        }
-    };
     let above = refused(&format!("{script}{}", pair("one", promoted)));
     assert!(
         above.contains("\"one\" runs on every node of the group, but requires \"s\"") && above.contains("put it first")

@@ -148,6 +148,10 @@ impl Keys for Ocf {
         Some(Self { provider, agent, ocf_root, parameters, role, replicas, given })
     }
 
+    fn may_run_everywhere(&self) -> bool {
+        !self.is_demoted()
+    }
+
     fn storage(&self) -> Option<String> {
         None
     }

@@ -106,6 +106,10 @@ impl Keys for Process {
         })
     }
 
+    fn may_run_everywhere(&self) -> bool {
+        true
+    }
+
     fn storage(&self) -> Option<String> {
         None
     }

@@ -22,6 +22,10 @@ impl Keys for Script {
         Some(Self { command, environment })
     }
 
+    fn may_run_everywhere(&self) -> bool {
+        true
+    }
+
     fn storage(&self) -> Option<String> {
         None
     }

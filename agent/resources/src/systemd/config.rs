@@ -26,6 +26,10 @@ impl Keys for Systemd {
         check(&unit, m).then_some(Self { unit: unit.value })
     }
 
+    fn may_run_everywhere(&self) -> bool {
+        true
+    }
+
     fn storage(&self) -> Option<String> {
         None
     }

@@ -236,6 +236,7 @@ fn resource(name: &str) -> Resource {
         stop_timeout_ns: 1_000_000_000,
         monitor_timeout_ns: 1_000_000_000,
         monitor_interval_ns: 1_000_000_000,
+        everywhere: false,
     }
 }
 

@@ -1,0 +1,89 @@
+//! A real script as the service; it writes down each call.
+
+use std::{fs, path::Path};
+
+use super::*;
+use crate::{common::tests::*, script::Script};
+use baton_config::kinds;
+
+const SERVICE: &str = r#"
+echo $1 >>calls
+case $1 in
+start) [ ! -e broken ] || exit 1; echo well >state;;
+stop) rm -f state;;
+monitor) [ -e state ] || exit 7; [ "$(cat state)" = well ];;
+esac"#;
+
+/// The resource, and the way by which its service would report.
+fn service(dir: &Path, required: bool) -> (Everywhere, Notifier) {
+    let script = format!("cd {}\n{SERVICE}\n", dir.display());
+    let command = ["/bin/sh", "-c", &script, "service"].map(str::to_owned).into();
+    let (common, mut reports) = (common(dir, "web"), None);
+    let resource = Everywhere::new(&common, required, &Notifier::new(drop), |notifier| {
+        reports = Some(notifier.clone());
+        Box::new(Script::new(&common, kinds::Script { command, environment: Default::default() }))
+    });
+    (resource, reports.unwrap())
+}
+
+/// The calls since this was last asked.
+fn calls(dir: &Path) -> String {
+    let calls = fs::read_to_string(dir.join("calls")).unwrap_or_default();
+    fs::write(dir.join("calls"), "").unwrap();
+    calls.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn it_runs_on_a_standby_and_neither_a_takeover_nor_a_stop_calls_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    block_on(async {
+        let (mut web, _) = service(dir, true);
+        done(web.attend()).await.unwrap();
+        assert_eq!(calls(dir), "monitor start");
+        assert!(matches!(web.start(&context(1)), Work::Done(Ok(()))));
+        assert!(matches!(web.stop(&context(1)), Work::Done(Ok(()))));
+        assert_eq!(calls(dir), "");
+        // The next agent takes it as it is.
+        done(service(dir, true).0.attend()).await.unwrap();
+        assert_eq!(calls(dir), "monitor");
+    });
+}
+
+#[test]
+fn what_has_failed_or_shall_restart_is_stopped_and_started() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    block_on(async {
+        let (mut web, _) = service(dir, true);
+        done(web.start(&context(1))).await.unwrap();
+        fs::write(dir.join("state"), "ill").unwrap();
+        assert!(matches!(done(web.monitor()).await, Ok(Health::Failed(_))));
+        calls(dir);
+        done(web.start(&context(1))).await.unwrap();
+        assert_eq!(calls(dir), "monitor stop monitor start");
+        web.restart_at_next_start();
+        done(web.start(&context(1))).await.unwrap();
+        assert_eq!(calls(dir), "monitor stop monitor start");
+    });
+}
+
+#[test]
+fn a_node_where_it_does_not_run_is_not_ready_unless_its_failures_are_ignored() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    block_on(async {
+        let ((mut web, reports), (mut optional, _)) = (service(dir, true), service(dir, false));
+        fs::write(dir.join("broken"), "").unwrap();
+        assert!(done(web.attend()).await.is_err() && done(optional.attend()).await.is_err());
+        assert!(matches!(done(web.readiness()).await, Ok(Readiness::NotReady(why)) if why.contains("start")));
+        assert!(done(web.receive(&context(0))).await.is_err(), "a planned move is refused");
+        assert_eq!(done(optional.readiness()).await, Ok(Readiness::Ready));
+
+        fs::remove_file(dir.join("broken")).unwrap();
+        done(web.attend()).await.unwrap();
+        assert_eq!(done(web.readiness()).await, Ok(Readiness::Ready));
+        reports.tell(common(dir, "web").event(What::Died { status: "killed".to_owned(), release: false }));
+        assert_eq!(done(web.readiness()).await, Ok(Readiness::NotReady("killed".to_owned())));
+    });
+}
