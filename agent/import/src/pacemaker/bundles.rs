@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     super::ledger::{Fate, Ledger, Place},
     constraints::{Constraint, INFINITY},
+    kinds,
     resources::{Spread, Unit},
 };
 
@@ -12,8 +13,8 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Bundle {
     pub units: Vec<usize>,
-    /// Resources of all nodes that must run where this is.
-    pub beside: BTreeSet<usize>,
+    /// Clones that are no part of it and must run where it is, and the constraints that say so.
+    pub beside: BTreeMap<usize, Place>,
     /// Bundles that must run first, and that are never on its node.
     pub after: BTreeSet<usize>,
     pub apart: BTreeSet<usize>,
@@ -48,7 +49,8 @@ impl<'u> Index<'u> {
     }
 }
 
-/// Puts units together that must be on one node. Units that run everywhere belong to no bundle.
+/// Puts units together that must be on one node. A clone of services belongs to the first bundle that must be beside it, or is one by itself;
+/// other clones belong to none.
 pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledger) -> Vec<Bundle> {
     let index = Index::of(units);
     let everywhere = |unit: usize| units[unit].spread == Spread::Everywhere;
@@ -67,9 +69,16 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
             home.iter_mut().filter(|h| **h == from).for_each(|h| *h = to);
         }
     }
-    let mut numbers: Vec<usize> =
-        (0..units.len()).filter(|n| home[*n] == *n && !everywhere(*n) && !fences(*n)).collect();
-    numbers.sort_unstable();
+    let services = |unit: usize| everywhere(unit) && units[unit].primitives.iter().any(kinds::is_service);
+    for constraint in constraints {
+        let Constraint::Colocation { place, resource, with, score: INFINITY, .. } = constraint else { continue };
+        let Some((one, other)) = index.both(*place, resource, with, ledger) else { continue };
+        if !everywhere(one) && !fences(one) && services(other) && home[other] == other {
+            home[other] = home[one];
+        }
+    }
+    let numbers: Vec<usize> =
+        (0..units.len()).filter(|n| home[*n] == *n && (!everywhere(*n) || services(*n)) && !fences(*n)).collect();
     let bundle_of = |unit: usize| numbers.iter().position(|first| *first == home[unit]);
     let mut bundles: Vec<Bundle> = numbers.iter().map(|_| Bundle::default()).collect();
     let mut edges: BTreeMap<usize, Vec<(usize, usize, Place)>> = BTreeMap::new();
@@ -77,12 +86,14 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
         match constraint {
             Constraint::Colocation { place, resource, with, score, .. } => {
                 let Some((one, other)) = index.both(*place, resource, with, ledger) else { continue };
-                match (bundle_of(one), bundle_of(other)) {
+                // A clone is on no node more than on another.
+                let placed = |unit: usize| bundle_of(unit).filter(|_| !everywhere(unit));
+                match (placed(one), placed(other)) {
                     (Some(a), Some(b)) if *score == -INFINITY && a != b => {
                         bundles[a].apart.insert(b);
                     }
-                    (Some(a), None) if *score == INFINITY && everywhere(other) => {
-                        bundles[a].beside.insert(other);
+                    (Some(a), None) if *score == INFINITY && everywhere(other) && bundle_of(other) != Some(a) => {
+                        bundles[a].beside.insert(other, *place);
                     }
                     (Some(a), Some(b)) if a != b => {
                         let sum = bundles[a].prefer_with.entry(b).or_default();
@@ -92,8 +103,7 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
                         ledger.note(*place, Fate::Left, "other constraints keep these two together");
                     }
                     (None, _) | (_, None) if score.abs() != INFINITY => {
-                        let text =
-                            "one of the two is in no group: a [[group.track]] weighs whether a service runs on a node";
+                        let text = "one of the two runs on all nodes: a [[group.track]] weighs whether a service runs on a node";
                         ledger.note(*place, Fate::Left, text);
                     }
                     _ => {}
@@ -102,6 +112,10 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
             Constraint::Order { place, first, then, optional } => {
                 let Some((first, then)) = index.both(*place, first, then, ledger) else { continue };
                 match (bundle_of(first), bundle_of(then)) {
+                    (Some(a), Some(b)) if a != b && (everywhere(first) || everywhere(then)) => {
+                        let text = "each node starts what runs everywhere by itself, and tries again until it runs";
+                        ledger.note(*place, Fate::Changed, text);
+                    }
                     (Some(a), Some(b)) if *optional && a == b => {
                         let text = "only a wish, within one group: its resources start in the order of their sections";
                         ledger.note(*place, Fate::Left, text);
@@ -124,7 +138,10 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
             }
             Constraint::Location { place, resource, node, score } => {
                 let Some((unit, _)) = index.both(*place, resource, resource, ledger) else { continue };
-                if let Some(bundle) = bundle_of(unit) {
+                // A clone has no better node, only nodes that it is kept from.
+                if let Some(bundle) =
+                    bundle_of(unit).filter(|_| !everywhere(unit) || home[unit] == unit || *score == -INFINITY)
+                {
                     let sum = bundles[bundle].scores.entry(node.clone()).or_default();
                     // A ban outweighs every wish.
                     let banned = *sum == -INFINITY || *score == -INFINITY;
@@ -158,9 +175,11 @@ fn reaches(bundles: &[Bundle], from: usize, to: usize) -> bool {
     false
 }
 
-/// The units in the order in which they start; those that nothing orders as the file has them, replicated disks first.
+/// The units in the order in which they start; those that nothing orders as the file has them, clones and replicated disks first.
 fn sorted(mut left: Vec<usize>, edges: &[(usize, usize, Place)], units: &[Unit], ledger: &mut Ledger) -> Vec<usize> {
-    left.sort_by_key(|unit| (units[*unit].spread != Spread::Promoted, *unit));
+    left.sort_by_key(|unit| {
+        (units[*unit].spread != Spread::Everywhere, units[*unit].spread != Spread::Promoted, *unit)
+    });
     let mut done: Vec<usize> = Vec::new();
     while !left.is_empty() {
         let waits =

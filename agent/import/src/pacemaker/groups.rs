@@ -181,13 +181,11 @@ impl Amount {
     }
 }
 
-/// Notes what becomes of units that are in no group.
+/// Notes what becomes of clones that are no plain services.
 fn outside(unit: &Unit, ledger: &mut Ledger) {
     for p in &unit.primitives {
-        let text = if p.class == "stonith" || unit.spread != Spread::Everywhere {
+        let text = if p.class == "stonith" || unit.spread != Spread::Everywhere || kinds::is_service(p) {
             continue;
-        } else if let Some(unit) = systemd_unit(p) {
-            format!("it runs on all machines: `systemctl enable --now {unit}` on each")
         } else if p.agent == "Filesystem" {
             "it is mounted on all machines: write it into /etc/fstab of each".to_owned()
         } else {
@@ -206,7 +204,9 @@ fn systemd_unit(p: &Primitive) -> Option<String> {
 /// The name that people know: that of the largest group, else of the first resource that is no disk.
 fn name<'u>(bundle: &Bundle, units: &'u [Unit]) -> &'u str {
     let all = || bundle.units.iter().map(|unit| &units[*unit]);
-    let groups = all().filter(|unit| unit.is_group).max_by_key(|unit| unit.primitives.len());
+    let groups = all()
+        .filter(|unit| unit.is_group && unit.spread != Spread::Everywhere)
+        .max_by_key(|unit| unit.primitives.len());
     let plain = all().find(|unit| unit.spread == Spread::One);
     groups.or(plain).or(all().next()).and_then(|unit| unit.ids.first()).map_or("group", String::as_str)
 }
@@ -284,8 +284,14 @@ fn fill(
     let taken = |name: &str, above: &[(String, bool)]| {
         ["vip", "haproxy"].contains(&name) || above.iter().any(|(n, _)| n == name)
     };
-    for p in bundle.beside.iter().flat_map(|unit| &units[*unit].primitives) {
-        let Some(unit) = systemd_unit(p) else { continue };
+    for (p, place) in
+        bundle.beside.iter().flat_map(|(unit, place)| units[*unit].primitives.iter().map(move |p| (p, *place)))
+    {
+        let Some(unit) = systemd_unit(p) else {
+            let text = format!("the group does not ask whether {} runs on its node: add a `check` of it", p.id);
+            ledger.note(place, Fate::Left, text);
+            continue;
+        };
         let name = names::free(&p.id, |name| taken(name, &above));
         let check = Section::default().with("name", name.clone()).with("kind", "check");
         let check = check.with("command", ["/bin/systemctl", "is-active", "--quiet", unit.as_str()]);
@@ -303,6 +309,9 @@ fn fill(
     // Whether an address has come, and nothing after it that needs one.
     let mut vip = false;
     for (unit, p) in bundle.units.iter().flat_map(|unit| units[*unit].primitives.iter().map(|p| (&units[*unit], p))) {
+        if unit.spread == Spread::Everywhere && !kinds::is_service(p) {
+            continue;
+        }
         let name = names::free(&p.id, |name| taken(name, &above));
         match kinds::make(p, unit.spread, &name, ledger) {
             Made::Nothing => {}

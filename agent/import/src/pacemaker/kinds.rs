@@ -69,7 +69,17 @@ pub(super) fn duration(ms: u64, (low, high): (u64, u64)) -> String {
     if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
 }
 
-/// Translates a resource that runs on one node, or is promoted on one.
+/// Whether a clone of it is a plain service, which Baton runs on every node. The others are Pacemaker's own means, or storage that all nodes
+/// have at once.
+pub(super) fn is_service(p: &Primitive) -> bool {
+    let made = make(p, Spread::One, "", &mut Ledger::default());
+    let plain = |section: &Section| matches!(section.text("kind"), Some("systemd" | "script" | "ocf"));
+    let service = matches!(&made, Made::Resource(made) if made.storage == Storage::None && plain(&made.section));
+    let pacemakers = p.provider == "pacemaker" || ["pingd", "ethmonitor"].contains(&p.agent.as_str());
+    service && !pacemakers && p.agent != "Filesystem"
+}
+
+/// Translates a resource; of clones only those that [`is_service`] accepts.
 pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledger) -> Made {
     let begin = || Section::default().with("name", name);
     let text = |names: &[&str]| p.parameter(names).unwrap_or_default().trim().to_owned();
@@ -129,16 +139,15 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
             let agent = agent.strip_prefix(INIT_SCRIPTS).unwrap_or(agent);
             if agent.starts_with('/') {
                 ledger.note(p.place, Fate::Changed, "systemd does not know this init script: a `script` calls it");
-                let section = begin().with("kind", "script").with("command", ["/bin/sh", "-c", INIT_AS_SCRIPT, agent]);
-                return Made::Resource(Resource { section: times(p, section, ledger), storage, replicates });
+                begin().with("kind", "script").with("command", ["/bin/sh", "-c", INIT_AS_SCRIPT, agent])
+            } else {
+                let whole = [".service", ".target", ".socket", ".timer"].iter().any(|end| agent.ends_with(end));
+                if p.class != "systemd" {
+                    ledger.note(p.place, Fate::Changed, "systemd has a unit for every init script");
+                }
+                let unit = if whole { agent.to_owned() } else { format!("{agent}.service") };
+                begin().with("kind", "systemd").with("unit", unit)
             }
-            let whole = [".service", ".target", ".socket", ".timer"].iter().any(|end| agent.ends_with(end));
-            if p.class != "systemd" {
-                ledger.note(p.place, Fate::Changed, "systemd has a unit for every init script");
-            }
-            begin()
-                .with("kind", "systemd")
-                .with("unit", if whole { agent.to_owned() } else { format!("{agent}.service") })
         }
         ("ocf", agent) if agent.contains('/') => {
             let text = format!(
@@ -182,7 +191,9 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
             return Made::Nothing;
         }
     };
-    Made::Resource(Resource { section: times(p, section, ledger), storage, replicates })
+    let everywhere = spread == Spread::Everywhere;
+    let section = if everywhere { section.with("everywhere", true) } else { section };
+    Made::Resource(Resource { section: times(p, section, ledger), storage, replicates: replicates || everywhere })
 }
 
 /// What a filesystem is on; `-L data` and `-U …` are options of mount.

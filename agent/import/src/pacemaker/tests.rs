@@ -105,14 +105,29 @@ fn places_and_wishes_are_told_apart() {
 }
 
 #[test]
-fn what_runs_on_all_nodes_is_asked_for_where_a_group_needs_it() {
-    let clone = format!("<clone id='proxies'>{}</clone>", primitive("proxy", "systemd:haproxy", &[]));
-    let constraint = "<rsc_colocation rsc='ip' with-rsc='proxies' score='INFINITY'/>";
-    let (groups, report) = groups(&cib(&format!("{}\n{clone}", address("ip", "192.0.2.1")), constraint));
-    let expected = "name = 'proxy'\nkind = 'check'\nscope = 'node'\non_failure = 'move'\n\
-                    command = ['/bin/systemctl', 'is-active', '--quiet', 'haproxy.service']";
-    assert_eq!(groups[0]["resource"][0], toml(expected));
-    assert!(report.contains("`systemctl enable --now haproxy.service` on each"), "{report}");
+fn a_clone_runs_everywhere_in_the_first_group_that_needs_it_or_in_its_own() {
+    let clone = |id: &str, agent: &str| format!("<clone id='{id}-clone'>{}</clone>", primitive(id, agent, &[]));
+    let resources = [
+        address("one", "192.0.2.1"),
+        address("two", "192.0.2.2"),
+        clone("proxy", "systemd:haproxy"),
+        clone("queue", "ocf:heartbeat:rabbitmq-cluster"),
+        clone("dlm", "ocf:pacemaker:controld"),
+    ];
+    let constraints = "<rsc_colocation rsc='one' with-rsc='proxy-clone' score='INFINITY'/>\n\
+                       <rsc_colocation rsc='two' with-rsc='proxy-clone' score='INFINITY'/>\n\
+                       <rsc_order first='queue-clone' then='two'/>";
+    let (groups, report) = groups(&cib(&resources.join("\n"), constraints));
+    let resources: Vec<_> = groups.as_array().expect("groups").iter().map(|group| &group["resource"][0]).collect();
+    let expected = [
+        "name = 'proxy'\nkind = 'systemd'\nunit = 'haproxy.service'\neverywhere = true",
+        "name = 'proxy'\nkind = 'check'\nscope = 'node'\non_failure = 'move'\n\
+         command = ['/bin/systemctl', 'is-active', '--quiet', 'haproxy.service']",
+        "name = 'queue'\nkind = 'ocf'\nagent = 'ocf:heartbeat:rabbitmq-cluster'\neverywhere = true",
+    ];
+    assert_eq!(resources, expected.map(toml).iter().collect::<Vec<_>>(), "{report}");
+    assert!(groups[1].get("after").is_none(), "a group would wait for wherever the clone's group is");
+    assert!(report.contains("controld runs on all machines"), "{report}");
 }
 
 #[test]
