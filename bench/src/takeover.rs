@@ -13,7 +13,7 @@ use baton_lab::{
     gates,
     lock::Exclusive,
     probe::Probe,
-    records,
+    realtime, records,
     scene::Scene,
     system,
     topology::{Spec, VIP4},
@@ -150,7 +150,8 @@ fn trial(scene: &mut Scene, fault: Fault, random: &mut SmallRng) -> Result<Sampl
     let limit = Watch::default().steady_limit;
     let before = scene.steady(limit)?;
     let epoch = scene.system.takeovers(&scene.lab)?;
-    let dense = Probe::start(&scene.lab.client()?.ns, VIP4.into(), DENSE_NS)?;
+    // It takes half a processor, so it gives way to the agents: when it is late, that counts against them.
+    let dense = Probe::with_priority(&scene.lab.client()?.ns, VIP4.into(), DENSE_NS, realtime::LOAD)?;
     wait::until(limit, "the dense probe to be answered", || Ok(dense.first_answer(0).is_some()))?;
     thread::sleep(scene.system.period().mul_f64(random.random_range(0.0..2.0)));
 
@@ -169,7 +170,8 @@ fn trial(scene: &mut Scene, fault: Fault, random: &mut SmallRng) -> Result<Sampl
     let stall_ns = found.as_ref().map_or(0, |line| scene.stall.worst(line.decided, line.end()));
     let limit_ns = system::stall_limit_ns(scene.system.as_ref());
     fault.repair(scene, before)?;
-    let line = found?;
+    // In a planned move the old owner answers until the new one does: no client waits for the first answer.
+    let line = if fault == Fault::Move { found?.without_clients() } else { found? };
     if line.since_decision(Span::Announced).is_none() {
         bail!("the record of the takeover lacks the announcement");
     }

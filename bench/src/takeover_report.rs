@@ -13,7 +13,7 @@ use crate::{
     timeline::{Span, Timeline},
 };
 
-/// What the issue of the main job asks for: the client's first answer with one VIP, a median.
+/// The targets: the client's first answer with one VIP, a median.
 const ANSWER_TARGET_NS: Nanos = 500_000;
 /// And all announcements with a thousand.
 const ANNOUNCED_TARGET_NS: Nanos = 20_000_000;

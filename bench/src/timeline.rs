@@ -81,6 +81,12 @@ impl Timeline {
         Some(Self { decided, reached })
     }
 
+    /// The same without the spans that end at a client's packet.
+    pub fn without_clients(mut self) -> Self {
+        self.reached.retain(|(span, _)| !matches!(span, Span::FirstPacket | Span::FirstAnswer));
+        self
+    }
+
     /// From the decision to `span`, in nanoseconds, if it was reached.
     pub fn since_decision(&self, span: Span) -> Option<Nanos> {
         self.reached.iter().find(|(s, _)| *s == span).map(|(_, at)| at.saturating_sub(self.decided))

@@ -4,10 +4,9 @@
 //! old owner of a planned move goes on serving those that it has.
 
 use std::{
-    collections::VecDeque,
     io,
     net::{IpAddr, SocketAddr, UdpSocket},
-    os::fd::AsRawFd,
+    os::fd::{AsRawFd, OwnedFd},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
@@ -19,7 +18,11 @@ use anyhow::Result;
 use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
+    buffer::spare_capacity,
+    event::{
+        Timespec,
+        epoll::{self, EventData, EventFlags},
+    },
     time::{ClockId, clock_gettime},
 };
 
@@ -93,6 +96,11 @@ pub struct Report {
 impl Probe {
     /// Starts to ask `vip` from within `ns`, once every `interval_ns`.
     pub fn start(ns: &NetNs, vip: IpAddr, interval_ns: Nanos) -> Result<Self> {
+        Self::with_priority(ns, vip, interval_ns, realtime::PROBE)
+    }
+
+    /// The same at a realtime priority of the caller's choice.
+    pub fn with_priority(ns: &NetNs, vip: IpAddr, interval_ns: Nanos, priority: i32) -> Result<Self> {
         // That a socket can be had is seen here rather than in the thread.
         ns.run(move || open(vip, 0).map(drop))??;
         let shared = Arc::new(Shared {
@@ -104,9 +112,10 @@ impl Probe {
         let inside = shared.clone();
         let target = SocketAddr::new(vip, PORT);
         let ns = ns.clone();
-        let thread = realtime::spawn("probe", realtime::PROBE, move || {
+        let thread = realtime::spawn("probe", priority, move || {
             ns.enter()?;
-            Ok(move || inside.run(target))
+            let answered = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+            Ok(move || inside.run(target, &answered))
         })?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -207,38 +216,33 @@ impl Shared {
         &self.slots[number as usize % REMEMBERED]
     }
 
-    fn run(&self, target: SocketAddr) {
+    /// Asks at each tick, and then collects the answers that have come. Nothing wakes it for an answer: the kernel has stamped that, and a
+    /// probe that runs before the agents must leave them the processors.
+    fn run(&self, target: SocketAddr, answered: &OwnedFd) {
         let mut due = clock::now();
         // Probes side by side begin at ports of their own.
         static BEGIN: AtomicU64 = AtomicU64::new(0);
         let begin = BEGIN.fetch_add(APART, Ordering::Relaxed) % PORTS.len() as u64;
         let mut ports = PORTS.cycle().skip(begin as usize);
-        let mut sockets: VecDeque<UdpSocket> = VecDeque::with_capacity(LISTENED);
-        while !self.stop.load(Ordering::Relaxed) {
+        let mut sockets: Vec<Option<UdpSocket>> = (0..LISTENED).map(|_| None).collect();
+        let mut ready = Vec::with_capacity(LISTENED);
+        for place in (0..LISTENED).cycle().take_while(|_| !self.stop.load(Ordering::Relaxed)) {
+            // A port that somebody else uses is passed over.
+            let fresh = ports.by_ref().take(64).find_map(|port| open(target.ip(), port).ok());
+            let data = EventData::new_u64(place as u64);
+            sockets[place] = fresh.filter(|fresh| epoll::add(answered, fresh, data, EventFlags::IN).is_ok());
+            realtime::sleep_until(due);
             let now = clock::now();
-            if now >= due {
-                // A port that somebody else uses is passed over.
-                let fresh = ports.by_ref().take(64).find_map(|port| open(target.ip(), port).ok());
-                if let Some(fresh) = fresh {
-                    self.send(&fresh, target, now);
-                    if sockets.len() == LISTENED {
-                        sockets.pop_front();
-                    }
-                    sockets.push_back(fresh);
-                }
-                // After a stall, go on from now: probes that were never sent are not lost ones.
-                due = (due + self.interval_ns).max(now);
+            if let Some(socket) = &sockets[place] {
+                self.send(socket, target, now);
             }
-            let left = due.saturating_sub(clock::now());
-            let timeout = Timespec { tv_sec: 0, tv_nsec: left.min(999_999_999) as i64 };
-            let mut fds: Vec<PollFd<'_>> = sockets.iter().map(|s| PollFd::new(s, PollFlags::IN)).collect();
-            // Interrupted or timed out alike: the loop looks at the clock again.
-            if poll(&mut fds, Some(&timeout)).is_ok_and(|ready| ready > 0) {
-                let ready = fds.iter().zip(&sockets).filter(|(fd, _)| !fd.revents().is_empty());
-                for (_, socket) in ready {
-                    while let Some((number, answer)) = receive(socket) {
-                        self.take(number, answer);
-                    }
+            // After a stall, go on from now: probes that were never sent are not lost ones.
+            due = (due + self.interval_ns).max(now);
+            // Interrupted: the next tick collects them.
+            epoll::wait(answered, spare_capacity(&mut ready), Some(&Timespec::default())).ok();
+            for socket in ready.drain(..).filter_map(|event| sockets[event.data.u64() as usize].as_ref()) {
+                while let Some((number, answer)) = receive(socket) {
+                    self.take(number, answer);
                 }
             }
         }
