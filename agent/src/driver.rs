@@ -24,7 +24,6 @@ use baton_cluster::{
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
 };
 use baton_host::clock;
-use baton_netlink::watch::Event;
 use baton_resources::{ResourceEvent, What};
 use baton_telemetry::{
     mark::Mark,
@@ -268,7 +267,7 @@ impl Driver {
                 }
                 let mine =
                     |group: &GroupId| self.core.state().groups.get(group).is_some_and(|g| g.owner == Some(self.me));
-                if !matches!(&event, Event::Address(found) if !self.gate.network.is_news(found, mine)) {
+                if self.gate.network.is_news(&event, mine) {
                     self.executor.send(Job::Network(Arc::new(event)));
                 }
             }

@@ -151,13 +151,21 @@ impl Network {
         self.present.range((index, ip, 0)..=(index, ip, u8::MAX)).next().is_some()
     }
 
-    /// Whether an address that has appeared is news to the resources: one on a front, but for a VIP that the agent itself has just added,
-    /// because its group is `served` here. A thousand of them would flood the resources.
-    pub fn is_news(&self, found: &Present, served: impl Fn(&GroupId) -> bool) -> bool {
-        let link = self.links.get(&found.index);
-        let on_front = link.is_some_and(|link| self.fronts.keys().any(|device| link.goes_by(device)));
-        let whole = !found.unusable && found.prefix == host_prefix(found.ip);
-        on_front && !(whole && self.vips.get(&found.ip).is_some_and(served))
+    /// Whether a change is news to the resources. Of addresses only those on a front are, and not a VIP that the agent itself has added or
+    /// removed, as its group is `served` here or not: a thousand of them would flood the resources.
+    pub fn is_news(&self, event: &Event, served: impl Fn(&GroupId) -> bool) -> bool {
+        let on_front = |address: &Present| {
+            let link = self.links.get(&address.index);
+            link.is_some_and(|link| self.fronts.keys().any(|device| link.goes_by(device)))
+        };
+        match event {
+            Event::Address(found) => {
+                let whole = !found.unusable && found.prefix == host_prefix(found.ip);
+                on_front(found) && !(whole && self.vips.get(&found.ip).is_some_and(served))
+            }
+            Event::AddressGone(gone) => on_front(gone) && self.vips.get(&gone.ip).is_none_or(served),
+            Event::Link { .. } | Event::LinkGone(_) | Event::PathGone | Event::Resynced => true,
+        }
     }
 }
 

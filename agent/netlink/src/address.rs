@@ -16,6 +16,7 @@
 //! Addresses are removed in the reverse order: with `promote_secondaries` the kernel walks the rest of a network's addresses for each
 //! one that goes before them, which takes 15 s for 2,000.
 
+mod blocks;
 mod set;
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};

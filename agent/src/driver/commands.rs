@@ -54,14 +54,15 @@ impl Driver {
             Command::Start { group, epoch, cause } => {
                 let state = self.core.state().groups.get(&group);
                 let reason = state.map(|g| g.reason).unwrap_or_default();
-                info!(%group, epoch, "starting, because {}", cause_sentence(cause, reason));
                 if state.is_some_and(|g| g.drain.is_some()) {
                     self.await_flows(&group, epoch);
                 }
-                self.moves.drains.end(group.clone());
                 let by_move = self.by_move(&group);
                 let stage = Stage::Running { epoch, by_move };
                 self.order(&group, |wanted| wanted.order(stage));
+                // Clients wait for the start, and not for these.
+                self.moves.drains.end(group.clone());
+                info!(%group, epoch, "starting, because {}", cause_sentence(cause, reason));
             }
             Command::Stop { group, epoch } => {
                 info!(%group, epoch, "stopping");

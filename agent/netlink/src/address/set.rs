@@ -5,7 +5,7 @@ use std::ops::Range;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use rustix::io::Errno;
 
-use super::{Address, RTM_DELADDR, RTM_NEWADDR};
+use super::{Address, RTM_DELADDR, RTM_NEWADDR, blocks::blocks};
 use crate::{
     batch::Batch,
     error::NetlinkError,
@@ -41,10 +41,9 @@ pub struct AddressSet {
     refuse: Batch,
     /// Where the routes of address i begin in `accept` and `refuse`; one more entry than addresses.
     route_starts: Vec<usize>,
-    /// The local routes of the IPv4 addresses, and where that of address i begins.
+    /// The local routes of the IPv4 addresses, one for each block of them.
     early: Batch,
     not_early: Batch,
-    early_starts: Vec<usize>,
 }
 
 impl AddressSet {
@@ -61,18 +60,11 @@ impl AddressSet {
             route_starts: Vec::with_capacity(addresses.len() + 1),
             early: Batch::new(),
             not_early: Batch::new(),
-            early_starts: Vec::with_capacity(addresses.len() + 1),
             addresses,
         };
         for (tag, address) in set.addresses.iter().enumerate() {
             address.validate()?;
             set.route_starts.push(set.accept.len());
-            set.early_starts.push(set.early.len());
-            if address.ip.is_ipv4() {
-                let message = Route::local(address.ip, address.index).message();
-                set.early.push(route::RTM_NEWROUTE, NLM_F_CREATE, &message, tag);
-                set.not_early.push(route::RTM_DELROUTE, 0, &message, tag);
-            }
             let message = address.message();
             set.add.push(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, &message, tag);
             if let Some(route) = address.local_route() {
@@ -84,7 +76,11 @@ impl AddressSet {
             }
         }
         set.route_starts.push(set.accept.len());
-        set.early_starts.push(set.early.len());
+        for block in blocks(&set.addresses) {
+            let message = Route { prefix: block.prefix, ..Route::local(block.first.into(), block.index) }.message();
+            set.early.push(route::RTM_NEWROUTE, NLM_F_CREATE, &message, block.position);
+            set.not_early.push(route::RTM_DELROUTE, 0, &message, block.position);
+        }
         for (tag, address) in set.addresses.iter().enumerate().rev() {
             set.delete.push(RTM_DELADDR, 0, &address.message(), tag);
         }
@@ -150,11 +146,7 @@ impl AddressSet {
     /// As [`Self::add`].
     pub fn end_early(&mut self, socket: &mut RequestSocket) -> Result<Outcome, NetlinkError> {
         let all = 0..self.early.len();
-        self.end_early_range(socket, all)
-    }
-
-    fn end_early_range(&mut self, socket: &mut RequestSocket, routes: Range<usize>) -> Result<Outcome, NetlinkError> {
-        run(socket, &mut self.not_early, routes, &self.addresses, "refuse packets to", is_gone)
+        run(socket, &mut self.not_early, all, &self.addresses, "refuse packets to", is_gone)
     }
 
     /// Remove all addresses. One that is not there, or whose device is gone, counts as success.
@@ -172,8 +164,10 @@ impl AddressSet {
     pub fn delete_range(&mut self, socket: &mut RequestSocket, range: Range<usize>) -> Result<Outcome, NetlinkError> {
         let routes = requests(&self.route_starts, &range);
         let mut outcome = run(socket, &mut self.refuse, routes, &self.addresses, "refuse packets to", is_gone)?;
-        // An agent that ended while many were added has left those of IPv4.
-        outcome.merge(self.end_early_range(socket, requests(&self.early_starts, &range))?);
+        if range.start == 0 && !range.is_empty() {
+            // An agent that ended while many were added has left those of IPv4.
+            outcome.merge(self.end_early(socket)?);
+        }
         outcome.unchanged = 0;
         let count = self.addresses.len();
         let reversed = count.saturating_sub(range.end)..count.saturating_sub(range.start);

@@ -3,15 +3,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    ops::Range,
     sync::Arc,
 };
 
 use rustix::io::Errno;
 use tracing::warn;
 
-use super::{Tally, VipSpec};
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use super::{
+    Tally, VipSpec,
+    turns::{INLINE_IPV4_MAX, INLINE_IPV6_MAX, Progress, Rest},
+};
+use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_netlink::{
     NetlinkError, RequestSocket,
@@ -20,17 +22,6 @@ use baton_netlink::{
     link::{self, Link},
     membership::Membership,
 };
-
-/// IPv6 addresses of a device that are added within the call; more are added in turns. At most about 3 ms.
-pub const INLINE_IPV6_MAX: usize = 64;
-/// IPv4 addresses of a device that are added within the call; of more, packets are accepted first, and all are announced. At most 4 ms.
-pub const INLINE_IPV4_MAX: usize = 256;
-/// How long a turn may take before other tasks of the thread get theirs.
-const TURN: Nanos = 2 * MILLISECOND;
-/// Addresses of one system call within a turn.
-const PIECE: usize = 4;
-/// The same of IPv4 addresses, which are quick to add.
-const PIECE_IPV4: usize = 64;
 
 /// The addresses on one device, IPv4 first.
 #[derive(Debug)]
@@ -56,13 +47,6 @@ pub(super) struct Ready {
     pub(super) announcer: Announcer,
     /// Held for its effect: the kernel leaves the groups when the sockets close.
     _membership: Membership,
-}
-
-/// Addresses that still have to come or go.
-#[derive(Debug)]
-enum Rest {
-    Add(Range<usize>),
-    Delete(Range<usize>),
 }
 
 /// When the last address was added and the last announcement sent; 0 if none was.
@@ -150,39 +134,51 @@ impl Front {
         self.rest.is_some()
     }
 
-    /// Accept packets to all addresses and announce them; addresses that are slow to add are left to turns.
-    pub(super) fn bring_up(&mut self, requests: &mut RequestSocket, stamps: &mut Stamps, tally: &mut Tally) {
+    /// Accept packets to all addresses and announce them; addresses that are slow to add are left to turns. `accepted`: packets to
+    /// them are accepted already, on loopback.
+    pub(super) fn bring_up(
+        &mut self,
+        accepted: bool,
+        requests: &mut RequestSocket,
+        stamps: &mut Stamps,
+        tally: &mut Tally,
+    ) {
         if self.ready.is_none()
             && let Err(error) = self.prepare(requests)
         {
             return tally.fail(error);
         }
         let mut first = Tally::default();
-        self.add_and_announce(requests, stamps, &mut first);
+        self.add_and_announce(accepted, requests, stamps, &mut first);
         if !first.failures.iter().any(|failure| failure.errno() == Some(Errno::NODEV)) {
             return tally.merge(first);
         }
         // The device was made again and its event is still on the way: once more with the new index.
         match self.prepare(requests) {
-            Ok(()) => self.add_and_announce(requests, stamps, tally),
+            Ok(()) => self.add_and_announce(accepted, requests, stamps, tally),
             Err(error) => tally.fail(error),
         }
     }
 
-    fn add_and_announce(&mut self, requests: &mut RequestSocket, stamps: &mut Stamps, tally: &mut Tally) {
+    fn add_and_announce(
+        &mut self,
+        accepted: bool,
+        requests: &mut RequestSocket,
+        stamps: &mut Stamps,
+        tally: &mut Tally,
+    ) {
         let (inline, v4) = (self.inline(), self.v4());
         let Some(ready) = &mut self.ready else { return };
         let count = ready.set.addresses().len();
         let added = ready.set.add_range(requests, 0..inline);
         let found_some = added.as_ref().is_ok_and(|outcome| outcome.unchanged > 0);
         tally.take(added);
-        self.rest = None;
-        if inline < count {
+        self.rest = (inline < count).then_some(Rest::Add(inline..count));
+        if inline < count && !accepted {
             if inline < v4 {
                 tally.take(ready.set.accept_early(requests));
             }
             tally.take(ready.set.accept(requests));
-            self.rest = Some(Rest::Add(inline..count));
         }
         stamps.added = clock::now();
         // Never before packets are accepted: a client that learns too early sends its SYN into nothing and waits 1 s.
@@ -193,9 +189,9 @@ impl Front {
         }
     }
 
-    /// Remove all addresses; those that are slow to remove are left to turns.
-    pub(super) fn take_down(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        let inline = self.removed_inline();
+    /// Remove all addresses; those that are slow to remove are left to turns, and with `later` all of them.
+    pub(super) fn take_down(&mut self, later: bool, requests: &mut RequestSocket, tally: &mut Tally) {
+        let inline = if later { 0 } else { self.inline() };
         self.rest = None;
         if self.ready.is_none() {
             match self.prepare(requests) {
@@ -241,40 +237,15 @@ impl Front {
         }
     }
 
-    /// Go on with what was left, for about [`TURN`].
+    /// Go on for one turn with what was left.
     pub(super) fn turn(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        let (end, v4) = (clock::now().saturating_add(TURN), self.v4());
-        while let Some(rest) = self.rest.take() {
-            let Some(ready) = &mut self.ready else { return };
-            let (Rest::Add(range) | Rest::Delete(range)) = &rest;
-            let size = if range.start < v4 { PIECE_IPV4 } else { PIECE };
-            let piece = range.start..range.end.min(range.start + size);
-            let left = piece.end..range.end;
-            let result = match rest {
-                Rest::Add(_) => ready.set.add_range(requests, piece),
-                Rest::Delete(_) => ready.set.delete_range(requests, piece),
-            };
-            let broken = result.is_err();
-            tally.take(result);
-            match rest {
-                // The rest would only fail alike; the next start or stop begins anew.
-                _ if broken => return,
-                Rest::Add(_) if left.is_empty() => {
-                    if v4 > INLINE_IPV4_MAX {
-                        tally.take(ready.set.end_early(requests));
-                    }
-                    return;
-                }
-                Rest::Delete(_) if left.is_empty() => {
-                    self.sweep(requests, tally);
-                    return;
-                }
-                Rest::Add(_) => self.rest = Some(Rest::Add(left)),
-                Rest::Delete(_) => self.rest = Some(Rest::Delete(left)),
-            }
-            if clock::now() >= end {
-                return;
-            }
+        let v4 = self.v4();
+        let (Some(rest), Some(ready)) = (self.rest.take(), &mut self.ready) else { return };
+        match rest.turn(&mut ready.set, requests, tally) {
+            Progress::Left(rest) => self.rest = Some(rest),
+            Progress::Added if v4 > INLINE_IPV4_MAX => tally.take(ready.set.end_early(requests)),
+            Progress::Deleted => drop(self.sweep(requests, tally)),
+            Progress::Added | Progress::Broken => {}
         }
     }
 
@@ -348,13 +319,7 @@ impl Front {
         self.specs.iter().take_while(|spec| spec.ip.is_ipv4()).count()
     }
 
-    /// How many addresses, from the first, go within the call.
-    fn removed_inline(&self) -> usize {
-        let v4 = self.v4();
-        if self.specs.len() - v4 > INLINE_IPV6_MAX { v4 } else { self.specs.len() }
-    }
-
-    /// How many addresses, from the first, come within the call.
+    /// How many addresses, from the first, come or go within the call.
     fn inline(&self) -> usize {
         let v4 = self.v4();
         match self.specs.len() - v4 {

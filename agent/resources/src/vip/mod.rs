@@ -1,8 +1,8 @@
 //! The `vip` kind: all virtual addresses of a group as one unit, IPv4 and IPv6, on any number of devices.
 //!
 //! Everything is prepared when the agent starts: requests encoded, frames built, sockets open, multicast groups joined.
-//! `start` is then a few system calls, and is done when it returns. Only where a device carries more IPv6 addresses than
-//! [`INLINE_IPV6_MAX`], which the kernel adds slowly (see [`address`]), does a future go on with them in short turns, after
+//! `start` is then a few system calls, and is done when it returns. Only where a device carries more addresses than
+//! [`INLINE_IPV4_MAX`] or [`INLINE_IPV6_MAX`], which the kernel adds slowly (see [`address`]), does a future go on with them in short turns, after
 //! packets are accepted and all addresses are announced.
 //!
 //! On the device each has the prefix length /32 or /128, whatever the configuration says of its network. With a shorter one the VIP could be
@@ -14,6 +14,7 @@ mod front;
 mod loopback;
 mod network;
 mod routes;
+mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,11 +25,11 @@ use std::{
 
 pub use check::{check_here, taken};
 use front::{Front, Stamps, is_misfit};
-pub use front::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
 use loopback::Loopback;
 pub use routes::PathSpecs;
 use routes::Paths;
 use rustix::io::Errno;
+pub use turns::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
 
 use super::{Context, Health, Milestone, Operation, Resource, ResourceError, Timeouts, Work};
 use baton_netlink::{
@@ -155,7 +156,7 @@ impl Vip {
         let mut stamps = Stamps::default();
         self.place_paths(&mut tally);
         for front in &mut self.fronts {
-            front.bring_up(&mut self.requests, &mut stamps, &mut tally);
+            front.bring_up(self.loopback.has_all(), &mut self.requests, &mut stamps, &mut tally);
         }
         self.milestones[0].at = stamps.added;
         self.milestones[1].at = stamps.announced;
@@ -177,7 +178,7 @@ impl Vip {
         let mut tally = Tally::default();
         self.paths.remove(&mut self.requests, &mut tally);
         for front in &mut self.fronts {
-            front.take_down(&mut self.requests, &mut tally);
+            front.take_down(false, &mut self.requests, &mut tally);
         }
         self.loopback.remove(&mut self.requests, &mut tally);
         self.at_rest = true;
@@ -199,7 +200,7 @@ impl Vip {
         self.loopback.add(&mut self.requests, &mut tally);
         self.paths.beside(&mut self.requests, &mut tally);
         for front in &mut self.fronts {
-            front.take_down(&mut self.requests, &mut tally);
+            front.take_down(self.loopback.unfinished(), &mut self.requests, &mut tally);
         }
         self.at_rest = true;
         tally.into_result(&self.name, Operation::Drain)
@@ -207,7 +208,7 @@ impl Vip {
 
     /// The work of what was done already, and of what is left for turns.
     fn work(&mut self, done: Result<(), ResourceError>, operation: Operation) -> Work<'_, ()> {
-        if self.fronts.iter().any(Front::unfinished) {
+        if self.unfinished() {
             Work::pending(async move {
                 let rest = self.finish(operation).await;
                 done.and(rest)
@@ -220,13 +221,22 @@ impl Vip {
     /// Go on in turns until nothing is left. Bounded by the number of addresses; the caller bounds the time.
     async fn finish(&mut self, operation: Operation) -> Result<(), ResourceError> {
         let mut tally = Tally::default();
-        while self.fronts.iter().any(Front::unfinished) {
+        while self.unfinished() {
             tokio::task::yield_now().await;
+            // In a drain no address leaves a front before loopback has it.
+            if self.loopback.unfinished() {
+                self.loopback.turn(&mut self.requests, &mut tally);
+                continue;
+            }
             for front in &mut self.fronts {
                 front.turn(&mut self.requests, &mut tally);
             }
         }
         tally.into_result(&self.name, operation)
+    }
+
+    fn unfinished(&self) -> bool {
+        self.loopback.unfinished() || self.fronts.iter().any(Front::unfinished)
     }
 
     fn health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
@@ -332,7 +342,8 @@ impl Resource for Vip {
     }
 
     fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::Done(self.receive_now())
+        let done = self.receive_now();
+        self.work(done, Operation::Receive)
     }
 
     fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
@@ -356,7 +367,7 @@ impl Resource for Vip {
         );
         let repaired = self.start_now(Operation::Monitor);
         // What the repair could not do says more than what is missing.
-        if self.fronts.iter().any(Front::unfinished) {
+        if self.unfinished() {
             return Work::pending(async move {
                 let rest = self.finish(Operation::Monitor).await;
                 repaired.and(rest).and_then(|()| self.health(Operation::Monitor))

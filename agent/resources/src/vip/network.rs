@@ -100,6 +100,7 @@ impl Vip {
             Repair::Behind => {
                 // On loopback the addresses are accepted meanwhile.
                 self.loopback.add(requests, tally);
+                self.loopback.finish(requests, tally);
                 front.step_behind(requests, tally);
                 self.loopback.remove(requests, tally);
                 return true;
@@ -114,7 +115,7 @@ impl Vip {
                 front.renew_misfits(requests, tally);
                 front.put_back(position, requests, tally);
             }
-            Repair::All => front.bring_up(requests, &mut Stamps::default(), tally),
+            Repair::All => front.bring_up(false, requests, &mut Stamps::default(), tally),
         }
         self.repairs += 1;
         true

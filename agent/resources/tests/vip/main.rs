@@ -5,6 +5,7 @@
 #[allow(dead_code, reason = "these tests use a part")]
 #[path = "../../../netlink/tests/netlink/lab.rs"]
 mod lab;
+mod many;
 mod measure;
 mod others;
 mod vip;

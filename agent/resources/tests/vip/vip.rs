@@ -12,7 +12,7 @@ use baton_netlink::{
 };
 use baton_resources::{
     Context, Health, Operation, Resource, ResourceError, Work,
-    vip::{INLINE_IPV4_MAX, INLINE_IPV6_MAX, PathSpecs, Vip, VipSpec},
+    vip::{INLINE_IPV6_MAX, PathSpecs, Vip, VipSpec},
 };
 
 use crate::lab;
@@ -242,35 +242,6 @@ fn many_ipv6_addresses_are_accepted_at_once_and_follow_in_turns() {
         let health = runtime.block_on(vip.monitor().within(lab::PATIENCE, "web-vip", Operation::Monitor));
         assert_eq!(health, Ok(Health::Running));
         assert_eq!(present(), all);
-    });
-}
-
-#[test]
-fn many_ipv4_addresses_are_accepted_at_once_and_follow_in_turns() {
-    lab::run(|_| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let count = u16::try_from(INLINE_IPV4_MAX).unwrap() + 100;
-        let address = |n: u16| -> IpAddr { [198, 18, n.to_be_bytes()[0], n.to_be_bytes()[1]].into() };
-        let specs: Vec<VipSpec> = (0..count).map(|n| VipSpec::host(address(n), "front")).collect();
-        let there = || lab::ip("-4 -o address show dev front").matches(" 198.18.").count();
-        let early = || lab::ip("route show table local proto static").matches("198.18.").count();
-        let mut vip = Vip::new("web-vip", specs).unwrap();
-        let context = context();
-        {
-            let Work::Pending(rest) = vip.start(&context) else { panic!("all done in one call") };
-            assert_eq!((early(), there()), (usize::from(count), 0));
-            runtime.block_on(rest).unwrap();
-        }
-        assert_eq!((early(), there()), (0, usize::from(count)));
-        assert_eq!(done(vip.monitor()), Ok(Health::Running));
-        done(vip.stop(&context)).unwrap();
-        assert_eq!((early(), there()), (0, 0));
-
-        // An agent that ended in between has left routes alone, and the next one takes them away.
-        drop(vip.start(&context));
-        assert_eq!(early(), usize::from(count));
-        done(vip.stop(&context)).unwrap();
-        assert_eq!((early(), there()), (0, 0));
     });
 }
 
