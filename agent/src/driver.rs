@@ -206,7 +206,9 @@ impl Driver {
             self.observed.reachability.deadline(),
             self.waiting.run_queries.deadline(),
         ];
-        let due = self.core.next_deadline().into_iter().chain(waits.into_iter().flatten());
+        let steady = self.backplane.pulse.is_steady();
+        let core = if steady { self.core.next_deadline_while_beats_come() } else { self.core.next_deadline() };
+        let due = core.into_iter().chain(waits.into_iter().flatten());
         due.fold(token.min(stop), Nanos::min)
     }
 

@@ -2,11 +2,13 @@
 //! what the heartbeats show has changed. It allocates nothing and takes no lock after its start.
 
 mod clock_gain;
+mod expiry;
+mod socket;
 
 use std::{
     io,
     net::{SocketAddr, UdpSocket},
-    os::fd::{AsRawFd, BorrowedFd, OwnedFd},
+    os::fd::{BorrowedFd, OwnedFd},
     sync::{
         Arc,
         atomic::{
@@ -30,6 +32,7 @@ use baton_host::realtime;
 use baton_kernel::{BeatFields, PeerView, Tables};
 
 use self::clock_gain::SmallestLead;
+pub use self::socket::bind;
 
 /// What the core tells the pulse, and the pulse the core. All fields are single words: no lock, no tearing that matters.
 #[derive(Debug, Default)]
@@ -77,6 +80,8 @@ pub struct PulseShared {
     pub sequence: AtomicU64,
     /// Whether the machine has slept since the agent started: a lease that it alone keeps is over for good then.
     pub slept: AtomicBool,
+    /// No hold and no lease can end before the pulse looks again; it wakes the core when that changes.
+    steady: AtomicBool,
     stop: AtomicBool,
 }
 
@@ -85,6 +90,11 @@ impl PulseShared {
     pub fn is_silent(&self, voter: VoterId) -> bool {
         // In a beat a voter's bit is its number less one.
         self.silent.load(Relaxed) & u32::from(voter.bit() >> 1) != 0
+    }
+
+    /// Whether the pulse will wake the core before a hold or the own lease ends, so that the core needs no timer for them.
+    pub fn is_steady(&self) -> bool {
+        self.steady.load(Acquire)
     }
 
     /// Whether a voter's beats arrive on a link.
@@ -172,52 +182,6 @@ pub enum PulseError {
     /// Realtime priority.
     #[error(transparent)]
     Realtime(#[from] realtime::RealtimeError),
-}
-
-/// Opens the heartbeat socket of one link: no UDP checksum (the programs rewrite the payload), highest ordinary priority, CS6.
-///
-/// The address need not be on the machine yet (IP_FREEBIND): a backplane that comes up later is used then.
-pub fn bind(address: SocketAddr) -> Result<UdpSocket, PulseError> {
-    let open = || -> io::Result<UdpSocket> {
-        use socket2::{Domain, Protocol, Socket, Type};
-        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-        let on: libc::c_int = 1;
-        match address {
-            SocketAddr::V4(_) => {
-                socket.set_freebind_v4(true)?;
-                socket.set_tos_v4(0xc0)?;
-                set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, on)?;
-            }
-            SocketAddr::V6(_) => {
-                socket.set_only_v6(true)?;
-                socket.set_freebind_v6(true)?;
-                // UDP_NO_CHECK6_TX and UDP_NO_CHECK6_RX (linux/udp.h).
-                set_option(&socket, libc::IPPROTO_UDP, 101, on)?;
-                set_option(&socket, libc::IPPROTO_UDP, 102, on)?;
-            }
-        }
-        socket.set_priority(wire::PRIORITY)?;
-        // An agent that restarts and its keeper beat from the same port, one after the other.
-        socket.set_reuse_port(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&address.into())?;
-        Ok(socket.into())
-    };
-    open().map_err(|source| PulseError::Bind { address, source })
-}
-
-fn set_option(socket: &impl AsRawFd, level: libc::c_int, name: libc::c_int, value: libc::c_int) -> io::Result<()> {
-    // SAFETY: the value outlives the call and its size is given.
-    let answer = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            name,
-            (&raw const value).cast(),
-            size_of::<libc::c_int>() as libc::socklen_t,
-        )
-    };
-    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// The running pulse; it stops when dropped.
@@ -339,7 +303,7 @@ impl Loop {
                 self.renew_alone();
                 self.beat(now);
             }
-            self.look(now);
+            self.look(now, interval);
             // A missed instant is not made up for: the next one is a whole interval after the last that was due, or after now.
             due = if now.saturating_sub(due) > interval { now + interval } else { due + interval };
             if arm(timer, due).is_err() || wait(timer).is_err() {
@@ -388,9 +352,11 @@ impl Loop {
         self.shared.refusal.store(refusal.unsigned_abs(), Relaxed);
     }
 
-    /// Wakes the core when a peer's beats, or the own lease, say something new. Silence needs no waking: the core has a timer.
-    fn look(&mut self, now: Nanos) {
+    /// Wakes the core when a peer's beats, or the own lease, say something new, and when silence is about to count: then the core sets its
+    /// timer for the very instant.
+    fn look(&mut self, now: Nanos, interval: Nanos) {
         let mut changed = false;
+        let mut last_answer = Nanos::MAX;
         // A link is dead when nothing came for a hold; what a stall of this machine held up does not count.
         let patience = self.config.hold;
         let punctual = self.shared.punctual_since.load(Relaxed);
@@ -403,7 +369,9 @@ impl Loop {
             if let Some(word) = self.shared.links.get(usize::from(peer.0)) {
                 word.store(links, Relaxed);
             }
-            let word = condition(&self.tables.peer_view(*peer)) ^ u64::from(links);
+            let view = self.tables.peer_view(*peer);
+            last_answer = last_answer.min(view.last_acknowledged).min(view.last_seen);
+            let word = condition(&view) ^ u64::from(links);
             if let Some(seen) = self.seen.get_mut(peer.0 as usize)
                 && *seen != word
             {
@@ -411,7 +379,11 @@ impl Loop {
                 changed = true;
             }
         }
-        let holds = self.tables.lease_end() > now;
+        let lease_end = self.tables.lease_end();
+        let steady =
+            !expiry::is_near(now, interval, [last_answer.saturating_add(self.config.hold), lease_end].into_iter());
+        changed |= self.shared.steady.swap(steady, Release) && !steady;
+        let holds = lease_end > now;
         if holds != self.held_lease {
             if !holds {
                 self.shared.lapses.fetch_add(1, Relaxed);

@@ -78,6 +78,7 @@ pub struct Core {
     halted: bool,
     now: Nanos,
     wake: Option<Nanos>,
+    expiry: Option<Nanos>,
 }
 
 impl Core {
@@ -111,6 +112,7 @@ impl Core {
             halted: false,
             now,
             wake: Some(now),
+            expiry: None,
         }
     }
 
@@ -214,6 +216,11 @@ impl Core {
 
     /// When to step next at the latest, on the clock of the last `now`; `None` if nothing is awaited but events.
     pub fn next_deadline(&self) -> Option<Nanos> {
+        self.wake.into_iter().chain(self.expiry).min()
+    }
+
+    /// The same without the ends of holds and of the own lease: for a shell that steps the core anyway before one of these comes.
+    pub fn next_deadline_while_beats_come(&self) -> Option<Nanos> {
         self.wake
     }
 
@@ -237,7 +244,7 @@ impl Core {
         self.detector.observe(now, view, &self.state, &self.reports, hold_ns);
         let mut commands = std::mem::take(&mut self.outbox);
         if let Some(why) = self.situation(now).contradiction() {
-            self.wake = None;
+            (self.wake, self.expiry) = (None, None);
             if !std::mem::replace(&mut self.halted, true) {
                 commands.extend(self.transitions.close_all());
                 commands.push(Command::Halt(why));
@@ -264,7 +271,7 @@ impl Core {
         self.pairing.step(&situation, here, &mut out);
         let own_promises = self.promises.step(&situation, &mut out);
         for peer in situation.others().filter(|v| !situation.silent(*v)) {
-            out.wake_at(situation.silent_at(peer));
+            out.wake_at_expiry(situation.silent_at(peer));
         }
         self.asking.step(&situation, |id, epoch| self.transitions.may_use(id, epoch), &mut out);
         self.notices.step(&situation, &self.transitions, &mut out);
@@ -292,7 +299,7 @@ impl Core {
         let busy = (self.rounds.any() || moving) && !outside;
         self.handover.step(&situation, busy, leaving || outside, &mut out);
         self.election.step(&situation, leaving, self.handover.waits_until(&situation), &mut out);
-        self.wake = out.wake;
+        (self.wake, self.expiry) = (out.wake, out.expiry);
         let mut commands = self.leader_duties.complete_all(&situation, out.commands);
         commands.retain(|c| !matches!(c, Command::Propose(entry) if !pairs::may_propose(&situation, entry)));
         commands

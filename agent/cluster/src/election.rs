@@ -163,7 +163,8 @@ fn lost(situation: &Situation<'_>, leader: VoterId, out: &mut Out<'_>) -> bool {
         situation.now >= at
     };
     let unheard_at = situation.unheard_at(leader);
-    if due(unheard_at, out) {
+    out.wake_at_expiry(unheard_at);
+    if situation.now >= unheard_at {
         // Where only this machine's link to the leader is broken, standing would only disturb the others.
         return 1 + situation
             .others()

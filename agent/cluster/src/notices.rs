@@ -29,7 +29,7 @@ impl Notices {
         let lapsed = situation.view.lease_end <= situation.now;
         let serves = running.running().next().is_some();
         if serves {
-            out.wake_at(situation.view.lease_end);
+            out.wake_at_expiry(situation.view.lease_end);
             if lapsed && !self.lapsed {
                 out.record(Fact::LeaseLapsed);
             }

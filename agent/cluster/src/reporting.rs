@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     command::Command,
-    ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
+    ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
     message::{Message, Report},
     promises::Promises,
     protocol::Protocol,
@@ -16,12 +16,17 @@ use super::{
 /// Between two reports that say nothing new: for voters that were not connected when there was news. What is lost on a connection is sent
 /// again by the connection itself.
 const AGAIN: Nanos = 100 * MILLISECOND;
+/// For so long after anything has happened; from then on an idle cluster repeats at this pace.
+const AGAIN_WHEN_IDLE: Nanos = 1_000 * MILLISECOND;
 
 /// When and as what the own report was last sent.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
     due: Nanos,
     sequence: u64,
+    /// The last entry applied and the sum of the peers' incarnations, and when either changed or there was news.
+    latest: (Index, Incarnation),
+    latest_at: Nanos,
 }
 
 impl Reporter {
@@ -31,9 +36,16 @@ impl Reporter {
         let report = Report { sequence: self.sequence, ..report };
         // An entry that was applied is no news: the beats carry indices.
         let news = known.is_none_or(|k| Report { applied: report.applied, ..k.clone() } != report);
+        // A peer that has started anew knows no report.
+        let starts = situation.view.peers.values().fold(0, |sum: Incarnation, peer| sum.wrapping_add(peer.incarnation));
+        if std::mem::replace(&mut self.latest, (report.applied, starts)) != self.latest || news {
+            self.latest_at = situation.now;
+            self.due = self.due.min(situation.now + AGAIN);
+        }
         let report = if news || situation.now >= self.due {
             self.sequence += 1;
-            self.due = situation.now + AGAIN;
+            let is_idle = situation.now >= self.latest_at + AGAIN_WHEN_IDLE;
+            self.due = situation.now + if is_idle { AGAIN_WHEN_IDLE } else { AGAIN };
             let report = Report { sequence: self.sequence, ..report };
             for to in situation.others() {
                 out.push(Command::Send { to, message: Message::Report(report.clone()) });

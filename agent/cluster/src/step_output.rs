@@ -136,6 +136,8 @@ pub(super) struct Out<'a> {
     pub(super) now: Nanos,
     pub(super) commands: Vec<Command>,
     pub(super) wake: Option<Nanos>,
+    /// The nearest of the instants that each acknowledged beat puts off.
+    pub(super) expiry: Option<Nanos>,
     proposals: &'a mut Proposals,
     has_leader: bool,
 }
@@ -143,7 +145,7 @@ pub(super) struct Out<'a> {
 impl<'a> Out<'a> {
     pub(super) fn new(now: Nanos, commands: Vec<Command>, proposals: &'a mut Proposals, has_leader: bool) -> Self {
         proposals.expire(now);
-        Self { now, commands, wake: None, proposals, has_leader }
+        Self { now, commands, wake: None, expiry: None, proposals, has_leader }
     }
 
     pub(super) fn push(&mut self, command: Command) {
@@ -158,6 +160,13 @@ impl<'a> Out<'a> {
     pub(super) fn wake_at(&mut self, at: Nanos) {
         if at > self.now {
             self.wake = Some(self.wake.map_or(at, |w| w.min(at)));
+        }
+    }
+
+    /// The same for the end of a hold or of the own lease, which comes only if beats stay away.
+    pub(super) fn wake_at_expiry(&mut self, at: Nanos) {
+        if at > self.now {
+            self.expiry = Some(self.expiry.map_or(at, |expiry| expiry.min(at)));
         }
     }
 

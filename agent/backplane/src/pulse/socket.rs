@@ -1,0 +1,57 @@
+//! The sockets that heartbeats leave by.
+
+use std::{
+    io,
+    net::{SocketAddr, UdpSocket},
+    os::fd::AsRawFd,
+};
+
+use baton_ebpf::wire;
+
+use super::PulseError;
+
+/// Opens the heartbeat socket of one link: no UDP checksum (the programs rewrite the payload), highest ordinary priority, CS6.
+///
+/// The address need not be on the machine yet (IP_FREEBIND): a backplane that comes up later is used then.
+pub fn bind(address: SocketAddr) -> Result<UdpSocket, PulseError> {
+    let open = || -> io::Result<UdpSocket> {
+        use socket2::{Domain, Protocol, Socket, Type};
+        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+        let on: libc::c_int = 1;
+        match address {
+            SocketAddr::V4(_) => {
+                socket.set_freebind_v4(true)?;
+                socket.set_tos_v4(0xc0)?;
+                set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, on)?;
+            }
+            SocketAddr::V6(_) => {
+                socket.set_only_v6(true)?;
+                socket.set_freebind_v6(true)?;
+                // UDP_NO_CHECK6_TX and UDP_NO_CHECK6_RX (linux/udp.h).
+                set_option(&socket, libc::IPPROTO_UDP, 101, on)?;
+                set_option(&socket, libc::IPPROTO_UDP, 102, on)?;
+            }
+        }
+        socket.set_priority(wire::PRIORITY)?;
+        // An agent that restarts and its keeper beat from the same port, one after the other.
+        socket.set_reuse_port(true)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&address.into())?;
+        Ok(socket.into())
+    };
+    open().map_err(|source| PulseError::Bind { address, source })
+}
+
+fn set_option(socket: &impl AsRawFd, level: libc::c_int, name: libc::c_int, value: libc::c_int) -> io::Result<()> {
+    // SAFETY: the value outlives the call and its size is given.
+    let answer = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            level,
+            name,
+            (&raw const value).cast(),
+            size_of::<libc::c_int>() as libc::socklen_t,
+        )
+    };
+    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
