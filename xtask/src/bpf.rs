@@ -66,7 +66,9 @@ pub fn check() -> Result<()> {
     );
     let compiled = compile()?;
     if kept != now {
-        eprintln!("bpf: the object was compiled by another toolchain, so its bytes are not compared:\n{kept}");
+        println!(
+            "LEFT OUT: the comparison of the BPF object's bytes, since another toolchain has compiled it:\n{kept}"
+        );
         return Ok(());
     }
     ensure!(
@@ -129,6 +131,7 @@ fn compile() -> Result<Vec<u8>> {
         .current_dir(root().join("agent-ebpf"))
         .args(["--release", "--bin", OBJECT, "--features", "programs", "--target", TARGET])
         // However the agent is optimised: bpf-linker does that for the programs, and old verifiers were tried with what it makes.
+        .args(["--config", "profile.release.opt-level=3"])
         .args(["--config", "profile.release.lto=false", "--config", "profile.release.codegen-units=16"])
         .arg("--target-dir")
         .arg(&target)

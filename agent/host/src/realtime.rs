@@ -17,6 +17,10 @@ const START_PRIORITY: i32 = 1;
 /// SCHED_FIFO priority of the thread that writes log lines: the journal stamps a line when it gets it.
 pub const STDERR_PRIORITY: i32 = 2;
 
+/// Blocks of this size and more go back to the kernel when they are freed.
+#[cfg(target_env = "gnu")]
+const RETURNED_FROM_BYTES: libc::c_int = 512 << 10;
+
 /// Why realtime could not be had.
 #[derive(Debug, Error)]
 pub enum RealtimeError {
@@ -83,6 +87,13 @@ impl Drop for PriorityBoost {
 
 /// Locks what is mapped now, and later mappings as they are touched, so that no page fault waits for a disk (mlockall(2)).
 pub fn lock_memory() -> Result<(), RealtimeError> {
+    // By itself glibc raises this bound to the largest block that was ever freed, and keeps all below it: a log's segment that was read at
+    // the start would stay locked for good.
+    #[cfg(target_env = "gnu")]
+    // SAFETY: mallopt takes numbers alone.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, RETURNED_FROM_BYTES);
+    }
     // MCL_ONFAULT keeps untouched stacks and arenas out of memory: the resident set stays small.
     // SAFETY: mlockall takes flags alone.
     let answer = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
