@@ -3,6 +3,8 @@
 mod answers;
 mod configuration;
 mod joined;
+mod profile;
+mod system;
 
 use std::{
     collections::BTreeSet,
@@ -14,12 +16,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::mount::{MountFlags, mount};
 use serde_json::Value;
 
-pub use self::answers::socket;
-use self::{answers::group, configuration::key_file};
+use self::configuration::key_file;
+pub use self::{answers::socket, profile::Profile};
 pub(crate) use self::{
     answers::{ANSWER_LIMIT, ASK_STATUS, agreed, ask, newest_epoch, newest_owner, status_in},
     configuration::configuration_file,
@@ -30,7 +32,6 @@ use crate::{
     overlap::Tenure,
     power,
     process::Proc,
-    system::System,
     topology::{Lab, Machine},
     wait,
 };
@@ -39,43 +40,6 @@ use crate::{
 pub const CLUSTER: &str = "lab";
 /// The group that holds the lab's VIPs.
 pub const GROUP: &str = "web";
-/// Threads whose name holds this word go on when the rest of an agent is frozen.
-const PULSE: &str = "pulse";
-const STOP_LIMIT: Duration = Duration::from_secs(10);
-
-/// Beats and lease of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Profile {
-    /// Its name in tables.
-    pub name: String,
-    /// Between two beats.
-    pub interval: Duration,
-    /// How long a lease lasts.
-    pub lease: Duration,
-    /// The line of the configuration that sets it.
-    line: String,
-}
-
-impl Profile {
-    /// `default`, `quick` or `fast`.
-    pub fn named(name: &str) -> Result<Self> {
-        let (interval, lease) = match name {
-            "default" => (10, 50),
-            "quick" => (4, 16),
-            "fast" => (1, 4),
-            _ => bail!("no profile is named `{name}`; there are default, quick and fast"),
-        };
-        let (interval, lease) = (Duration::from_millis(interval), Duration::from_millis(lease));
-        Ok(Self { name: name.to_owned(), interval, lease, line: format!("profile = \"{name}\"\n") })
-    }
-
-    /// Any other pair of intervals.
-    pub fn custom(interval: Duration, lease: Duration) -> Self {
-        let (i, l) = (interval.as_millis(), lease.as_millis());
-        let line = format!("interval = \"{i}ms\"\nlease = \"{l}ms\"\n");
-        Self { name: format!("{i}ms/{l}ms"), interval, lease, line }
-    }
-}
 
 /// What `baton move` says of a target that will be ready soon: it said why it is not, or was given up while it still made itself ready.
 const NOT_YET: [&str; 2] = ["is not ready there", "is still being stopped"];
@@ -100,6 +64,8 @@ pub struct Baton {
     managed: bool,
     /// Further lines of the group.
     placement: String,
+    /// For so many seconds at most a planned move drains; `None`: as long as by default.
+    drain_seconds: Option<u32>,
     /// Further lines of the group's HAProxy, if it has one.
     haproxy: Option<String>,
     /// The group's `[[group.resource]]` sections, as they stand in the file.
@@ -134,6 +100,7 @@ impl Baton {
             bare: BTreeSet::new(),
             managed: false,
             placement: String::new(),
+            drain_seconds: None,
             haproxy: None,
             resources: String::new(),
             groups: String::new(),
@@ -213,6 +180,13 @@ impl Baton {
     #[must_use]
     pub fn placed_by(mut self, lines: &str) -> Self {
         lines.clone_into(&mut self.placement);
+        self
+    }
+
+    /// A planned move drains for so many seconds at most. Else the flows of a [`crate::probe::Probe`] keep it open for half a minute.
+    #[must_use]
+    pub fn draining_for(mut self, seconds: u32) -> Self {
+        self.drain_seconds = Some(seconds);
         self
     }
 
@@ -377,129 +351,5 @@ impl Baton {
     pub(crate) fn statuses(&self, lab: &Lab) -> Result<Vec<Value>> {
         let all: Result<Vec<_>> = lab.voters().map(|machine| Self::status(lab, machine)).collect();
         Ok(all?.into_iter().flatten().collect())
-    }
-}
-
-impl System for Baton {
-    fn name(&self) -> &str {
-        "baton"
-    }
-
-    fn profile(&self) -> &str {
-        &self.profile.name
-    }
-
-    fn period(&self) -> Duration {
-        self.profile.interval
-    }
-
-    fn lease(&self) -> Option<Duration> {
-        Some(self.profile.lease)
-    }
-
-    fn patience(&self) -> Duration {
-        Duration::from_secs(10)
-    }
-
-    fn start(&mut self, lab: &Lab) -> Result<()> {
-        self.prepare(lab)?;
-        self.frozen = None;
-        self.members.resize_with(lab.voters().count(), || None);
-        for (member, machine) in self.members.iter_mut().zip(lab.voters()) {
-            // What runs in guests, or under systemd, is started there.
-            let elsewhere = lab.is_guest(machine) || (self.managed && lab.is_node(machine));
-            if elsewhere || !Self::is_named(lab, machine)? || member.as_mut().is_some_and(Proc::is_running) {
-                continue;
-            }
-            *member = None;
-            let mut command = Command::new(Self::link(lab, machine));
-            command.arg("--config").arg(configuration_file(lab, machine)).args(["agent", "--name", &machine.name]);
-            // Whoever starts it has switched the machine on.
-            power::switch_on(lab, machine)?;
-            *member = Some(Proc::spawn(lab.home(), &machine.ns, &format!("baton-{}", machine.name), command)?);
-        }
-        Ok(())
-    }
-
-    /// See [`agreed`].
-    fn ready(&mut self, lab: &Lab) -> Result<bool> {
-        let mut members = 0;
-        for (member, machine) in self.members.iter_mut().zip(lab.voters()) {
-            // One that was taken out of the configuration may be dead.
-            if !Self::is_named(lab, machine)? {
-                continue;
-            }
-            members += 1;
-            if let Some(member) = member.as_mut()
-                && !member.is_running()
-            {
-                let output = member.output();
-                // First what it said last: a bench shows the first line alone.
-                let last = output.lines().last().unwrap_or("it said nothing");
-                bail!("{} ended by itself: {last}\n{output}", member.name());
-            }
-        }
-        Ok(agreed(&self.statuses(lab)?, members))
-    }
-
-    fn settled(&mut self, lab: &Lab) -> Result<bool> {
-        let drained = |s: &Value| group(s)["draining_on"].is_null();
-        Ok(self.ready(lab)? && self.statuses(lab)?.iter().all(drained))
-    }
-
-    fn owner(&mut self, lab: &Lab) -> Result<Option<usize>> {
-        Ok(newest_owner(&self.statuses(lab)?, lab))
-    }
-
-    fn process(&mut self, node: usize) -> Option<&mut Proc> {
-        self.members.get_mut(node)?.as_mut()
-    }
-
-    fn arbiter_process(&mut self) -> Option<&mut Proc> {
-        self.members.iter_mut().flatten().find(|member| member.name() == "baton-arb")
-    }
-
-    fn planned_move(&mut self, lab: &Lab, from: usize, to: usize) -> Result<()> {
-        let (from, to) = (&lab.nodes[from], &lab.nodes[to]);
-        Self::command(lab, from, &["move", "--no-wait", GROUP, &to.name]).map(drop)
-    }
-
-    fn wedge(&mut self, _lab: &Lab, node: usize) -> Result<()> {
-        let pid = self.process(node).context("no agent runs there")?.pid();
-        self.frozen = Some(Frozen::all_but(pid, PULSE)?);
-        Ok(())
-    }
-
-    fn takeovers(&mut self, lab: &Lab) -> Result<u64> {
-        newest_epoch(&self.statuses(lab)?)
-    }
-
-    fn tenures(&mut self, lab: &Lab) -> Result<Option<Vec<Tenure>>> {
-        self.inspect.map(|inspect| inspect(lab)).transpose()
-    }
-
-    fn logs(&mut self) -> String {
-        self.members.iter().flatten().map(|m| format!("--- {}\n{}\n", m.name(), m.output())).collect()
-    }
-
-    fn kill(&mut self, node: usize) -> Result<()> {
-        // A frozen thread belongs to its tracer: let go first, so that the process can end.
-        self.frozen = None;
-        self.process(node).context("no agent runs there")?.kill()
-    }
-
-    fn stop(&mut self) -> Result<()> {
-        self.frozen = None;
-        for member in self.members.iter_mut().flatten() {
-            if member.is_running() {
-                member.resume()?;
-                member.signal(rustix::process::Signal::TERM)?;
-            }
-        }
-        for member in self.members.iter_mut().flatten() {
-            member.terminate(STOP_LIMIT)?;
-        }
-        self.members.clear();
-        Ok(())
     }
 }

@@ -32,7 +32,7 @@ fn scene(name: &str) -> Result<Scene> {
 
 fn scene_with(name: &str, lease: Duration) -> Result<Scene> {
     let profile = Profile::custom(Duration::from_millis(20), lease);
-    let baton = Baton::new(profile, gates::INSPECT);
+    let baton = Baton::new(profile, gates::INSPECT).draining_for(2);
     let mut scene = Scene::new(Spec::usual(name), Box::new(baton), MILLISECOND)?;
     scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), MILLISECOND)?);
     Ok(scene)

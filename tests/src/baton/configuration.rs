@@ -71,6 +71,9 @@ impl Baton {
             text.push_str(&self.devices.clone().unwrap_or_else(|| power::devices(lab)));
         }
         write!(text, "\n[[group]]\nname = \"{GROUP}\"\n{}\n", self.placement).unwrap_or_default();
+        if let Some(seconds) = self.drain_seconds {
+            writeln!(text, "drain_timeout = \"{seconds}s\"").unwrap_or_default();
+        }
         if let Some(lines) = &self.haproxy {
             let file = |m: &Machine| format!("{} = \"{}\"", m.name, proxy::file(lab, m).display());
             let files: Vec<_> = lab.nodes.iter().map(file).collect();

@@ -61,7 +61,7 @@ const STAYS: Duration = Duration::from_secs(3);
 /// Agents with a lease that outlasts the stalls of a busy machine: where one processor stands still for longer, the others rightly take over,
 /// and most tests say what moves, and when.
 fn agents(inspect: Option<Inspect>) -> Baton {
-    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1)), inspect)
+    Baton::new(Profile::custom(Duration::from_millis(20), Duration::from_secs(1)), inspect).draining_for(2)
 }
 
 fn usual() -> Baton {

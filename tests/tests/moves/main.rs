@@ -50,8 +50,7 @@ fn both() -> [http::Spec; 2] {
 
 /// A cluster that serves without a proxy: flows end in the servers' own sockets, and drain for so many seconds at most.
 fn without_haproxy(name: &str, drain_seconds: u32) -> Result<Stage> {
-    let agents = agents().placed_by(&format!("drain_timeout = \"{drain_seconds}s\""));
-    Stage::new(Spec::usual(name), Box::new(agents), Proxied::No)
+    Stage::new(Spec::usual(name), Box::new(agents().draining_for(drain_seconds)), Proxied::No)
 }
 
 /// The machine that orders are given to: the arbiter, which outlives what happens to the nodes.

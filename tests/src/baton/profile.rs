@@ -1,0 +1,39 @@
+//! The timing that a lab's agents run with.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+/// Beats and lease of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// Its name in tables.
+    pub name: String,
+    /// Between two beats.
+    pub interval: Duration,
+    /// How long a lease lasts.
+    pub lease: Duration,
+    /// The line of the configuration that sets it.
+    pub(super) line: String,
+}
+
+impl Profile {
+    /// `default`, `quick` or `fast`.
+    pub fn named(name: &str) -> Result<Self> {
+        let (interval, lease) = match name {
+            "default" => (10, 50),
+            "quick" => (4, 16),
+            "fast" => (1, 4),
+            _ => bail!("no profile is named `{name}`; there are default, quick and fast"),
+        };
+        let (interval, lease) = (Duration::from_millis(interval), Duration::from_millis(lease));
+        Ok(Self { name: name.to_owned(), interval, lease, line: format!("profile = \"{name}\"\n") })
+    }
+
+    /// Any other pair of intervals.
+    pub fn custom(interval: Duration, lease: Duration) -> Self {
+        let (i, l) = (interval.as_millis(), lease.as_millis());
+        let line = format!("interval = \"{i}ms\"\nlease = \"{l}ms\"\n");
+        Self { name: format!("{i}ms/{l}ms"), interval, lease, line }
+    }
+}
