@@ -33,9 +33,9 @@ use baton_telemetry::{history::History, metrics::Snapshot};
 
 /// How long the driver may take to answer an order.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
-/// How long two nodes may take to say that they can steer packets to each other, before a move is refused for it.
-const STEERING_TIME: Duration = Duration::from_secs(3);
-const STEERING_LOOK: Duration = Duration::from_millis(50);
+/// How long an obstacle that passes by itself is waited for, before a move is refused for it.
+const PASSING_TIME: Duration = Duration::from_secs(3);
+const PASSING_LOOK: Duration = Duration::from_millis(50);
 /// How long the log may take to answer a question. The core itself gives up earlier, unless it is stuck.
 const LOG_TIME: Duration = Duration::from_secs(5);
 
@@ -91,16 +91,22 @@ impl Handle {
         }
     }
 
-    /// What an order would do. What only keeps packets from being steered because an agent has just started gets time to pass.
+    /// What an order would do. What passes by itself gets time to: a lease that has lapsed for a stall, an agent that has just started and
+    /// cannot steer yet.
     async fn ask_plan(&self, order: Order) -> Result<Plan, OrderError> {
-        let deadline = Instant::now() + STEERING_TIME;
+        let deadline = Instant::now() + PASSING_TIME;
         loop {
             let order = order.clone();
-            let plan = self.settled(timeout(ANSWER_TIME, self.ask(|reply| Request::Plan(order, reply))).await).await?;
-            if plan.breaks.is_none_or(|obstacle| obstacle.lasts) || Instant::now() >= deadline {
-                return Ok(plan);
+            let answer = timeout(ANSWER_TIME, self.ask(|reply| Request::Plan(order, reply))).await;
+            let passes = match &answer {
+                Ok(Ok(plan)) => plan.breaks.is_some_and(|obstacle| !obstacle.lasts),
+                Ok(Err(OrderRefused::NotFit { passes, .. })) => *passes,
+                _ => false,
+            };
+            if !passes || Instant::now() >= deadline {
+                return self.settled(answer).await;
             }
-            sleep(STEERING_LOOK).await;
+            sleep(PASSING_LOOK).await;
         }
     }
 
@@ -112,7 +118,7 @@ impl Handle {
             Err(_late) => return Err(late()),
         };
         let kind = if refused == OrderRefused::NoLeader { ErrorKind::NoQuorum } else { ErrorKind::Refused };
-        let OrderRefused::NotFit { group, node, reason, refuses } = &refused else {
+        let OrderRefused::NotFit { group, node, reason, refuses, .. } = &refused else {
             return Err(OrderError { kind, message: refused.to_string() });
         };
         let name = self.config.shared.name_of(*node);

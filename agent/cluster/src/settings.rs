@@ -170,6 +170,8 @@ pub enum OrderRefused {
         reason: String,
         /// Whether something of the group failed there, so that it is refused for a while.
         refuses: bool,
+        /// Whether nothing is missing but its lease, which the next heartbeats may bring back.
+        passes: bool,
     },
     /// It would break what binds groups to one another or to their node.
     #[error(

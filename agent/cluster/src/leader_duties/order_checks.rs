@@ -75,7 +75,13 @@ pub(crate) fn check(situation: &Situation<'_>, order: &Order) -> Result<(), Orde
             };
             let reason = against.iter().map(text).collect::<Vec<_>>().join(", ");
             let refuses = against.contains(&Unfit::Refuses);
-            Err(OrderRefused::NotFit { group: group.clone(), node: *to, reason, refuses })
+            Err(OrderRefused::NotFit {
+                group: group.clone(),
+                node: *to,
+                reason,
+                refuses,
+                passes: against == [Unfit::NoLease],
+            })
         }
     }
 }
