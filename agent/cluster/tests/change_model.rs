@@ -4,6 +4,8 @@
 //! fourth machine comes, the arbiter goes, the two nodes become a pair (rule 12), or the lease gets another length.
 //! Node A owns the group; B takes over if A is concluded lost.
 
+#![allow(clippy::disallowed_types, reason = "it says how long a search took")]
+
 use std::time::Instant;
 
 use stateright::{Checker, Model, Property};

@@ -2,6 +2,8 @@
 //!
 //! With all rules no state has two nodes that serve; with any single rule left out there is one, within the same bounds.
 
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it says what a search took")]
+
 mod bounds;
 mod facts;
 mod log;

@@ -4,6 +4,8 @@
 //! With all parts of the rule one serves at most, nothing committed is lost, and whoever is alone has the group. Without any one of them one of
 //! these is broken.
 
+#![allow(clippy::disallowed_types, reason = "it says how long a search took")]
+
 mod rules;
 mod state;
 mod step;

@@ -2,6 +2,7 @@
 //!
 //! `BATON_BLESS=1 cargo test -p baton-cluster --test placement` writes what is planned into the files; read the difference before it is kept.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+#![allow(clippy::disallowed_methods, reason = "the cases are files")]
 
 mod case;
 mod property;
