@@ -25,6 +25,11 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
         keys.push(fs::read(Baton::folder(&scene.lab, machine).join("cluster.key"))?);
         let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
         ensure!(status["voters"].as_array().is_some_and(|voters| voters.len() == 3), "{status}");
+        // Its verdict is about the machine that tests.
+        let examined =
+            Baton::order(&scene.lab, machine, &["doctor", "--seconds", "0", "--name", &machine.name])?.output()?;
+        let findings = String::from_utf8_lossy(&examined.stdout);
+        ensure!(findings.contains("good  ") && !findings.contains("way to "), "{findings}");
         let shown = Baton::command(&scene.lab, machine, &["status"])?;
         ensure!(!shown.contains("configuration of"), "the configurations differ:\n{shown}");
     }

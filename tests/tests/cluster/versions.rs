@@ -12,7 +12,11 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, SERVED, agents, fail_over, no_overlap, scene};
+use super::{
+    LIMIT, SERVED, agents, fail_over, no_overlap,
+    restart::{in_place, unnoticed},
+    scene,
+};
 
 /// What names the earlier program; `cargo xtask versions` builds it.
 const EARLIER: &str = "BATON_EARLIER_BIN";
@@ -31,6 +35,19 @@ fn order(scene: &Scene, machine: &Machine, arguments: &[&str]) -> Result<()> {
     taken.with_context(|| format!("`baton {}` on {}: {refused}", arguments.join(" "), machine.name))
 }
 
+/// Puts this version's program in the place of the machine's.
+fn install(scene: &Scene, machine: &Machine) -> Result<()> {
+    let link = Baton::link(&scene.lab, machine);
+    fs::remove_file(&link)?;
+    Ok(symlink(Baton::program()?, &link)?)
+}
+
+/// As a package does it: the agent is replaced while it serves, and no client notices.
+fn upgrade_in_place(scene: &mut Scene, machine: &Machine) -> Result<()> {
+    install(scene, machine)?;
+    unnoticed(scene, machine, in_place(machine))
+}
+
 /// As an operator does it who replaces the program: the node is emptied before, and its agent started again.
 fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
     let position = scene.lab.voters().position(|m| m.name == machine.name).context("a voter")?;
@@ -40,9 +57,7 @@ fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
         wait::until(LIMIT, "the node to be empty", || Ok(scene.probe.steady_owner(SERVED).is_some_and(other)))?;
     }
     scene.system.process(position).context("an agent runs there")?.terminate(LIMIT)?;
-    let link = Baton::link(&scene.lab, machine);
-    fs::remove_file(&link)?;
-    symlink(Baton::program()?, &link)?;
+    install(scene, machine)?;
     scene.system.start(&scene.lab)?;
     wait::until(LIMIT, "the new agent", || Ok(Baton::status(&scene.lab, machine)?.is_some()))?;
     if scene.lab.is_node(machine) {
@@ -76,7 +91,10 @@ fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
     everybody_can_serve(&mut scene, "a new arbiter")?;
     upgrade(&mut scene, &nodes[1 - owner])?;
     everybody_can_serve(&mut scene, "one new node")?;
-    upgrade(&mut scene, &nodes[owner])?;
+    if scene.steady(LIMIT)? != owner {
+        order(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
+    }
+    upgrade_in_place(&mut scene, &nodes[owner])?;
     everybody_can_serve(&mut scene, "new agents alone")?;
     no_overlap(&mut scene)
 }
