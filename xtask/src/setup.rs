@@ -31,12 +31,12 @@ type Need = (&'static str, &'static str);
 const FOR_BUILDING: &[Need] = &[("cc", "gcc")];
 /// What the demo runs.
 const FOR_DEMO: &[Need] = &[("ip", "iproute2"), ("nft", "nftables"), ("ping", "iputils-ping"), ("haproxy", "haproxy")];
-/// Those that Baton is measured against, and the fence device of both.
-const FOR_BENCHES: &[Need] = &[
-    ("keepalived", "keepalived"),
-    ("corosync", "corosync"),
-    ("pacemakerd", "pacemaker"),
-    ("crm_resource", "pacemaker-cli-utils"),
+/// Those that Baton is measured against.
+const KEEPALIVED: &[Need] = &[("keepalived", "keepalived")];
+const PACEMAKER: &[Need] =
+    &[("corosync", "corosync"), ("pacemakerd", "pacemaker"), ("crm_resource", "pacemaker-cli-utils")];
+/// A fence device, and its agent.
+const IPMI: &[Need] = &[
     ("fence_ipmilan", "fence-agents"),
     // It calls this one, and Debian's package does not say so.
     ("ipmitool", "ipmitool"),
@@ -115,8 +115,7 @@ struct Needs {
 
 const BUILDING: Needs = Needs { bpf: false, programs: &[FOR_BUILDING] };
 const DEMO: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
-const BENCHES: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO, FOR_BENCHES] };
-const TESTS: Needs = Needs { bpf: true, programs: &[FOR_BUILDING, FOR_DEMO, FOR_BENCHES, FOR_TESTS] };
+const TESTS: Needs = Needs { bpf: true, programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, FOR_TESTS] };
 const PACKAGES: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
 const PACKAGE_TESTS: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES, FOR_DEMO, FOR_PACKAGE_TESTS] };
 const PROGRAMS_OF_BPF: Needs = Needs { bpf: true, programs: &[FOR_BUILDING] };
@@ -206,9 +205,17 @@ pub fn ensure_for_demo() -> Result<()> {
     set_up(false, Toolchain::Auto, DEMO)
 }
 
-/// The same for benches against others.
-pub fn ensure_for_benches() -> Result<()> {
-    set_up(false, Toolchain::Auto, BENCHES)
+/// The same for the bench of this name, and those that it measures Baton against.
+pub fn ensure_for_bench(name: &str) -> Result<()> {
+    let programs: &[&[Need]] = match name {
+        "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED],
+        "move" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER],
+        "pair" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, IPMI],
+        "stack" => &[FOR_BUILDING, FOR_DEMO, &[("lxc-start", "lxc"), ("busybox", "busybox-static")]],
+        "page" => &[FOR_BUILDING, FOR_DEMO, &[("chromium", "chromium")]],
+        _ => DEMO.programs,
+    };
+    set_up(false, Toolchain::Auto, Needs { bpf: false, programs })
 }
 
 /// The same for tests and guests.

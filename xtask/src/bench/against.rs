@@ -81,12 +81,17 @@ fn flatten(path: &str, value: &Value, into: &mut Figures) {
                 _ => None,
             });
             let path = names.fold(path.to_owned(), |path, name| format!("{path} {name}").trim().to_owned());
-            for (key, value) in fields.iter().filter(|(key, value)| !value.is_string() && *key != "vips") {
+            for (key, value) in fields.iter().filter(|(key, value)| !value.is_string() && is_measured(key)) {
                 flatten(format!("{path} {key}").trim(), value, into);
             }
         }
         Value::String(_) | Value::Null | Value::Bool(_) => {}
     }
+}
+
+/// Whether a key has a figure that is worth a ratio: no setting of the bench, and no second count of the same trials.
+fn is_measured(key: &str) -> bool {
+    !["vips", "trials"].contains(&key) && !key.starts_with("calm") && !key.starts_with("target")
 }
 
 /// Medians of both, and the ratio of each round: its median, and from the least to the largest.

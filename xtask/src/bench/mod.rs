@@ -2,9 +2,9 @@
 
 pub mod against;
 
-use std::process::Command;
+use std::{num::NonZeroU32, process::Command};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use crate::{
     run::{become_it, cargo, release_folder, run},
@@ -25,14 +25,48 @@ pub struct Arguments {
     arguments: Vec<String>,
 }
 
+/// Takes the options of this verb out of the benchmark's own, behind whose name they may stand too.
+fn sort_out(arguments: &Arguments) -> Result<(Option<String>, u32, Vec<String>)> {
+    let (mut against, mut rounds, mut own) = (arguments.against.clone(), arguments.rounds, Vec::new());
+    let mut words = arguments.arguments.iter().cloned();
+    while let Some(word) = words.next() {
+        let (option, value) =
+            word.split_once('=').map_or((word.as_str(), None), |(option, value)| (option, Some(value)));
+        let mut value =
+            || value.map(str::to_owned).or_else(|| words.next()).with_context(|| format!("{option} needs a value"));
+        match option {
+            "--against" => against = Some(value()?),
+            "--rounds" => rounds = value()?.parse::<NonZeroU32>().context("--rounds needs a number above 0")?.get(),
+            _ => own.push(word.clone()),
+        }
+    }
+    Ok((against, rounds, own))
+}
+
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
-    setup::ensure_for_benches()?;
+    let (against, rounds, own) = sort_out(arguments)?;
+    setup::ensure_for_bench(own.first().map_or("", String::as_str))?;
     run(cargo().args(["build", "--release", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
-    if let Some(revision) = &arguments.against {
-        return against::run(revision, arguments.rounds, &arguments.arguments);
+    if let Some(revision) = &against {
+        return against::run(revision, rounds, &own);
     }
     let mut command = Command::new(release_folder().join("baton-bench"));
-    command.env("BATON_BIN", release_folder().join("baton")).args(&arguments.arguments);
+    command.env("BATON_BIN", release_folder().join("baton")).args(&own);
     become_it(&mut command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_revision_may_follow_the_benchmarks_name() {
+        let sorted = |line: &str| {
+            sort_out(&Arguments { against: None, rounds: 3, arguments: line.split(' ').map(str::to_owned).collect() })
+        };
+        let (against, rounds, own) = sorted("takeover --against abc --trials 2 --rounds=5").unwrap();
+        assert_eq!((against.as_deref(), rounds, own.join(" ").as_str()), (Some("abc"), 5, "takeover --trials 2"));
+        assert!(sorted("takeover --against").is_err() && sorted("takeover --rounds 0").is_err());
+    }
 }
