@@ -1,6 +1,8 @@
-//! `build-times`: how long a small change takes until its tests have run, and until the program is there.
+//! `build-times`: how long a small change takes until its tests have run, and until the program is there; and how much a reader has to
+//! take in.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -15,6 +17,12 @@ use crate::{
 
 /// The file that a line is added to: one of a crate that most others depend on.
 const CHANGED: &str = "agent/netlink/src/route.rs";
+
+/// The longest structs of the driver and of a group's task.
+const STRUCTS: [(&str, &str); 2] = [("agent/src/driver.rs", "Driver"), ("agent/src/executor/group.rs", "Group")];
+/// How the two paths through the code begin in docs/architecture.md.
+const PATHS: [&str; 2] =
+    ["From a heartbeat that stays away to the takeover", "From `baton move` to the end of the last connection"];
 
 /// Adds a line to a file, and takes it back when dropped.
 struct Changed {
@@ -53,7 +61,31 @@ pub fn verb() -> Result<()> {
     println!("one line changed in {CHANGED}");
     println!("  until its crate's unit tests have run: {:5.1} s", until_tested.as_secs_f64());
     println!("  until the program is built:            {:5.1} s", until_built.as_secs_f64());
+    for (file, name) in STRUCTS {
+        println!("fields of {name}: {}", fields(&read(file)?, name));
+    }
+    let architecture = read("docs/architecture.md")?;
+    for path in PATHS {
+        println!("files {}: {}", path.to_lowercase(), files_of_path(&architecture, path));
+    }
     Ok(())
+}
+
+fn read(file: &str) -> Result<String> {
+    fs::read_to_string(root().join(file)).with_context(|| format!("cannot read {file}"))
+}
+
+/// How many fields a struct has, as rustfmt writes it.
+fn fields(source: &str, name: &str) -> usize {
+    let body = source.lines().skip_while(|line| !line.ends_with(&format!("struct {name} {{")));
+    body.take_while(|line| *line != "}").filter(|line| line.ends_with(',') && !line.contains("///")).count()
+}
+
+/// How many files the table names that follows a sentence; one that it comes back to counts once.
+fn files_of_path(page: &str, sentence: &str) -> usize {
+    let table =
+        page.lines().skip_while(|line| !line.starts_with(sentence)).skip(2).take_while(|line| line.starts_with('|'));
+    table.flat_map(|row| row.split('`')).filter(|word| word.ends_with(".rs")).collect::<BTreeSet<_>>().len()
 }
 
 fn timed(words: &[&str]) -> Result<Duration> {
