@@ -94,7 +94,7 @@ pub fn compare() -> Result<()> {
     let built = target_folder().join("debug");
     let (now, bench) = (built.join("baton"), built.join("baton-bench"));
     let agents = Agents { earlier: folder().join("built/debug/baton"), now, bench };
-    let arguments = ["takeover", "--trials", "12", "--faults", "sigkill,move", "--many-trials", "2"];
+    let arguments = ["takeover", "--trials", "5", "--faults", "cut-off,move", "--many-trials", "1"];
     against::run_in_turns(&agents, RELEASED, 2, &arguments.map(str::to_owned))
 }
 

@@ -1,4 +1,4 @@
-//! Runs the end-to-end tests, each in a process of its own, two labs side by side: they wait more than they compute.
+//! Runs the end-to-end tests, each in a process of its own, some labs side by side: they wait more than they compute.
 
 use std::{
     collections::VecDeque,
@@ -21,19 +21,20 @@ use super::suites::{Choice, Suites};
 use crate::{artifacts::Program, run::target_folder};
 
 /// Labs side by side.
-const PLACES: usize = 2;
+const PLACES: usize = 3;
 /// No test takes longer, unless it hangs.
 const LIMIT: Duration = Duration::from_secs(15 * 60);
 /// How the tests learn that another lab may run beside theirs (`tests/src/lock.rs`).
 const PLACE: &str = "BATON_LAB_PLACE";
 /// What needs both processors for itself: hundreds of clients, other load, guests under emulation.
-const ALONE: [&str; 9] = [
+const ALONE: &[&str] = &[
     "moves::haproxy::",
     "moves::keepalive::",
     "moves::transfers::",
     "cluster::attack::",
     "failover::cpu_saturated",
     "chaos::",
+    "demo::",
     "drbd::",
     "storage::",
     "guests::",
@@ -90,7 +91,7 @@ pub fn run(programs: &[Program], suites: &Suites, deadline: Option<Instant>) -> 
             let is_any = |prefixes: &[&str]| prefixes.iter().any(|prefix| test.name.starts_with(prefix));
             match suites.choose(&test.name) {
                 Choice::Left => outcome.left.push(test.name),
-                _ if is_any(&ALONE) => alone.push_back(test),
+                _ if is_any(ALONE) => alone.push_back(test),
                 _ => queue.push_back(test),
             }
         }

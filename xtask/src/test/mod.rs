@@ -1,4 +1,4 @@
-//! `test`: setup, format check, lints, build, and the tests: all that guard safety, and of the others what the change is about.
+//! `test`: setup, format check, lints, build, and the tests: all that guard the lease, and of the others what the change is about.
 
 mod labs;
 mod suites;
@@ -28,7 +28,7 @@ use crate::{
 pub struct Arguments {
     /// Only tests whose name contains this; format check and lints are left out then.
     filter: Option<String>,
-    /// Every test there is, also those that run only in turns or for changes of what they test.
+    /// Also the tests that run only in turns, or for changes of what they test.
     #[arg(long)]
     all: bool,
     /// Choose the tests for what has changed since this revision [default: six hours before the newest commit]
@@ -42,6 +42,10 @@ const SEEDS: u64 = 4_000;
 const OCCASIONAL_WITHIN: Duration = Duration::from_secs(60 * 60);
 /// How many of the slowest tests are named at the end.
 const SLOWEST: usize = 20;
+
+/// What has a command of its own.
+const APART: &str = "`cargo xtask package --test`; `cargo xtask vm` with `kernels`, `steer`, `drbd`, `postgresql` or `guests`; the largest \
+                     models, by `cargo test --release -p baton-cluster --test change_model --test pair_model -- --ignored`";
 
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
@@ -59,6 +63,8 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     let mut programs = built(&["test", "--workspace", "--no-run"])?;
     programs.retain(|program| is_lab(&program.source));
     step("built", begin);
+    let (first_seed, upgrades) = (1 + suites.commits() * SEEDS, suites.choose("versions::upgrade") != Choice::Left);
+    let aside = thread::spawn(move || aside(first_seed, upgrades));
     // Both wait more than they compute.
     let (units, others) = thread::scope(|scope| {
         let units = scope.spawn(|| run(cargo().args(tests).args(["--lib", "--bins"])));
@@ -67,8 +73,6 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
         (units.join().unwrap_or_else(|_panic| Err(anyhow!("the unit tests' thread has panicked"))), others)
     });
     step("the tests of the crates have run", begin);
-    let (first_seed, upgrades) = (1 + suites.commits() * SEEDS, suites.choose("versions::upgrade") != Choice::Left);
-    let aside = thread::spawn(move || aside(first_seed, upgrades));
     let deadline = std::env::var_os("CI").map(|_| begin + OCCASIONAL_WITHIN);
     let labs = labs::run(&programs, &suites, deadline)?;
     step("the end-to-end tests have run", begin);
@@ -97,7 +101,7 @@ struct Aside {
     released: Result<bool>,
 }
 
-/// Does it one after the other, with what the end-to-end tests leave over: they mostly wait.
+/// Does it one after the other, with what the tests leave over: they mostly wait.
 fn aside(first_seed: u64, upgrades: bool) -> Aside {
     let work = |mut command: Command, log| start_aside(&mut command, target_folder().join(log))?.end();
     let mut lints = cargo_aside();
@@ -106,8 +110,9 @@ fn aside(first_seed: u64, upgrades: bool) -> Aside {
     simulation.args(["test", "--workspace", "--test", "simulation"]);
     simulation.env("BATON_SEEDS", SEEDS.to_string()).env("BATON_FIRST_SEED", first_seed.to_string());
     Aside {
-        lints: work(lints, "clippy.log"),
+        // First what leaves cargo's folder unlocked: the tests of the crates are about to begin.
         simulation: work(simulation, "simulation.log"),
+        lints: work(lints, "clippy.log"),
         released: if !upgrades {
             println!("LEFT OUT this time: the upgrade from {}", versions::RELEASED);
             Ok(false)
@@ -147,6 +152,7 @@ fn report(outcome: &Outcome) {
     if !outcome.left.is_empty() {
         println!("\nLEFT OUT this time (`cargo xtask test --all` runs them): {}", outcome.left.join(", "));
     }
+    println!("\nLEFT OUT always, for the time that they take: {APART}");
     if !outcome.unsteady.is_empty() {
         println!("\nUNSTEADY, failed beside other work and passed alone: {}", outcome.unsteady.join(", "));
     }

@@ -1,4 +1,4 @@
-//! Which end-to-end tests run: those that guard safety always, the others when a change touches what they test, and in turns.
+//! Which end-to-end tests run: those that guard the lease always, the others when a change touches what they test, and in turns.
 
 use std::process::Command;
 
@@ -18,13 +18,26 @@ struct Occasional {
 const OCCASIONAL: &[Occasional] = &[
     Occasional {
         tests: "drbd::",
-        of: &["agent/resources/src/drbd", "agent/netlink/src/drbd", "agent/cli/src/drbd", "tests/src/vm/drbd"],
+        of: &[
+            "agent/cli/src/drbd",
+            "agent/cluster/src/state/storage",
+            "agent/cluster/src/storage_",
+            "agent/cluster/src/transition/storage",
+            "agent/netlink/src/drbd",
+            "agent/resources/src/drbd",
+            "tests/src/vm/drbd",
+        ],
     },
     Occasional {
         tests: "storage::",
         of: &["agent/resources/src/lvm", "agent/resources/src/rbd", "agent/resources/src/fencing", "tests/src/vm"],
     },
-    Occasional { tests: "ceph::", of: &["agent/resources/src/rbd", "tests/src/ceph.rs"] },
+    Occasional {
+        tests: "ceph::",
+        of: &["agent/resources/src/rbd", "agent/resources/src/fencing/rbd", "tests/src/ceph.rs"],
+    },
+    Occasional { tests: "guests::a_node_whose_agent_stands_still", of: &["agent/resources/src/fencing/watchdog"] },
+    Occasional { tests: "guests::an_export_of_nfs", of: &["agent/resources/src/filesystem"] },
     Occasional { tests: "guests::", of: &["agent-ebpf", "agent/kernel", "tests/src/vm"] },
     Occasional {
         tests: "services::",
@@ -39,6 +52,7 @@ const OCCASIONAL: &[Occasional] = &[
     // That forgeries move nothing is tested always; this one is about memory and time.
     Occasional { tests: "cluster::attack::a_minute", of: &["agent-ebpf", "agent/backplane"] },
     Occasional { tests: "cluster::dashboard::", of: &["agent/telemetry", "agent/src/status", "config"] },
+    Occasional { tests: "demo::", of: &["tests/src/bin/baton-demo"] },
     Occasional { tests: "keepalived::", of: &["tests/src/keepalived.rs"] },
     Occasional { tests: "pacemaker::", of: &["tests/src/pacemaker"] },
     // An agent of the first release is built for it.
@@ -49,9 +63,13 @@ const OCCASIONAL: &[Occasional] = &[
             "agent/backplane",
             "agent/cluster/src/entry",
             "agent/cluster/src/message",
+            "agent/cluster/src/protocol",
             "agent/cluster/src/state",
             "agent/config",
+            "agent/keeper",
             "agent/quorum",
+            "agent/src/peer_message",
+            "tests/tests/cluster/versions",
         ],
     },
     Occasional { tests: "cluster::libvirt::", of: &["agent/resources/src/libvirt", "agent/src/isolator.rs"] },
@@ -119,11 +137,12 @@ impl Suites {
     /// Whether a test runs.
     pub fn choose(&self, test: &str) -> Choice {
         let Some(changed) = &self.changed else { return Choice::Runs };
-        let Some(occasional) = OCCASIONAL.iter().find(|occasional| test.starts_with(occasional.tests)) else {
-            return Choice::Runs;
-        };
-        let about = |file: &String| occasional.of.iter().any(|prefix| file.starts_with(prefix));
-        if changed.iter().any(about) {
+        let suites = || OCCASIONAL.iter().filter(|occasional| test.starts_with(occasional.tests));
+        // A test is about its own file, too.
+        let own =
+            format!("tests/tests/{}", test.rsplit_once("::").map_or(test, |(module, _)| module).replace("::", "/"));
+        let tested = || suites().flat_map(|suite| suite.of).copied().chain([own.as_str()]);
+        if !Self::is_occasional(test) || changed.iter().any(|file| tested().any(|prefix| file.starts_with(prefix))) {
             Choice::Runs
         } else if turn(test) == self.commits % TURNS {
             Choice::Turn
@@ -143,10 +162,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn what_the_suites_test_is_there() {
+        for prefix in OCCASIONAL.iter().flat_map(|suite| suite.of) {
+            let (folder, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+            let mut files = std::fs::read_dir(root().join(folder)).unwrap();
+            assert!(files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(name)), "{prefix}");
+        }
+    }
+
+    #[test]
     fn a_test_runs_for_its_change_and_in_its_turn() {
         let suites = |file: &str, commits| Suites { changed: Some(vec![file.to_owned()]), commits };
         let test = "drbd::every_acknowledged_write_outlives_its_owner";
         assert_eq!(suites("agent/resources/src/drbd/mod.rs", 0).choose(test), Choice::Runs);
+        assert_eq!(suites("tests/tests/drbd.rs", 0).choose(test), Choice::Runs);
+        let watchdog = "guests::a_node_whose_agent_stands_still_is_reset_by_its_watchdog";
+        for file in ["agent/resources/src/fencing/watchdog/mod.rs", "agent/kernel/src/gate.rs"] {
+            assert_eq!(suites(file, 0).choose(watchdog), Choice::Runs);
+        }
         let turns: Vec<_> = (0..TURNS).map(|commits| suites("docs/cli.md", commits).choose(test)).collect();
         assert_eq!(turns.iter().filter(|choice| **choice == Choice::Turn).count(), 1, "{turns:?}");
         assert_eq!(suites("docs/cli.md", 0).choose("failover::agent_killed"), Choice::Runs);
