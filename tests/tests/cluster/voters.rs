@@ -1,11 +1,12 @@
 //! Voters and lease change while the cluster serves.
 
-use std::{fs, thread};
+use std::{fs, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
-    baton::{Baton, GROUP},
+    baton::{Baton, GROUP, Profile},
+    gates,
     lock::Exclusive,
     scene::Scene,
     topology::{Machine, Spec},
@@ -109,8 +110,9 @@ fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
 #[test]
 fn a_machine_whose_disk_was_wiped_comes_back_under_a_new_number() -> Result<()> {
     let _one = Exclusive::take()?;
-    // With one voter missing the lease hangs on a single one, which has to outlast the restart of the owner's agent.
-    let mut scene = scene("wiped", usual())?;
+    // With one voter missing the lease hangs on a single one, which has to outlast that one's restart on a busy machine.
+    let lasting = Profile::custom(Duration::from_millis(20), Duration::from_secs(3));
+    let mut scene = scene("wiped", Baton::new(lasting, gates::INSPECT))?;
     let owner = scene.steady(LIMIT)?;
     let (keeps, wiped) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let arbiter = scene.lab.voters().last().context("an arbiter")?.clone();
