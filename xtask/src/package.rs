@@ -24,7 +24,7 @@ const CARGO_GENERATE_RPM: [&str; 2] = ["cargo-generate-rpm", "~0.21"];
 /// Zig links against any version of the C library. Both come from PyPI as programs.
 const ZIG: [&str; 2] = ["cargo-zigbuild~=0.24", "ziglang~=0.17"];
 /// The releases of Debian in which the packages are tested.
-const DEBIANS: [&str; 2] = ["bullseye", "bookworm"];
+const DEBIANS: [&str; 3] = ["bullseye", "bookworm", "trixie"];
 
 /// Options of `package`.
 #[derive(clap::Args)]
