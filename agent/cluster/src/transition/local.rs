@@ -322,12 +322,10 @@ impl Local {
             // The node runs another epoch than it owns: it lost the group and regained it (rule 8).
             Stage::Starting(e) | Stage::Running(e) => self.stop(id, e, plan),
             Stage::Fencing(e) if wanted != Some(e) => self.stop(id, e, plan),
-            Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. }
-                if let Some(g) = want =>
-            {
-                if self.diverting.is_some() {
-                    // It moves now.
-                } else if storage::is_free(situation, id) {
+            Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. } if want.is_some() => {
+                // What moves now is not started.
+                let Some(g) = want.filter(|_| self.diverting.is_none()) else { return };
+                if storage::is_free(situation, id) {
                     self.stage = Stage::Starting(g.epoch);
                     plan.starts.push(Command::Start { group: id.clone(), epoch: g.epoch, cause: g.cause });
                 } else {
