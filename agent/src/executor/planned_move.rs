@@ -1,6 +1,6 @@
 //! What a planned move asks of a group: to receive, to tell what it knows, to drain.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use tracing::{error, warn};
 
@@ -27,6 +27,9 @@ use baton_telemetry::mark::Mark;
 const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 /// How often the owner tells what they know, until the move is over: a letter may be lost.
 const RESEND_AFTER: Nanos = 1_000 * MILLISECOND;
+/// How long after its addresses a group's services are asked to drain. HAProxy is reloaded for that, and sends its clients away: by then the
+/// neighbours have heard three announcements, and the move has the processors to itself.
+const SERVICES_DRAIN_AFTER: Duration = Duration::from_millis(250);
 /// What it tells of a resource that it has sent as it ran.
 const SENT: &str = "sent as it runs";
 // It goes over as text within text, which may double it.
@@ -188,10 +191,19 @@ impl Group {
         self.schedule = None;
         // What runs everywhere serves the open connections, and is looked after as on a standby.
         self.stop.at_rest = true;
+        let addresses = self.stack.slots.len().saturating_sub(1);
+        self.drain_slots(addresses..self.stack.slots.len(), epoch).await;
+        self.shared.recorder.mark(clock::now(), Mark::Draining { group: self.id.clone(), epoch });
+        // A group that comes back meanwhile waits for nothing, and its services go on as they are.
+        if addresses > 0 && self.inbox.unless(Until::Order, tokio::time::sleep(SERVICES_DRAIN_AFTER)).await.is_some() {
+            self.drain_slots(0..addresses, epoch).await;
+        }
+    }
+
+    async fn drain_slots(&mut self, slots: Range<usize>, epoch: Epoch) {
         let context = self.context(epoch);
-        for error in each(self.stack.slots.iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await {
+        for error in each(self.stack.slots[slots].iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await {
             error!(group = %self.id, %error, "open connections may break");
         }
-        self.shared.recorder.mark(clock::now(), Mark::Draining { group: self.id.clone(), epoch });
     }
 }

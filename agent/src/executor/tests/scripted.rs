@@ -140,6 +140,11 @@ impl Resource for Scripted {
         self.waits()
     }
 
+    fn drain(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.note("drain");
+        self.waits()
+    }
+
     fn runs_everywhere(&self) -> bool {
         self.strict
     }
@@ -393,6 +398,29 @@ fn a_replica_that_stays_behind_is_told_of_until_the_log_knows_and_it_has_caught_
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn services_drain_after_the_addresses_and_not_at_all_where_the_group_is_back_by_then() {
+    let (machine, hold) = (Shared::default(), Arc::new(Semaphore::new(0)));
+    let vip = Scripted { hold: Some(Arc::clone(&hold)), ..Scripted::new("vip", &machine) };
+    let (executor, mut reports) = start(stack(vec![Scripted::new("proxy", &machine).on(&[]), vip.on(&[0])]));
+    let asked = |last: &str| {
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
+        while lock(&machine).asked.last().is_none_or(|asked| asked != last) {
+            assert!(std::time::Instant::now() < deadline, "no `{last}` in {:?}", lock(&machine).asked);
+            std::thread::yield_now();
+        }
+        std::mem::take(&mut lock(&machine).asked)
+    };
+    executor.publish(&group(), |wanted| wanted.order(Stage::Draining(1)));
+    assert_eq!(asked("drain vip"), ["drain vip"]);
+    executor.publish(&group(), |wanted| wanted.order(Stage::Running { epoch: 3, by_move: None }));
+    hold.add_permits(3);
+    assert!(matches!(next(&mut reports), Report::Started(_, 3)));
+    assert_eq!(asked("start vip"), ["start proxy", "start vip"]);
+    executor.publish(&group(), |wanted| wanted.order(Stage::Draining(3)));
+    assert_eq!(asked("drain proxy"), ["drain vip", "drain proxy"]);
 }
 
 #[test]
