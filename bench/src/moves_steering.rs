@@ -108,7 +108,7 @@ impl Steering {
         let (direct, steered) = (rate(&self.upload_direct), rate(&self.upload_steered));
         eprintln!(
             "  upload of 100 MiB, {} of each kind in turns: {direct:.0} MiB/s not steered, {steered:.0} MiB/s steered, {:.0} % \
-             (target: ≥ 90 %)",
+             (target: ≥ 95 %)",
             self.upload_direct.len(),
             100.0 * steered / direct
         );
