@@ -12,6 +12,7 @@ use std::{
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
     thread::JoinHandle,
+    time::Duration,
 };
 
 use anyhow::Result;
@@ -56,6 +57,8 @@ struct Shared {
     interval_ns: Nanos,
     /// Number of the next probe.
     next: AtomicU64,
+    /// How often the answers were collected.
+    collections: AtomicU64,
     slots: Box<[Slot]>,
 }
 
@@ -107,6 +110,7 @@ impl Probe {
             stop: AtomicBool::new(false),
             interval_ns,
             next: AtomicU64::new(1),
+            collections: AtomicU64::new(0),
             slots: (0..REMEMBERED).map(|_| Slot::default()).collect(),
         });
         let inside = shared.clone();
@@ -122,6 +126,7 @@ impl Probe {
 
     /// What was seen of the probes sent in a window. Its end should be old enough for the last answers to have come.
     pub fn report(&self, from: Nanos, to: Nanos) -> Report {
+        self.await_collection();
         let mut report = Report::default();
         let mut answers = Vec::new();
         for (sent, answer) in self.window(from, to) {
@@ -149,6 +154,16 @@ impl Probe {
         }
         report.gap_ns = report.gap_ns.max(to.saturating_sub(last));
         report
+    }
+
+    /// An answer waits in its socket until the next tick, and for longer while the probe's processor is taken away: it is not lost for that.
+    fn await_collection(&self) {
+        let collections = || self.shared.collections.load(Ordering::Acquire);
+        // The first may have begun already, and the second may come at once after a stall that has kept the service from answering.
+        let enough = collections() + 3;
+        while collections() < enough && self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            std::thread::sleep(Duration::from_nanos(self.shared.interval_ns));
+        }
     }
 
     /// The node that answered all probes of the last `span_ns` (the youngest 3 intervals may be on their way).
@@ -245,6 +260,7 @@ impl Shared {
                     self.take(number, answer);
                 }
             }
+            self.collections.fetch_add(1, Ordering::Release);
         }
     }
 

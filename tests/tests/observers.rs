@@ -73,3 +73,20 @@ fn the_probe_counts_what_is_lost_and_tells_who_answers() -> Result<()> {
     ensure!(meter.worst(cut, cut) <= meter.worst(0, clock::now()));
     Ok(())
 }
+
+#[test]
+fn an_answer_that_the_probe_has_not_collected_yet_is_not_lost() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let lab = Lab::new(Spec { arbiter: false, ..Spec::usual("probe-slow") })?;
+    let vip = IpAddr::V4(VIP4);
+    let _responder = Responder::start(&lab.nodes[0].ns, vip, 0)?;
+    lab.nodes[0].ns.ip(&format!("address add {VIP4}/24 dev front0"))?;
+    // Between two questions it stands as still as one whose processor is taken away.
+    let probe = Probe::start(&lab.client()?.ns, vip, 500 * MILLISECOND)?;
+    let first = wait::until_some(LIMIT, "an answer", || Ok(probe.first_answer(0)))?;
+    for _ in 0..3 {
+        let report = probe.report(first.at, clock::now());
+        ensure!(report.lost == 0, "nothing was lost: {report:?}");
+    }
+    Ok(())
+}
