@@ -13,6 +13,9 @@ use crate::{
 /// The released version, and the oldest whose agents must work beside those of this one.
 pub const RELEASED: &str = "3be3170";
 
+/// The test that upgrades a cluster.
+pub const TEST: &str = "cluster::versions::a_cluster_is_upgraded_machine_by_machine";
+
 /// Options of `versions`.
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -80,11 +83,16 @@ fn git() -> Command {
 }
 
 /// Upgrades a cluster from the version that was built to this one.
-pub fn upgrade() -> Result<()> {
+fn upgrade() -> Result<()> {
     run(cargo().args(["build", "--package", "baton"]))?;
     let mut test = cargo();
     test.args(["test", "--package", "baton-lab", "--test", "cluster", "versions", "--", "--ignored", "--nocapture"]);
-    run(test.env("BATON_EARLIER_BIN", folder().join("built/debug/baton")))
+    run(name_earlier(&mut test))
+}
+
+/// Tells a test where the agent is that [`build`] makes.
+pub fn name_earlier(test: &mut Command) -> &mut Command {
+    test.env("BATON_EARLIER_BIN", folder().join("built/debug/baton"))
 }
 
 /// Prints by how much the takeovers of that version and of this one differ: nobody is to find by chance, a week later, that one has become

@@ -18,7 +18,7 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::suites::{Choice, Suites};
-use crate::{artifacts::Program, run::target_folder};
+use crate::{artifacts::Program, run::target_folder, versions};
 
 /// Labs side by side.
 const PLACES: usize = 3;
@@ -31,6 +31,7 @@ const ALONE: &[&str] = &[
     "moves::haproxy::",
     "moves::keepalive::",
     "moves::transfers::",
+    "moves::unit::",
     "cluster::attack::",
     "failover::cpu_saturated",
     "chaos::",
@@ -71,13 +72,22 @@ pub struct Ended {
     pub failed: Option<PathBuf>,
 }
 
+/// A test that failed beside other work, and passed alone.
+#[derive(Debug)]
+pub struct Unsteady {
+    /// Its name.
+    pub name: String,
+    /// Why it failed: the second try takes the log away.
+    pub reason: String,
+}
+
 /// How all of them ended.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Those that ran.
     pub ended: Vec<Ended>,
-    /// Those that failed beside other work, and passed alone.
-    pub unsteady: Vec<String>,
+    /// Those that needed a second try.
+    pub unsteady: Vec<Unsteady>,
     /// Those that did not run.
     pub left: Vec<String>,
 }
@@ -96,26 +106,44 @@ pub fn run(programs: &[Program], suites: &Suites, deadline: Option<Instant>) -> 
             }
         }
     }
+    try_twice(programs, [(queue, PLACES), (alone, 1)], deadline, &mut outcome)?;
+    Ok(outcome)
+}
+
+/// Runs one more test, which the others leave out since it needs something that is built meanwhile.
+pub fn run_ignored(programs: &[Program], name: &str, outcome: &mut Outcome) -> Result<()> {
+    try_twice(programs, [(VecDeque::from([find(programs, name)?]), 1)], None, outcome)
+}
+
+/// Works queues off one after the other, each in so many places, and then once more what has failed.
+fn try_twice(
+    programs: &[Program],
+    queues: impl IntoIterator<Item = (VecDeque<Test>, usize)>,
+    deadline: Option<Instant>,
+    outcome: &mut Outcome,
+) -> Result<()> {
     let logs = target_folder().join("test-logs");
     fs::create_dir_all(&logs).with_context(|| format!("cannot make {}", logs.display()))?;
     // The lints and the simulation run beside these, so that a limit may run out for want of a processor: a second try tells.
-    let mut again = VecDeque::new();
-    for (queue, places) in [(queue, PLACES), (alone, 1)] {
-        for ended in work_off(queue, places, &logs, deadline, &mut outcome) {
+    let (mut again, mut first_tries) = (VecDeque::new(), Vec::new());
+    for (queue, places) in queues {
+        for ended in work_off(queue, places, &logs, deadline, outcome) {
             match &ended.failed {
                 Some(log) if !tells_of_harm(log) => {
                     eprintln!("{} failed beside other work; it runs again alone. It said:", ended.name);
                     show(log);
+                    first_tries.push(Unsteady { name: ended.name.clone(), reason: reason(log) });
                     again.push_back(find(programs, &ended.name)?);
                 }
                 _ => outcome.ended.push(ended),
             }
         }
     }
-    let ended = work_off(again, 1, &logs, deadline, &mut outcome);
-    outcome.unsteady.extend(ended.iter().filter(|test| test.failed.is_none()).map(|test| test.name.clone()));
+    let ended = work_off(again, 1, &logs, deadline, outcome);
+    let passed = |test: &Unsteady| ended.iter().any(|again| again.name == test.name && again.failed.is_none());
+    outcome.unsteady.extend(first_tries.into_iter().filter(passed));
     outcome.ended.extend(ended);
-    Ok(outcome)
+    Ok(())
 }
 
 /// Whether a test saw what must never happen. A log that cannot be read may say so.
@@ -199,10 +227,11 @@ fn start(test: &Test, place: Option<usize>, log: &Path) -> Result<ExitStatus> {
     let name = test.name.split_once("::").map_or(test.name.as_str(), |(_, name)| name);
     let output = File::create(log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = Command::new(&test.program);
-    command.args(["--exact", name, "--nocapture", "--test-threads=1"]).stdin(Stdio::null());
+    command.args(["--exact", name, "--include-ignored", "--nocapture", "--test-threads=1"]).stdin(Stdio::null());
     command.stdout(output.try_clone()?).stderr(output);
     // An error names what it was about; where it was made is 20 lines after which nobody finds the reason.
     command.env("RUST_LIB_BACKTRACE", "0");
+    versions::name_earlier(&mut command);
     if let Some(place) = place {
         command.env(PLACE, place.to_string());
     }

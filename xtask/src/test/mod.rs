@@ -74,16 +74,18 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     });
     step("the tests of the crates have run", begin);
     let deadline = std::env::var_os("CI").map(|_| begin + OCCASIONAL_WITHIN);
-    let labs = labs::run(&programs, &suites, deadline)?;
+    let mut labs = labs::run(&programs, &suites, deadline)?;
     step("the end-to-end tests have run", begin);
     let Aside { lints, simulation, released } =
         aside.join().map_err(|_panic| anyhow!("the work aside has panicked"))?;
-    let upgraded =
-        released.and_then(|is_built| if is_built { versions::upgrade().map(|()| compare()) } else { Ok(()) });
+    if matches!(released, Ok(true)) {
+        labs::run_ignored(&programs, versions::TEST, &mut labs)?;
+        compare();
+    }
     step("all has run", begin);
     report(&labs);
     let failed = labs.ended.iter().filter(|test| test.failed.is_some());
-    let failed: Vec<String> = [programs_kept, units, others, lints, simulation, upgraded]
+    let failed: Vec<String> = [programs_kept, units, others, lints, simulation, released.map(drop)]
         .into_iter()
         .filter_map(Result::err)
         .map(|error| format!("{error:#}"))
@@ -153,8 +155,8 @@ fn report(outcome: &Outcome) {
         println!("\nLEFT OUT this time (`cargo xtask test --all` runs them): {}", outcome.left.join(", "));
     }
     println!("\nLEFT OUT always, for the time that they take: {APART}");
-    if !outcome.unsteady.is_empty() {
-        println!("\nUNSTEADY, failed beside other work and passed alone: {}", outcome.unsteady.join(", "));
+    for test in &outcome.unsteady {
+        println!("\nUNSTEADY, failed beside other work and passed alone: {}: {}", test.name, test.reason);
     }
     let failed: Vec<&Ended> = outcome.ended.iter().filter(|test| test.failed.is_some()).collect();
     for test in &failed {
