@@ -116,6 +116,8 @@ impl Driver {
     /// Runs until an orderly stop, or until the core cannot go on. `wake` is the pulse's event.
     pub async fn run(&mut self, wake: AsyncFd<OwnedFd>) -> io::Result<Ended> {
         let timer = Timer::new()?;
+        // An input that waits for the core to see the newest heartbeats.
+        let mut waiting = None;
         loop {
             self.backplane.pulse.token.fetch_add(1, Relaxed);
             self.follow_links();
@@ -156,6 +158,10 @@ impl Driver {
             self.end_resource_orders(now);
             self.check_reachability(now);
             self.end_run_queries(now);
+            if let Some(input) = waiting.take() {
+                self.take_all(input);
+                continue;
+            }
             timer.arm(Some(self.deadline()))?;
             tokio::select! {
                 biased;
@@ -163,14 +169,32 @@ impl Driver {
                 woken = timer::drain(&wake) => woken?,
                 input = self.inputs.recv() => {
                     let Some(input) = input else { return Ok(Ended::Stopped) };
-                    self.take(input);
-                    for _ in 1..INPUTS_MAX {
-                        let Ok(more) = self.inputs.try_recv() else { break };
-                        self.take(more);
+                    if self.is_view_old() {
+                        waiting = Some(input);
+                    } else {
+                        self.take_all(input);
                     }
                 }
             }
         }
+    }
+
+    /// Takes an input, and those that have come behind it.
+    fn take_all(&mut self, first: Input) {
+        self.take(first);
+        for _ in 1..INPUTS_MAX {
+            if self.is_view_old() {
+                break;
+            }
+            let Ok(more) = self.inputs.try_recv() else { break };
+            self.take(more);
+        }
+    }
+
+    /// Whether heartbeats have come since the core's last step. It judges an input by what it saw then: to one that has slept for a hold,
+    /// all others are silent.
+    fn is_view_old(&self) -> bool {
+        clock::now().saturating_sub(self.core.stepped_at()) > self.backplane.pulse.interval_max.load(Relaxed)
     }
 
     /// Tells the channel which links the heartbeats find dead, or alive again.

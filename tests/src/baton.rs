@@ -282,6 +282,12 @@ impl Baton {
         })
     }
 
+    /// What the agent on a machine answers to one request on its control socket.
+    pub fn ask(lab: &Lab, machine: &Machine, request: &Value) -> Result<Value> {
+        let answer = answers::ask(&answers::socket(lab, machine), &request.to_string())?;
+        serde_json::from_str(&answer).context("the agent's answer is no JSON")
+    }
+
     /// The status of the agent on a voter, over its control socket; `None` while none answers.
     pub fn status(lab: &Lab, machine: &Machine) -> Result<Option<Value>> {
         // One that restarts meanwhile ends the connection without a word.

@@ -219,9 +219,15 @@ impl Core {
         self.wake.into_iter().chain(self.expiry).min()
     }
 
-    /// The same without the ends of holds and of the own lease: for a shell that steps the core anyway before one of these comes.
+    /// The same without the ends of holds and of the own lease: for a shell that steps the core anyway before one of these comes, and
+    /// before it hands in an event after a sleep.
     pub fn next_deadline_while_beats_come(&self) -> Option<Nanos> {
         self.wake
+    }
+
+    /// The `now` of the last step. Events are judged by the view of that step.
+    pub fn stepped_at(&self) -> Nanos {
+        self.now
     }
 
     /// How long this machine's holds are at present.

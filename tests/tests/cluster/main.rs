@@ -14,6 +14,7 @@ mod fenced;
 mod firewall;
 mod forced;
 mod fronts;
+mod idle;
 mod joined;
 mod keys;
 mod libvirt;
