@@ -128,7 +128,7 @@ impl Log {
         fs::create_dir_all(&folder).map_err(io)?;
         let lock = lock(&folder)?;
         segment::remove_unfinished(&folder).map_err(io)?;
-        let mut recovered = recover::recover(&folder)?;
+        let mut recovered = recover::recover(&folder, config.segment_bytes)?;
         if recovered.torn {
             tracing::warn!(folder = %folder.display(), "a write that was never acknowledged is left out of the log");
         }

@@ -65,7 +65,7 @@ impl Recovered {
 }
 
 /// Reads every segment of the folder. Nothing is changed on disk.
-pub(super) fn recover(folder: &Path) -> Result<Recovered, LogError> {
+pub(super) fn recover(folder: &Path, segment_bytes: u64) -> Result<Recovered, LogError> {
     let io = |source: io::Error| LogError::Io { path: folder.to_owned(), source };
     let all = segment::list(folder).map_err(io)?;
     // Removal goes from the front, but the order in which names vanish is the file system's: take the run at the end.
@@ -77,6 +77,10 @@ pub(super) fn recover(folder: &Path) -> Result<Recovered, LogError> {
         let path = segment::path(folder, number);
         let damage = |offset, what| LogError::Damaged { path: path.clone(), offset, what };
         let bytes = fs::read(&path).map_err(|source| LogError::Io { path: path.clone(), source })?;
+        // A segment has its full size before it gets its name, so no crash can leave a short one.
+        if (bytes.len() as u64) < segment_bytes {
+            return Err(damage(bytes.len() as u64, "the file was truncated, and acknowledged records may be missing"));
+        }
         let (records, end) = scan(&bytes, number).map_err(|(offset, what)| damage(offset, what))?;
         if records.is_empty() && Some(number) != first {
             // Made ahead of time, not yet used.

@@ -113,7 +113,7 @@ async fn a_leader_is_told_early_but_a_commit_waits_for_the_disk() {
     append(&mut log, [entry(5, 1, 0)]).await;
     log.save_committed(Some(id(5, 1, 0))).await.expect("saved");
     // Durable by now: it is found by whoever reads the files, without another sync.
-    let found = recover::recover(folder.path()).expect("readable");
+    let found = recover::recover(folder.path(), SMALL).expect("readable");
     assert_eq!(found.entries.into_values().collect::<Vec<_>>(), [entry(5, 1, 0)]);
 }
 
@@ -124,7 +124,7 @@ async fn a_candidate_leads_only_once_its_vote_for_itself_is_on_disk() {
     for term in 1..50 {
         log.save_vote(&Vote::new(term, 1)).await.expect("begun");
         log.save_vote(&Vote::new_committed(term, 1)).await.expect("saved");
-        let found = recover::recover(folder.path()).expect("readable");
+        let found = recover::recover(folder.path(), SMALL).expect("readable");
         assert_eq!(found.vote.map(|vote| *vote.leader_id()), Some(openraft::LeaderId::new(term, 1)));
     }
 }
@@ -244,6 +244,24 @@ async fn a_segment_that_lost_its_end_or_its_place_is_refused() {
     flip(folder.path(), 0, at[at.len() - 2] + 40);
     fs::remove_file(segment::path(folder.path(), 1)).expect("removed");
     assert!(matches!(open(folder.path()), Err(LogError::Damaged { .. })), "a missing segment");
+}
+
+#[tokio::test]
+async fn a_truncated_segment_is_refused_wherever_it_was_cut() {
+    let folder = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(folder.path()).expect("opens");
+    for n in 0..5 {
+        append(&mut log, [entry(1, 2, n)]).await;
+    }
+    drop(log);
+    drop(open(folder.path()).expect("opens"));
+    let at = offsets(folder.path(), 0);
+    let file = segment::open(folder.path(), 0).expect("opened");
+    // Inside a record, between two records, and at the start.
+    for length in [at[3] + 20, at[2], 0] {
+        file.set_len(length).expect("truncated");
+        assert!(matches!(open(folder.path()), Err(LogError::Damaged { offset, .. }) if offset == length), "{length}");
+    }
 }
 
 #[test]
