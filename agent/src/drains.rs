@@ -16,7 +16,7 @@ use std::{
         Arc,
         mpsc::{self, Receiver, RecvTimeoutError},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use baton_ebpf::steering::FLOW_AGE_NS;
@@ -126,6 +126,25 @@ struct Watched {
     count_at: Nanos,
 }
 
+/// Schedules the periodic check of the drains, so that a stream of tasks cannot postpone it.
+#[derive(Default)]
+struct CheckSchedule {
+    due: Option<Instant>,
+}
+
+impl CheckSchedule {
+    /// Returns the next task, or a timeout when a check is due. No checks are due unless `draining`.
+    fn next<T>(&mut self, tasks: &Receiver<T>, draining: bool) -> Result<T, RecvTimeoutError> {
+        if !draining {
+            self.due = None;
+            return tasks.recv().map_err(|_ended| RecvTimeoutError::Disconnected);
+        }
+        let due = *self.due.get_or_insert_with(|| Instant::now() + LOOK);
+        let left = due.checked_duration_since(Instant::now()).ok_or(RecvTimeoutError::Timeout);
+        left.and_then(|left| tasks.recv_timeout(left)).inspect_err(|_| self.due = None)
+    }
+}
+
 struct Watcher {
     kernel: Arc<Kernel>,
     reports: UnboundedSender<Input>,
@@ -135,12 +154,9 @@ struct Watcher {
 impl Watcher {
     fn run(&mut self, tasks: &Receiver<Task>) {
         let mut sockets = None;
+        let mut schedule = CheckSchedule::default();
         loop {
-            let task = if self.drains.is_empty() {
-                tasks.recv().map_err(|_ended| RecvTimeoutError::Disconnected)
-            } else {
-                tasks.recv_timeout(LOOK)
-            };
+            let task = schedule.next(tasks, !self.drains.is_empty());
             match task {
                 Ok(Task::Begin(drain)) => self.begin(drain, &mut sockets),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
@@ -275,5 +291,22 @@ fn reset(sockets: &mut Option<Sockets>, watched: &Watched) -> u64 {
             warn!(group = %watched.drain.group, %error, "connections that are left could not be reset");
             0
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_of_tasks_does_not_postpone_the_check() {
+        let (sender, tasks) = std::sync::mpsc::channel();
+        let (mut schedule, began) = (CheckSchedule::default(), Instant::now());
+        sender.send(()).unwrap();
+        while schedule.next(&tasks, true).is_ok() {
+            assert!(began.elapsed() < 50 * LOOK, "the check never became due");
+            sender.send(()).unwrap();
+        }
+        assert!(began.elapsed() >= LOOK);
     }
 }
