@@ -46,9 +46,18 @@ pub struct Handle {
     pub(super) driver: mpsc::UnboundedSender<Input>,
     pub(super) restarts: mpsc::UnboundedSender<Wanted>,
     pub(super) trials: Arc<Trials>,
+    pub(super) kept_off: baton_resources::fencing::device::KeptOff,
+    pub(super) health: Arc<crate::local_health::LocalHealth>,
 }
 
 impl Handle {
+    /// Adds the parts of the status that are computed off the real-time thread.
+    fn complete(&self, status: &mut StatusReport) {
+        outlook::add(&self.config.shared, status);
+        status.add_fence_devices(self.trials.report());
+        status.warnings.extend(self.health.warnings());
+    }
+
     /// Asks the driver; waits for ever if it has ended, since the process is about to.
     async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
         let (reply, answer) = oneshot::channel();
@@ -150,8 +159,7 @@ impl Backend for Handle {
 
     async fn status(&self) -> StatusReport {
         let mut status = self.ask(Request::Status).await;
-        outlook::add(&self.config.shared, &mut status);
-        status.add_fence_devices(self.trials.report());
+        self.complete(&mut status);
         status
     }
 
@@ -161,14 +169,12 @@ impl Backend for Handle {
 
     async fn overview(&self) -> (StatusReport, Snapshot) {
         let (mut snapshot, mut status) = self.ask(Request::Metrics).await;
-        outlook::add(&self.config.shared, &mut status);
-        let devices = self.trials.report();
-        let tried = devices.iter().filter(|device| device.tried_at.is_some());
+        self.complete(&mut status);
+        let tried = status.fence_devices.iter().filter(|device| device.tried_at.is_some());
         snapshot.fence_devices = tried.map(|device| (device.name.clone(), device.error.is_none())).collect();
         for group in &mut snapshot.groups {
             group.at_risk = status.risks.iter().any(|risk| risk.groups.contains(&group.name));
         }
-        status.add_fence_devices(devices);
         (status, snapshot)
     }
 
@@ -231,11 +237,31 @@ impl Backend for Handle {
     }
 
     async fn vouch(&self, node: VoterId, forget: bool) -> Result<String, OrderError> {
-        match timeout(ANSWER_TIME, self.ask(|reply| Request::Vouch(node, forget, reply))).await {
-            Ok(Ok(())) => Ok(format!("{} is off", self.config.shared.name_of(node))),
-            Ok(Err(message)) => Err(OrderError { kind: ErrorKind::Refused, message }),
-            Err(_late) => Err(late()),
+        self.keep_off(node).await?;
+        let deadline = Instant::now() + PASSING_TIME;
+        loop {
+            match timeout(ANSWER_TIME, self.ask(|reply| Request::Vouch(node, forget, reply))).await {
+                Ok(Ok(())) => return Ok(format!("{} is off", self.config.shared.name_of(node))),
+                Ok(Err(refused)) if refused.transient && Instant::now() < deadline => sleep(PASSING_LOOK).await,
+                Ok(Err(refused)) => return Err(OrderError { kind: ErrorKind::Refused, message: refused.message }),
+                Err(_late) => return Err(late()),
+            }
         }
+    }
+
+    async fn keep_off(&self, node: VoterId) -> Result<String, OrderError> {
+        let name = self.config.shared.name_of(node);
+        if !self.config.shared.fence_devices.is_empty() {
+            let kept_off = self.kept_off.clone();
+            let recorded = tokio::task::spawn_blocking(move || kept_off.add(node)).await.map_err(std::io::Error::other);
+            if let Err(error) = recorded.flatten() {
+                let message = format!("cannot record in `data_dir` that {name} must stay off: {error}");
+                return Err(OrderError { kind: ErrorKind::Refused, message });
+            }
+            // The other members learn of it from the next report.
+            drop(self.driver.send(Input::Wake));
+        }
+        Ok(format!("{name} stays off until an operator powers it on"))
     }
 
     async fn peers(&self) -> Peers {

@@ -22,6 +22,7 @@ use super::{
     executor::{Executor, ExecutorContext},
     fence_permission::Permission,
     first_packet,
+    gate_watch::GateWatch,
     inputs::{self, Input, Request},
     isolator::Isolator,
     link_quality::Quality,
@@ -126,10 +127,15 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
 
     let watch = Watch::open()?;
     let gated = kernel.gated();
-    let network = Network::new(&config, &interfaces, gated.as_deref(), &watch);
+    let network = Network::new(&config, gated.as_deref(), &watch);
+    let backplane = locals.iter().copied().zip(interfaces.links.iter().cloned()).collect();
+    let gate_watch = GateWatch::start(Arc::clone(&kernel), backplane, settings::stop_timeout(&config), sender.clone())?;
     let steering = Steering::find(&config, &interfaces)?;
     let handovers = Arc::new(HandoverInbox::default());
     let adopted = if keeper.is_some() { set_gates(&kernel, &slots) } else { BTreeMap::new() };
+    watchdog
+        .arm_for(adopted.keys())
+        .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
     let executor_context = ExecutorContext {
         adopted: adopted.keys().cloned().collect(),
         reports: sender.clone(),
@@ -175,12 +181,13 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         keeper.watch(move || drop(sender.send(Input::KeeperGone)))?;
     }
     let port = config.shared.port;
-    let sockets = locals.iter().map(|ip| pulse::bind(SocketAddr::new(*ip, port))).collect::<Result<Vec<_>, _>>()?;
+    let with_port = |ips: &[IpAddr]| ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>();
+    let peer_addresses: Vec<_> = peers.iter().map(|(peer, ips)| (*peer, with_port(ips))).collect();
+    let sockets = pulse::open_sockets(&with_port(&locals), &peer_addresses)?;
     let _responder = if kernel.answers() {
         None
     } else {
-        let numbered: Vec<_> = sockets.iter().enumerate().collect();
-        Some(Responder::start(kernel.tables(), &numbered, realtime.then_some(realtime::RESPONDER_PRIORITY))?)
+        Some(Responder::start(kernel.tables(), &sockets, realtime.then_some(realtime::RESPONDER_PRIORITY))?)
     };
     let pulse_config = PulseConfig {
         me,
@@ -190,7 +197,6 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         interval: timing.interval_ns,
         hold: timing.hold_ns(),
         sockets,
-        peers: peers.iter().map(|(v, ips)| (*v, ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect())).collect(),
         slept: clock::slept(),
         realtime,
     };
@@ -275,7 +281,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     });
     tokio::task::spawn_local({
         let (sender, mut changes) = (sender.clone(), quorum.changes());
-        async move { while changes.changed().await.is_ok() && sender.send(Input::Raft).is_ok() {} }
+        async move { while changes.changed().await.is_ok() && sender.send(Input::Wake).is_ok() {} }
     });
     tokio::task::spawn_local(watch_network(watch, sender.clone()));
 
@@ -295,6 +301,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             network,
             fronts: interfaces.fronts,
             withheld_vips,
+            watch: gate_watch,
             isolator,
         },
         backplane: driver::Backplane {
@@ -311,7 +318,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             entries_refused: 0,
             starts_known: driver::Starts::default(),
             pair,
-            devices: switch.devices.clone(),
+            power: switch.clone(),
         },
         lifecycle: driver::Lifecycle::begin(keeper),
         moves: driver::OwnerChanges {
@@ -329,7 +336,6 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             reachability,
             checks: driver::Checks::new(),
             flapping: BTreeMap::new(),
-            stuck: Arc::clone(&switch.stuck),
             watchdog,
             config_drift: driver::ConfigDrift::new(&config.shared),
             starts,

@@ -7,6 +7,7 @@ use std::{
     io,
     os::fd::OwnedFd,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use tokio::{io::unix::AsyncFd, sync::mpsc};
@@ -37,6 +38,7 @@ mod lease_log;
 mod members;
 mod newest_start;
 mod node_attributes;
+mod pace;
 mod pair;
 mod parts;
 mod planned_moves;
@@ -56,7 +58,7 @@ pub use config_drift::ConfigDrift;
 pub use lease_log::LeaseLog;
 pub use newest_start::Starts;
 pub use node_attributes::{AttributeReply, AttributeWrites};
-pub use pair::{Pair, PairReport};
+pub use pair::{ConfirmRefused, Pair, PairReport};
 pub use parts::{Backplane, Gate, Lifecycle, Observed, OwnerChanges, Raft, Waiting};
 pub use reachability::Reachability;
 pub use remote_runs::RunQueries;
@@ -68,7 +70,9 @@ pub use withheld_vips::WithheldVips;
 /// The core is stepped at most this often after one input; more would mean that it argues with itself.
 const STEPS_MAX: usize = 64;
 /// How many inputs are taken before the core is stepped again.
-const INPUTS_MAX: usize = 64;
+const INPUTS_MAX: usize = 1_024;
+/// If the last step is older than this, the core is stepped again before it gets an input.
+const FRESH_VIEW: Nanos = MILLISECOND;
 
 /// All that the driver drives.
 pub struct Driver {
@@ -116,8 +120,11 @@ impl Driver {
     /// Runs until an orderly stop, or until the core cannot go on. `wake` is the pulse's event.
     pub async fn run(&mut self, wake: AsyncFd<OwnedFd>) -> io::Result<Ended> {
         let timer = Timer::new()?;
+        // Interfaces may have appeared between attaching the programs and subscribing to changes.
+        self.gate.watch.interfaces_changed();
         // An input that waits for the core to see the newest heartbeats.
         let mut waiting = None;
+        let (mut pace, mut busy_since) = (pace::Pace::default(), clock::now());
         loop {
             self.backplane.pulse.token.fetch_add(1, Relaxed);
             self.follow_links();
@@ -142,7 +149,7 @@ impl Driver {
             if self.stopped() {
                 return Ok(Ended::Stopped);
             }
-            if self.lifecycle.leaving.is_some() && self.core.may_restart() {
+            if self.lifecycle.restarting && self.core.may_restart() {
                 return Ok(Ended::Restarting);
             }
             self.publish_wanted();
@@ -153,6 +160,7 @@ impl Driver {
             self.release_withheld_vips(now);
             self.follow_lease(now);
             self.begin_without_vote(now);
+            self.extend_keeper();
             self.compare_configs(now);
             self.follow_members();
             self.end_resource_orders(now);
@@ -163,18 +171,31 @@ impl Driver {
                 continue;
             }
             timer.arm(Some(self.deadline()))?;
-            tokio::select! {
-                biased;
-                fired = timer.fired() => fired?,
-                woken = timer::drain(&wake) => woken?,
-                input = self.inputs.recv() => {
-                    let Some(input) = input else { return Ok(Ended::Stopped) };
-                    if self.is_view_old() {
-                        waiting = Some(input);
-                    } else {
-                        self.take_all(input);
-                    }
+            let now = clock::now();
+            pace.worked(busy_since, now);
+            let pause = Duration::from_nanos(pace.pause(now, self.core.hold_ns() / 4));
+            let next_input = async {
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
                 }
+                self.inputs.recv().await
+            };
+            let input = tokio::select! {
+                biased;
+                fired = timer.fired() => fired.map(|()| None)?,
+                woken = timer::drain(&wake) => woken.map(|()| None)?,
+                input = next_input => match input {
+                    None => return Ok(Ended::Stopped),
+                    input => input,
+                },
+            };
+            busy_since = clock::now();
+            let Some(input) = input else { continue };
+            pace.took_inputs();
+            if self.view_age() > FRESH_VIEW {
+                waiting = Some(input);
+            } else {
+                self.take_all(input);
             }
         }
     }
@@ -183,7 +204,7 @@ impl Driver {
     fn take_all(&mut self, first: Input) {
         self.take(first);
         for _ in 1..INPUTS_MAX {
-            if self.is_view_old() {
+            if self.view_age() > self.core.hold_ns() / 4 {
                 break;
             }
             let Ok(more) = self.inputs.try_recv() else { break };
@@ -191,10 +212,10 @@ impl Driver {
         }
     }
 
-    /// Whether heartbeats have come since the core's last step. It judges an input by what it saw then: to one that has slept for a hold,
-    /// all others are silent.
-    fn is_view_old(&self) -> bool {
-        clock::now().saturating_sub(self.core.stepped_at()) > self.backplane.pulse.interval_max.load(Relaxed)
+    /// The time since the core's last step. The core judges an input by the heartbeats that it saw then, so after
+    /// sleeping for a hold it would consider all other voters silent.
+    fn view_age(&self) -> Nanos {
+        clock::now().saturating_sub(self.core.stepped_at())
     }
 
     /// Tells the channel which links the heartbeats find dead, or alive again.
@@ -274,7 +295,7 @@ impl Driver {
             Input::ProposalFailed(entry) => self.core.on_proposal_failed(now, &entry),
             // Whoever asked may have stopped waiting, and goes on with what it has.
             Input::Release(entry, reply) => drop(reply.send(self.core.complete(now, entry))),
-            Input::Raft => {}
+            Input::Wake => {}
             Input::MembersChanged => self.raft.changing_members = false,
             Input::RaftEnded => {
                 let why = self.raft.quorum.failure().unwrap_or_default();
@@ -286,15 +307,27 @@ impl Driver {
                 self.core.on_drained(now, &group, epoch, summary);
             }
             Input::Network(event) => {
+                let interfaces_changed = self.gate.network.changes_interfaces(&event);
                 self.backplane.steering.note(&event);
                 self.observed.reachability.look_again(now, &event);
                 for (device, up) in self.gate.network.note(&event) {
                     info!(device, up, "front link changed");
                 }
+                if interfaces_changed {
+                    self.gate.watch.interfaces_changed();
+                }
                 let mine =
                     |group: &GroupId| self.core.state().groups.get(group).is_some_and(|g| g.owner == Some(self.me));
                 if self.gate.network.is_news(&event, mine) {
                     self.executor.send(Job::Network(Arc::new(event)));
+                }
+            }
+            Input::BackplaneMoved(link, device) => {
+                if let Some((found, prefix)) = self.gate.network.backplane_interface(link, device.ifindex) {
+                    self.backplane.steering.move_link(link, found, prefix);
+                }
+                if let Some(name) = self.facts.backplane.get_mut(link) {
+                    *name = device.name;
                 }
             }
             Input::Resource(event) => self.resource_says(now, event),
@@ -392,7 +425,7 @@ impl Driver {
             Request::Restart(left) => {
                 info!("restarting: giving up the leadership alone");
                 self.core.begin_restart(now);
-                self.lifecycle.leaving = Some(left);
+                (self.lifecycle.restarting, self.lifecycle.leaving) = (true, left);
             }
             Request::Stop { done, within } => {
                 info!("stopping: giving up what this node owns");
@@ -413,7 +446,8 @@ impl Driver {
                 .store(self.facts.config.shared.timing.interval_for(self.core.state().lease_ns), Relaxed);
             // In a beat a voter's bit is its number less one.
             self.backplane.pulse.silent.store(u32::from(self.core.silent() >> 1), Relaxed);
-            self.observed.stuck.store(self.core.stuck(), Relaxed);
+            self.raft.power.stuck.store(self.core.stuck(), Relaxed);
+            self.raft.power.kept_off_elsewhere.store(self.core.kept_off_elsewhere(), Relaxed);
             let watchdog = &self.observed.watchdog;
             watchdog.allow(self.core.storage_right(watchdog.groups()));
             if commands.is_empty() {

@@ -1,24 +1,19 @@
-//! Looks after the fence devices, in the main thread's runtime: tries them before they are needed, and gives nodes that were fenced their
-//! power back.
+//! Tests the fence devices before they are needed, in the main thread's runtime.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use tokio::{
-    sync::{mpsc::UnboundedSender, oneshot},
-    task::JoinSet,
-    time::sleep,
-};
+use tokio::{sync::mpsc::UnboundedSender, task::JoinSet, time::sleep};
 use tracing::{info, warn};
 
-use super::inputs::{Input, Request};
-use baton_api::status::{FenceDeviceStatus, StatusReport};
+use super::inputs::Input;
+use baton_api::status::FenceDeviceStatus;
 use baton_config::Config;
 use baton_host::clock;
-use baton_resources::fencing::device::{Devices, PowerSwitch};
+use baton_resources::fencing::device::{Power, PowerSwitch};
 
 /// How often a device is tried that was well, and one that was not.
 const TRY_EVERY: Duration = Duration::from_secs(300);
@@ -26,11 +21,7 @@ const TRY_AGAIN: Duration = Duration::from_secs(20);
 /// So many failures in a row count: a controller may be busy, or take one session at a time.
 const FAILURES: u32 = 2;
 /// Nodes begin so much apart: they may all try one device.
-const APART: Duration = Duration::from_secs(7);
-/// How often it is looked whether somebody is to have power again.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long after a device could not do that.
-const SWITCH_AGAIN: Duration = Duration::from_secs(30);
+const APART: Duration = Duration::from_secs(2);
 
 /// What came of the last trials, by device.
 #[derive(Debug)]
@@ -58,8 +49,8 @@ impl Trials {
         trials.values().map(|trial| trial.status.clone()).collect()
     }
 
-    /// Notes what came of a trial. Returns whether it was well.
-    fn note(&self, device: &str, outcome: Result<(), String>) -> bool {
+    /// Notes what came of a trial. A failure that is not `certain` counts only when it repeats. Returns whether the trial passed.
+    fn note(&self, device: &str, outcome: Result<(), String>, certain: bool) -> bool {
         let mut trials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(trial) = trials.get_mut(device) else { return true };
         trial.status.tried_at = Some(clock::today());
@@ -70,7 +61,7 @@ impl Trials {
                     info!(device, "the fence device can be used again");
                 }
             }
-            Err(why) if trial.failures >= FAILURES => {
+            Err(why) if certain || trial.failures >= FAILURES => {
                 if trial.status.error.is_none() {
                     warn!(device, why, "the fence device cannot be used");
                 }
@@ -89,61 +80,52 @@ pub async fn follow(config: Arc<Config>, switch: PowerSwitch, trials: Arc<Trials
     let fences = config.me().is_some_and(|me| !me.front.is_empty());
     let mut tasks = JoinSet::new();
     for device in config.shared.fence_devices.iter().filter(|d| fences && d.nodes.keys().any(|node| *node != me)) {
-        let (devices, trials, name) = (switch.devices.clone(), Arc::clone(&trials), device.name.clone());
+        let tester = Tester { config: Arc::clone(&config), switch: switch.clone(), trials: Arc::clone(&trials) };
+        let (name, driver) = (device.name.clone(), driver.clone());
         tasks.spawn(async move {
-            sleep(APART * u32::from(me.0)).await;
-            try_again_and_again(&devices, &trials, &name).await;
+            tester.switch.devices.prepare().await;
+            sleep(APART * u32::from(me.0.saturating_sub(1))).await;
+            loop {
+                tester.test(&name, &driver).await;
+            }
         });
-    }
-    if !config.shared.fence_devices.is_empty() {
-        tasks.spawn(give_power_back(config, switch, driver));
     }
     while tasks.join_next().await.is_some() {}
 }
 
-async fn try_again_and_again(devices: &Devices, trials: &Trials, name: &str) {
-    loop {
-        let outcome = devices.test(name).await.map(drop).map_err(|failure| failure.to_string());
-        let is_well = trials.note(name, outcome);
-        sleep(if is_well { TRY_EVERY } else { TRY_AGAIN }).await;
-    }
+struct Tester {
+    config: Arc<Config>,
+    switch: PowerSwitch,
+    trials: Arc<Trials>,
 }
 
-/// Switches on whom a fence has switched off, once no group waits for that fence any more: another node may be at it still.
-async fn give_power_back(config: Arc<Config>, switch: PowerSwitch, driver: UnboundedSender<Input>) {
-    loop {
-        sleep(LOOK_EVERY).await;
-        let due = switch.due.clone();
-        let nodes = tokio::task::spawn_blocking(move || due.list()).await.unwrap_or_default();
-        if nodes.is_empty() {
-            continue;
+impl Tester {
+    /// Tests a device, publishes the result, and waits until the next test is due.
+    async fn test(&self, name: &str, driver: &UnboundedSender<Input>) {
+        let devices = &self.switch.devices;
+        let outcome = devices.test(name).await;
+        // Whether an "off" is true shows only once the node runs.
+        let reported_off = outcome.iter().flatten().filter(|(_, power)| *power == Power::Off);
+        let off: Vec<_> = reported_off.filter_map(|(node, _)| Some(self.config.shared.voter_named(node)?.id)).collect();
+        let outcome = outcome.map(drop).map_err(|failure| failure.to_string());
+        let passed = self.trials.note(name, outcome, !devices.is_trusted(name).await);
+
+        let report = self.trials.report();
+        let usable = |name: &str| report.iter().any(|device| device.name == name && device.error.is_none());
+        let nodes = self.config.shared.voters.keys().filter(|node| devices.has(**node));
+        let unusable = nodes.filter(|node| !devices.can_fence(**node, usable)).fold(0, |mask, node| mask | node.bit());
+        if self.switch.unusable.swap(unusable, Relaxed) != unusable {
+            drop(driver.send(Input::Wake));
         }
-        let (reply, answer) = oneshot::channel();
-        drop(driver.send(Input::Request(Request::Status(reply))));
-        let Ok(status) = answer.await else { return };
-        for node in nodes {
-            let name = config.shared.name_of(node);
-            if !status.quorum || waits(&status, &name) {
-                continue;
-            }
-            let done = switch.devices.on(node).await.map_err(|error| error.to_string());
-            let due = switch.due.clone();
-            let done = match done {
-                Ok(()) => tokio::task::spawn_blocking(move || due.remove(node))
-                    .await
-                    .map_or(Ok(()), |removed| removed.map_err(|error| error.to_string())),
-                Err(why) => Err(why),
-            };
-            if let Err(why) = done {
-                warn!(node = %name, why, "the node was fenced, and does not get its power back");
-                sleep(SWITCH_AGAIN).await;
+
+        let due = tokio::time::Instant::now() + if passed { TRY_EVERY } else { TRY_AGAIN };
+        while let Some(left) = due.checked_duration_since(tokio::time::Instant::now()) {
+            sleep(if off.is_empty() { left } else { left.min(APART) }).await;
+            if off.iter().any(|node| !(self.switch.is_silent)(*node)) && !devices.is_fabric(name).await {
+                break;
             }
         }
     }
-}
-
-fn waits(status: &StatusReport, node: &str) -> bool {
-    status.groups.iter().any(|group| group.fence.as_ref().is_some_and(|fence| fence.node == node))
 }
 
 #[cfg(test)]
@@ -155,11 +137,11 @@ mod tests {
         let status = FenceDeviceStatus { name: "ipmi".into(), ..FenceDeviceStatus::default() };
         let trials = Trials(Mutex::new([("ipmi".to_owned(), Trial { status, failures: 0 })].into()));
         let error = || trials.report()[0].error.clone();
-        assert!(!trials.note("ipmi", Err("no answer".into())));
+        assert!(!trials.note("ipmi", Err("no answer".into()), false));
         assert_eq!(error(), None, "it may have been busy");
-        assert!(!trials.note("ipmi", Err("no answer".into())));
+        assert!(!trials.note("ipmi", Err("no answer".into()), false));
         assert_eq!(error().as_deref(), Some("no answer"));
-        assert!(trials.note("ipmi", Ok(())));
+        assert!(trials.note("ipmi", Ok(()), false));
         assert_eq!(error(), None);
         assert!(trials.report()[0].tried_at.is_some());
     }

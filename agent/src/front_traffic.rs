@@ -32,9 +32,9 @@ impl Heard {
         Self(before)
     }
 
-    /// Whether every one of them has received anything since.
+    /// Whether any of the interfaces has received a frame since.
     pub fn anything(&self) -> bool {
-        !self.0.is_empty() && self.0.iter().all(|(name, before)| received(name).is_some_and(|now| now > *before))
+        self.0.iter().any(|(name, before)| received(name).is_some_and(|now| now > *before))
     }
 }
 

@@ -1,74 +1,170 @@
-//! Looks regularly that the gate is on its devices and first there, and puts it back. Other programs' daemons attach to the same hooks,
-//! and the kernel tells nobody whose program they remove.
+//! Keeps the BPF programs attached to every interface.
+//!
+//! The kernel does not report when another daemon removes a program or inserts its own first, so
+//! this thread checks periodically. The driver notifies it when interfaces change.
 
 use std::{
     io,
+    net::IpAddr,
     sync::{
         Arc,
-        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
     },
     thread,
     time::{Duration, Instant},
 };
 
+use arc_swap::ArcSwap;
 use tokio::sync::{mpsc::UnboundedSender, oneshot};
 use tracing::{error, info, warn};
 
 use super::inputs::{Input, Request};
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_cluster::ids::Nanos;
 use baton_host::causes::causes;
-use baton_kernel::{Displaced, Kernel};
+use baton_kernel::{Device, Displaced, Kernel, interfaces};
 
-/// Between two looks: for so long a VIP may be served without a lease once somebody has removed the gate. A look takes microseconds.
+/// The interval between checks. A VIP may be served without a lease for this long after another
+/// process has removed the gate.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Between two attempts to be first again, where another program insists on being it.
+/// The interval between attempts to be first again when another program insists on that position.
 const CONTEST: Duration = Duration::from_secs(10);
-/// How long the groups of a node without a gate may take to stop.
-const STOP_WITHIN: Nanos = 10_000 * MILLISECOND;
+/// The interval between attempts to attach to an interface after a failure.
+const RETRY: Duration = Duration::from_secs(1);
 
-/// The thread that looks; it ends when this is dropped.
+/// The handle of the thread, which exits when the handle is dropped.
 #[derive(Debug)]
 pub struct GateWatch {
-    _end: Sender<()>,
+    /// One pending notification is enough, because the thread then reads all interfaces.
+    changes: SyncSender<()>,
+    warnings: Arc<ArcSwap<Vec<String>>>,
 }
 
 impl GateWatch {
-    /// Starts the thread. Where nothing is enforced there is nothing to look at.
-    pub fn start(kernel: Arc<Kernel>, driver: UnboundedSender<Input>) -> io::Result<Self> {
-        let (end, ended) = channel();
+    /// Starts the thread if the gate is enforced. `backplane` has the address and interface of each
+    /// link, and `stop_within` is how long the groups of this node may take to stop.
+    pub fn start(
+        kernel: Arc<Kernel>,
+        backplane: Vec<(IpAddr, Device)>,
+        stop_within: Nanos,
+        driver: UnboundedSender<Input>,
+    ) -> io::Result<Self> {
+        let (changes, changed) = sync_channel(1);
+        let warnings = Arc::<ArcSwap<Vec<String>>>::default();
         if kernel.enforced() {
-            thread::Builder::new().name("gate-watch".into()).spawn(move || follow(&kernel, &driver, &ended))?;
+            let published = Arc::clone(&warnings);
+            let (uncovered, contested) = (Vec::new(), None);
+            let worker = Worker { kernel, backplane, stop_within, driver, published, uncovered, contested };
+            thread::Builder::new().name("gate-watch".into()).spawn(move || worker.run(&changed))?;
         }
-        Ok(Self { _end: end })
+        Ok(Self { changes, warnings })
+    }
+
+    /// Reports that an interface has appeared, disappeared or been renamed, or that a backplane
+    /// address has moved. Never blocks.
+    pub fn interfaces_changed(&self) {
+        self.changes.try_send(()).ok();
+    }
+
+    /// The problems that the last check found.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.load().to_vec()
     }
 }
 
-fn follow(kernel: &Kernel, driver: &UnboundedSender<Input>, ended: &Receiver<()>) {
-    let mut contested: Option<Instant> = None;
-    while ended.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
-        let displaced = kernel.displaced();
-        let gone = displaced.iter().any(|program| program.gone);
-        if displaced.is_empty() || (!gone && contested.is_some_and(|since| since.elapsed() < CONTEST)) {
-            continue;
-        }
-        contested = Some(Instant::now());
-        let what = displaced.iter().map(Displaced::to_string).collect::<Vec<_>>().join(", ");
-        warn!(
-            "{what}: another program manages tc there; putting the gate back. `tc filter show` and `bpftool net` name it"
-        );
-        match kernel.put_back() {
-            Ok(()) => info!("the gate is back, first on its devices"),
-            Err(error) if gone => {
-                error!(
-                    error = causes(&error),
-                    "the gate cannot be put back: this node gives up what it owns, and its agent ends"
-                );
+struct Worker {
+    kernel: Arc<Kernel>,
+    backplane: Vec<(IpAddr, Device)>,
+    stop_within: Nanos,
+    driver: UnboundedSender<Input>,
+    published: Arc<ArcSwap<Vec<String>>>,
+    /// The errors of the last attempt to attach to new interfaces.
+    uncovered: Vec<String>,
+    /// When the gate was last moved in front of another program.
+    contested: Option<Instant>,
+}
+
+impl Worker {
+    fn run(mut self, changed: &Receiver<()>) {
+        let (mut checked, mut attempted) = (Instant::now(), Instant::now());
+        loop {
+            let notified = match changed.recv_timeout(PERIOD.saturating_sub(checked.elapsed())) {
+                Ok(()) => true,
+                Err(RecvTimeoutError::Timeout) => false,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            if notified || (!self.uncovered.is_empty() && attempted.elapsed() >= RETRY) {
+                self.attach_to_new_interfaces();
+                attempted = Instant::now();
+            }
+            if checked.elapsed() < PERIOD {
+                continue;
+            }
+            checked = Instant::now();
+            let displaced = self.kernel.displaced();
+            let bypassed =
+                displaced.iter().map(|program| format!("{program}; packets may bypass the gate until it is restored"));
+            self.published.store(Arc::new(bypassed.chain(self.uncovered.iter().cloned()).collect()));
+            if !self.restore(&displaced) {
                 let (done, _) = oneshot::channel();
-                // Without a driver nothing is served any more.
-                drop(driver.send(Input::Request(Request::Stop { done, within: STOP_WITHIN })));
+                // If the driver has already exited, nothing is served.
+                drop(self.driver.send(Input::Request(Request::Stop { done, within: self.stop_within })));
                 return;
             }
-            Err(error) => warn!(error = causes(&error), "the gate stays behind the other program; it is tried again"),
         }
+    }
+
+    fn attach_to_new_interfaces(&mut self) {
+        let errors = self.try_attach().unwrap_or_else(|error| vec![format!("cannot list the interfaces: {error:#}")]);
+        for error in errors.iter().filter(|error| !self.uncovered.contains(error)) {
+            warn!("{error}");
+        }
+        self.uncovered = errors;
+    }
+
+    fn try_attach(&mut self) -> anyhow::Result<Vec<String>> {
+        let present = interfaces::all_except_loopback()?;
+        let uncovered = self.kernel.cover(&present).into_iter();
+        let mut errors: Vec<String> = uncovered
+            .map(|error| format!("the gate does not cover an interface, and Baton will retry: {}", causes(&error)))
+            .collect();
+        for (link, (address, known)) in self.backplane.iter_mut().enumerate() {
+            let Some(device) = interfaces::with_address(&present, *address, Some(known))? else { continue };
+            if device.ifindex != known.ifindex {
+                if let Err(error) = self.kernel.move_backplane(link, &device) {
+                    errors.push(format!("backplane link {address} is down, and Baton will retry: {}", causes(&error)));
+                    continue;
+                }
+                info!(interface = device.name, %address, "backplane link attached to a new interface");
+            }
+            if device != *known {
+                known.clone_from(&device);
+                drop(self.driver.send(Input::BackplaneMoved(link, device)));
+            }
+        }
+        Ok(errors)
+    }
+
+    /// Restores displaced programs. Returns false if the gate is missing and cannot be restored.
+    fn restore(&mut self, displaced: &[Displaced]) -> bool {
+        let gone = displaced.iter().any(|program| program.gone);
+        if displaced.is_empty() || (!gone && self.contested.is_some_and(|since| since.elapsed() < CONTEST)) {
+            return true;
+        }
+        self.contested = Some(Instant::now());
+        let what = displaced.iter().map(Displaced::to_string).collect::<Vec<_>>().join(", ");
+        warn!("{what}; restoring the gate. Use `tc filter show` or `bpftool net` to find the other program");
+        // An interface that was renamed a moment ago would fail the attempt.
+        self.attach_to_new_interfaces();
+        match self.kernel.put_back() {
+            Ok(()) => info!("gate restored"),
+            Err(error) if gone => {
+                error!(error = causes(&error), "cannot restore the gate; releasing all groups and exiting");
+                return false;
+            }
+            Err(error) => {
+                warn!(error = causes(&error), "cannot move the gate in front of the other program; will retry")
+            }
+        }
+        true
     }
 }

@@ -55,8 +55,8 @@ pub enum Input {
     ProposalFailed(Entry),
     /// Another voter gives a group up through this one: what shall go into the log?
     Release(Entry, oneshot::Sender<Entry>),
-    /// Raft's leader or term changed.
-    Raft,
+    /// Something in the core's view has changed, such as Raft's leader or term.
+    Wake,
     /// A change of raft's members is over, done or not.
     MembersChanged,
     /// Raft has stopped by itself: its disk failed.
@@ -67,6 +67,8 @@ pub enum Input {
     Drained(GroupId, Epoch, DrainSummary),
     /// A device or an address changed.
     Network(Event),
+    /// A backplane link uses another interface now, or its interface was renamed.
+    BackplaneMoved(usize, baton_kernel::Device),
     /// A resource reports by itself.
     Resource(ResourceEvent),
     /// A check that weighs has changed its verdict about this node.
@@ -102,7 +104,7 @@ pub enum Request {
     /// Something of the nodes of a group.
     ResourceOrder(ResourceOrder, oneshot::Sender<Answer>),
     /// An operator vouches for it that the other one of two machines is off; and perhaps gives up what that may have written alone.
-    Vouch(VoterId, bool, oneshot::Sender<Result<(), String>>),
+    Vouch(VoterId, bool, oneshot::Sender<Result<(), crate::driver::ConfirmRefused>>),
     /// A storage resource, or a helper of its driver, asks the log about a group.
     Ask(GroupId, Ask, oneshot::Sender<Result<(), AskRefused>>),
     /// The status.
@@ -115,10 +117,10 @@ pub enum Request {
     Runs(GroupId, oneshot::Sender<Vec<NodeRun>>),
     /// What the metrics show, and the status of that moment.
     Metrics(oneshot::Sender<(Snapshot, StatusReport)>),
-    /// Whether the agent may be restarted now, with the interval at which its keeper beats; the text says why not.
-    MayRestart(oneshot::Sender<Result<Nanos, String>>),
-    /// Give the leadership up alone, then leave the rest to this keeper and end.
-    Restart(Left),
+    /// Whether the agent may be restarted now, and who sends its heartbeats meanwhile.
+    MayRestart(oneshot::Sender<Result<crate::restart::Heartbeats, String>>),
+    /// Hand over the leadership, start the new keeper if there is one, and exit.
+    Restart(Option<Left>),
     /// Give everything up, then end.
     Stop {
         /// Told when it is done.

@@ -11,6 +11,7 @@ mod executor;
 mod fence_devices;
 mod fence_permission;
 mod first_packet;
+mod front_probe;
 mod front_traffic;
 mod gate_watch;
 mod inputs;
@@ -18,12 +19,15 @@ mod instance_lock;
 mod isolator;
 mod kernel_side;
 mod link_quality;
+mod local_health;
 mod neighbours;
 mod network;
 mod notify;
 mod panics;
 mod peer_message;
 mod planned_moves;
+mod power_on;
+mod preflight;
 mod privileges;
 pub mod restart;
 mod sd_notify;
@@ -37,23 +41,28 @@ mod timer;
 mod track_checks;
 mod vip_history;
 
-use std::{sync::Arc, thread::JoinHandle};
+use std::{sync::Arc, thread::JoinHandle, time::Duration};
 
 use anyhow::Context as _;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info, warn};
 
-pub use self::executor::{Pace, pace};
 use self::{
+    backend::Handle,
     core_thread::{Parts, spawn_core},
     drains::Drains,
     driver::WithheldVips,
     fence_devices::Trials,
-    gate_watch::GateWatch,
+    local_health::LocalHealth,
+    power_on::PowerOn,
     restart::{Program, Restarter},
     serve::Next,
     status::Facts,
     vip_history::VipHistory,
+};
+pub use self::{
+    executor::{Pace, pace},
+    preflight::preflight,
 };
 use baton_backplane::pulse::PulseShared;
 use baton_config::Config;
@@ -63,7 +72,10 @@ use baton_host::realtime::{self, PriorityBoost};
 use baton_kernel::interfaces::Interfaces;
 use baton_quorum::incarnation;
 use baton_resources::{
-    fencing::{device::PowerSwitch, watchdog::Watchdog},
+    fencing::{
+        device::{Heartbeat, Heartbeats, PowerSwitch},
+        watchdog::Watchdog,
+    },
     ocf::tools,
     vip,
 };
@@ -125,24 +137,32 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let packets = first_packet::follow(kernel.tables(), recorder.clone(), started);
     let checks = track_checks::follow(Arc::clone(&config), sender.clone());
     let pulse = Arc::new(PulseShared::default());
+    let heartbeats = heartbeats(&config, incarnation, kernel.tables());
     let switch = PowerSwitch::new(
         &config,
         Arc::new({
             let pulse = Arc::clone(&pulse);
             move |node| pulse.is_silent(node)
         }),
+        Arc::clone(&heartbeats),
     );
-    let tables = kernel.tables();
-    let watchdog = Watchdog::new(&config, move || tables.lease_end() > clock::now());
+    switch.kept_off.refresh();
+    let (tables, peers, digest) = (kernel.tables(), kernel.tables(), config.digest as u32);
+    let same_configuration = move |node| peers.peer_view(node).digest == digest;
+    let watchdog = Watchdog::new(&config, move || tables.lease_end() > clock::now(), same_configuration);
+    let health = Arc::new(LocalHealth::default());
+    let power_on = PowerOn::new(Arc::clone(&config), switch.clone(), heartbeats, Arc::clone(&health), sender.clone());
+    let (restarts, restart_requests) = mpsc::unbounded_channel();
     let trials = Arc::new(Trials::new(&config));
     let devices = fence_devices::follow(Arc::clone(&config), switch.clone(), Arc::clone(&trials), sender.clone());
     let follower = async {
-        tokio::join!(packets, checks, devices);
+        tokio::join!(packets, checks, devices, power_on.run());
     };
+    let kept_off = switch.kept_off.clone();
+    let handle =
+        Handle { config: Arc::clone(&config), history, driver: sender.clone(), restarts, trials, health, kept_off };
     let drains =
         Drains::start(Arc::clone(&kernel), sender.clone()).context("cannot start the thread that watches drains")?;
-    let _gate = GateWatch::start(Arc::clone(&kernel), sender.clone())
-        .context("cannot start the thread that watches the gate")?;
     let withheld_vips = WithheldVips::new(vip_history, aside);
     let parts = Parts {
         facts,
@@ -163,8 +183,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let (ended, end) = oneshot::channel();
     let core = spawn_core(parts, ended).context("cannot start the core thread")?;
     drop(boost);
-    let restarter = Restarter { program, orders, data_dir: config.this.data_dir.clone() };
-    let outcome = serve::serve(&config, history, sender, follower, end, &restarter, trials);
+    let restarter = Restarter::new(program, orders, &config);
+    let outcome = serve::serve(Arc::new(handle), follower, end, &restarter, restart_requests);
     join(core);
     match outcome? {
         Next::Restart => Err(restarter.program.execute()),
@@ -173,6 +193,19 @@ pub fn run(config: Config) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// Gives the fence devices access to the heartbeat tables.
+fn heartbeats(config: &Config, incarnation: u64, tables: Arc<baton_kernel::Tables>) -> Heartbeats {
+    let (me, interval) = (config.this.id, Duration::from_nanos(config.shared.timing.interval_ns));
+    Arc::new(move |node| {
+        if node == me {
+            return Some(Heartbeat { incarnation, age: Duration::ZERO, interval });
+        }
+        let peer = tables.peer_view(node);
+        let age = Duration::from_nanos(clock::now().saturating_sub(peer.last_seen));
+        (peer.last_seen != 0).then_some(Heartbeat { incarnation: peer.incarnation, age, interval })
+    })
 }
 
 fn join(core: JoinHandle<()>) {

@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    baton_cli::main(baton::run)
+    baton_cli::main(baton_cli::Agent { run: baton::run, preflight: baton::preflight })
 }

@@ -8,7 +8,7 @@ use std::{
 
 use baton_cluster::ids::GroupId;
 use baton_config::Config;
-use baton_kernel::{Device, interfaces::Interfaces};
+use baton_kernel::Device;
 use baton_netlink::{
     address::{Present, host_prefix},
     link::{Link, Mac},
@@ -23,8 +23,8 @@ pub struct Network {
     fronts: BTreeMap<String, bool>,
     /// The numbers of the devices that the gate was put on; empty where nothing is enforced.
     gated: BTreeSet<u32>,
-    /// The backplane addresses of this machine, each with the device that the programs for heartbeats are on; empty where there are none.
-    backplane: Vec<(IpAddr, Device)>,
+    /// This machine's address on each backplane link.
+    backplane: Vec<IpAddr>,
     /// All devices, by number.
     links: BTreeMap<u32, Link>,
     /// The addresses that stand somewhere, each with its prefix length.
@@ -35,15 +35,13 @@ pub struct Network {
 
 impl Network {
     /// The network as a watch finds it. `gated` are the devices that the gate is on; `None` where there are no programs.
-    pub fn new(config: &Config, interfaces: &Interfaces, gated: Option<&[Device]>, watch: &Watch) -> Self {
+    pub fn new(config: &Config, gated: Option<&[Device]>, watch: &Watch) -> Self {
         let me = config.me();
-        let backplane =
-            me.iter().flat_map(|me| &me.links).map(|link| link.address).zip(interfaces.links.iter().cloned());
         let groups = config.shared.groups.values();
         let mut network = Self {
             fronts: me.iter().flat_map(|me| &me.front).map(|device| (device.clone(), false)).collect(),
             gated: gated.iter().copied().flatten().map(|device| device.ifindex).collect(),
-            backplane: backplane.filter(|_| gated.is_some()).collect(),
+            backplane: me.iter().flat_map(|me| &me.links).map(|link| link.address).collect(),
             links: watch.links().map(|link| (link.index, link.clone())).collect(),
             present: watch.addresses().map(|found| (found.index, found.ip, found.prefix)).collect(),
             vips: groups.flat_map(|group| group.vips.iter().map(|vip| (vip.address, group.id.clone()))).collect(),
@@ -95,14 +93,21 @@ impl Network {
         self.fronts.keys().find(strange).map(String::as_str)
     }
 
-    /// A backplane device that has no program for heartbeats, because it was made again or the address has gone to another one: nobody
-    /// hears this machine there. Only a new start puts the programs on it.
-    pub fn deaf(&self) -> Option<&str> {
-        self.backplane.iter().find_map(|(address, device)| {
-            let on = |link: &&Link| self.stands(link.index, *address);
-            let now = self.links.values().find(on).filter(|_| !self.stands(device.ifindex, *address))?;
-            Some(&*now.name)
-        })
+    /// Whether an event requires programs to be attached or detached.
+    pub fn changes_interfaces(&self, event: &Event) -> bool {
+        match event {
+            Event::Link { now, before } => before.as_ref().is_none_or(|before| before.name != now.name),
+            Event::Address(address) | Event::AddressGone(address) => self.backplane.contains(&address.ip),
+            Event::LinkGone(_) | Event::Resynced => true,
+            Event::PathGone => false,
+        }
+    }
+
+    /// The interface with this index, and the prefix length of a backplane link's address on it.
+    pub fn backplane_interface(&self, link: usize, index: u32) -> Option<(&Link, u8)> {
+        let ip = *self.backplane.get(link)?;
+        let (.., prefix) = self.present.range((index, ip, 0)..=(index, ip, u8::MAX)).next()?;
+        Some((self.links.get(&index)?, *prefix))
     }
 
     /// While a front is down: the groups that need none of those that are.
@@ -233,17 +238,15 @@ mod tests {
     }
 
     #[test]
-    fn a_backplane_device_that_is_made_again_is_deaf_once_its_address_is_back() {
+    fn new_interfaces_and_backplane_addresses_require_attaching() {
         let ip: IpAddr = [10, 0, 0, 1].into();
-        let address = |index| Present { index, ip, prefix: 24, unusable: false, deprecated: false };
-        let device = Device { ifindex: 8, name: "other".to_owned() };
-        let mut network = Network { backplane: vec![(ip, device)], ..network(&[7]) };
-        network.note(&Event::Address(address(8)));
-        assert_eq!(network.deaf(), None);
-        network.note(&Event::LinkGone(link(8, "other")));
-        network.note(&Event::Link { now: link(9, "other"), before: None });
-        assert_eq!(network.deaf(), None, "it may have its address back at once");
-        network.note(&Event::Address(address(9)));
-        assert_eq!(network.deaf(), Some("other"));
+        let address = |ip| Event::Address(Present { index: 8, ip, prefix: 24, unusable: false, deprecated: false });
+        let mut network = Network { backplane: vec![ip], ..network(&[7]) };
+        assert!(network.changes_interfaces(&Event::Link { now: link(9, "tun0"), before: None }));
+        assert!(!network.changes_interfaces(&Event::Link { now: link(8, "other"), before: Some(link(8, "other")) }));
+        assert!(network.changes_interfaces(&address(ip)));
+        assert!(!network.changes_interfaces(&address([192, 0, 2, 100].into())), "a failover adds thousands of these");
+        network.note(&address(ip));
+        assert_eq!(network.backplane_interface(0, 8), Some((&link(8, "other"), 24)));
     }
 }

@@ -3,12 +3,11 @@
 use std::{
     env,
     ffi::OsString,
-    io::Read as _,
     net::SocketAddr,
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context as _, anyhow};
@@ -21,10 +20,10 @@ use tracing::{info, warn};
 use super::{
     blocked_threads, early_reload,
     inputs::{Input, Request},
+    preflight::{Identity, RUNNING_AGENT},
     slots::Slots,
 };
 use baton_api::{OrderError, protocol::ErrorKind};
-use baton_cli::Exit;
 use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos, Role};
 use baton_config::Config;
 use baton_host::files;
@@ -37,10 +36,12 @@ const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// How often a program that cannot be executed is tried again, and with which pause.
 const EXECUTE_TRIES: u32 = 50;
 const EXECUTE_PACE: Duration = Duration::from_millis(20);
-/// What an agent is asked by that is only to look at its configuration, and how long it may take.
+/// The flag that makes an agent validate its configuration and exit. Every released version has it.
 const CHECK: &str = "--check";
-const CHECK_TIME: Duration = Duration::from_secs(5);
-const CHECK_PAUSE: Duration = Duration::from_millis(5);
+/// The timeout of that validation, which runs the metadata action of fence agents and OCF agents.
+const CHECK_TIME: Duration = Duration::from_secs(20);
+/// The number of characters of the validation's output that are passed on.
+const ERRORS_MAX: usize = 16 << 10;
 /// What a start may write before the agent serves: its number, a segment's head, what is remembered of the VIPs.
 const START_BYTES: usize = 1 << 20;
 /// The answer to whoever asked goes out before the process ends.
@@ -93,31 +94,24 @@ impl Program {
         Err(format!("{path} is no program"))
     }
 
-    /// Whether the program at the path takes the configuration as it is now: with mistakes in it, or a key file that is not right, it would
-    /// not come up. A program that does not know the question, or fails otherwise, is tried.
-    fn accepts(&self) -> Result<(), String> {
-        let mut question = Command::new(&self.path);
-        question.arg0(&self.name).args(&self.arguments).arg(CHECK);
-        question.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let failed = |error| format!("{} cannot be executed: {error}", self.path.display());
-        let mut asked = question.spawn().map_err(failed)?;
-        let deadline = Instant::now() + CHECK_TIME;
-        while Instant::now() < deadline {
-            if let Some(status) = asked.try_wait().map_err(failed)? {
-                let mut said = String::new();
-                if let Some(mut stderr) = asked.stderr.take() {
-                    // What is no text is no list of mistakes.
-                    drop(stderr.read_to_string(&mut said));
-                }
-                let refused = status.code() == Some(Exit::Usage as i32) && !said.contains(CHECK);
-                return if refused { Err(format!("its next start would fail:\n{}", said.trim_end())) } else { Ok(()) };
-            }
-            std::thread::sleep(CHECK_PAUSE);
+    /// Runs the binary at the path to validate the current configuration. Anything except a clean
+    /// exit within `limit` is a refusal.
+    async fn validate(&self, running: &Identity, limit: Duration) -> Result<(), String> {
+        let path = self.path.display();
+        let mut check = tokio::process::Command::new(&self.path);
+        check.arg0(&self.name).args(&self.arguments).arg(CHECK);
+        check.env(RUNNING_AGENT, serde_json::to_string(running).map_err(|error| error.to_string())?);
+        check.stdin(Stdio::null()).kill_on_drop(true);
+        let output = match timeout(limit, check.output()).await {
+            Ok(output) => output.map_err(|error| format!("cannot run {path}: {error}"))?,
+            Err(_) => return Err(format!("{path} did not finish validating the configuration within {limit:?}")),
+        };
+        if output.status.success() {
+            return Ok(());
         }
-        // It may have ended just now; the restart itself has a limit of its own.
-        drop(asked.kill());
-        drop(asked.wait());
-        Ok(())
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let errors: String = errors.trim_end().chars().take(ERRORS_MAX).collect();
+        Err(format!("its next start would fail ({}), so the running agent is unchanged:\n{errors}", output.status))
     }
 
     /// Becomes what is at the path now. Returns only if that fails.
@@ -144,14 +138,29 @@ pub struct Restarter {
     /// The program that comes next.
     pub program: Program,
     /// The keeper's orders, but for how long it beats.
-    pub orders: Orders,
+    orders: Orders,
     /// Where the next program writes before it can serve.
-    pub data_dir: PathBuf,
+    data_dir: PathBuf,
+    identity: Identity,
+}
+
+/// How heartbeats continue during a restart.
+#[derive(Debug)]
+pub enum Heartbeats {
+    /// A new keeper sends them, at this interval.
+    NewKeeper(Nanos),
+    /// The keeper of the previous restart is still sending them.
+    SameKeeper,
 }
 
 impl Restarter {
+    /// Creates the restarter for the running configuration.
+    pub fn new(program: Program, orders: Orders, config: &Config) -> Self {
+        Self { program, orders, data_dir: config.this.data_dir.clone(), identity: Identity::of(config) }
+    }
+
     /// Prepares a restart: the driver agrees, and a keeper is ready. `Some` if it begins; whoever asked is told in any case.
-    pub async fn prepare(&self, wanted: Wanted, driver: &mpsc::UnboundedSender<Input>) -> Option<Left> {
+    pub async fn prepare(&self, wanted: Wanted, driver: &mpsc::UnboundedSender<Input>) -> Option<Request> {
         let Wanted { within, exit, reply } = wanted;
         let prepared = self.try_prepare(within, driver).await;
         if let Err(refused) = &prepared {
@@ -165,10 +174,14 @@ impl Restarter {
             drop(reply.send(answer));
             tokio::time::sleep(ANSWER_LEAVES).await;
         }
-        prepared.ok()
+        prepared.ok().map(Request::Restart)
     }
 
-    async fn try_prepare(&self, within: Nanos, driver: &mpsc::UnboundedSender<Input>) -> Result<Left, OrderError> {
+    async fn try_prepare(
+        &self,
+        within: Nanos,
+        driver: &mpsc::UnboundedSender<Input>,
+    ) -> Result<Option<Left>, OrderError> {
         let refuse = |message: String| OrderError { kind: ErrorKind::Refused, message };
         self.program.check().map_err(refuse)?;
         if let Some(thread) = blocked_threads::thread().await {
@@ -177,16 +190,17 @@ impl Restarter {
                  start: all groups would leave this node; see dmesg which disk it is, and try again when it answers"
             )));
         }
-        let program = self.program.clone();
-        let accepted = tokio::task::spawn_blocking(move || program.accepts()).await;
-        accepted.map_err(|error| refuse(error.to_string()))?.map_err(refuse)?;
+        self.program.validate(&self.identity, CHECK_TIME).await.map_err(refuse)?;
         let folder = self.data_dir.clone();
         let writes = tokio::task::spawn_blocking(move || check_space(&folder)).await;
         writes.map_err(|error| refuse(error.to_string()))?.map_err(refuse)?;
         let (reply, answer) = oneshot::channel();
         let asked = driver.send(Input::Request(Request::MayRestart(reply)));
         let interval = match timeout(ANSWER_TIME, answer).await {
-            Ok(Ok(may)) if asked.is_ok() => may.map_err(refuse)?,
+            Ok(Ok(may)) if asked.is_ok() => match may.map_err(refuse)? {
+                Heartbeats::NewKeeper(interval) => interval,
+                Heartbeats::SameKeeper => return Ok(None),
+            },
             _ => {
                 let message =
                     "the agent's core gave no answer: it is still looking for the other voters, or stuck; see its log";
@@ -196,7 +210,7 @@ impl Restarter {
         let orders = Orders { within, interval, ..self.orders.clone() };
         let spawned = tokio::task::spawn_blocking(move || Left::spawn(&orders)).await;
         let left = spawned.map_err(|error| refuse(error.to_string()))?;
-        left.map_err(|error| refuse(format!("{:#}", anyhow!(error))))
+        left.map(Some).map_err(|error| refuse(format!("{:#}", anyhow!(error))))
     }
 }
 
@@ -247,6 +261,23 @@ mod tests {
         std::os::unix::fs::symlink("/dev/full", folder.path().join("space.new")).unwrap();
         let refused = check_space(folder.path()).unwrap_err();
         assert!(refused.contains("No space left") && refused.contains("df -h"), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn only_a_clean_exit_in_time_passes_the_validation() {
+        let running = r#"{"cluster":"c","id":1,"port":1,"keys":[],"data_dir":"/","run_dir":"/","bpffs":"/"}"#;
+        let running: Identity = serde_json::from_str(running).unwrap();
+        let validate = async |script: &str, limit| {
+            let arguments = vec!["-c".into(), script.into()];
+            Program { path: "/bin/sh".into(), name: "sh".into(), arguments }.validate(&running, limit).await
+        };
+        assert_eq!(validate("exit 0", CHECK_TIME).await, Ok(()));
+        let floods = "head -c 1000000 /dev/zero | tr '\\0' x >&2; exit 2";
+        for script in ["echo 'typo near --check' >&2; exit 2", "exit 1", "kill -SEGV $$", floods] {
+            let refused = validate(script, CHECK_TIME).await.unwrap_err();
+            assert!(refused.contains("would fail") && refused.len() < 2 * ERRORS_MAX, "{script}");
+        }
+        assert!(validate("exec sleep 60", Duration::from_millis(50)).await.unwrap_err().contains("did not finish"));
     }
 
     #[test]

@@ -1,26 +1,23 @@
 //! The main thread's work while the core runs: control socket, HTTP, signals, and what comes after the end.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use tokio::sync::{mpsc, oneshot};
-use tracing::error;
 
 use super::{
     alerts,
     backend::Handle,
     driver::{Ended, LOG_WITHIN},
     early_reload,
-    fence_devices::Trials,
     inputs::{Input, Request},
+    local_health,
     notify::{self, Notifications},
     restart::{self, Restarter, Wanted},
     sd_notify,
 };
 use baton_api::{control::Control, http::Http};
-use baton_cluster::ids::Nanos;
-use baton_config::{Config, Group};
-use baton_telemetry::history::History;
+use baton_host::causes::causes;
 
 /// How long an orderly stop may take, the stops of resources apart.
 const STOP_WITHIN: Duration = Duration::from_nanos(LOG_WITHIN);
@@ -30,6 +27,9 @@ const END_WITHIN: Duration = Duration::from_secs(2);
 /// How often, and after which pauses, a reload is tried that came before the agent could have carried it out.
 const EARLY_TRIES: u32 = 10;
 const EARLY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The interval between attempts to open the metrics listener.
+const LISTEN_RETRY: Duration = Duration::from_secs(2);
 
 /// What comes after the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,39 +42,26 @@ pub(super) enum Next {
 
 /// Serves until the core ends, or a signal or an order ends it.
 pub(super) fn serve(
-    config: &Arc<Config>,
-    history: History,
-    driver: mpsc::UnboundedSender<Input>,
+    handle: Arc<Handle>,
     follower: impl Future<Output = ()> + Send + 'static,
     mut end: oneshot::Receiver<anyhow::Result<Ended>>,
     restarter: &Restarter,
-    trials: Arc<Trials>,
+    mut wanted: mpsc::UnboundedReceiver<Wanted>,
 ) -> anyhow::Result<Next> {
+    let (config, history, driver) = (&Arc::clone(&handle.config), handle.history.clone(), handle.driver.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
-        let (restarts, mut wanted) = mpsc::unbounded_channel();
-        let handle = Arc::new(Handle {
-            config: Arc::clone(config),
-            history: history.clone(),
-            driver: driver.clone(),
-            restarts,
-            trials,
-        });
+        tokio::spawn(local_health::monitor_free_space(Arc::clone(&handle.health), config.this.data_dir.clone()));
         tokio::spawn(follower);
         let notifications = Notifications::start(Arc::clone(config), history, driver.clone());
         let mut control = Control::bind(&config.socket())?;
-        if let Some(group) = &config.this.status_group {
-            control = control.show_to(group)?;
+        if let Some(Err(error)) = config.this.status_group.as_ref().map(|group| control.show_to(group)) {
+            handle.health.set("status_group", Some(format!("only root can read the status: {}", causes(&error))));
         }
         tokio::spawn(control.serve(Arc::clone(&handle)));
         tokio::spawn(alerts::follow(Arc::clone(&handle)));
         if let Some(address) = config.this.metrics {
-            let http = Http::bind(address).await.with_context(|| format!("cannot listen on {address} for metrics"))?;
-            tokio::spawn(async move {
-                if let Err(error) = http.serve(handle).await {
-                    error!(%error, "the HTTP port failed");
-                }
-            });
+            tokio::spawn(serve_http(address, handle));
         }
         use tokio::signal::unix::{SignalKind, signal};
         let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -96,8 +83,8 @@ pub(super) fn serve(
                 }
             };
             let next = if restart.exit { Next::End } else { Next::Restart };
-            if let Some(left) = restarter.prepare(restart, &driver).await
-                && driver.send(Input::Request(Request::Restart(left))).is_ok()
+            if let Some(request) = restarter.prepare(restart, &driver).await
+                && driver.send(Input::Request(request)).is_ok()
             {
                 return match tokio::time::timeout(STOP_WITHIN + END_WITHIN, &mut end).await {
                     Ok(ended) => outcome(ended, next),
@@ -108,9 +95,9 @@ pub(super) fn serve(
             }
         }
         let (done, is_done) = oneshot::channel();
-        let limit = STOP_WITHIN + stacks_stop_within(config);
+        let within = super::settings::stop_timeout(config);
+        let limit = Duration::from_nanos(within);
         sd_notify::stopping(limit + notify::stop_limit(config) + 2 * END_WITHIN);
-        let within = u64::try_from(limit.as_nanos()).unwrap_or(Nanos::MAX);
         if driver.send(Input::Request(Request::Stop { done, within })).is_ok() {
             // An error means that the driver has ended: then its end says how.
             drop(tokio::time::timeout(limit + END_WITHIN, is_done).await);
@@ -126,11 +113,23 @@ pub(super) fn serve(
     outcome
 }
 
-/// How long the resources of the groups that may run here take to stop at worst: the groups stop side by side. An agent that ends
-/// before them would leave running what its next owner starts.
-fn stacks_stop_within(config: &Config) -> Duration {
-    let mine = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
-    Duration::from_nanos(mine.filter_map(Group::stop_limit).max().unwrap_or(0))
+/// Serves the metrics and the status page. The listener is optional, so a failure is reported and retried.
+async fn serve_http(address: SocketAddr, handle: Arc<Handle>) {
+    const SUBJECT: &str = "metrics listener";
+    loop {
+        let served = async {
+            let http = Http::bind(address).await?;
+            handle.health.set(SUBJECT, None);
+            http.serve(Arc::clone(&handle)).await
+        };
+        let problem = served.await.err().map(|error| {
+            format!(
+                "cannot serve metrics on {address}: {error}; free the port or change `metrics` (Baton keeps retrying)"
+            )
+        });
+        handle.health.set(SUBJECT, problem);
+        tokio::time::sleep(LISTEN_RETRY).await;
+    }
 }
 
 /// How the process ends; `restart`: what comes after a restart's end.

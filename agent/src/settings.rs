@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::driver::Pair;
+use super::driver::{LOG_WITHIN, Pair};
 use baton_cluster::{
     command::GateRole,
     core::{FAILURE_EXPIRES, GroupSettings, Mutations, Settings},
     ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
 };
-use baton_config::{Config, Fence};
+use baton_config::{Config, Fence, Group};
 
 /// A stop that takes all of its time ends its processes at last: it gets the time for that before its node is fenced.
 const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
@@ -52,6 +52,13 @@ pub(super) fn of(
         keys: config.key.fingerprints(&config.shared.name),
         mutations: Mutations::default(),
     }
+}
+
+/// How long the agent may take to stop its groups, which stop concurrently. An agent that exits
+/// earlier would leave resources running that the next owner starts again.
+pub(super) fn stop_timeout(config: &Config) -> Nanos {
+    let local = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
+    local.filter_map(Group::stop_limit).max().unwrap_or(0).saturating_add(LOG_WITHIN)
 }
 
 /// The nodes with which `baton check` would let this machine be one of two.

@@ -119,19 +119,7 @@ impl Driver {
             Err(error) => found.push(format!("whether an XDP program bypasses the gate cannot be told: {error}")),
         }
         found.extend(self.gate.network.taken());
-        found.extend(self.gate.network.deaf().map(|device| {
-            format!(
-                "backplane device {device} was made again, and nobody hears this machine by it until the agent starts anew: it does so by \
-                 itself once this node serves nothing (`baton standby {0}`, then `baton online {0}`)",
-                self.name(self.me)
-            )
-        }));
-        let displaced = self.gate.kernel.displaced();
-        found.extend(displaced.iter().map(|program| {
-            format!(
-                "{program}: packets may pass the gate there until the agent has put it back, which it tries by itself"
-            )
-        }));
+        found.extend(self.gate.watch.warnings());
         found
     }
 
@@ -171,7 +159,16 @@ impl Driver {
             self.core.report_of(voter.id).map(|report| report.front_up)
         };
         let keys = self.core.report_of(voter.id).into_iter().flat_map(|report| &report.keys);
+        // The last report of a disconnected voter is outdated.
+        let report = self.core.report_of(voter.id).filter(|_| self.core.disconnected() & voter.id.bit() == 0);
+        let names = |mask: u16| {
+            let voters = self.facts.config.shared.voters.keys().filter(|v| **v != voter.id && mask & v.bit() != 0);
+            voters.map(|v| self.name(*v)).collect()
+        };
         VoterStatus {
+            cannot_reach: names(report.map_or(0, |report| report.disconnected | report.silent)),
+            cannot_fence: names(report.map_or(0, |report| report.cannot_fence)),
+            kept_off: self.raft.power.kept_off.mask() & voter.id.bit() != 0,
             id: voter.id,
             name: voter.name.to_string(),
             role: voter.role,
@@ -208,7 +205,11 @@ impl Driver {
         let connected = self.backplane.channel.connected(voter).contains(&true);
         let unheard = now.saturating_sub(last_seen.max(self.facts.started));
         if !connected || unheard <= self.patience() + CLOSED_WITHIN {
-            return self.backplane.channel.hindrance(voter);
+            let disconnected = (self.core.disconnected() & voter.bit() != 0).then(|| {
+                let port = self.facts.config.shared.port;
+                format!("its messages do not arrive; check that the firewalls on both machines allow TCP port {port}")
+            });
+            return self.backplane.channel.hindrance(voter).or(disconnected);
         }
         Some(format!(
             "its agent is connected, and its heartbeats do not arrive: a firewall drops UDP port {} (`nft list ruleset` on both \

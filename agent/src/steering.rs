@@ -87,6 +87,13 @@ impl Steering {
         })
     }
 
+    /// Switches a backplane link to another interface, on which its address has this prefix length.
+    pub fn move_link(&mut self, number: usize, link: &Link, prefix: u8) {
+        if let Some(way) = self.ways.get_mut(number) {
+            *way = Way { ifindex: link.index, mac: link.mac.map(|mac| mac.0), mtu: link.mtu, prefix, ..*way };
+        }
+    }
+
     /// Takes note of a change of a device.
     pub fn note(&mut self, event: &Event) {
         let Event::Link { now, .. } = event else { return };

@@ -60,6 +60,10 @@ struct Record {
     further: BTreeSet<(IpAddr, String)>,
     /// The groups that each was in since all nodes had the same configuration, beginning with that one; an empty name if it was in none.
     groups: BTreeMap<IpAddr, BTreeSet<GroupId>>,
+    /// Whether this node may serve a VIP that not all nodes have had in the same group: after its
+    /// first start, or after it began to serve a new VIP while another node was down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
 }
 
 /// All of it.
@@ -84,6 +88,11 @@ impl VipHistory {
             }
         };
         Self { file, record }
+    }
+
+    /// Whether every VIP that is not withheld here has been in the same group on all nodes.
+    pub fn is_confirmed(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| !record.unconfirmed)
     }
 
     /// Whose each row of the gate was.
@@ -144,6 +153,7 @@ impl VipHistory {
         further.retain(|(vip, _)| !withheld.has(vip));
         let now = groups_of(config).into_iter().map(|(vip, group)| (vip, BTreeSet::from([group])));
         let mut groups: BTreeMap<IpAddr, BTreeSet<GroupId>> = now.collect();
+        let mut unconfirmed = !self.is_confirmed();
         if let Some(before) = &self.record {
             places.extend(withheld.not_removed.iter().filter_map(|vip| Some((*vip, before.places.get(vip)?.clone()))));
             further.extend(before.further.iter().filter(|(vip, _)| withheld.not_removed.contains(vip)).cloned());
@@ -155,12 +165,12 @@ impl VipHistory {
                     if withheld.new.contains(vip) {
                         groups.insert(GroupId::new(""));
                     } else {
-                        groups.remove(&GroupId::new(""));
+                        unconfirmed |= groups.remove(&GroupId::new(""));
                     }
                 }
             }
         }
-        let record = Record { rows, places, further, groups };
+        let record = Record { rows, places, further, groups, unconfirmed: unconfirmed && !all_agree };
         let changed = self.record.as_ref() != Some(&record);
         self.record = Some(record.clone());
         let file = self.file.clone();

@@ -30,6 +30,9 @@ enum Side {
 
 #[inline(always)]
 fn gate(frame: &TcContext, side: Side) -> i32 {
+    if cfg!(feature = "disable-gate") {
+        return frame.pass();
+    }
     let ingress = side == Side::FrontIngress;
     let Some(control) = CONTROL.get(0) else {
         return frame.drop();

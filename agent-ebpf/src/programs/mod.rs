@@ -14,5 +14,6 @@ mod origin;
 mod policy;
 mod socket;
 mod steer;
+mod tunnel;
 mod vip;
 mod virtual_mac;

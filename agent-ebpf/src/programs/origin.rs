@@ -19,11 +19,16 @@ fn note(frame: &TcContext) {
     let Some(control) = CONTROL.get(0) else {
         return;
     };
-    let found = find(frame, control, false);
+    note_vip(frame, find(frame, control, false).vip);
+}
+
+/// Records that an arriving packet has this VIP as its source.
+#[inline(always)]
+pub fn note_vip(frame: &TcContext, vip: u32) {
     // Another cluster's agent may have noted one of its own.
-    if found.vip != NO_VIP {
+    if vip != NO_VIP {
         // SAFETY: the kernel passes a valid context, in which this field may be written.
-        unsafe { (*frame.skb.skb).tc_index = u32::from(vip_number(found.vip)) };
+        unsafe { (*frame.skb.skb).tc_index = u32::from(vip_number(vip)) };
     }
 }
 

@@ -283,7 +283,8 @@ impl Case<'_> {
     #[inline(always)]
     fn returned(&self) -> u32 {
         match self.kind {
-            kind::SYN => DROP,
+            // The next owner answers these from the moment of the diversion, so this node must not.
+            kind::SYN | kind::QUERY => DROP,
             kind::SEGMENT if self.tcp_home() == HOME_SOCKET => PASS | known(HOME_SOCKET),
             kind::SEGMENT => match self.socket() {
                 socket::NONE => self.socketless(),

@@ -143,8 +143,8 @@ pub fn find(frame: &TcContext, control: &Control, ingress: bool) -> Found {
     if quick(frame, control, ingress, &mut found) { found } else { search(frame, control, ingress) }
 }
 
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
+pub const SYN: u8 = 0x02;
+pub const ACK: u8 = 0x10;
 
 /// The first look, without a copy: at IPv4 without tags and options, and at TCP and UDP right behind an IPv6 header. False: it takes
 /// more than a look.

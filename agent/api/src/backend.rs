@@ -64,6 +64,9 @@ pub trait Backend: Send + Sync + 'static {
     /// The other one of two machines is off, as an operator says, and what it may have written alone is perhaps given up.
     fn vouch(&self, node: VoterId, forget: bool) -> impl Future<Output = Result<String, OrderError>> + Send;
 
+    /// Records that an operator has powered a node off, so that no member powers it on automatically.
+    fn keep_off(&self, node: VoterId) -> impl Future<Output = Result<String, OrderError>> + Send;
+
     /// Gives an order to the cluster; the text says what happens next.
     fn order(&self, order: Order) -> impl Future<Output = Result<String, OrderError>> + Send;
 }

@@ -46,6 +46,8 @@ const CLIENT_TIME: Duration = Duration::from_secs(5);
 const RESTART_MAX: Nanos = 60_000 * MILLISECOND;
 /// How long the agent may take to answer.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// The same for a restart, which first validates the new configuration for up to 20 seconds.
+const RESTART_ANSWER_TIME: Duration = Duration::from_secs(40);
 
 /// Why the socket could not be opened.
 #[derive(Debug, Error)]
@@ -128,7 +130,7 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError::NoGroup`], and the system's when owner or mode cannot be set.
-    pub fn show_to(mut self, group: &str) -> Result<Self, ControlError> {
+    pub fn show_to(&mut self, group: &str) -> Result<(), ControlError> {
         let failed = |source| ControlError::Io { path: self.path.clone(), source };
         let gid = account::group_named(group).map_err(failed)?;
         let gid = gid.ok_or_else(|| ControlError::NoGroup { group: group.to_owned() })?;
@@ -139,7 +141,7 @@ impl Control {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)?;
         }
         self.shown = true;
-        Ok(self)
+        Ok(())
     }
 
     /// Serves clients for as long as it is polled.
@@ -240,7 +242,8 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
             }
             Ok(Request::Events { follow, since }) => events(&mut reader, &mut writer, backend, follow, since).await?,
             Ok(request) => {
-                let response = match timeout(ANSWER_TIME, answer(backend, request)).await {
+                let limit = if matches!(request, Request::Restart { .. }) { RESTART_ANSWER_TIME } else { ANSWER_TIME };
+                let response = match timeout(limit, answer(backend, request)).await {
                     Ok(response) => response,
                     Err(_late) => {
                         error(ErrorKind::Timeout, "the agent gave no answer in time; an order may still be carried out")
@@ -305,6 +308,7 @@ async fn carry_out<B: Backend>(backend: &B, request: Request) -> Result<String, 
             let (group, node) = group_and_voter(backend, &group, &node)?;
             backend.order(Order::Off { group, node }).await
         }
+        Request::KeepOff { node } => backend.keep_off(voter_named(backend, &node)?).await,
         Request::Vouch { node, forget } => backend.vouch(voter_named(backend, &node)?, forget).await,
         Request::AcceptLoss { group, node } => {
             let (group, node) = group_and_voter(backend, &group, &node)?;

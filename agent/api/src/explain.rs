@@ -111,6 +111,11 @@ fn sentence(
     format!("{name} is on {owner}{came}; {stays}")
 }
 
+/// The group's owner, if it is unreachable or hung.
+fn failed_owner<'a>(status: &'a StatusReport, group: &GroupStatus) -> Option<&'a crate::status::VoterStatus> {
+    status.voters.iter().find(|voter| group.owner.as_ref() == Some(&voter.name) && voter.life != Life::Alive)
+}
+
 /// What is under way, switched, or waited for.
 fn notes(status: &StatusReport, group: &GroupStatus) -> Vec<String> {
     let mut notes = Vec::new();
@@ -120,6 +125,10 @@ fn notes(status: &StatusReport, group: &GroupStatus) -> Vec<String> {
     if status.maintenance {
         notes.push("the cluster is in maintenance: nothing moves of its own accord".to_owned());
     }
+    if let Some(owner) = failed_owner(status, group) {
+        notes.push(format!("its owner {} has failed, and the failover has not completed", owner.name));
+    }
+    notes.extend(status.pair.iter().flat_map(|pair| pair.warnings(&status.node)));
     let doubted = status.voters.iter().filter(|v| v.doubted);
     notes.extend(
         doubted.map(|v| format!("a round about {} is under way: the voters find out whether it is lost", v.name)),
@@ -161,7 +170,14 @@ fn next(
 ) -> Vec<Remedy> {
     let name = &group.name;
     let mut next = Vec::new();
-    if !status.quorum {
+    if let Some(pair) = status.pair.as_ref().filter(|pair| pair.missed_ns.is_some())
+        && (pair.alone.as_ref() != Some(&status.node) || pair.blocked_by.is_some())
+    {
+        let forget = if pair.may_fence || pair.blocked_by.is_some() { "" } else { " --forget" };
+        let confirm = format!("baton fence confirm {}{forget}", pair.other);
+        next.push(Remedy::on(&status.node, confirm, "only if you have verified that the machine is off"));
+    }
+    if !status.quorum || failed_owner(status, group).is_some() {
         let missing = status.voters.iter().filter(|v| v.life != Life::Alive);
         next.extend(missing.filter_map(|v| {
             remedy::of(if v.life == Life::Wedged { Unfit::Wedged } else { Unfit::Silent }, &v.name, name)

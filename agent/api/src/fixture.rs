@@ -46,6 +46,7 @@ pub fn shared(groups: Vec<Group>) -> Shared {
     });
     Shared {
         two_nodes: false,
+        pair_fencing: Default::default(),
         fence_devices: Vec::new(),
         name: "lb".into(),
         timing: Timing::DEFAULT,
@@ -58,6 +59,9 @@ pub fn shared(groups: Vec<Group>) -> Shared {
 /// A voter that is well.
 pub fn voter(id: u8, role: Role) -> VoterStatus {
     VoterStatus {
+        cannot_reach: Vec::new(),
+        cannot_fence: Vec::new(),
+        kept_off: false,
         keys: Vec::new(),
         id: VoterId(id),
         name: format!("v{id}"),

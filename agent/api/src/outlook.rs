@@ -13,11 +13,11 @@ use super::{
     world::{Origin, world},
 };
 use baton_cluster::{
-    ids::{GroupId, VoterId},
+    ids::{GroupId, Role, VoterId},
     placement::{Unfit, Why, plan, world::Halt},
     timing::majority,
 };
-use baton_config::Shared;
+use baton_config::{Fence, Shared};
 
 #[cfg(test)]
 mod tests;
@@ -80,7 +80,8 @@ pub fn risks(shared: &Shared, status: &StatusReport) -> Vec<Risk> {
     // Of two machines one is enough, once the other is fenced.
     let need = if status.pair.is_some() { 1 } else { majority(status.voting()) };
     let (all, alive) = (status.voting(), status.alive());
-    if !status.quorum || alive < need || owned.is_empty() {
+    // A standby that is cut off from the others may know no leader, although the owner still serves.
+    if alive < need || owned.is_empty() {
         return Vec::new();
     }
     if alive == need {
@@ -94,7 +95,7 @@ pub fn risks(shared: &Shared, status: &StatusReport) -> Vec<Risk> {
         }];
     }
     let owners: BTreeSet<&str> = status.groups.iter().filter_map(|g| g.owner.as_deref()).collect();
-    let of = |owner: &str| match undecided(status, owner, need) {
+    let of = |owner: &str| match undecided(status, owner, need).or_else(|| unfenceable(shared, status, owner)) {
         Some(risk) => vec![risk],
         None => deaths(shared, status, owner),
     };
@@ -117,7 +118,10 @@ fn agrees(v: &VoterStatus) -> bool {
 /// The death of an owner that leaves too few to agree who takes over. That of any other voter stops nothing: the kernel of one whose disk
 /// hangs goes on acknowledging, and the owner keeps its lease.
 fn undecided(status: &StatusReport, owner: &str, need: usize) -> Option<Risk> {
-    let able = status.voters.iter().filter(|v| agrees(v) && v.name != owner).count();
+    let survivors = || status.voters.iter().filter(|v| agrees(v) && v.name != owner);
+    // One survivor must lead, and reach enough of the others.
+    let reached = |leader| survivors().filter(|v| connected(leader, v)).count();
+    let able = survivors().map(reached).max().unwrap_or(0);
     let groups = status.groups.iter().filter(|g| g.owner.as_deref() == Some(owner)).map(|g| g.name.clone());
     (able < need).then(|| Risk {
         failure: owner.to_owned(),
@@ -125,6 +129,29 @@ fn undecided(status: &StatusReport, owner: &str, need: usize) -> Option<Risk> {
         then: Outcome::Stops,
         why: format!("{able} of {} voters could agree to a takeover then, and {need} are needed", status.voting()),
         next: bring_back(status),
+    })
+}
+
+/// Whether two voters can exchange messages, according to both.
+fn connected(one: &VoterStatus, other: &VoterStatus) -> bool {
+    !one.cannot_reach.contains(&other.name) && !other.cannot_reach.contains(&one.name)
+}
+
+/// The groups whose failover needs a fence of the owner that no other node could carry out.
+fn unfenceable(shared: &Shared, status: &StatusReport, owner: &str) -> Option<Risk> {
+    let others = || status.voters.iter().filter(|v| v.role == Role::Node && v.life == Life::Alive && v.name != owner);
+    let only_device = |name: &str| shared.groups.get(&GroupId::new(name)).is_some_and(|g| g.fence == [Fence::Device]);
+    let groups = status.groups.iter().filter(|g| g.owner.as_deref() == Some(owner));
+    let groups: Vec<String> =
+        groups.filter(|g| status.pair.is_some() || only_device(&g.name)).map(|g| g.name.clone()).collect();
+    let names: Vec<&str> = others().map(|v| &*v.name).collect();
+    let stuck = !names.is_empty() && others().all(|v| v.cannot_fence.iter().any(|node| node == owner));
+    (stuck && !groups.is_empty()).then(|| Risk {
+        failure: owner.to_owned(),
+        groups,
+        then: Outcome::Stops,
+        why: format!("{} cannot fence {owner}", names.join(" and ")),
+        next: format!("run `baton status` and `baton fence test` on {}", names.join(" and ")),
     })
 }
 
@@ -140,7 +167,12 @@ fn bring_back(status: &StatusReport) -> String {
             remedy::of(why, &v.name, "").map_or_else(String::new, |r| format!("bring {} back: {}", v.name, r.text()))
         })
         .collect();
-    missing.join("; ")
+    let alive = || status.voters.iter().filter(|v| agrees(v));
+    let pairs = alive().flat_map(|one| alive().filter(move |other| one.id < other.id).map(move |other| (one, other)));
+    let blocked = pairs.filter(|(one, other)| !connected(one, other));
+    let blocked =
+        blocked.map(|(one, other)| format!("check the firewall and backplane between {} and {}", one.name, other.name));
+    missing.into_iter().chain(blocked).collect::<Vec<_>>().join("; ")
 }
 
 /// What the death of an owner would do to its groups, by the plan that would then be made.

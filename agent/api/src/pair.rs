@@ -1,61 +1,105 @@
-//! How one of two machines without an arbiter stands with the other.
+//! The state of a two-node cluster, as one of its nodes sees it.
 
 use serde::{Deserialize, Serialize};
 
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
 
+const SECOND: Nanos = 1_000_000_000;
+
 /// The pair, as this machine sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairStatus {
     /// The other machine.
     pub other: String,
-    /// Who goes on alone; none while both are a pair.
+    /// The node that runs alone; none while both are a pair.
     pub alone: Option<String>,
-    /// Whether the other had left by itself then, and was not fenced.
+    /// Whether the other node left in an orderly way and was not fenced.
     pub left: bool,
-    /// For how long the other has been missed.
+    /// How long the other node has been unreachable.
     pub missed_ns: Option<Nanos>,
     /// Whether it is being fenced.
     pub fencing: bool,
     /// Why the last fence failed.
     pub failed: Option<String>,
-    /// Whether this machine may fence: it was a part of the pair since it booted.
+    /// Whether this machine may fence: it has been a part of the pair since it booted.
     pub may_fence: bool,
+    /// Whether this node, as the standby, has a working probe target and so fences a dead owner early.
+    #[serde(default)]
+    pub may_fence_early: bool,
+    /// The time until the next attempt to fence, if one is planned.
+    #[serde(default)]
+    pub fence_in_ns: Option<Nanos>,
+    /// Why this node neither fences nor takes over, other than a missing permission.
+    #[serde(default)]
+    pub blocked_by: Option<PairBlocker>,
+}
+
+/// A reason for which a node of a pair waits indefinitely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PairBlocker {
+    /// The cluster or one of its nodes is in maintenance.
+    Maintenance,
+    /// Another machine answers for a VIP.
+    VipAnswered,
+    /// This node has started alone, and another machine has answered for a VIP since then.
+    VipWasAnswered,
+    /// This node has started alone and does not reach the clients' side.
+    CutOff,
 }
 
 impl PairStatus {
-    /// What an operator should know of it.
+    /// What an operator should know, with the command that ends each wait.
     pub(super) fn warnings(&self, me: &str) -> Vec<String> {
         let Self { other, .. } = self;
-        let back = format!("start {other}, or there `systemctl start baton`");
+        let confirm = format!("If you have verified that {other} is off, run `baton fence confirm {other}`");
         let mut found = Vec::new();
         match self.alone.as_deref() {
-            Some(alone) if alone == me => {
+            Some(alone) if alone == me && self.blocked_by.is_none() => {
                 let how = if self.left { "has left" } else { "was fenced" };
-                found.push(format!("{me} is alone: {other} {how}. It serves on, and nobody would follow it: {back}"));
+                return vec![format!(
+                    "{me} is alone: {other} {how}. No failover is possible until you start {other} and its agent"
+                )];
             }
-            Some(alone) => found.push(format!(
-                "{alone} is alone, and {me} follows it: it takes part again by itself, once it has the whole log"
-            )),
-            None => {}
+            Some(alone) if alone != me => {
+                found.push(format!(
+                    "{alone} is alone, and {me} rejoins automatically once it has the complete Raft log"
+                ));
+            }
+            _ => {}
         }
-        let Some(missed) = self.missed_ns.filter(|_| self.alone.as_deref() != Some(me)) else { return found };
-        let missed = duration::show(missed / 1_000_000_000 * 1_000_000_000);
-        if let Some(why) = &self.failed {
-            found.push(format!(
-                "{other} has been missed for {missed} and could not be fenced: {why}. It is tried again, and until then nobody takes its groups \
-                 over. If {other} is off for certain, say `baton fence confirm {other}`"
-            ));
-        } else if self.fencing {
-            found.push(format!("{other} has been missed for {missed}, and is being fenced"));
-        } else if !self.may_fence {
-            found.push(format!(
-                "{other} is missed since {me} has started, and may know more than {me}, which therefore takes nothing over: {back}"
-            ));
-        } else {
-            found.push(format!("{other} has been missed for {missed}: unless it comes back it is fenced"));
-        }
+        let Some(missed) = self.missed_ns else { return found };
+        let missing = format!("{other} has been unreachable for {}", duration::show(missed / SECOND * SECOND));
+        let time_left = self.fence_in_ns.map(|left| duration::show(left.div_ceil(SECOND) * SECOND));
+        found.push(match (&self.failed, self.blocked_by) {
+            (_, Some(PairBlocker::VipAnswered)) => format!(
+                "{missing}, but another machine answers for a VIP, so {me} does not take over. Repair the \
+                 backplane, or power {other} off and run `baton fence confirm {other}`"
+            ),
+            (_, Some(PairBlocker::VipWasAnswered)) => format!(
+                "{missing}, and another machine has answered for a VIP since {me} started, so {me} starts no \
+                 groups. Repair the backplane. {confirm}"
+            ),
+            (_, Some(PairBlocker::CutOff)) => format!(
+                "{missing}, and no probe target responds, so {me} cannot tell whether {other} is serving. Repair \
+                 the network. {confirm}"
+            ),
+            (_, Some(PairBlocker::Maintenance)) => format!("{missing}, and maintenance mode prevents fencing. {confirm}"),
+            (Some(why), None) => {
+                let next = time_left.map_or_else(|| "now".to_owned(), |left| format!("in {left}"));
+                format!("{missing} and could not be fenced: {why}. Baton retries {next}; no group moves until then. {confirm}")
+            }
+            (None, None) if self.fencing => format!("{missing} and is being fenced. {confirm}"),
+            (None, None) if !self.may_fence => format!(
+                "{other} has been unreachable since {me} booted and may have newer state, so {me} takes nothing \
+                 over. Start {other}. If it is lost, keep it off and run `baton fence confirm {other} --forget`"
+            ),
+            (None, None) => match time_left {
+                Some(left) => format!("{missing} and will be fenced in {left}. {confirm}"),
+                None => format!("{missing}. {confirm}"),
+            },
+        });
         found
     }
 }
@@ -65,17 +109,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_state_of_a_pair_has_its_words() {
+    fn every_wait_names_its_cause_and_the_way_out() {
         let pair = PairStatus { other: "lb2".to_owned(), may_fence: true, ..PairStatus::default() };
         assert_eq!(pair.warnings("lb1"), [""; 0]);
         let missed = PairStatus { missed_ns: Some(3_200_000_000), ..pair };
-        let told = |pair: PairStatus| pair.warnings("lb1").join("\n");
-        assert!(told(missed.clone()).starts_with("lb2 has been missed for 3s: unless"));
-        assert!(told(PairStatus { fencing: true, ..missed.clone() }).ends_with("is being fenced"));
-        let failed = told(PairStatus { failed: Some("no answer".to_owned()), ..missed.clone() });
-        assert!(failed.contains("no answer") && failed.contains("`baton fence confirm lb2`"), "{failed}");
-        assert!(told(PairStatus { may_fence: false, ..missed.clone() }).contains("takes nothing over"));
-        let alone = told(PairStatus { alone: Some("lb1".to_owned()), ..missed });
-        assert!(alone.starts_with("lb1 is alone: lb2 was fenced") && !alone.contains('\n'), "{alone}");
+        let blocked = |by| PairStatus { blocked_by: Some(by), ..missed.clone() };
+        for (pair, cause) in [
+            (PairStatus { fence_in_ns: Some(10_800_000_000), ..missed.clone() }, "for 3s and will be fenced in 11s"),
+            (PairStatus { fencing: true, ..missed.clone() }, "is being fenced"),
+            (PairStatus { failed: Some("no answer".to_owned()), ..missed.clone() }, "no answer"),
+            (PairStatus { may_fence: false, ..missed.clone() }, "--forget"),
+            (blocked(PairBlocker::Maintenance), "maintenance mode"),
+            (blocked(PairBlocker::VipAnswered), "answers for a VIP"),
+            (PairStatus { alone: Some("lb1".to_owned()), ..blocked(PairBlocker::CutOff) }, "no probe target"),
+        ] {
+            let warnings = pair.warnings("lb1").join("\n");
+            assert!(warnings.contains(cause) && warnings.contains("`baton fence confirm lb2"), "{warnings}");
+        }
+        let alone = PairStatus { alone: Some("lb1".to_owned()), ..missed }.warnings("lb1");
+        assert!(alone.len() == 1 && alone[0].starts_with("lb1 is alone: lb2 was fenced"), "{alone:?}");
     }
 }

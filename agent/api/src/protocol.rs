@@ -152,6 +152,11 @@ pub enum Request {
         #[serde(default)]
         forget: bool,
     },
+    /// An operator powers a node off, and no member may power it on automatically. Answer: [`Response::Done`].
+    KeepOff {
+        /// The node.
+        node: String,
+    },
     /// The writes that a node's replica of a group's storage lacks are given up, because whoever had them is lost for good. Answer:
     /// [`Response::Done`] when the order was accepted.
     AcceptLoss {

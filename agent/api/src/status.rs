@@ -155,6 +155,15 @@ pub struct VoterStatus {
     /// Why it cannot be connected, if that lasts.
     #[serde(default)]
     pub hindrance: Option<String>,
+    /// The voters that it cannot exchange messages with, by its own report. Their heartbeats may still arrive.
+    #[serde(default)]
+    pub cannot_reach: Vec<String>,
+    /// The nodes that it could not fence now, by its own report.
+    #[serde(default)]
+    pub cannot_fence: Vec<String>,
+    /// Whether an operator has powered it off, so that it is not powered on automatically.
+    #[serde(default)]
+    pub kept_off: bool,
     /// The links to it, in the configuration's order; empty for this machine.
     pub links: Vec<LinkStatus>,
 }

@@ -196,6 +196,9 @@ impl StatusReport {
             if v.life == Life::Alive && v.hindrance.is_some() {
                 found.push(format!("{} is heard, and not connected{}", v.name, v.because()));
             }
+            if v.life != Life::Alive && v.kept_off {
+                found.push(format!("an operator keeps {0} off; `baton fence on {0}` powers it on", v.name));
+            }
             if v.life == Life::Alive && v.disk_hangs {
                 found.push(format!("the log of {} waits for its disk: it agrees to no takeover and no move", v.name));
             }
@@ -203,8 +206,8 @@ impl StatusReport {
                 let keys =
                     if v.differs_in.is_empty() { String::new() } else { format!(" in {}", v.differs_in.join("; ")) };
                 found.push(format!(
-                    "the configuration of {} differs from the one here{keys}: make the files equal but for [this], then restart the \
-                     agent whose file was wrong; until then whoever differs from most takes on nothing new",
+                    "the configuration of {} differs from the one here{keys}: make the files equal except for [this], then run \
+                     `systemctl reload baton`. A node that differs from the majority is the last choice for a failover",
                     v.name
                 ));
             }

@@ -28,7 +28,8 @@ pub fn world(shared: &Shared, status: Option<&StatusReport>, origin: Origin) -> 
     for (id, voter) in &shared.voters {
         let room = voter.capacity.map(|c| c.room()).unwrap_or_default();
         let standby = seen(voter).is_some_and(|v| v.standby);
-        world.nodes.insert(*id, Node { standby, room, load: 0 });
+        let differs = seen(voter).is_some_and(|v| v.same_configuration == Some(false));
+        world.nodes.insert(*id, Node { standby, differs, room, load: 0 });
     }
     for (id, group) in &shared.groups {
         let known = status.and_then(|s| s.group(&id.0));

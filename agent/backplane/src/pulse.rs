@@ -7,7 +7,7 @@ mod socket;
 
 use std::{
     io,
-    net::{SocketAddr, UdpSocket},
+    net::SocketAddr,
     os::fd::{BorrowedFd, OwnedFd},
     sync::{
         Arc,
@@ -26,13 +26,16 @@ use rustix::{
 };
 use thiserror::Error;
 
-use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos, VoterId};
+use baton_cluster::{
+    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
+    stalls::Stalls,
+};
 use baton_host::clock;
 use baton_host::realtime;
 use baton_kernel::{BeatFields, PeerView, Tables};
 
 use self::clock_gain::SmallestLead;
-pub use self::socket::bind;
+pub use self::socket::{PeerSocket, bind, open_sockets};
 
 /// What the core tells the pulse, and the pulse the core. All fields are single words: no lock, no tearing that matters.
 #[derive(Debug, Default)]
@@ -54,8 +57,10 @@ pub struct PulseShared {
     /// The last time that it stood still, and when it went on.
     stall_ns: AtomicU64,
     stall_ended: AtomicU64,
-    /// Since when it has run on time.
-    punctual_since: AtomicU64,
+    /// The total length of all stalls, ns.
+    stalled: AtomicU64,
+    /// Since when the pulse has observed the clock with the current window.
+    observing_since: AtomicU64,
     /// The longest hold that is in use: the pulse watches the clock for at least as long; see [`Self::gained`], ns.
     pub hold: AtomicU64,
     /// For how long it has been told to watch the clock.
@@ -120,13 +125,19 @@ impl PulseShared {
         (self.stall_ns.load(Relaxed) > limit).then(|| self.stall_ended.load(Relaxed))
     }
 
-    /// Since when this machine's pulse has been punctual, judged at `now`: a pulse that has not run for an interval and a half is
-    /// late already, whether or not it has noticed (rule 2). So is one that has not watched the clock for a hold.
-    pub fn punctual_since(&self, now: Nanos, interval: Nanos) -> Nanos {
-        // Whoever sees the tick that ended a stall sees the stall as well.
-        let overdue = now.saturating_sub(self.last_tick.load(Acquire)) > interval + interval / 2;
+    /// This machine's stalls as of `now` (rule 2). A pulse that has not run for one and a half
+    /// intervals is stalled, whether or not it has noticed yet.
+    pub fn stalls(&self, now: Nanos, interval: Nanos) -> Stalls {
+        // The loads are in the reverse order of the stores, so a stall is never missed.
+        let last_tick = self.last_tick.load(Acquire);
         let unwatched = self.watched.load(Acquire) < self.hold.load(Relaxed);
-        if overdue || unwatched { now } else { self.punctual_since.load(Relaxed) }
+        let total = self.stalled.load(Acquire);
+        Stalls {
+            observing_since: if unwatched { now } else { self.observing_since.load(Relaxed) },
+            total,
+            last_end: self.stall_ended.load(Relaxed),
+            current_since: (now.saturating_sub(last_tick) > interval + interval / 2).then_some(last_tick + interval),
+        }
     }
 
     /// What CLOCK_BOOTTIME has gained on the hardware's count since any instant within the last hold, at most. `now` was read after `raw`.
@@ -154,10 +165,8 @@ pub struct PulseConfig {
     pub interval: Nanos,
     /// A link on which nothing came for this long is dead.
     pub hold: Nanos,
-    /// The sockets, one a link (see [`bind`]).
-    pub sockets: Vec<UdpSocket>,
-    /// Each peer's address on each link.
-    pub peers: Vec<(VoterId, Vec<SocketAddr>)>,
+    /// The sockets, grouped by peer (see [`open_sockets`]).
+    pub sockets: Vec<PeerSocket>,
     /// How long the machine had slept when the agent started ([`clock::slept`]).
     pub slept: Nanos,
     /// Whether to run with realtime priority.
@@ -199,7 +208,7 @@ impl Pulse {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC).map_err(started)?;
         let (now, raw) = (clock::now(), clock::raw());
         shared.last_tick.store(now, Relaxed);
-        shared.punctual_since.store(now, Relaxed);
+        shared.observing_since.store(now, Relaxed);
         shared.hold.fetch_max(config.hold, Relaxed);
         shared.smallest_lead.store(clock_gain::lead(now, raw), Relaxed);
         let (verdict, priority) = std::sync::mpsc::channel();
@@ -243,11 +252,11 @@ fn started(error: rustix::io::Errno) -> PulseError {
     PulseError::Start(error.into())
 }
 
-/// One destination of beats.
-struct Destination {
-    peer: VoterId,
-    link: usize,
-    address: socket2::SockAddr,
+/// When a peer's last heartbeat arrived on a link, and this machine's total stall time back then.
+#[derive(Clone, Copy, Default)]
+struct Arrival {
+    at: Nanos,
+    stalled: Nanos,
 }
 
 struct Loop {
@@ -255,25 +264,16 @@ struct Loop {
     tables: Arc<Tables>,
     shared: Arc<PulseShared>,
     wake: Arc<OwnedFd>,
-    destinations: Vec<Destination>,
+    /// One for each socket.
+    arrivals: Vec<Arrival>,
     seen: [u64; VoterId::MAX as usize + 1],
     held_lease: bool,
 }
 
 impl Loop {
     fn new(config: PulseConfig, tables: Arc<Tables>, shared: Arc<PulseShared>, wake: Arc<OwnedFd>) -> Self {
-        let destinations = config
-            .peers
-            .iter()
-            .flat_map(|(peer, addresses)| {
-                addresses.iter().enumerate().map(|(link, address)| Destination {
-                    peer: *peer,
-                    link,
-                    address: (*address).into(),
-                })
-            })
-            .collect();
-        Self { config, tables, shared, wake, destinations, seen: [0; VoterId::MAX as usize + 1], held_lease: false }
+        let arrivals = vec![Arrival::default(); config.sockets.len()];
+        Self { config, tables, shared, wake, arrivals, seen: [0; VoterId::MAX as usize + 1], held_lease: false }
     }
 
     fn run(&mut self, timer: &OwnedFd) {
@@ -283,18 +283,20 @@ impl Loop {
             let interval = self.shared.interval(self.config.interval);
             // In this order a pause in between makes the gain too large, which only delays.
             let (now, raw) = (clock::now(), clock::raw());
-            self.shared.late_max.fetch_max(now.saturating_sub(due), Relaxed);
-            if now.saturating_sub(due) > interval / 2 {
+            let late = now.saturating_sub(due);
+            self.shared.late_max.fetch_max(late, Relaxed);
+            let stall = if late > interval / 2 { late } else { 0 };
+            if stall > 0 {
                 self.shared.late.fetch_add(1, Relaxed);
-                self.shared.punctual_since.store(now, Relaxed);
                 self.shared.stall_ended.store(now, Relaxed);
-                self.shared.stall_ns.store(now.saturating_sub(due) + interval, Relaxed);
+                self.shared.stall_ns.store(stall + interval, Relaxed);
+                self.shared.stalled.fetch_add(stall, Release);
             }
             let hold = self.shared.hold.load(Relaxed);
             if hold > smallest.window {
                 // What was before the present span is not known for a longer hold: all holds start afresh.
                 smallest = SmallestLead::new(hold, now, raw);
-                self.shared.punctual_since.store(now, Relaxed);
+                self.shared.observing_since.store(now, Relaxed);
             }
             self.shared.smallest_lead.store(smallest.take(now, raw), Relaxed);
             self.shared.watched.store(smallest.window, Release);
@@ -303,7 +305,7 @@ impl Loop {
                 self.renew_alone();
                 self.beat(now);
             }
-            self.look(now, interval);
+            self.look(now, interval, stall);
             // A missed instant is not made up for: the next one is a whole interval after the last that was due, or after now.
             due = if now.saturating_sub(due) > interval { now + interval } else { due + interval };
             if arm(timer, due).is_err() || wait(timer).is_err() {
@@ -340,13 +342,14 @@ impl Loop {
             log_index: self.shared.log_index.load(Relaxed),
         };
         let mut refusal = 0;
-        for destination in &self.destinations {
-            let Some(socket) = self.config.sockets.get(destination.link) else { continue };
-            let beat = self.tables.beat(destination.peer, destination.link as u8, sequence, &said);
-            let sent = socket2::SockRef::from(socket).send_to(&beat, &destination.address);
-            if let Err(error) = sent {
+        for PeerSocket { peer, link, address, socket } in &self.config.sockets {
+            let beat = self.tables.beat(*peer, *link as u8, sequence, &said);
+            if let Err(error) = socket.send_to(&beat, address) {
                 self.shared.unsent.fetch_add(1, Relaxed);
-                refusal = error.raw_os_error().unwrap_or(0);
+                // A full buffer is normal while the peer is down, and is not a fault of this machine.
+                if error.kind() != io::ErrorKind::WouldBlock || self.shared.hears(*peer, *link) {
+                    refusal = error.raw_os_error().unwrap_or(0);
+                }
             }
         }
         self.shared.refusal.store(refusal.unsigned_abs(), Relaxed);
@@ -354,18 +357,24 @@ impl Loop {
 
     /// Wakes the core when a peer's beats, or the own lease, say something new, and when silence is about to count: then the core sets its
     /// timer for the very instant.
-    fn look(&mut self, now: Nanos, interval: Nanos) {
-        let mut changed = false;
+    fn look(&mut self, now: Nanos, interval: Nanos, stall: Nanos) {
+        // The core postpones its timeouts during a stall, and recomputes them afterwards.
+        let mut changed = stall > 0;
         let mut last_answer = Nanos::MAX;
-        // A link is dead when nothing came for a hold; what a stall of this machine held up does not count.
-        let patience = self.config.hold;
-        let punctual = self.shared.punctual_since.load(Relaxed);
-        for (peer, addresses) in &self.config.peers {
-            let heard = |link: usize| {
-                let seen = self.tables.peer(*peer).links.get(link).map_or(0, |row| row.last_seen.load());
-                seen != 0 && now.saturating_sub(seen.max(punctual)) <= patience
-            };
-            let links = (0..addresses.len()).fold(0, |mask, link| mask | u32::from(heard(link)) << link);
+        let stalled = self.shared.stalled.load(Relaxed);
+        let mut arrivals = self.arrivals.iter_mut();
+        for sockets in self.config.sockets.chunk_by(|a, b| a.peer == b.peer) {
+            let peer = &sockets[0].peer;
+            let mut links = 0;
+            for (socket, arrival) in sockets.iter().zip(&mut arrivals) {
+                let at = self.tables.peer(*peer).links.get(socket.link).map_or(0, |row| row.last_seen.load());
+                if at != arrival.at {
+                    *arrival = Arrival { at, stalled: stalled - stall.min(now.saturating_sub(at)) };
+                }
+                // A link is down when nothing has arrived for a hold, not counting this machine's stalls.
+                let silence = now.saturating_sub(at).saturating_sub(stalled - arrival.stalled);
+                links |= u32::from(at != 0 && silence <= self.config.hold) << socket.link;
+            }
             if let Some(word) = self.shared.links.get(usize::from(peer.0)) {
                 word.store(links, Relaxed);
             }

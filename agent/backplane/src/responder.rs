@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    net::UdpSocket,
     os::fd::{AsFd, OwnedFd},
     sync::{
         Arc,
@@ -14,6 +13,7 @@ use std::{
 use baton_ebpf::wire::{BYTES, LINKS_MAX};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
+use crate::pulse::PeerSocket;
 use baton_kernel::Tables;
 
 /// Datagrams taken from one socket before the others get their turn.
@@ -28,14 +28,14 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Starts the thread on the beat sockets, each with its link's number. The sockets are made non-blocking, which
+    /// Starts the thread on the heartbeat sockets. The sockets are made non-blocking, which
     /// their duplicates share. `priority` is a SCHED_FIFO priority, for which the process needs the right.
     ///
     /// # Errors
     /// A link number beyond the table, a socket that cannot be duplicated, a thread or priority that cannot be had.
-    pub fn start(tables: Arc<Tables>, sockets: &[(usize, &UdpSocket)], priority: Option<i32>) -> io::Result<Self> {
+    pub fn start(tables: Arc<Tables>, sockets: &[PeerSocket], priority: Option<i32>) -> io::Result<Self> {
         let mut owned = Vec::with_capacity(sockets.len());
-        for (link, socket) in sockets {
+        for PeerSocket { peer, link, address, socket } in sockets {
             if *link >= LINKS_MAX {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidInput,
@@ -44,7 +44,7 @@ impl Responder {
             }
             let socket = socket.try_clone()?;
             socket.set_nonblocking(true)?;
-            owned.push((*link, socket));
+            owned.push(PeerSocket { peer: *peer, link: *link, address: *address, socket });
         }
         let stop = Arc::new(AtomicBool::new(false));
         let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
@@ -87,9 +87,9 @@ fn realtime(priority: i32) -> io::Result<()> {
     }
 }
 
-fn serve(tables: &Tables, sockets: &[(usize, UdpSocket)], stop: &AtomicBool, wake: &OwnedFd) {
+fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &AtomicBool, wake: &OwnedFd) {
     while !stop.load(Ordering::Acquire) {
-        let mut waited: Vec<_> = sockets.iter().map(|(_, socket)| PollFd::new(socket, PollFlags::IN)).collect();
+        let mut waited: Vec<_> = sockets.iter().map(|own| PollFd::new(&own.socket, PollFlags::IN)).collect();
         waited.push(PollFd::from_borrowed_fd(wake.as_fd(), PollFlags::IN));
         match poll(&mut waited, None) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -98,23 +98,26 @@ fn serve(tables: &Tables, sockets: &[(usize, UdpSocket)], stop: &AtomicBool, wak
                 return;
             }
         }
-        for (link, socket) in sockets {
-            answer(tables, *link, socket);
+        // The last descriptor is the wake-up event, which has no socket.
+        for (receiver, _) in sockets.iter().zip(&waited).filter(|(_, polled)| !polled.revents().is_empty()) {
+            answer(tables, receiver, sockets);
         }
     }
 }
 
 /// Takes what has arrived on one socket, up to [`BURST_MAX`].
-fn answer(tables: &Tables, link: usize, socket: &UdpSocket) {
+fn answer(tables: &Tables, receiver: &PeerSocket, sockets: &[PeerSocket]) {
     // One byte more than a heartbeat tells a longer datagram apart.
     let mut datagram = [0; BYTES + 1];
     for _ in 0..BURST_MAX {
         // An error is "nothing there", or an ICMP error of an earlier answer, which reading clears.
-        let Ok((length, from)) = socket.recv_from(&mut datagram) else {
+        let Ok((length, from)) = receiver.socket.recv_from(&mut datagram) else {
             return;
         };
-        if let Some(answer) = tables.receive(link, &datagram[..length])
-            && let Err(error) = socket.send_to(&answer, from)
+        // The receiving socket may belong to a dead peer, and then its send buffer is full.
+        let sender = sockets.iter().find(|own| own.link == receiver.link && own.address == from).unwrap_or(receiver);
+        if let Some(answer) = tables.receive(receiver.link, &datagram[..length])
+            && let Err(error) = sender.socket.send_to(&answer, from)
         {
             tracing::debug!(%error, %from, "an acknowledgement was not sent");
         }

@@ -50,6 +50,12 @@ fn address(voter: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, voter)
 }
 
+/// The second voter's heartbeat socket, as the responder takes it.
+fn to_first(socket: &UdpSocket) -> baton_backplane::pulse::PeerSocket {
+    let socket = socket.try_clone().expect("a descriptor");
+    baton_backplane::pulse::PeerSocket { peer: VoterId(1), link: 0, address: (address(1), PORT).into(), socket }
+}
+
 impl Pair {
     fn new() -> Self {
         let one = Node { namespace: Namespace::new(), device: "one", me: 1 };
@@ -205,7 +211,7 @@ fn a_machine_without_bpf_answers_and_is_answered() {
     let two = kernel::in_memory(&pair.config(&pair.two, 1, LinkHook::Tc, Chain::Auto)).expect("memory");
     two.set_electorate(BOTH);
     let (first, second) = (pair.one.socket(), pair.two.socket());
-    let responder = Responder::start(two.tables(), &[(0, &second)], None).expect("a thread");
+    let responder = Responder::start(two.tables(), &[to_first(&second)], None).expect("a thread");
     one.tables().set_floor(VoterId(2), 0);
     two.tables().set_floor(VoterId(1), 0);
     beat_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
@@ -446,11 +452,11 @@ fn filters_of_a_device_that_is_front_and_backplane_do_not_replace_each_other() {
 fn what_is_no_ethernet_device_is_refused_by_name() {
     let pair = Pair::new();
     let mut config = pair.config(&pair.one, 1, LinkHook::Tc, Chain::Auto);
-    config.others = vec![Device { ifindex: 1, name: "lo".into() }];
+    config.fronts = vec![Device { ifindex: 1, name: "lo".into() }];
     let refused = config.clone();
     let error = pair.one.namespace.run(move || kernel::attach(&refused).err()).expect("loopback is refused");
-    assert!(error.to_string().contains("lo is no Ethernet device"), "{error}");
-    config.others[0].ifindex = 4_000;
+    assert!(error.to_string().contains("lo is not an Ethernet interface"), "{error}");
+    config.fronts[0].ifindex = 4_000;
     let error =
         pair.one.namespace.run(move || kernel::attach(&config).err()).expect("a device that is not there is refused");
     assert!(error.to_string().contains("device lo cannot be looked at"), "{error}");
@@ -466,7 +472,7 @@ fn user_space_takes_over_from_programs_that_were_left() {
         let two = pair.two.namespace.run(move || kernel::in_memory(&config)).expect("memory");
         two.set_electorate(BOTH);
         let (first, second) = (pair.one.socket(), pair.two.socket());
-        let _responder = Responder::start(two.tables(), &[(0, &second)], None).expect("a thread");
+        let _responder = Responder::start(two.tables(), &[to_first(&second)], None).expect("a thread");
         two.tables().set_floor(VoterId(1), 0);
         beat_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
         one.unpin_all().expect("everything goes");

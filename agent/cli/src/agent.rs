@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{
-    StartAgent,
+    Agent, Preflight, check,
     exit::{Exit, Failure},
     leftovers,
 };
@@ -16,18 +16,21 @@ pub(super) struct Args {
     /// Which voter this machine is [default: `name` in [this], or the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Only look whether it could start with the configuration: what a restart asks of the next program
+    /// Only check that the agent could start. A reload runs this before it replaces the agent
     #[arg(long, hide = true)]
     check: bool,
 }
 
 /// Checks the configuration and runs the agent until it is told to stop.
-pub(super) fn run(args: &Args, file: Option<&Path>, start_agent: StartAgent) -> Result<Exit, Failure> {
+pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit, Failure> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
     let config = config::load(file, args.name.as_deref())?.config;
     if args.check {
-        let left = leftovers::find(&config);
-        return if left.is_empty() { Ok(Exit::Done) } else { Err(Failure::Wrong(left.join("\n"))) };
+        // Released agents recognize a refusal only by the exit code of `Failure::Wrong`.
+        let mut errors = leftovers::find(&config);
+        errors.extend((agent.preflight)(&config, Preflight::Reload));
+        errors.extend(check::errors(&config).0);
+        return if errors.is_empty() { Ok(Exit::Done) } else { Err(Failure::Wrong(errors.join("\n"))) };
     }
     log::set_up();
     for warning in &config.warnings {
@@ -42,7 +45,7 @@ pub(super) fn run(args: &Args, file: Option<&Path>, start_agent: StartAgent) -> 
         "Baton {} starts",
         env!("CARGO_PKG_VERSION")
     );
-    let ended = start_agent(config);
+    let ended = (agent.run)(config);
     log::flush();
     ended.map_err(Failure::Agent)?;
     Ok(Exit::Done)

@@ -11,6 +11,7 @@ use super::{
 use baton_api::protocol::{Request, Response};
 use baton_telemetry::{
     event::Event,
+    notice::Happened,
     record::{PhaseName, Record},
 };
 
@@ -32,7 +33,7 @@ pub(super) struct Args {
     /// Only what is about this group
     #[arg(long)]
     group: Option<String>,
-    /// Only changes of owner that waited for a fence
+    /// Only fences, and failovers that waited for one
     #[arg(long)]
     fences: bool,
 }
@@ -40,13 +41,14 @@ pub(super) struct Args {
 impl Args {
     /// Those of `baton fence history`.
     pub(super) fn of_fences(json: bool) -> Self {
-        Self { json, follow: false, since: 0, failovers: true, group: None, fences: true }
+        Self { json, follow: false, since: 0, failovers: false, group: None, fences: true }
     }
 
     fn wants(&self, event: &Event) -> bool {
         let waited = |record: &Record| record.phases.iter().any(|phase| phase.phase == PhaseName::FenceAwaited);
+        let fenced = matches!(event, Event::Notice(notice) if matches!(notice.what, Happened::NodeFenced | Happened::FenceFailed));
         (!self.failovers || event.failover().is_some())
-            && (!self.fences || event.failover().is_some_and(waited))
+            && (!self.fences || fenced || event.failover().is_some_and(waited))
             && self.group.as_deref().is_none_or(|group| event.group() == Some(group))
     }
 }

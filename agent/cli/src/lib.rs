@@ -45,8 +45,23 @@ use self::{client::Client, exit::Failure};
 use baton_config::{self as config, Config};
 use baton_host::process;
 
-/// What `baton agent` calls with its checked configuration; it returns when the agent has stopped.
-pub type StartAgent = fn(Config) -> anyhow::Result<()>;
+/// The entry points of the agent, which this crate cannot depend on.
+#[derive(Clone, Copy, Debug)]
+pub struct Agent {
+    /// Runs the agent until it is stopped.
+    pub run: fn(Config) -> anyhow::Result<()>,
+    /// Returns everything that would prevent the agent from starting on this machine.
+    pub preflight: fn(&Config, Preflight) -> Vec<String>,
+}
+
+/// How thoroughly [`Agent::preflight`] checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preflight {
+    /// Only what any user can check.
+    Unprivileged,
+    /// Everything that a reload needs.
+    Reload,
+}
 
 /// Keeps a virtual IP alive on exactly one node of a cluster.
 #[derive(Debug, Parser)]
@@ -130,7 +145,7 @@ pub fn definition() -> clap::Command {
 }
 
 /// Parses the arguments of the process and carries the command out.
-pub fn main(start_agent: StartAgent) -> ExitCode {
+pub fn main(agent: Agent) -> ExitCode {
     if let Some(exit) = pacemaker::answer().or_else(drbd_fence_peer::answer) {
         return exit;
     }
@@ -140,13 +155,13 @@ pub fn main(start_agent: StartAgent) -> ExitCode {
     if let Command::DrbdFencePeer = cli.command {
         return drbd_fence_peer::run(cli.config.as_deref(), cli.socket.as_deref());
     }
-    match dispatch(&cli, start_agent) {
+    match dispatch(&cli, agent) {
         Ok(exit) => exit.into(),
         Err(failure) => failure.report().into(),
     }
 }
 
-fn dispatch(cli: &Cli, start_agent: StartAgent) -> Result<Exit, Failure> {
+fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
     let client = || -> Result<Client, Failure> {
         let path = match &cli.socket {
             Some(path) => path.clone(),
@@ -155,7 +170,7 @@ fn dispatch(cli: &Cli, start_agent: StartAgent) -> Result<Exit, Failure> {
         Ok(Client::connect(path)?)
     };
     match &cli.command {
-        Command::Agent(args) => agent::run(args, cli.config.as_deref(), start_agent),
+        Command::Agent(args) => agent::run(args, cli.config.as_deref(), agent),
         Command::Status(args) => status::run(args, client()?),
         Command::Top => top::run(client()?),
         Command::Explain(args) => explain::run(args, client()?),
@@ -167,7 +182,7 @@ fn dispatch(cli: &Cli, start_agent: StartAgent) -> Result<Exit, Failure> {
         Command::Cluster(args) => cluster::run(args, cli.config.as_deref(), client),
         Command::Standby(args) => standby::run(args, client()?),
         Command::Online(args) => online::run(args, client()?),
-        Command::Voter(args) => voter::run(args, client()?),
+        Command::Voter(args) => voter::run(args, cli.config.as_deref(), client()?),
         Command::Group(args) => group::run(args, client()?),
         Command::Fence(args) => fence::run(args, cli.config.as_deref(), client),
         Command::Resource(args) => resource::run(args, client()?),
@@ -181,7 +196,7 @@ fn dispatch(cli: &Cli, start_agent: StartAgent) -> Result<Exit, Failure> {
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),
         Command::Import(args) => import::run(args),
-        Command::Check(args) => check::run(args),
+        Command::Check(args) => check::run(args, agent),
         Command::Key(args) => key::run(args, cli.config.as_deref(), client),
         Command::Keygen(args) => keygen::run(args),
     }

@@ -43,8 +43,10 @@ pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, Failure>) ->
     let Args { within, exit, no_wait } = args;
     let mut client = connect()?;
     let before = client.life()?.incarnation;
-    let start = Instant::now();
+    // The agent validates the new configuration first, and has its own timeout for that.
+    client.be_patient()?;
     let message = client.order(&Request::Restart { within_ns: *within, exit: *exit })?;
+    let (start, mut runs) = (Instant::now(), false);
     if *no_wait {
         writeln!(io::stdout().lock(), "{message}")?;
         return Ok(Exit::Done);
@@ -54,14 +56,21 @@ pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, Failure>) ->
         // Nobody answers while there is no agent.
         if let Ok(life) = connect().and_then(|mut client| Ok(client.life()?))
             && life.incarnation > before
-            && life.is_on_record()
         {
+            runs = true;
+            if !life.is_on_record() {
+                thread::sleep(LOOK);
+                continue;
+            }
             let took = u64::try_from(start.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
             let text = format!("Baton {} runs, after {}", life.version, duration::show(took));
             writeln!(io::stdout().lock(), "{text}")?;
             return Ok(Exit::Done);
         }
         thread::sleep(LOOK);
+    }
+    if runs {
+        return Err(Failure::Late("the new agent is running, but has no quorum yet; see `baton status`".to_owned()));
     }
     Err(Failure::Late(format!(
         "the agent has not come up again within {}; see its log, and `baton status` on another voter",

@@ -51,12 +51,12 @@ enum What {
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Carries out what is asked, and waits until it is in force.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Client) -> Result<Exit, Failure> {
     match &args.what {
         What::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
         What::Add { voter } => change(&mut client, voter, true)?,
         What::Remove { voter } => {
-            check_devices(&client.status()?, voter)?;
+            check_devices(&client.status()?, voter, file)?;
             change(&mut client, voter, false)?;
         }
         What::Replace { old, new } => {
@@ -86,9 +86,15 @@ fn check_replacement(status: &StatusReport, old: &str, new: &str) -> Result<(), 
 }
 
 /// Where two machines would be left, nothing but their fence devices lets one take over from the other.
-fn check_devices(status: &StatusReport, voter: &str) -> Result<(), Failure> {
+fn check_devices(status: &StatusReport, voter: &str, file: Option<&std::path::Path>) -> Result<(), Failure> {
     if status.voting() != 3 || !votes(status, voter) || status.pair.is_some() {
         return Ok(());
+    }
+    // Without the file, the agents still refuse to fence with such a device.
+    if let Ok(loaded) = baton_config::load(file.unwrap_or(baton_config::CONFIG_FILE.as_ref()), Some(&status.node))
+        && let Some(error) = baton_resources::fencing::device::metadata::fabric_devices(&loaded.config).pop()
+    {
+        return Err(Failure::Wrong(format!("removing {voter} would leave two nodes; {error}")));
     }
     let mut needed = status.fence_devices.iter().filter(|device| device.nodes.iter().any(|node| node != voter));
     match needed.find_map(|device| Some((&device.name, device.error.as_ref()?))) {

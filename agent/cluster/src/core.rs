@@ -18,7 +18,7 @@ use super::{
     message::{Message, Order, Report},
     notices::Notices,
     orders::Orders,
-    pair::{self as pairs, Here, Pairing},
+    pair::{self as pairs, Here, LoneStart, Pairing},
     placement::{self, Explanation},
     promises::Promises,
     reporting::{self, Reporter},
@@ -147,6 +147,11 @@ impl Core {
         self.situation(self.now).silent_mask()
     }
 
+    /// The voters whose heartbeats arrive although their messages do not, as [`VoterId::bit`]s.
+    pub fn disconnected(&self) -> u16 {
+        self.situation(self.now).disconnected_mask()
+    }
+
     /// A message of another voter's core; the channel vouches for the sender.
     pub fn on_message(&mut self, now: Nanos, from: VoterId, message: Message) {
         self.wake = Some(now);
@@ -154,7 +159,10 @@ impl Core {
             return;
         }
         match message {
-            Message::Report(report) => reporting::keep(&mut self.reports, from, report),
+            Message::Report(report) => {
+                self.detector.reported(now, from);
+                reporting::keep(&mut self.reports, from, report);
+            }
             Message::AskPromise { node, last } => self.promises.ask(from, node, last),
             Message::Promise { node, last, incarnation } => {
                 let Self { settings, state, view, reports, detector, rounds, .. } = self;
@@ -247,6 +255,8 @@ impl Core {
         self.now = now;
         self.view.clone_from(view);
         let hold_ns = self.situation(now).hold_ns();
+        let longest_timeout = hold_ns.max(self.settings.timing.wedge_ns).max(reporting::OVERDUE);
+        self.detector.stalls.observe(now, view.stalls, longest_timeout);
         self.detector.observe(now, view, &self.state, &self.reports, hold_ns);
         let mut commands = std::mem::take(&mut self.outbox);
         if let Some(why) = self.situation(now).contradiction() {
@@ -269,11 +279,7 @@ impl Core {
         let situation = Situation { now, settings, state, view, reports, detector };
         self.transitions.step(&situation, leaving && !self.restarting, &mut out);
         let left = leaving && !self.restarting && self.transitions.idle() && !state.owns_any(settings.me);
-        let here = Here {
-            left,
-            serves_all: self.transitions.running().count() >= state.owned(settings.me),
-            is_frozen: situation.pair().is_some_and(|pair| self.asking.waits_for(pair.other)),
-        };
+        let here = Here { left, is_frozen: situation.pair().is_some_and(|pair| self.asking.waits_for(pair.other)) };
         self.pairing.step(&situation, here, &mut out);
         let own_promises = self.promises.step(&situation, &mut out);
         for peer in situation.others().filter(|v| !situation.silent(*v)) {
@@ -282,12 +288,16 @@ impl Core {
         self.asking.step(&situation, |id, epoch| self.transitions.may_use(id, epoch), &mut out);
         self.notices.step(&situation, &self.transitions, &mut out);
         let report = reporting::own(&situation, &self.promises, &self.transitions, leaving);
+        let never_fences_early = situation.pair().is_some() && !self.pairing.may_be_early();
+        let report = Report { never_fences_early, ..report };
         let report = self.reporter.step(&situation, report, &mut out);
         reports.insert(settings.me, report);
 
         let situation = Situation { now, settings, state, view, reports, detector };
+        let may_start = self.pairing.lone_start() == LoneStart::Clear;
         if let Some(me) = state.voters.get(&settings.me)
             && me.incarnation < settings.incarnation
+            && may_start
         {
             out.propose(Entry::Barrier { voter: settings.me, incarnation: settings.incarnation });
         }
@@ -304,7 +314,9 @@ impl Core {
         let outside = !situation.votes(situation.me());
         let busy = (self.rounds.any() || moving) && !outside;
         self.handover.step(&situation, busy, leaving || outside, &mut out);
-        self.election.step(&situation, leaving, self.handover.waits_until(&situation), &mut out);
+        if may_start {
+            self.election.step(&situation, leaving, self.handover.waits_until(&situation), &mut out);
+        }
         (self.wake, self.expiry) = (out.wake, out.expiry);
         let mut commands = self.leader_duties.complete_all(&situation, out.commands);
         commands.retain(|c| !matches!(c, Command::Propose(entry) if !pairs::may_propose(&situation, entry)));

@@ -8,6 +8,7 @@ use super::{
     ids::{Index, Nanos, VoterId},
     lease::Hold,
     message::Report,
+    stalls::StallHistory,
     state::State,
     view::{PeerView, View},
 };
@@ -19,6 +20,8 @@ pub(super) struct Detector {
     pub(super) start: Nanos,
     /// When the own barrier was applied here.
     pub(super) barrier_at: Option<Nanos>,
+    /// This machine's own recent stalls.
+    pub(super) stalls: StallHistory,
     tracks: BTreeMap<VoterId, Track>,
 }
 
@@ -37,11 +40,13 @@ pub(super) struct Track {
     pub(super) no_lease_since: Option<Nanos>,
     /// Since when its beats have named an incarnation that the log does not know.
     pub(super) unknown_since: Option<Nanos>,
+    /// When its last report arrived, or when its heartbeats were last missing.
+    pub(super) reported_at: Nanos,
 }
 
 impl Detector {
     pub(super) fn new(start: Nanos) -> Self {
-        Self { start, barrier_at: None, tracks: BTreeMap::new() }
+        Self { start, barrier_at: None, stalls: StallHistory::default(), tracks: BTreeMap::new() }
     }
 
     pub(super) fn track(&self, peer: VoterId) -> Track {
@@ -53,11 +58,15 @@ impl Detector {
         *track = Track { concluded_at: now, able_since: None, no_lease_since: None, ..*track };
     }
 
+    /// Records that a report of the peer has arrived.
+    pub(super) fn reported(&mut self, now: Nanos, peer: VoterId) {
+        self.tracks.entry(peer).or_default().reported_at = now;
+    }
+
     /// The instants from which the hold for `peer` counts.
-    pub(super) fn hold(&self, peer: VoterId, seen: &PeerView, view: &View) -> Hold {
+    pub(super) fn hold(&self, peer: VoterId, seen: &PeerView) -> Hold {
         Hold {
             last_acknowledged: seen.last_acknowledged,
-            punctual_since: view.punctual_since,
             started: self.start,
             barrier: self.barrier_at.unwrap_or(0),
             concluded: self.track(peer).concluded_at,
@@ -84,6 +93,9 @@ impl Detector {
                 && !promised_about(id, on_record.concluded, state, reports);
             let track = self.tracks.entry(id).or_default();
             track.seen |= peer.last_seen > self.start;
+            if !heard {
+                track.reported_at = now;
+            }
             track.held_lease |= heard && peer.holds_lease;
             track.able_since = able.then(|| track.able_since.unwrap_or(now));
             track.no_lease_since = (able && !peer.holds_lease).then(|| track.no_lease_since.unwrap_or(now));

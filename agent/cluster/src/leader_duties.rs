@@ -295,7 +295,7 @@ impl LeaderDuties {
             Hindrance::Silent
         } else if target.is_some_and(|r| r.lacks_front(id)) {
             Hindrance::FrontDown
-        } else if target.is_some_and(|r| r.unfit.contains(id)) {
+        } else if target.is_some_and(|r| r.refuses(id)) {
             Hindrance::Unfit
         } else if situation.now >= gives_up {
             Hindrance::Late

@@ -7,8 +7,6 @@ use super::{ids::Nanos, mutations::Mutations, timing::Timing};
 pub struct Hold {
     /// R: when this voter last acknowledged the node. Read after the floor was raised.
     pub last_acknowledged: Nanos,
-    /// Since when this voter's own timer has been punctual: a late one starts all holds afresh.
-    pub punctual_since: Nanos,
     /// When this core started: an earlier incarnation may have acknowledged until then.
     pub started: Nanos,
     /// When this voter's own barrier was applied here.
@@ -24,12 +22,7 @@ impl Hold {
             return self.last_acknowledged;
         }
         let restarted = self.started.max(self.barrier);
-        self.last_acknowledged.max(self.punctual_since).max(self.concluded).max(restarted)
-    }
-
-    /// The first instant at which the hold is over.
-    pub fn end(&self, hold_ns: Nanos, m: &Mutations) -> Nanos {
-        self.base(m).saturating_add(hold_ns)
+        self.last_acknowledged.max(self.concluded).max(restarted)
     }
 }
 
@@ -50,13 +43,11 @@ mod tests {
         assert_eq!(zero.base(&m), 0);
         for hold in [
             Hold { last_acknowledged: 7, ..zero },
-            Hold { punctual_since: 7, ..zero },
             Hold { started: 7, ..zero },
             Hold { barrier: 7, ..zero },
             Hold { concluded: 7, ..zero },
         ] {
             assert_eq!(hold.base(&m), 7);
-            assert_eq!(hold.end(10, &m), 17);
         }
     }
 

@@ -26,6 +26,7 @@ mod reporting;
 mod rounds;
 pub mod settings;
 mod situation;
+pub mod stalls;
 mod standing_orders;
 pub mod state;
 mod step_output;

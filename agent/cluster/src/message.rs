@@ -92,6 +92,21 @@ pub struct Report {
     /// See [`crate::settings::Settings::pairs_with`].
     #[serde(default, skip_serializing_if = "is_nobody")]
     pub pairs_with: u16,
+    /// The voters whose heartbeats reach the sender although their reports do not.
+    #[serde(default, skip_serializing_if = "is_nobody")]
+    pub disconnected: u16,
+    /// The nodes that the sender could not fence now.
+    #[serde(default, skip_serializing_if = "is_nobody")]
+    pub cannot_fence: u16,
+    /// The nodes that an operator has powered off, and that must not be powered on automatically.
+    #[serde(default, skip_serializing_if = "is_nobody")]
+    pub kept_off: u16,
+    /// In a pair: the sender waits for its regular turn to fence. Earlier versions may fence early.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_fences_early: bool,
+    /// The sender's configuration differs, and it would serve only VIPs that all nodes once agreed on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withholds_disputed_vips: bool,
 }
 
 fn is_nobody(mask: &u16) -> bool {
@@ -102,6 +117,11 @@ impl Report {
     /// Whether a front that the group needs is down on the sender.
     pub fn lacks_front(&self, group: &GroupId) -> bool {
         !self.front_up && !self.spared.contains(group)
+    }
+
+    /// Whether the voter refuses a group. The core keeps `unfit` sorted.
+    pub(crate) fn refuses(&self, group: &GroupId) -> bool {
+        self.unfit.binary_search(group).is_ok()
     }
 }
 

@@ -8,20 +8,29 @@
 
 use super::{
     command::Command,
-    entry::{Entry, SeatEntry},
-    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
+    entry::{Entry, Scope, SeatEntry, Switch},
+    ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
     situation::Situation,
     step_output::Out,
 };
 
+mod lone_start;
+mod observations;
 #[cfg(test)]
 mod tests;
+mod turns;
+mod types;
+
+pub use self::{
+    lone_start::LoneStart,
+    observations::{ClientSide, FrontProbe},
+    types::{Attempt, PairCommand, PairSettings, SeatView, ThirdVote, VouchRefused},
+};
+use self::{observations::Observations, turns::Evidence};
 
 /// The first pause after a fence that failed, and the longest.
 const RETRY_MIN: Nanos = 1_000 * MILLISECOND;
 const RETRY_MAX: Nanos = 30_000 * MILLISECOND;
-/// Between two questions on the front while somebody answers there.
-const ASK_AGAIN: Nanos = 1_000 * MILLISECOND;
 /// So long the other must have been well before both are a pair again: the first time, and at most where it comes and goes.
 const WELL_MIN: Nanos = 250 * MILLISECOND;
 const WELL_MAX: Nanos = 30_000 * MILLISECOND;
@@ -30,94 +39,11 @@ const STEADY: Nanos = 600_000 * MILLISECOND;
 /// After this time without the other its power is switched on, in case that it is off, and again after as long.
 const SWITCH_ON: Nanos = 15_000 * MILLISECOND;
 
-/// What a machine of two knows before it starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PairSettings {
-    /// The other machine.
-    pub other: VoterId,
-    /// The longest that a fence of either of them takes, ns.
-    pub fence_ns: Nanos,
-    /// How long an owner that serves on misses the other before it fences it, ns. An agent that starts again is back by then.
-    pub patience_ns: Nanos,
-}
-
-/// Who has raft's third vote, by the newest list of its members in the log here.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ThirdVote {
-    /// The seat.
-    #[default]
-    Seat,
-    /// It is on its way to a third machine: a majority with the seat and one with that machine are needed.
-    Both,
-    /// A machine. There is no seat.
-    Machine,
-}
-
-/// The seat, as the shell sees it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SeatView {
-    /// Who has the third vote.
-    pub third: ThirdVote,
-    /// Whether this machine answers for the seat.
-    pub mine: bool,
-    /// Who is alone by the end of the log here, committed or not.
-    pub alone: Option<VoterId>,
-    /// The other's last start by the end of the log here.
-    pub other_start: Incarnation,
-    /// Whether this machine may fence: it was a part of the pair since its boot.
-    pub may_fence: bool,
-    /// Whether anybody answers on the fronts for what the other owns. `None`: it is not known yet, or cannot be told from here.
-    pub answered: Option<bool>,
-}
-
-/// What the core of a pair asks the shell to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PairCommand {
-    /// Write the permission to fence down where the next boot does not find it, or take it back.
-    Permit(bool),
-    /// Ask on the fronts who answers for the addresses of the other.
-    AskFront,
-    /// Switch the other's power off, and verify it. The report is [`super::core::Core::on_power_off`].
-    Fence(u64),
-    /// Answer for the seat from now on, unless the log has a later start of the other. The report is [`super::core::Core::on_seat_refused`],
-    /// or the next view. The last word: an operator gives up what the other may have written alone.
-    TakeSeat(u64, Incarnation, bool),
-    /// Switch the other's power on.
-    SwitchOn,
-}
-
-/// Why an operator's word does not have this machine go on alone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VouchRefused {
-    /// The other is heard.
-    Alive,
-    /// It goes on alone already.
-    Alone,
-    /// The other may have gone on alone since this machine was a part of the pair, and know more.
-    Behind,
-}
-
-/// What is being done about the other machine.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Attempt {
-    /// Nothing.
-    #[default]
-    None,
-    /// It is being fenced.
-    Fencing(u64, Incarnation),
-    /// It is off, and the seat has to be taken; whether by an operator's word against what the log says.
-    Fenced(u64, Incarnation, bool),
-    /// The seat is being taken.
-    Taking(u64, bool),
-}
-
 /// How the groups do on this machine.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Here {
     /// It stops, and nothing runs here any more.
     pub left: bool,
-    /// The gates of all groups that it owns are open.
-    pub serves_all: bool,
     /// Writes to a replicated disk wait until the other is known to be gone.
     pub is_frozen: bool,
 }
@@ -127,6 +53,8 @@ pub(super) struct Here {
 pub(super) struct Pairing {
     /// Since when the other is missed.
     missed_since: Option<Nanos>,
+    /// The newest log entry that was applied at the last step.
+    applied: Index,
     attempt: Attempt,
     /// The number of the last attempt: an answer counts for the request that it answers.
     number: u64,
@@ -137,7 +65,14 @@ pub(super) struct Pairing {
     /// By when a seat that is being taken is this machine's, unless it has been lost again.
     seated_by: Nanos,
     permit_at: Nanos,
-    asked_at: Option<Nanos>,
+    seen: Observations,
+    /// When the next fence begins, if one is planned.
+    fence_at: Option<Nanos>,
+    lone_start: LoneStart,
+    /// Whether this run of the agent has established that the other node does not run alone.
+    may_start: bool,
+    /// Whether an operator has confirmed that the other node is off. It must stay off then.
+    confirmed_off: bool,
     /// When the other's power is switched on, unless it comes back.
     switch_on_at: Option<Nanos>,
     well_since: Option<Nanos>,
@@ -162,6 +97,36 @@ impl Pairing {
         self.attempt
     }
 
+    /// When the next fence begins, if one is planned.
+    pub(super) const fn fence_at(&self) -> Option<Nanos> {
+        self.fence_at
+    }
+
+    /// Whether and why a node that starts alone still waits.
+    pub(super) const fn lone_start(&self) -> LoneStart {
+        self.lone_start
+    }
+
+    /// The latest probe of the client network.
+    pub(super) const fn front(&self) -> Option<FrontProbe> {
+        self.seen.front
+    }
+
+    /// Whether this node may fence before its regular turn.
+    pub(super) const fn may_be_early(&self) -> bool {
+        self.seen.expects_proof()
+    }
+
+    /// Records the result of a [`PairCommand::ProbeFront`].
+    pub(super) fn front_probed(&mut self, now: Nanos, number: u64, probe: FrontProbe) {
+        self.seen.front_probed(now, number, probe);
+    }
+
+    /// Records the result of a [`PairCommand::QueryPower`].
+    pub(super) fn power_queried(&mut self, now: Nanos, number: u64, off: bool) {
+        self.seen.power_queried(now, number, off);
+    }
+
     /// The device has answered: the other is off, or why it is not.
     pub(super) fn power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
         let Attempt::Fencing(asked, incarnation) = self.attempt else { return };
@@ -184,14 +149,18 @@ impl Pairing {
         if self.missed_since.is_none() {
             return Err(VouchRefused::Alive);
         }
-        if seat.mine {
+        if seat.mine && self.lone_start == LoneStart::Clear {
             return Err(VouchRefused::Alone);
+        }
+        if self.seen.front.is_some_and(|probe| probe.vip_answered == Some(true)) {
+            return Err(VouchRefused::Serving);
         }
         let behind = !seat.may_fence || seat.alone.is_some();
         if behind && !forced {
             return Err(VouchRefused::Behind);
         }
-        if !matches!(self.attempt, Attempt::Fenced(..) | Attempt::Taking(..)) {
+        (self.confirmed_off, self.may_start) = (true, true);
+        if !seat.mine && !matches!(self.attempt, Attempt::Fenced(..) | Attempt::Taking(..)) {
             self.number += 1;
             self.attempt = Attempt::Fenced(self.number, seat.other_start, behind);
         }
@@ -214,13 +183,30 @@ impl Pairing {
 
     pub(super) fn step(&mut self, situation: &Situation<'_>, here: Here, out: &mut Out<'_>) {
         let Some(pair) = situation.pair() else { return self.end(situation, out) };
-        self.keep_permission(situation, pair.other, here.left, out);
-        if situation.contact(pair.other) {
-            (self.missed_since, self.asked_at, self.switch_on_at) = (None, None, None);
+        let contact = situation.contact(pair.other);
+        self.keep_permission(situation, pair.other, here.left && contact, out);
+        self.seen.set_contact(contact);
+        self.fence_at = None;
+        let progressed = std::mem::replace(&mut self.applied, situation.state.applied) != situation.state.applied;
+        if contact {
+            (self.missed_since, self.switch_on_at, self.confirmed_off) = (None, None, false);
+            (self.failed, self.pause, self.try_at) = (None, 0, 0);
         } else {
-            self.missed_since.get_or_insert(situation.now);
+            if progressed {
+                // An entry needs both nodes, so the other one was there just now. Both restart their turns.
+                self.missed_since = None;
+            }
+            // It takes a hold to notice the loss.
+            self.missed_since.get_or_insert(situation.now.saturating_sub(situation.hold_ns()));
+        }
+        if self.check_lone_start(situation, pair, out) {
+            return;
+        }
+        if !situation.view.seat.mine && (!contact || situation.state.owns_any(pair.other)) {
+            self.seen.probe_front(pair, out);
         }
         if let Attempt::Fenced(number, incarnation, forced) = self.attempt {
+            self.may_start = true;
             (self.attempt, self.seated_by) = (Attempt::Taking(number, forced), situation.now + RETRY_MIN);
             out.push(Command::Pair(PairCommand::TakeSeat(number, incarnation, forced)));
             return;
@@ -251,9 +237,37 @@ impl Pairing {
         }
     }
 
+    /// Returns whether this node is starting alone and has to wait. See [`LoneStart`].
+    fn check_lone_start(&mut self, situation: &Situation<'_>, pair: PairSettings, out: &mut Out<'_>) -> bool {
+        let settings = situation.settings;
+        self.may_start |= situation.started() || !settings.adopted.is_empty();
+        if self.may_start || situation.view.seat.alone != Some(situation.me()) {
+            self.lone_start = LoneStart::Clear;
+            return false;
+        }
+        let other_leads = situation.peer(pair.other).is_some_and(|peer| peer.leader == Some(pair.other));
+        if self.lone_start == LoneStart::Contested && situation.heard(pair.other) && other_leads {
+            // The next start has no permission, so it asks the other node and then learns its log.
+            out.push(Command::Pair(PairCommand::Permit(false)));
+            out.push(Command::Halt("the other node has continued alone; the agent must restart to rejoin it".into()));
+            return true;
+        }
+        self.lone_start = if self.missed_since.is_some() { self.lone_start.next(&self.seen) } else { LoneStart::Clear };
+        self.may_start = self.lone_start == LoneStart::Clear;
+        if !self.may_start {
+            self.seen.probe_front(pair, out);
+            if self.lone_start != LoneStart::Probing {
+                self.seen.query_power(pair, out);
+            }
+        }
+        !self.may_start
+    }
+
     /// Forgets the other machine; an answer of its device that is still to come counts for nothing.
     pub(super) fn forget(&mut self) {
-        *self = Self { number: self.number, permit_at: self.permit_at, ..Self::default() };
+        self.seen.discard();
+        let seen = std::mem::take(&mut self.seen);
+        *self = Self { number: self.number, permit_at: self.permit_at, seen, ..Self::default() };
     }
 
     /// A third machine votes: nobody needs a fence any more to go on without the other.
@@ -271,6 +285,7 @@ impl Pairing {
     fn keep_permission(&mut self, situation: &Situation<'_>, other: VoterId, left: bool, out: &mut Out<'_>) {
         let m = &situation.settings.mutations;
         let started = situation.started() || (m.permit_unstarted && situation.contact(other));
+        // A node that stops keeps the permission unless it can tell the other node that it leaves.
         let wanted = started && !left && situation.state.alone_but(situation.me()).is_none();
         // An agent that starts again goes on with the permission of before.
         if situation.view.seat.may_fence == wanted || (!started && !left) {
@@ -289,7 +304,7 @@ impl Pairing {
 
     fn while_alone(&mut self, situation: &Situation<'_>, other: VoterId, out: &mut Out<'_>) {
         let fenced = matches!(self.attempt, Attempt::Taking(..));
-        if std::mem::take(&mut self.attempt) != Attempt::None && fenced {
+        if std::mem::take(&mut self.attempt) != Attempt::None && fenced && !self.confirmed_off {
             out.push(Command::Pair(PairCommand::SwitchOn));
         }
         if !situation.leads() || !has_caught_up(situation, other) {
@@ -327,7 +342,22 @@ impl Pairing {
         if seat.third == ThirdVote::Both && !third_is_heard() {
             return;
         }
-        let at = self.try_at.max(since.saturating_add(self.patience(situation, pair, here, out)));
+        if in_maintenance(situation, pair.other) {
+            return;
+        }
+        // Most losses of contact are over before it is worth running a fence agent.
+        let query_at = since.saturating_add(pair.early_ns / 4);
+        out.wake_at(query_at);
+        if situation.now >= query_at && !situation.heard(pair.other) && self.failed.is_none() {
+            self.seen.query_power(pair, out);
+        }
+        let evidence = self.evidence(situation, pair, here);
+        let Some(delay) = turns::delay(pair, situation.hold_ns(), evidence) else { return };
+        // An owner that has answered since the backplane failed may merely be stalled now.
+        let answered_at = self.seen.answered_at.filter(|_| !evidence.primary && !evidence.other_is_hung);
+        let silent_at = answered_at.map_or(0, |at| at.saturating_add(pair.early_ns));
+        let at = self.try_at.max(since.saturating_add(delay)).max(silent_at);
+        self.fence_at = Some(at);
         out.wake_at(at);
         if situation.now >= at {
             // Where the other comes and goes, it has to be well for longer each time.
@@ -339,38 +369,25 @@ impl Pairing {
         }
     }
 
-    /// How long the other is missed before it is fenced. Of two that are alive the one that serves is the first, so that they never shoot
-    /// each other in turns; safety does not depend on it.
-    fn patience(&mut self, situation: &Situation<'_>, pair: PairSettings, here: Here, out: &mut Out<'_>) -> Nanos {
-        let fence = pair.fence_ns.max(2 * pair.patience_ns);
+    fn evidence(&self, situation: &Situation<'_>, pair: PairSettings, here: Here) -> Evidence {
         let (mine, theirs) = (situation.state.owned(situation.me()), situation.state.owned(pair.other));
-        let first = situation.me() < pair.other;
-        let behind = if first { 0 } else { fence };
-        if mine > theirs || (mine == theirs && mine > 0 && first) {
-            return match here {
-                // An agent that starts again does not break the connection of a replicated disk.
-                Here { is_frozen: true, .. } => 0,
-                Here { serves_all: true, .. } => pair.patience_ns,
-                _ => fence + behind,
-            };
+        let primary = mine > theirs || (mine == theirs && situation.me() < pair.other);
+        let other_may_be_early = situation.reports.get(&pair.other).is_none_or(|report| !report.never_fences_early);
+        Evidence {
+            primary,
+            secondary_may_be_early: if primary { other_may_be_early } else { self.may_be_early() },
+            front: self.seen.front,
+            other_is_off: self.seen.other_is_off,
+            other_is_hung: situation.wedged(pair.other),
+            settled: situation.view.raft.log_index <= situation.state.applied,
+            frozen: here.is_frozen,
         }
-        // Nobody answers for the other's addresses: it does not serve, and no client has to wait for the rest.
-        let settled = situation.view.raft.log_index <= situation.state.applied;
-        let answered = situation.view.seat.answered;
-        let due = self.asked_at.is_none_or(|at| answered != Some(false) && situation.now >= at + ASK_AGAIN);
-        if theirs > 0 && due {
-            self.asked_at = Some(situation.now);
-            out.push(Command::Pair(PairCommand::AskFront));
-        } else if answered == Some(false) && settled && theirs > 0 {
-            return 0;
-        }
-        out.wake_at(self.asked_at.unwrap_or(situation.now) + ASK_AGAIN);
-        3 * fence + behind
     }
 
     /// This machine may do nothing before the other is back: it may be off.
     fn wait_for_other(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) {
-        if self.missed_since.is_none() {
+        let paused = situation.pair().is_some_and(|pair| in_maintenance(situation, pair.other));
+        if self.missed_since.is_none() || self.confirmed_off || paused {
             return;
         }
         let at = *self.switch_on_at.get_or_insert(situation.now + SWITCH_ON);
@@ -380,6 +397,12 @@ impl Pairing {
             out.push(Command::Pair(PairCommand::SwitchOn));
         }
     }
+}
+
+/// Whether the cluster or one of the two nodes is in maintenance. No power is switched automatically then.
+pub(super) fn in_maintenance(situation: &Situation<'_>, other: VoterId) -> bool {
+    let scopes = [Scope::Cluster, Scope::Node(situation.me()), Scope::Node(other)];
+    scopes.into_iter().any(|scope| situation.state.switches.contains(&Switch::Maintenance(scope)))
 }
 
 fn alone(node: VoterId, other: VoterId, incarnation: Incarnation, left: bool, forced: bool) -> Entry {

@@ -158,7 +158,8 @@ fn hold_end(situation: &Situation<'_>, node: VoterId) -> Nanos {
     let Some(peer) = situation.peer(node) else {
         return Nanos::MAX;
     };
-    situation.detector.hold(node, peer, situation.view).end(situation.hold_ns(), &situation.settings.mutations)
+    let since = situation.detector.hold(node, peer).base(&situation.settings.mutations);
+    situation.deadline(since, situation.hold_ns())
 }
 
 /// Whether a promise from `voter` in `incarnation` may count: it speaks of the incarnation that the log knows.

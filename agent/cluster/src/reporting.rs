@@ -1,6 +1,6 @@
 //! What the voters report to one another: the newest report of each, and when this one is sent again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     command::Command,
@@ -18,6 +18,9 @@ use super::{
 const AGAIN: Nanos = 100 * MILLISECOND;
 /// For so long after anything has happened; from then on an idle cluster repeats at this pace.
 const AGAIN_WHEN_IDLE: Nanos = 1_000 * MILLISECOND;
+
+/// A voter whose reports have been missing for this long is not connected.
+pub(super) const OVERDUE: Nanos = 5 * AGAIN_WHEN_IDLE / 2;
 
 /// When and as what the own report was last sent.
 #[derive(Debug, Default)]
@@ -85,20 +88,30 @@ pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &
         disk_hangs: situation.view.disk_hangs,
         keys: situation.settings.keys.clone(),
         pairs_with: situation.settings.pairs_with,
+        disconnected: situation.disconnected_mask(),
+        cannot_fence: situation.view.cannot_fence | unpermitted(situation),
+        kept_off: situation.view.kept_off,
+        withholds_disputed_vips: situation.view.configuration_differs && situation.view.withholds_disputed_vips,
+        // The core fills this in.
+        never_fences_early: false,
     }
+}
+
+/// The other node of a pair, if this one has no permission to fence it.
+fn unpermitted(situation: &Situation<'_>) -> u16 {
+    situation.pair().filter(|_| !situation.view.seat.may_fence).map_or(0, |pair| pair.other.bit())
 }
 
 /// The groups that run here and that others come after: nobody asks about the rest, and a report of them would be one more.
 fn awaited(situation: &Situation<'_>, transitions: &Transitions) -> Vec<GroupId> {
-    let after = |id: &GroupId| {
-        let mut all = situation.settings.groups.iter().map(|g| &g.constraints);
-        all.any(|bound| bound.after.contains(id) || bound.prefer_after.contains(id))
-    };
-    transitions.running().filter(|id| after(id)).cloned().collect()
+    let constraints = situation.settings.groups.iter().map(|g| &g.constraints);
+    let awaited: BTreeSet<&GroupId> = constraints.flat_map(|c| c.after.iter().chain(&c.prefer_after)).collect();
+    transitions.running().filter(|id| awaited.contains(id)).cloned().collect()
 }
 
 /// Keeps the newest report of each voter, whatever order they arrive in.
-pub(super) fn keep(reports: &mut BTreeMap<VoterId, Report>, from: VoterId, report: Report) {
+pub(super) fn keep(reports: &mut BTreeMap<VoterId, Report>, from: VoterId, mut report: Report) {
+    report.unfit.sort();
     let age = |r: &Report| (r.incarnation, r.sequence);
     if reports.get(&from).is_none_or(|known| age(known) < age(&report)) {
         reports.insert(from, report);

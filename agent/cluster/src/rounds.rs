@@ -220,8 +220,7 @@ fn grounds(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) -> Optio
 pub(super) fn no_lease_at(situation: &Situation<'_>, node: VoterId) -> Option<Nanos> {
     let track = situation.detector.track(node);
     let lease_ns = situation.settings.timing.lease_ns;
-    let said =
-        track.no_lease_since?.max(situation.view.punctual_since) + (lease_ns / 2).max(2 * situation.interval_ns());
+    let said = situation.deadline(track.no_lease_since?, (lease_ns / 2).max(2 * situation.interval_ns()));
     let able = track.able_since? + if track.held_lease { 0 } else { lease_ns };
     Some(said.max(able).max(track.concluded_at + lease_ns + 2 * situation.interval_ns()))
 }

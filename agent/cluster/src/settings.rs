@@ -54,7 +54,9 @@ pub struct Settings {
 impl Settings {
     /// A group's settings, if the configuration names it.
     pub fn group(&self, id: &GroupId) -> Option<&GroupSettings> {
-        self.groups.iter().find(|g| g.id == *id)
+        // Every step looks up every group. The configuration lists them in order, which other callers need not do.
+        let sorted = self.groups.binary_search_by(|g| g.id.cmp(id)).ok().and_then(|at| self.groups.get(at));
+        sorted.or_else(|| self.groups.iter().find(|g| g.id == *id))
     }
 
     /// How long the group's resources may take to stop before it is given up; `None` where nobody waits for that.

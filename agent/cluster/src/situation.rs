@@ -138,12 +138,17 @@ impl<'a> Situation<'a> {
         let unseen = PeerView::default();
         let peer = self.peer(id).unwrap_or(&unseen);
         let m = &self.settings.mutations;
-        let mut hold = self.detector.hold(id, peer, self.view);
+        let mut hold = self.detector.hold(id, peer);
         if peer.floor == Index::MAX {
             // Nothing is acknowledged under an infinite floor; that alone is no sign of silence.
             hold.last_acknowledged = hold.last_acknowledged.max(peer.last_seen);
         }
-        hold.end(self.hold_ns(), m)
+        self.deadline(hold.base(m), self.hold_ns())
+    }
+
+    /// When a timeout of length `span` that began at `since` expires. This machine's own stalls do not count.
+    pub(super) fn deadline(&self, since: Nanos, span: Nanos) -> Nanos {
+        self.detector.stalls.deadline(since, span)
     }
 
     /// Whether this machine's hold on `id` is over.
@@ -154,8 +159,7 @@ impl<'a> Situation<'a> {
     /// When `id`'s token of progress will have stood still for too long.
     pub(super) fn wedged_at(&self, id: VoterId) -> Option<Nanos> {
         let peer = self.peer(id)?;
-        let since = peer.token_since.max(self.view.punctual_since).max(self.detector.start);
-        Some(since.saturating_add(self.settings.timing.wedge_ns))
+        Some(self.deadline(peer.token_since.max(self.detector.start), self.settings.timing.wedge_ns))
     }
 
     /// Whether `id` beats on although its agent makes no progress.
@@ -166,6 +170,18 @@ impl<'a> Situation<'a> {
     /// The newest report of `id` in the incarnation that the log knows.
     pub(super) fn report(&self, id: VoterId) -> Option<&'a Report> {
         self.reports.get(&id).filter(|r| Some(r.incarnation) == self.state.incarnation(id))
+    }
+
+    /// Whether the heartbeats of `id` arrive although its reports do not. A firewall causes this,
+    /// because heartbeats are processed before netfilter. Such a voter cannot take part in a failover.
+    pub(super) fn disconnected(&self, id: VoterId) -> bool {
+        let reported_at = self.detector.track(id).reported_at.max(self.detector.start);
+        id != self.me() && self.heard(id) && self.now >= self.deadline(reported_at, super::reporting::OVERDUE)
+    }
+
+    /// The voters that are [`Self::disconnected`].
+    pub(super) fn disconnected_mask(&self) -> u16 {
+        self.others().filter(|v| self.disconnected(*v)).fold(0, |mask, v| mask | v.bit())
     }
 
     /// What checks say about a node as the owner of a group, by its own report.
@@ -207,7 +223,7 @@ impl<'a> Situation<'a> {
     /// When `id` will not have been heard for a hold: the measure for a leader, whose beats need not be acknowledged.
     pub(super) fn unheard_at(&self, id: VoterId) -> Nanos {
         let seen = self.peer(id).map_or(0, |p| p.last_seen);
-        seen.max(self.view.punctual_since).max(self.detector.start).saturating_add(self.hold_ns())
+        self.deadline(seen.max(self.detector.start), self.hold_ns())
     }
 
     /// How many voters are heard, this machine included.

@@ -11,6 +11,9 @@ use super::{
 
 /// How long a proposal of unknown fate is left alone before it is made again, at least.
 const RETRY_MIN: Nanos = 50 * MILLISECOND;
+/// Each proposal in flight beyond the first few extends that time.
+const QUEUE_FREE: usize = 8;
+const RETRY_PER_QUEUED: Nanos = 4 * MILLISECOND;
 /// How long the core waits after a proposal failed, at least.
 const PACE_MIN: Nanos = 5 * MILLISECOND;
 
@@ -182,7 +185,9 @@ impl<'a> Out<'a> {
             self.wake_at(self.now + self.proposals.pace_ns);
             return false;
         }
-        let retry_at = self.now + self.proposals.retry_ns;
+        // Repeating what merely waits behind other proposals would make the queue longer still.
+        let queued = self.proposals.in_flight.len().saturating_sub(QUEUE_FREE) as u64;
+        let retry_at = self.now + self.proposals.retry_ns + queued * RETRY_PER_QUEUED;
         self.proposals.in_flight.insert(subject, retry_at);
         self.wake_at(retry_at);
         self.push(Command::Propose(entry));

@@ -67,8 +67,10 @@ impl Transitions {
         if !acts || situation.state.voters.is_empty() {
             return;
         }
-        for id in situation.state.groups.keys().filter(|id| situation.settings.may_run(id)) {
-            self.groups.entry(id.clone()).or_default();
+        for id in situation.state.groups.keys() {
+            if !self.groups.contains_key(id) && situation.settings.may_run(id) {
+                self.groups.insert(id.clone(), Local::default());
+            }
         }
         // What checks say is told once, perhaps before the log has the group.
         self.groups.retain(|id, local| {

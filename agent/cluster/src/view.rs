@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     ids::{Date, GroupId, Incarnation, Index, Nanos, VoterId},
     pair::SeatView,
+    stalls::Stalls,
 };
 
 /// The snapshot. All instants are this machine's CLOCK_BOOTTIME.
@@ -18,8 +19,8 @@ pub struct View {
     pub peers: BTreeMap<VoterId, PeerView>,
     /// When this machine's own lease ends (0: never had one).
     pub lease_end: Nanos,
-    /// Since when this machine's own pulse has been punctual; a late pulse starts all holds afresh (rule 2).
-    pub punctual_since: Nanos,
+    /// This machine's own stalls, which extend all timeouts (rule 2).
+    pub stalls: Stalls,
     /// Whether all front links of this node are up.
     pub front_up: bool,
     /// Where not: the groups that need none of those that are down.
@@ -28,6 +29,12 @@ pub struct View {
     pub steers: u16,
     /// Whether this machine's configuration digest differs from that of a majority of the voters that are heard.
     pub configuration_differs: bool,
+    /// Whether this node withholds every VIP that not all nodes have had in the same group.
+    pub withholds_disputed_vips: bool,
+    /// The nodes whose fence devices do not work from here, as [`VoterId::bit`]s.
+    pub cannot_fence: u16,
+    /// The nodes that an operator has powered off, as [`VoterId::bit`]s.
+    pub kept_off: u16,
     /// Whether the log here waits for its disk: this machine acknowledges heartbeats, and agrees to no entry.
     pub disk_hangs: bool,
     /// The time of day, for orders that end by themselves; nothing else may depend on it.

@@ -58,6 +58,9 @@ pub struct FenceDevice {
     pub level: u32,
     /// How long one attempt may take, ns.
     pub timeout_ns: Nanos,
+    /// Whether `timeout_ns` is the default, which is raised to what the agent itself needs.
+    #[serde(skip)]
+    pub default_timeout: bool,
     /// How often it is tried again after a failure.
     pub retries: u32,
 }
@@ -204,6 +207,7 @@ fn check_one(r: &RawFenceDevice, voters: &BTreeMap<VoterId, Voter>, m: &mut Mist
         secrets,
         level: small(&r.level).unwrap_or(1),
         timeout_ns: timeout.unwrap_or(TIMEOUT),
+        default_timeout: timeout.is_none(),
         retries: small(&r.retries).unwrap_or(RETRIES),
     })
 }

@@ -23,6 +23,7 @@ mod model;
 mod names;
 mod notify;
 mod own;
+mod pair_fencing;
 mod parameters;
 mod raw;
 mod reader;
@@ -64,6 +65,7 @@ pub use self::{
     },
     notify::{Arguments, GroupState, Notify},
     own::with_own,
+    pair_fencing::PairFencing,
     resources::{ADDRESSES, HAPROXY},
     routes::{AddressScope, Route, RouteKind, Rule},
     sections::{Sections, differences, sections},
@@ -190,6 +192,7 @@ fn check_with(
     let me = voters::who_am_i(&raw.this, name, &voters, &mut m);
     let groups = groups::check_groups(&cluster.name, &raw.groups, &voters, &mut m);
     let fence_devices = fence_device::check(&raw.fence_devices, &voters, &mut m);
+    let pair_fencing = pair_fencing::check(&raw.cluster, &groups, &mut m);
     two_nodes::check_devices(raw.cluster.two_nodes.as_ref(), &voters, &fence_devices, &mut m);
     if raw.cluster.two_nodes.as_ref().is_some_and(|two| two.value) {
         two_nodes::check_fences(&raw.groups, &groups, &mut m);
@@ -208,6 +211,7 @@ fn check_with(
         voters,
         groups,
         two_nodes: cluster.two_nodes,
+        pair_fencing,
         fence_devices,
     };
     let digest = match digest::digest(&shared) {

@@ -53,6 +53,9 @@ pub struct Shared {
     /// Whether the voters are two machines without an arbiter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub two_nodes: bool,
+    /// How the two nodes decide when to fence. The defaults are not in the digest, which earlier versions must match.
+    #[serde(skip_serializing_if = "crate::PairFencing::is_default")]
+    pub pair_fencing: crate::PairFencing,
     /// What switches nodes off, in the file's order. Not in the digest of a file that has none: earlier versions know none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fence_devices: Vec<FenceDevice>,

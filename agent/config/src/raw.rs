@@ -38,6 +38,9 @@ pub(super) struct RawCluster {
     pub lease: Option<At<String>>,
     pub port: Option<At<i64>>,
     pub two_nodes: Option<At<bool>>,
+    pub fence_delay: Option<At<String>>,
+    pub stall_tolerance: Option<At<String>>,
+    pub probe_targets: Option<At<Vec<At<String>>>>,
 }
 
 /// `[this]`
@@ -175,6 +178,9 @@ impl RawCluster {
             lease: t.string(m, "lease"),
             port: t.integer(m, "port", 1, 65_535),
             two_nodes: t.boolean(m, "two_nodes"),
+            fence_delay: t.string(m, "fence_delay"),
+            stall_tolerance: t.string(m, "stall_tolerance"),
+            probe_targets: t.strings(m, "probe_targets", "[\"192.0.2.1\"]"),
         };
         t.finish(m);
         raw

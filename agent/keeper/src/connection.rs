@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::net::SendFlags;
 use rustix::process::{Pid, WaitOptions, waitpid};
 use tracing::warn;
 
@@ -14,6 +15,8 @@ use super::{END, Hello, socket_in};
 
 /// How long a keeper may take to say who it is.
 const HELLO_WITHIN: Duration = Duration::from_millis(500);
+/// The shortest interval between two requests to extend the keeper's timeout.
+const EXTEND_EVERY: Duration = Duration::from_millis(200);
 /// No greeting is longer, in bytes.
 const HELLO_MAX: u64 = 1 << 20;
 /// How often, and how many times, a keeper that has ended is waited for.
@@ -25,6 +28,7 @@ const REAP_TRIES: u32 = 200;
 pub struct KeeperConnection {
     hello: Hello,
     stream: UnixStream,
+    extended: std::cell::Cell<Option<std::time::Instant>>,
 }
 
 impl KeeperConnection {
@@ -32,7 +36,7 @@ impl KeeperConnection {
     pub fn find(run_dir: &Path) -> Option<Self> {
         let stream = UnixStream::connect(socket_in(run_dir)).ok()?;
         match greet(&stream) {
-            Ok(hello) => Some(Self { hello, stream }),
+            Ok(hello) => Some(Self { hello, stream, extended: None.into() }),
             Err(error) => {
                 warn!(%error, "a keeper is there that does not say who it is");
                 None
@@ -60,6 +64,16 @@ impl KeeperConnection {
             reap(pid);
         })?;
         Ok(())
+    }
+
+    /// Restarts the keeper's timeout. Never blocks. A keeper of an earlier version ignores it.
+    pub fn extend(&self) {
+        let now = std::time::Instant::now();
+        if self.extended.get().is_none_or(|last| now - last >= EXTEND_EVERY) {
+            self.extended.set(Some(now));
+            // The keeper's exit is reported by `watch`.
+            rustix::net::send(&self.stream, &[super::EXTEND], SendFlags::DONTWAIT | SendFlags::NOSIGNAL).ok();
+        }
     }
 
     /// Tells the keeper to end. Never waits.

@@ -37,6 +37,8 @@ const READY: &str = "ready";
 const BEATING: &str = "beating";
 /// What ends a keeper.
 const END: &str = "end";
+/// The byte by which an agent restarts the keeper's timeout.
+const EXTEND: u8 = b'+';
 
 /// What a keeper is to do; the first line on its standard input.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

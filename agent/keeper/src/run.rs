@@ -57,8 +57,7 @@ pub fn run() -> anyhow::Result<()> {
         digest: orders.digest,
         interval: orders.interval,
         hold: orders.hold,
-        sockets: orders.links.iter().map(|link| pulse::bind(*link)).collect::<Result<_, _>>()?,
-        peers: orders.peers,
+        sockets: pulse::open_sockets(&orders.links, &orders.peers)?,
         slept: clock::slept(),
         realtime: orders.realtime,
     };
@@ -73,7 +72,7 @@ pub fn run() -> anyhow::Result<()> {
     shared.token.store(last.token.wrapping_add(1), Relaxed);
     shared.term.store(last.term, Relaxed);
     shared.log_index.store(last.log_index, Relaxed);
-    let until = clock::now().saturating_add(orders.within);
+    let began = clock::now();
     let pulse = Pulse::start(config, Arc::clone(&tables), Arc::clone(&shared))?;
     // The agent may be gone already.
     drop(say(BEATING));
@@ -84,6 +83,7 @@ pub fn run() -> anyhow::Result<()> {
             break "another incarnation beats";
         }
         let now = clock::now();
+        let until = began.max(door.extended_at).saturating_add(orders.within);
         if now >= until {
             break "its time is over and no agent has come up";
         }
@@ -115,6 +115,8 @@ fn say(word: &str) -> io::Result<()> {
 pub(super) struct Listener {
     listener: UnixListener,
     agents: Vec<UnixStream>,
+    /// When an agent last asked for more time.
+    extended_at: Nanos,
 }
 
 impl Listener {
@@ -131,7 +133,7 @@ impl Listener {
             Ok(listener)
         };
         let listener = open().with_context(|| format!("cannot listen on {}", path.display()))?;
-        Ok(Self { listener, agents: Vec::new() })
+        Ok(Self { listener, agents: Vec::new(), extended_at: 0 })
     }
 
     /// Waits for agents for so long (ns); tells those that come who it is. True once one of them says that it is to end.
@@ -161,7 +163,11 @@ impl Listener {
             match agent.read(&mut word) {
                 Ok(0) => false,
                 Ok(length) => {
-                    over |= word[..length].starts_with(END.as_bytes());
+                    let extensions = word[..length].iter().take_while(|byte| **byte == super::EXTEND).count();
+                    if extensions > 0 {
+                        self.extended_at = clock::now();
+                    }
+                    over |= word[extensions..length].starts_with(END.as_bytes());
                     true
                 }
                 Err(error) => error.kind() == ErrorKind::WouldBlock,

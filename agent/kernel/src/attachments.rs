@@ -6,7 +6,7 @@ use aya::programs::TcAttachType;
 use baton_host::causes::causes;
 
 use super::{
-    KernelConfig, LinkHook, bpffs,
+    Device, KernelConfig, LinkHook, bpffs, device,
     error::KernelError,
     features::Features,
     filters, former_name,
@@ -14,7 +14,7 @@ use super::{
     host,
     object::{
         self, BEAT_EGRESS, BEAT_INGRESS, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, MAC_EGRESS, MAC_INGRESS,
-        ORIGIN_INGRESS, STEER_INGRESS,
+        ORIGIN_INGRESS, STEER_INGRESS, TUNNEL_EGRESS, TUNNEL_INGRESS,
     },
 };
 
@@ -26,7 +26,7 @@ pub(super) fn attach_programs(
     config: &KernelConfig,
 ) -> Result<Vec<Hook>, KernelError> {
     let voter = filters::voter(config);
-    let mut attacher = Attacher { ebpf, folder, chain: config.chain, voter, hooks: Vec::new() };
+    let mut attacher = Attacher { ebpf: Some(ebpf), folder, chain: config.chain, voter, hooks: Vec::new() };
     attach_all(&mut attacher, config)?;
     attacher.remove_stale()?;
     let hooks = attacher.hooks;
@@ -35,6 +35,23 @@ pub(super) fn attach_programs(
     }
     bpffs::remove_other_versions(node)?;
     Ok(hooks)
+}
+
+/// Attaches the gate to an interface that is not a front. An interface that has just been removed needs no gate.
+pub(super) fn attach_other(attacher: &mut Attacher<'_>, other: &Device) -> Result<(), KernelError> {
+    let before = attacher.hooks.len();
+    let seen = device::look(other.ifindex).map_err(|source| KernelError::Device { device: other.name.clone(), source });
+    let attached = seen.and_then(|seen| {
+        let (egress, ingress) =
+            if seen.mac.is_some() { (GATE_OTHER, ORIGIN_INGRESS) } else { (TUNNEL_EGRESS, TUNNEL_INGRESS) };
+        attacher.tc(egress, other, TcAttachType::Egress, None)?;
+        attacher.tc(ingress, other, TcAttachType::Ingress, None)
+    });
+    attached.or_else(|error| {
+        attacher.hooks.truncate(before);
+        let removed = device::look(other.ifindex).is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV));
+        if removed { Ok(()) } else { Err(error) }
+    })
 }
 
 fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), KernelError> {
@@ -56,8 +73,7 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
     // A route may lead over the backplane, and what leaves by it may be forwarded by another machine.
     let links = config.links.iter().map(|link| &link.device).filter(|device| !config.fronts.contains(device));
     for other in config.others.iter().chain(links) {
-        attacher.tc(GATE_OTHER, other, TcAttachType::Egress, None)?;
-        attacher.tc(ORIGIN_INGRESS, other, TcAttachType::Ingress, None)?;
+        attach_other(attacher, other)?;
     }
     // Only now: what it left on the fronts was never without a gate. And before XDP, of which a device has one program.
     if former_name::remove(config)? {

@@ -3,11 +3,11 @@
 use std::{fmt, sync::Arc};
 
 use super::{
-    Kernel, KernelConfig,
+    Kernel,
     attachments::attach_programs,
     bpffs, device,
     error::KernelError,
-    object::{self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER},
+    object::{self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, TUNNEL_EGRESS},
 };
 
 /// A program of the gate that is not the first on its device.
@@ -33,7 +33,7 @@ impl Kernel {
     /// The gate's programs that were removed, or that others were put before. A device that is gone needs none.
     /// To be called in the agent's network namespace.
     pub fn displaced(&self) -> Vec<Displaced> {
-        let gate = [GATE_INGRESS, GATE_EGRESS, GATE_OTHER];
+        let gate = [GATE_INGRESS, GATE_EGRESS, GATE_OTHER, TUNNEL_EGRESS];
         let hooks = self.hooks();
         let found = hooks.iter().filter(|hook| gate.contains(&hook.program)).filter_map(|hook| {
             let before = hook.programs_before().ok()?;
@@ -54,7 +54,7 @@ impl Kernel {
     pub fn put_back(&self) -> Result<(), KernelError> {
         let Some(bpf) = &self.bpf else { return Ok(()) };
         let is_there = |device: &super::Device| device::look(device.ifindex).is_ok();
-        let mut config = KernelConfig::clone(&bpf.config);
+        let mut config = bpf.config().clone();
         config.fronts.retain(is_there);
         config.others.retain(is_there);
         config.links.retain(|link| is_there(&link.device));

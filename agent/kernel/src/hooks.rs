@@ -71,7 +71,8 @@ pub struct Hook {
 
 /// Attaches programs of one object, and keeps the list of what is attached.
 pub(super) struct Attacher<'a> {
-    pub(super) ebpf: &'a mut Ebpf,
+    /// A newly loaded object, or `None` to use the tc programs that are pinned in `folder`.
+    pub(super) ebpf: Option<&'a mut Ebpf>,
     pub(super) folder: &'a Path,
     pub(super) chain: Chain,
     /// Whose programs they are.
@@ -90,7 +91,12 @@ impl Attacher<'_> {
     ) -> Result<(), KernelError> {
         let pin = self.pin(program, device);
         let voter = self.voter;
-        let classifier = object::classifier(self.ebpf, program)?;
+        let classifier = match &mut self.ebpf {
+            Some(ebpf) => object::classifier(ebpf, program)?,
+            None => {
+                &mut SchedClassifier::from_pin(self.folder.join(program)).map_err(object::program_error(program))?
+            }
+        };
         let error = attach_error(program, device);
         let mechanism = if self.chain.tcx() { Mechanism::Tcx } else { Mechanism::Clsact };
         match mechanism {
@@ -120,7 +126,7 @@ impl Attacher<'_> {
     /// Attaches the XDP program in native mode, or swaps it into its pinned link.
     pub(super) fn xdp(&mut self, device: &Device) -> Result<(), KernelError> {
         let pin = self.pin(BEAT_XDP, device);
-        let program = object::xdp(self.ebpf, BEAT_XDP)?;
+        let program = object::xdp(self.ebpf.as_mut().ok_or(KernelError::Missing(BEAT_XDP))?, BEAT_XDP)?;
         let error = attach_error(BEAT_XDP, device);
         let attached = (|| {
             if let Some(old) = pinned(&pin) {
@@ -150,7 +156,8 @@ impl Attacher<'_> {
 
     /// Removes the links of devices and programs that are no longer configured.
     pub(super) fn remove_stale(&self) -> Result<(), KernelError> {
-        let wanted: Vec<_> = self.hooks.iter().map(|hook| link_name(hook.program, &hook.device)).collect();
+        let wanted: std::collections::BTreeSet<_> =
+            self.hooks.iter().map(|hook| link_name(hook.program, &hook.device)).collect();
         for name in bpffs::names(self.folder)? {
             if name.starts_with(LINK_PREFIX) && !wanted.contains(&name) {
                 bpffs::remove(&self.folder.join(name))?;

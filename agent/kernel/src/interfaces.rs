@@ -1,5 +1,7 @@
 //! Where the configuration's links are on this machine: which device carries each backplane address, and which are the fronts.
 
+use std::net::IpAddr;
+
 use anyhow::{Context as _, anyhow};
 use tracing::{info, warn};
 
@@ -11,6 +13,9 @@ use baton_netlink::{
     sysctl,
 };
 
+/// The index of the loopback interface in every network namespace.
+const LOOPBACK: u32 = 1;
+
 /// The devices of this machine, by what they are for.
 #[derive(Clone, Debug)]
 pub struct Interfaces {
@@ -18,7 +23,7 @@ pub struct Interfaces {
     pub links: Vec<Device>,
     /// The front devices.
     pub fronts: Vec<Device>,
-    /// Every other Ethernet device: a VIP's packets must not leave by it.
+    /// Every other interface except loopback. A VIP's packets must not leave through it without a lease.
     pub others: Vec<Device>,
 }
 
@@ -27,19 +32,12 @@ impl Interfaces {
     pub fn find(config: &Config) -> anyhow::Result<Self> {
         let me = config.me().ok_or_else(|| anyhow!("this machine is not among the voters"))?;
         let mut socket = RequestSocket::open()?;
-        let all = link::list(&mut socket)?;
+        let all: Vec<Device> = link::list(&mut socket)?.iter().map(device).collect();
         let mut links = Vec::new();
         for (number, wanted) in me.links.iter().enumerate() {
-            let mut found = None;
-            for link in &all {
-                if address::list(&mut socket, link.index)?.iter().any(|a| a.ip == wanted.address) {
-                    found = Some(device(link));
-                    break;
-                }
-            }
-            links.push(found.ok_or_else(|| {
+            links.push(with_address(&all, wanted.address, None)?.ok_or_else(|| {
                 anyhow!(
-                    "backplane address {} (link {number} of {}) stands on no device of this machine: bring the link up \
+                    "backplane address {} (link {number} of {}) is not on any interface of this machine: bring the link up \
                      before the agent, or correct `backplane` or the name under [this]",
                     wanted.address,
                     me.name
@@ -55,8 +53,8 @@ impl Interfaces {
                 Ok(device(&link))
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
-        let taken = |link: &Link| links.iter().chain(&fronts).any(|d| d.ifindex == link.index);
-        let others = all.iter().filter(|l| l.mac.is_some() && l.name != "lo" && !taken(l)).map(device).collect();
+        let taken = |other: &Device| links.iter().chain(&fronts).any(|d| d.ifindex == other.ifindex);
+        let others = all.into_iter().filter(|other| other.ifindex != LOOPBACK && !taken(other)).collect();
         Ok(Self { links, fronts, others })
     }
 
@@ -105,6 +103,19 @@ impl Interfaces {
             }
         }
     }
+}
+
+/// Lists all interfaces except loopback.
+pub fn all_except_loopback() -> anyhow::Result<Vec<Device>> {
+    Ok(link::list(&mut RequestSocket::open()?)?.iter().filter(|link| link.index != LOOPBACK).map(device).collect())
+}
+
+/// Finds the interface that has an address. If several have it, `preferred` wins.
+pub fn with_address(all: &[Device], ip: IpAddr, preferred: Option<&Device>) -> anyhow::Result<Option<Device>> {
+    let addresses = address::list(&mut RequestSocket::open()?, 0)?;
+    let holders = addresses.iter().filter(|found| found.ip == ip);
+    let holders = holders.filter_map(|found| all.iter().find(|device| device.ifindex == found.index));
+    Ok(holders.min_by_key(|device| preferred.is_none_or(|known| known.ifindex != device.ifindex)).cloned())
 }
 
 fn device(link: &Link) -> Device {

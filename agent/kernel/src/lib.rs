@@ -9,6 +9,7 @@
 mod adopt;
 mod attachments;
 mod bpffs;
+mod coverage;
 mod device;
 mod displaced;
 mod error;
@@ -121,7 +122,7 @@ pub struct KernelConfig {
     pub links: Vec<LinkConfig>,
     /// The front devices, gated both ways, at most 16. Its position is a front's number.
     pub fronts: Vec<Device>,
-    /// Other Ethernet devices, gated at egress. Not loopback, not the backplane.
+    /// All other interfaces except loopback and the backplane, gated at egress.
     pub others: Vec<Device>,
     /// The gate's VIPs. The gate knows them before it is on any device.
     pub vips: Vec<VipRow>,
@@ -148,8 +149,8 @@ struct Bpf {
     /// Changed as a whole when the programs are put back.
     hooks: Mutex<Arc<[Hook]>>,
     folder: PathBuf,
-    /// As it was attached, but for the keys.
-    config: KernelConfig,
+    /// The current attachments, without the keys.
+    config: Mutex<KernelConfig>,
 }
 
 /// Loads, pins and attaches the programs, or takes over what an earlier agent left pinned, and begins an incarnation.
@@ -161,8 +162,8 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     check(config)?;
     host::refuse_time_namespace()?;
     let fronts = config.fronts.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
-    for device in config.others.iter().chain(config.links.iter().map(|link| &link.device)) {
-        ethernet_address(device)?;
+    for link in &config.links {
+        ethernet_address(&link.device)?;
     }
     bpffs::ensure(&config.bpffs)?;
     let node = bpffs::node_folder(&config.bpffs, &config.cluster, &config.node);
@@ -189,6 +190,19 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     let exits = exits(&mut ebpf, config);
     tables.publish(config.incarnation);
     Ok(Kernel { tables: Arc::new(tables), bpf: Some(Bpf::new(maps, hooks, node, config)), exits })
+}
+
+/// Checks that [`attach`] could use these backplane and front interfaces, and that this kernel
+/// accepts the programs. Nothing is attached or pinned.
+///
+/// # Errors
+/// The error that [`attach`] would return.
+pub fn validate<'a>(interfaces: impl IntoIterator<Item = &'a Device>, virtual_macs: bool) -> Result<(), KernelError> {
+    host::refuse_time_namespace()?;
+    for device in interfaces {
+        ethernet_address(device)?;
+    }
+    object::load(None, virtual_macs).map(drop)
 }
 
 /// The same tables without BPF: the agent stamps, checks and answers by itself, and no gate is enforced.
@@ -231,7 +245,10 @@ fn ethernet_address(device: &Device) -> Result<[u8; 6], KernelError> {
     let seen =
         device::look(device.ifindex).map_err(|source| KernelError::Device { device: device.name.clone(), source })?;
     seen.mac.ok_or_else(|| {
-        KernelError::Config(format!("{} is no Ethernet device: backplane links and gated devices must be", device.name))
+        KernelError::Config(format!(
+            "{} is not an Ethernet interface; backplane and front interfaces must be",
+            device.name
+        ))
     })
 }
 
@@ -392,7 +409,7 @@ impl Kernel {
             return Ok(());
         };
         for hook in bpf.hooks().iter() {
-            hook.remove_filter(filters::voter(&bpf.config));
+            hook.remove_filter(filters::voter(&bpf.config()));
         }
         bpffs::remove(&bpf.folder)
     }
@@ -400,8 +417,13 @@ impl Kernel {
 
 impl Bpf {
     fn new(maps: GateMaps, hooks: Vec<Hook>, folder: PathBuf, config: &KernelConfig) -> Self {
-        let config = KernelConfig { key: [0; 2], other_key: None, ..config.clone() };
+        let config = Mutex::new(KernelConfig { key: [0; 2], other_key: None, ..config.clone() });
         Self { maps: Mutex::new(maps), hooks: Mutex::new(Arc::from(hooks)), folder, config }
+    }
+
+    /// Only the thread that maintains the attachments takes this lock while the agent runs.
+    fn config(&self) -> MutexGuard<'_, KernelConfig> {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The list is replaced as a whole: no panic leaves half of one.

@@ -39,6 +39,10 @@ pub const GATE_OTHER: &str = "gate_other";
 /// tc ingress of every gated device, for whose packets are only forwarded.
 pub const ORIGIN_INGRESS: &str = "origin_ingress";
 
+/// tc ingress of an interface without an Ethernet header.
+pub const TUNNEL_INGRESS: &str = "tunnel_ingress";
+/// tc egress of an interface without an Ethernet header.
+pub const TUNNEL_EGRESS: &str = "tunnel_egress";
 /// tc ingress of a backplane link, for what a peer steers here.
 pub const STEER_INGRESS: &str = "steer_ingress";
 
@@ -51,8 +55,17 @@ pub const MAC_EGRESS: &str = "mac_egress";
 pub(super) const PROCESS_EXIT: &str = "process_exit";
 
 /// The tc programs that every machine has.
-pub(super) const CLASSIFIERS: [&str; 7] =
-    [BEAT_INGRESS, BEAT_EGRESS, GATE_INGRESS, GATE_EGRESS, GATE_OTHER, ORIGIN_INGRESS, STEER_INGRESS];
+pub(super) const CLASSIFIERS: [&str; 9] = [
+    BEAT_INGRESS,
+    BEAT_EGRESS,
+    GATE_INGRESS,
+    GATE_EGRESS,
+    GATE_OTHER,
+    ORIGIN_INGRESS,
+    STEER_INGRESS,
+    TUNNEL_INGRESS,
+    TUNNEL_EGRESS,
+];
 /// Those of groups with a MAC address of their own: loaded only where there is one.
 pub(super) const OF_MACS: [&str; 2] = [MAC_INGRESS, MAC_EGRESS];
 

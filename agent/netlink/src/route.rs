@@ -13,6 +13,10 @@ use super::{batch::Batch, error::NetlinkError, socket::RequestSocket};
 
 pub(super) const RTM_NEWROUTE: u16 = 24;
 pub(super) const RTM_DELROUTE: u16 = 25;
+const RTM_GETROUTE: u16 = 26;
+/// The length of `struct rtmsg`, and `RTA_GATEWAY` (linux/rtnetlink.h).
+const HEADER_LEN: usize = 12;
+const RTA_GATEWAY: u16 = 5;
 /// RT_TABLE_MAIN.
 pub const TABLE_MAIN: u32 = 254;
 /// RT_TABLE_LOCAL.
@@ -208,4 +212,16 @@ pub(super) fn single(
         }
     })?;
     failure.map_or(Ok(()), Err)
+}
+
+/// The router that the kernel would use to reach `destination` through an interface. Returns `None`
+/// if the destination is on-link or has no route there. No packet is sent.
+pub fn gateway(socket: &mut RequestSocket, destination: IpAddr, index: u32) -> Option<IpAddr> {
+    let mut request = RouteMessage::default();
+    request.header.address_family = if destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    request.header.destination_prefix_length = super::address::host_prefix(destination);
+    request.attributes = vec![RouteAttribute::Destination(destination.into()), RouteAttribute::Oif(index)];
+    let (_, reply) = socket.get(RTM_GETROUTE, &request, "a route").ok()?;
+    let (_, value) = super::wire::attributes(&reply, HEADER_LEN).find(|(kind, _)| *kind == RTA_GATEWAY)?;
+    <[u8; 4]>::try_from(value).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
 }

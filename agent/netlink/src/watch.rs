@@ -74,6 +74,8 @@ pub struct Watch {
     addresses: Addresses,
     queue: VecDeque<Event>,
     resyncs: u64,
+    /// Set when events may have been lost, and cleared only by a successful resync.
+    out_of_sync: bool,
     buffer: Vec<u8>,
 }
 
@@ -132,6 +134,7 @@ impl Watch {
             addresses: BTreeMap::new(),
             queue: VecDeque::new(),
             resyncs: 0,
+            out_of_sync: false,
             buffer: vec![0; BUFFER_BYTES],
         };
         watch.resync()?;
@@ -167,15 +170,25 @@ impl Watch {
     /// The next change. Cancel-safe: a change that was read is kept for the next call.
     ///
     /// # Errors
-    /// A transport error; the caller opens a new watch.
+    /// A transport error. No change is lost: the next call reads the whole state again.
     pub async fn next(&mut self) -> Result<Event, NetlinkError> {
         loop {
             if let Some(event) = self.queue.pop_front() {
                 return Ok(event);
             }
+            if self.out_of_sync {
+                if let Err(error) = self.resync() {
+                    // The socket may be in the middle of a dump, and would refuse the next one.
+                    self.requests = RequestSocket::open()?;
+                    return Err(error);
+                }
+                self.out_of_sync = false;
+                self.resyncs += 1;
+                self.queue.push_back(Event::Resynced);
+                continue;
+            }
             let ready = self.socket.readable().await;
             let mut guard = ready.map_err(|e| NetlinkError::Transport { action: "wait", errno: errno_of(&e) })?;
-            let mut overflow = false;
             for _ in 0..READS_PER_TURN {
                 match recv(&guard.get_inner().0, &mut self.buffer[..], RecvFlags::empty()) {
                     Ok((length, _)) => {
@@ -189,18 +202,14 @@ impl Watch {
                         break;
                     }
                     Err(Errno::NOBUFS) => {
-                        overflow = true;
+                        self.out_of_sync = true;
                         break;
                     }
                     Err(errno) => {
+                        self.out_of_sync = true;
                         return Err(NetlinkError::Transport { action: "receive", errno });
                     }
                 }
-            }
-            if overflow {
-                self.resyncs += 1;
-                self.resync()?;
-                self.queue.push_back(Event::Resynced);
             }
         }
     }
@@ -326,4 +335,27 @@ fn few_routes() -> [libc::sock_filter; 7] {
         step(RETURN, 0, 0, u32::MAX),
         step(RETURN, 0, 0, 0),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_resync_is_repeated_and_reports_the_lost_changes() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let mut watch = Watch::open().unwrap();
+            // An overflow has lost the message about loopback, and this socket cannot list links.
+            watch.links.remove(&1).unwrap();
+            watch.out_of_sync = true;
+            watch.requests = RequestSocket::open_diagnostics().unwrap();
+            assert!(watch.next().await.is_err());
+            let mut events = Vec::new();
+            while events.last() != Some(&Event::Resynced) {
+                events.push(watch.next().await.unwrap());
+            }
+            assert!(events.iter().any(|event| matches!(event, Event::Link { now, .. } if now.index == 1)));
+        });
+    }
 }

@@ -144,7 +144,9 @@ impl Quorum {
 
     /// Who has the third vote of two machines, by the newest list in the log here.
     pub fn third_vote(&self) -> ThirdVote {
-        Members::of(&self.raft).third_vote()
+        let members = Members::of(&self.raft);
+        // Raft publishes its members only some time after the start.
+        if members.lists.is_empty() && self.first_partner.is_some() { ThirdVote::Seat } else { members.third_vote() }
     }
 
     /// Carries such a step out; waits until it is committed.

@@ -1,56 +1,60 @@
 //! The driver's part of a cluster of two machines (docs/safety.md, rule 12): the other's power, the third seat, the permission to fence,
 //! and who answers on the fronts for what the other owns.
 
-use std::{collections::BTreeMap, io, net::IpAddr, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{io, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use tracing::{error, info, warn};
+use tokio::{runtime, sync::oneshot};
+use tracing::{debug, error, info, warn};
 
 use super::Driver;
-use crate::{
-    fence_permission::Permission,
-    front_traffic::Heard,
-    inputs::Input,
-    neighbours::ASK_EVERY,
-    peer_message::{self, Question},
-};
-use baton_api::pair::PairStatus;
+use crate::{fence_permission::Permission, front_probe, inputs::Input};
+use baton_api::pair::{PairBlocker, PairStatus};
 use baton_cluster::{
+    command::GateRole,
     entry::SeatEntry,
-    ids::{MILLISECOND, Nanos, VoterId},
-    pair::{Attempt, PairCommand, PairSettings, SeatView, ThirdVote, VouchRefused},
+    ids::{GroupId, MILLISECOND, Nanos, VoterId},
+    pair::{Attempt, FrontProbe, LoneStart, PairCommand, PairSettings, SeatView, ThirdVote, VouchRefused},
 };
 use baton_config::Config;
-use baton_resources::fencing::device::Devices;
+use baton_resources::fencing::device::{Devices, Fenced, Power};
+use baton_telemetry::notice::{Happened, Notice};
 
-/// An owner that serves on does without the other for so long before it fences it: an agent that has crashed is back by then.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// VIPs of a group that are asked for.
-const ASKED_MAX: usize = 4;
-/// The least time that a kernel on the same network gets to answer for a VIP.
-const ASK_EVERY_MIN: Nanos = 5 * MILLISECOND;
+/// The earliest regular turn to fence. systemd has restarted a crashed agent by then.
+const PATIENCE: Nanos = 2_000 * MILLISECOND;
+/// The shortest and the longest time that a probe waits for replies in each round.
+const PROBE_ROUND: (Nanos, Nanos) = (5 * MILLISECOND, 100 * MILLISECOND);
 
 /// What the driver knows of the other machine.
 #[derive(Debug)]
 pub struct Pair {
     other: VoterId,
+    settings: PairSettings,
     devices: Devices,
-    /// The longest that a fence takes.
-    longest: Duration,
     permission: Permission,
-    /// The question on the fronts, and how many groups it is still open for.
-    asked: (u64, usize),
-    /// After how long it is repeated.
-    every: Nanos,
-    /// Whether this machine hears anybody there.
-    traffic: Heard,
-    answered: Option<bool>,
+    /// Runs fence agents and probes, off the real-time thread.
+    worker: runtime::Handle,
+    /// The worker thread exits when this is dropped.
+    _stop_worker: oneshot::Sender<()>,
+}
+
+/// Why an operator's confirmation that the other node is off was not accepted.
+#[derive(Debug)]
+pub struct ConfirmRefused {
+    /// The cause and the next step.
+    pub message: String,
+    /// Whether the cause is normal for a moment after a power-off.
+    pub transient: bool,
 }
 
 /// What came of something that took its time.
 #[derive(Debug)]
 pub enum PairReport {
     /// The other's power is off, verified, or why not.
-    PowerOff(u64, Result<(), String>),
+    PowerOff(u64, Result<Fenced, String>),
+    /// Whether the devices report the other node as off.
+    PowerState(u64, bool),
+    /// The result of a probe of the client network.
+    Front(u64, FrontProbe),
     /// The third seat could not be taken.
     SeatRefused(u64, String),
     /// It is taken.
@@ -61,7 +65,7 @@ impl Pair {
     /// That with another machine, if there is one, which the configuration's devices switch off.
     ///
     /// # Errors
-    /// [`Permission::open`]'s.
+    /// The permission cannot be read, or the worker thread cannot be started.
     pub fn of(
         other: Option<VoterId>,
         config: &Config,
@@ -77,22 +81,25 @@ impl Pair {
                 name = config.shared.name_of(other)
             );
         }
+        let worker = runtime::Builder::new_current_thread().enable_all().build()?;
+        let (handle, (stop, stopped)) = (worker.handle().clone(), oneshot::channel());
+        std::thread::Builder::new().name("power".into()).spawn(move || drop(worker.block_on(stopped)))?;
+        let (fencing, interval) = (&config.shared.pair_fencing, config.shared.timing.interval_ns);
+        // After a stall, heartbeats must travel in both directions before the contact is restored.
+        let early_ns = fencing.stall_tolerance_ns + (fencing.stall_tolerance_ns / 4).max(4 * interval);
         Ok(Some(Self {
             other,
-            longest: config.shared.voters.keys().map(|node| devices.longest(*node)).max().unwrap_or_default(),
-            devices: devices.clone(),
+            settings: PairSettings { other, early_ns, patience_ns: PATIENCE.max(early_ns), fence_ns: fencing.delay_ns },
+            devices: devices.clone().power_only(),
             permission: permission?,
-            asked: (0, 0),
-            every: ASK_EVERY,
-            traffic: Heard::default(),
-            answered: None,
+            worker: handle,
+            _stop_worker: stop,
         }))
     }
 
-    /// What the core is told of it.
-    pub fn settings(&self) -> PairSettings {
-        let nanos = |time: Duration| Nanos::try_from(time.as_nanos()).unwrap_or(Nanos::MAX);
-        PairSettings { other: self.other, fence_ns: nanos(self.longest), patience_ns: nanos(PATIENCE) }
+    /// The settings of the core.
+    pub const fn settings(&self) -> PairSettings {
+        self.settings
     }
 }
 
@@ -113,9 +120,9 @@ impl Driver {
             return None;
         }
         let permission = Permission::open(&config.this.run_dir, self.facts.incarnation);
-        match Pair::of(other, config, &self.raft.devices, permission) {
+        match Pair::of(other, config, &self.raft.power.devices, permission) {
             Ok(pair) => self.raft.pair = pair,
-            Err(error) => return Some(format!("one of two machines has to know its boot's id, from /proc: {error}")),
+            Err(error) => return Some(format!("cannot set up two-node fencing: {error}")),
         }
         self.core.on_partner(self.raft.pair.as_ref().map(Pair::settings));
         None
@@ -141,49 +148,65 @@ impl Driver {
             alone: seating.alone(),
             other_start: seating.start(pair.other),
             may_fence,
-            answered: pair.answered,
         }
     }
 
     pub(super) fn carry_out_pair(&mut self, command: PairCommand) {
         let Some(pair) = &mut self.raft.pair else { return };
-        let name = self.facts.config.shared.name_of(pair.other);
+        let (other, devices, sender) = (pair.other, pair.devices.clone(), self.sender.clone());
+        let name = self.facts.config.shared.name_of(other);
+        // The driver exits before the worker only at a stop.
+        let report = move |report| drop(sender.send(Input::Pair(report)));
         match command {
             PairCommand::Permit(on) => {
                 if let Err(error) = pair.permission.give(on) {
                     error!(%error, "the permission to fence {name} cannot be written: this machine does not take over from it");
                 }
             }
-            // Clients wait for the answer, and the lease says how long a machine of this cluster may take.
-            PairCommand::AskFront => {
-                self.ask_fronts((self.facts.config.shared.timing.lease_ns / 8).clamp(ASK_EVERY_MIN, ASK_EVERY));
+            PairCommand::ProbeFront(number) => {
+                let (core, tables) = (&self.core, self.gate.kernel.tables());
+                let served_here =
+                    |id| self.gate.slots.of(id).is_some_and(|slot| tables.gate_state(slot).1 != GateRole::Closed);
+                let owned_there = |id| core.state().groups.get(id).is_some_and(|group| group.owner == Some(other));
+                // Before its own start is committed, this node does not know what the other one owns.
+                let groups = self.facts.config.shared.groups.keys();
+                let selected: Vec<&GroupId> =
+                    groups.filter(|id| if core.is_started() { owned_there(*id) } else { !served_here(*id) }).collect();
+                let round =
+                    (pair.settings.early_ns / u64::from(4 * front_probe::ROUNDS)).clamp(PROBE_ROUND.0, PROBE_ROUND.1);
+                let (config, selected) = (self.facts.config.clone(), selected.into_iter().cloned().collect::<Vec<_>>());
+                pair.worker.spawn(async move {
+                    let plan = front_probe::Plan::new(&config, |id| selected.contains(id), Duration::from_nanos(round));
+                    report(PairReport::Front(number, plan.run().await));
+                });
+            }
+            PairCommand::QueryPower(number) => {
+                pair.worker.spawn(async move {
+                    let state = devices.status(other).await.inspect_err(|error| debug!(%error, "power query failed"));
+                    report(PairReport::PowerState(number, state == Ok(Power::Off)));
+                });
             }
             PairCommand::Fence(number) => {
-                warn!("{name} is missed, and its power is switched off");
-                let (devices, other, sender) = (pair.devices.clone(), pair.other, self.sender.clone());
-                power(move |runtime| {
-                    let outcome = runtime.block_on(devices.off(other)).map(drop).map_err(|error| error.to_string());
-                    // The driver ends before this thread only at a stop.
-                    drop(sender.send(Input::Pair(PairReport::PowerOff(number, outcome))));
+                warn!(node = %name, "fencing the unreachable node");
+                pair.worker.spawn(async move {
+                    report(PairReport::PowerOff(number, devices.off(other).await.map_err(|error| error.to_string())));
                 });
             }
             PairCommand::SwitchOn => {
-                let (devices, other) = (pair.devices.clone(), pair.other);
-                info!("switching {name} on");
-                power(move |runtime| {
-                    if let Err(error) = runtime.block_on(devices.on(other)) {
-                        warn!(%error, "a machine that is missed cannot be switched on");
+                let due = self.raft.power.due.clone();
+                pair.worker.spawn(async move {
+                    if let Err(error) = due.add(other).await {
+                        warn!(node = %name, %error, "cannot schedule the power-on; run `baton fence on {name}`");
                     }
                 });
             }
             PairCommand::TakeSeat(number, incarnation, forced) => {
-                let (quorum, other, sender) = (self.raft.quorum.clone(), pair.other, self.sender.clone());
+                let quorum = self.raft.quorum.clone();
                 tokio::task::spawn_local(async move {
-                    let report = match quorum.take_seat(other, incarnation, forced).await {
+                    report(match quorum.take_seat(other, incarnation, forced).await {
                         Ok(()) => PairReport::Seated,
                         Err(why) => PairReport::SeatRefused(number, why.to_string()),
-                    };
-                    drop(sender.send(Input::Pair(report)));
+                    });
                 });
             }
         }
@@ -192,11 +215,19 @@ impl Driver {
     pub(super) fn pair_says(&mut self, now: Nanos, report: PairReport) {
         match report {
             PairReport::PowerOff(number, outcome) => {
-                if let Err(why) = &outcome {
-                    error!(why, "the other machine could not be fenced: its groups wait");
+                match &outcome {
+                    Ok(Fenced { took, devices }) => {
+                        let how = format!("powered off by {} in {:.1} s", devices.join(" and "), took.as_secs_f64());
+                        self.record_fence(Happened::NodeFenced, how);
+                    }
+                    // A retry that fails in the same way is not a new event.
+                    Err(why) if self.core.pair_status().is_some_and(|pair| pair.failed.as_ref() == Some(why)) => {}
+                    Err(why) => self.record_fence(Happened::FenceFailed, why.clone()),
                 }
-                self.core.on_power_off(now, number, outcome);
+                self.core.on_power_off(now, number, outcome.map(drop));
             }
+            PairReport::PowerState(number, off) => self.core.on_power_state(now, number, off),
+            PairReport::Front(number, probe) => self.core.on_front_probe(now, number, probe),
             PairReport::SeatRefused(number, why) => {
                 info!(why, "this machine does not go on alone");
                 self.core.on_seat_refused(now, number, why);
@@ -206,41 +237,37 @@ impl Driver {
         }
     }
 
-    /// Asks on the fronts who answers for what the other owns.
-    fn ask_fronts(&mut self, every: Nanos) {
-        let Some(pair) = &mut self.raft.pair else { return };
-        let owned = self.core.state().groups.iter().filter(|(_, group)| group.owner == Some(pair.other));
-        let vips = |id| self.facts.config.shared.groups.get(id).map(|group| &group.vips).into_iter().flatten();
-        let asked: BTreeMap<_, (_, Vec<IpAddr>)> = owned
-            .map(|(id, group)| (id.clone(), (group.epoch, vips(id).map(|vip| vip.address).take(ASKED_MAX).collect())))
-            .filter(|(_, (_, addresses)): &(_, (_, Vec<IpAddr>))| !addresses.is_empty())
-            .collect();
-        let fronts = self.gate.network.fronts().filter_map(|(device, _)| self.gate.network.find(device));
-        pair.traffic = Heard::ask(&fronts.map(|link| (link.name.to_string(), link.index)).collect::<Vec<_>>());
-        pair.asked = (pair.asked.0 + 1, asked.len());
-        (pair.answered, pair.every) = (None, every);
-        for (group, (epoch, addresses)) in asked {
-            let question = Question { group, epoch, number: pair.asked.0, addresses };
-            self.observed.reachability.ask_here(self.me, question, every);
+    fn record_fence(&self, what: Happened, text: String) {
+        if let Some(pair) = &self.raft.pair {
+            self.recorder.notice(Notice::about_node(what, self.name(pair.other), text));
         }
     }
 
-    /// An operator vouches for it that the other machine is off. Returns why that is of no use, if so.
-    pub(super) fn vouched(&mut self, now: Nanos, node: VoterId, forced: bool) -> Result<(), String> {
+    /// Takes an operator's confirmation that the other machine is off.
+    pub(super) fn vouched(&mut self, now: Nanos, node: VoterId, forced: bool) -> Result<(), ConfirmRefused> {
         let name = self.facts.config.shared.name_of(node);
-        let Some(pair) = self.core.pair_status().filter(|pair| pair.other == node) else {
-            return Err(format!("this machine does not wait for {name}"));
-        };
-        self.core.on_power_vouched(now, forced).map_err(|refused| match refused {
-            VouchRefused::Alive => format!("{name} is alive: its heartbeats arrive; to take over from it, use `baton standby {name}`"),
-            VouchRefused::Alone => "this machine goes on alone already".to_owned(),
-            VouchRefused::Behind => format!(
-                "{name} may have gone on alone since this machine was last with it, and know more: start {name}. If it is lost, give up what it wrote \
-                 alone with `baton fence confirm {name} --forget`, and keep it off until both reach each other"
-            ),
+        if self.core.pair_status().is_none_or(|pair| pair.other != node) {
+            return Err(ConfirmRefused { message: format!("this machine does not wait for {name}"), transient: false });
+        }
+        self.core.on_power_vouched(now, forced).map_err(|refused| ConfirmRefused {
+            transient: matches!(refused, VouchRefused::Alive | VouchRefused::Serving),
+            message: match refused {
+                VouchRefused::Alive => {
+                    format!("{name} is alive: its heartbeats arrive; to take over from it, use `baton standby {name}`")
+                }
+                VouchRefused::Serving => format!(
+                    "another machine answers for a VIP, so {name} may be running; power it off with \
+                     `baton fence off {name} --force`, and confirm again"
+                ),
+                VouchRefused::Alone => "this machine is already running alone".to_owned(),
+                VouchRefused::Behind => format!(
+                    "{name} may have continued alone and have newer state: start {name}. If it is lost, discard that \
+                     state with `baton fence confirm {name} --forget`, and keep it off until the backplane works"
+                ),
+            },
         })?;
-        let fencing = pair.attempt != Attempt::None;
-        warn!(forced, fencing, "an operator vouches for it that {name} is off");
+        let how = if forced { "confirmed by an operator with --forget" } else { "confirmed by an operator" };
+        self.record_fence(Happened::NodeFenced, how.to_owned());
         Ok(())
     }
 
@@ -248,7 +275,21 @@ impl Driver {
     pub(crate) fn pair_status(&self, now: Nanos) -> Option<PairStatus> {
         let pair = self.core.pair_status()?;
         let name = |voter| self.facts.config.shared.name_of(voter).to_string();
+        let answered = pair.front.is_some_and(|probe| probe.vip_answered == Some(true));
+        let waits = pair.missed_since.is_some() && pair.fence_at.is_none() && pair.attempt == Attempt::None;
+        let is_alone = pair.alone.is_some_and(|(node, _)| node == self.me);
+        let blocked_by = match pair.lone_start {
+            LoneStart::Contested if answered => Some(PairBlocker::VipAnswered),
+            LoneStart::Contested => Some(PairBlocker::VipWasAnswered),
+            LoneStart::CutOff => Some(PairBlocker::CutOff),
+            _ if !waits || is_alone => None,
+            _ if answered => Some(PairBlocker::VipAnswered),
+            _ => (pair.maintenance && pair.may_fence).then_some(PairBlocker::Maintenance),
+        };
         Some(PairStatus {
+            blocked_by,
+            may_fence_early: pair.may_fence_early,
+            fence_in_ns: pair.fence_at.map(|at| at.saturating_sub(now)),
             other: name(pair.other),
             alone: pair.alone.map(|(node, _)| name(node)),
             left: pair.alone.is_some_and(|(_, left)| left),
@@ -257,28 +298,6 @@ impl Driver {
             failed: pair.failed,
             may_fence: pair.may_fence,
         })
-    }
-
-    /// An answer to that.
-    pub(super) fn fronts_say(&mut self, heard: &peer_message::Heard) {
-        let Some(pair) = &mut self.raft.pair else { return };
-        if heard.number != pair.asked.0 || pair.asked.1 == 0 {
-            return;
-        }
-        pair.asked.1 -= 1;
-        if heard.found.iter().any(|(_, macs)| !macs.is_empty()) {
-            pair.answered = Some(true);
-        } else if heard.found.is_empty() {
-            // This machine does not stand on that network, and so cannot tell.
-            pair.asked.1 = 0;
-        } else if pair.asked.1 == 0 && pair.answered.is_none() {
-            // Who hears nobody at all is cut off, and knows nothing of the other.
-            pair.answered = pair.traffic.anything().then_some(false);
-            if pair.answered.is_none() && pair.every < ASK_EVERY {
-                // On a quiet network it takes longer until somebody says anything.
-                self.ask_fronts(ASK_EVERY);
-            }
-        }
     }
 
     /// Tells what has become of the pair.
@@ -293,18 +312,5 @@ impl Driver {
             }
             SeatEntry::Pair => info!("both machines are a pair again"),
         }
-    }
-}
-
-/// Runs something of the fence devices on a thread of its own: agents are programs, and take their time.
-fn power(work: impl FnOnce(&tokio::runtime::Runtime) + Send + 'static) {
-    let thread = std::thread::Builder::new().name("power".into()).spawn(move || {
-        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => work(&runtime),
-            Err(error) => error!(%error, "the other machine's power cannot be switched"),
-        }
-    });
-    if let Err(error) = thread {
-        error!(%error, "the other machine's power cannot be switched");
     }
 }

@@ -1,9 +1,6 @@
 //! What the driver consists of beside the core: each part has one job, and the driver's own files work on them.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicU16},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -35,6 +32,8 @@ pub struct Gate {
     pub fronts: Vec<Device>,
     /// The VIPs that have come from other groups.
     pub withheld_vips: WithheldVips,
+    /// Keeps the programs attached to every interface.
+    pub watch: crate::gate_watch::GateWatch,
     /// Takes guests and containers off the network.
     pub isolator: Isolator,
 }
@@ -68,7 +67,7 @@ pub struct Raft {
     /// In a cluster of two machines: the other one.
     pub pair: Option<Pair>,
     /// What switches nodes off, for a pair that begins while the agent runs.
-    pub devices: baton_resources::fencing::device::Devices,
+    pub power: baton_resources::fencing::device::PowerSwitch,
 }
 
 /// How this agent took over from the one before it, and how it ends.
@@ -78,6 +77,8 @@ pub struct Lifecycle {
     pub keeper: Option<KeeperConnection>,
     /// The keeper that takes over when this agent restarts.
     pub leaving: Option<Left>,
+    /// Whether a restart has begun.
+    pub restarting: bool,
     /// An orderly stop under way.
     pub(super) stopping: Option<Stopping>,
     /// Why the agent cannot go on, once it cannot.
@@ -132,8 +133,6 @@ pub struct Observed {
     pub checks: Checks,
     /// Those that come and go here, and how often they have failed of late.
     pub flapping: BTreeMap<(GroupId, String), usize>,
-    /// The nodes that could not stop a group in time, a bit each, for the fences.
-    pub stuck: Arc<AtomicU16>,
     /// What resets this machine, unless it may go on with the storage that it uses.
     pub watchdog: Watchdog,
     /// How the others' configurations differ, and what was refused on the backplane.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Release;
 use tracing::{info, warn};
 
 use super::Driver;
+use crate::restart::Heartbeats;
 use baton_cluster::{
     ids::{MILLISECOND, Nanos},
     state::Movement,
@@ -13,22 +14,43 @@ use baton_host::clock;
 
 impl Driver {
     /// Whether this agent may be restarted now without a gap, and at which interval its keeper must beat.
-    pub(super) fn may_restart(&self) -> Result<Nanos, String> {
+    pub(super) fn may_restart(&self) -> Result<Heartbeats, String> {
         let mine = |m: &Movement| m.from == self.me || m.to == self.me;
         let moving = self.core.state().groups.iter().find(|(_, g)| g.movement.as_ref().is_some_and(mine));
+        let new_keeper =
+            Heartbeats::NewKeeper(self.backplane.pulse.interval(self.facts.config.shared.timing.interval_ns));
         if !self.gate.kernel.answers() {
             Err("no BPF program answers heartbeats on this machine, so nothing would while the agent restarts; stop it and start it \
                  again (`systemctl restart baton`): its groups move first"
                 .to_owned())
-        } else if self.lifecycle.stopping.is_some() || self.lifecycle.leaving.is_some() {
+        } else if self.lifecycle.stopping.is_some() || self.lifecycle.restarting {
             Err("the agent is about to end already".to_owned())
+        } else if self.waits_for_partner() {
+            // The operator may be fixing the fence device, which is the only way to end the wait.
+            Ok(if self.lifecycle.keeper.is_some() { Heartbeats::SameKeeper } else { new_keeper })
         } else if self.lifecycle.keeper.is_some() || !(self.core.is_started() || self.has_no_vote()) {
             Err("the agent has just been started, and its start is not in the log yet; try again in a moment"
                 .to_owned())
         } else if let Some((group, _)) = moving {
             Err(format!("group {group} is being moved from or to this node; try again when that is over"))
         } else {
-            Ok(self.backplane.pulse.interval(self.facts.config.shared.timing.interval_ns))
+            Ok(new_keeper)
+        }
+    }
+
+    /// Whether this start cannot be committed because the other node of a pair is unreachable.
+    fn waits_for_partner(&self) -> bool {
+        !self.core.is_started() && self.core.pair_status().is_some_and(|pair| pair.missed_since.is_some())
+    }
+
+    /// Keeps the adopted gates open while a pair waits for a fence. The other node can take over
+    /// only by powering this one off, so the keeper's lease needs no time limit (rule 12).
+    pub(super) fn extend_keeper(&mut self) {
+        if self.lifecycle.keeper.is_some()
+            && self.waits_for_partner()
+            && let Some(keeper) = &self.lifecycle.keeper
+        {
+            keeper.extend();
         }
     }
 

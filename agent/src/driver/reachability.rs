@@ -26,10 +26,8 @@ use baton_api::status::{ClaimStatus, SeenStatus};
 use baton_cluster::{
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
     protocol::Protocol,
-    state::GroupState,
 };
 use baton_config::{Config, Group};
-use baton_host::clock;
 use baton_kernel::Tables;
 use baton_netlink::{address::host_prefix, link::Mac, watch::Event};
 use baton_telemetry::mark::Mark;
@@ -123,11 +121,6 @@ impl Reachability {
         self.checks.insert(group.clone(), check);
     }
 
-    /// Asks on the fronts of this machine, for itself.
-    pub(super) fn ask_here(&self, me: VoterId, question: Question, every: Nanos) {
-        self.neighbours.ask(me, question, every);
-    }
-
     /// When the next question is due.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         self.checks.values().map(|check| check.next).min()
@@ -161,25 +154,9 @@ impl Driver {
     /// Why the agent has to start again, if a device was made again and the programs that it needs are not on it. With a deaf backplane
     /// device this node can go on serving by another one, so that waits until it serves nothing.
     pub(super) fn unusable_device(&self) -> Option<String> {
-        if let Some(device) = self.gate.network.ungated() {
-            return Some(format!(
-                "front device {device} was made again, and the gate is not on it: start the agent again (systemd does) to put it there"
-            ));
-        }
-        let device = self
-            .gate
-            .network
-            .deaf()
-            .filter(|_| self.lifecycle.stopping.is_none() && self.lifecycle.leaving.is_none())?;
-        let mut groups = self.core.state().groups.values();
-        let has_part = |g: &GroupState| {
-            g.owner == Some(self.me) || g.drain == Some(self.me) || g.movement.is_some_and(|m| m.involves(self.me))
-        };
-        let serves = self.gate.kernel.tables().lease_end() > clock::now() && groups.any(has_part);
-        (!serves).then(|| {
+        self.gate.network.ungated().map(|device| {
             format!(
-                "backplane device {device} was made again, and nobody hears this machine by it: start the agent again (systemd does) to \
-                 use it"
+                "front interface {device} was re-created without the gate; the agent must restart (systemd does this)"
             )
         })
     }
@@ -305,7 +282,6 @@ impl Driver {
     /// Something was heard on a front.
     pub(super) fn neighbours_say(&mut self, now: Nanos, news: News) {
         match news {
-            News::Heard(to, PeerMessage::Heard(heard)) if to == self.me => self.fronts_say(&heard),
             News::Heard(to, message) => self.send(to, &message),
             News::Claimed(claimed) => self.claimed(now, claimed),
         }

@@ -32,11 +32,14 @@ impl Driver {
             configuration_differs: self.configuration_differs(now),
             peers,
             lease_end: tables.lease_end(),
-            punctual_since: self.backplane.pulse.punctual_since(now, self.facts.config.shared.timing.interval_ns),
+            stalls: pulse.stalls(now, pulse.interval(self.facts.config.shared.timing.interval_ns)),
             front_up: self.gate.network.fronts_up(),
             spared: self.gate.network.spared(&self.facts.config),
             steers: self.backplane.steers,
             disk_hangs: self.raft.quorum.disk_hangs(),
+            withholds_disputed_vips: self.gate.withheld_vips.covers_disputed(),
+            cannot_fence: self.raft.power.unusable.load(Relaxed),
+            kept_off: self.raft.power.kept_off.mask(),
             today: clock::today(),
             raft,
             seat: self.seat_view(),
@@ -44,7 +47,7 @@ impl Driver {
     }
 
     /// Whether most voters that are heard have another configuration than this one.
-    fn configuration_differs(&self, now: Nanos) -> bool {
+    pub(super) fn configuration_differs(&self, now: Nanos) -> bool {
         let tables = self.gate.kernel.tables();
         let mine = self.facts.config.digest as u32;
         let heard = self.facts.peers.iter().map(|peer| tables.peer_view(*peer)).filter(|row| {

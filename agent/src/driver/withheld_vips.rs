@@ -33,6 +33,11 @@ impl WithheldVips {
         Self { history, withheld, agreed: false, next: 0 }
     }
 
+    /// Whether every VIP that is not withheld here has been in the same group on all nodes.
+    pub fn covers_disputed(&self) -> bool {
+        self.history.is_confirmed()
+    }
+
     /// The VIPs that are held whoever owns their group.
     pub fn withheld(&self) -> &Withheld {
         &self.withheld
@@ -49,8 +54,9 @@ impl Driver {
         let not_removed = self.gate.withheld_vips.withheld.not_removed.clone();
         let withheld = if others.is_empty() {
             Withheld { not_removed, ..Withheld::default() }
-        } else if others.iter().all(|node| self.is_out_of_it(*node)) {
-            // Silent nodes that own nothing keep no new VIP waiting: one that comes back with another file than most is given nothing.
+        } else if others.iter().all(|node| self.is_out_of_it(*node)) && !self.configuration_differs(now) {
+            // Unreachable nodes that own nothing do not block a new VIP. If one returns with that VIP in another
+            // group, it either withholds the VIP or, if it cannot tell, is not eligible.
             Withheld { not_removed, moved: self.gate.withheld_vips.withheld.moved.clone(), ..Withheld::default() }
         } else {
             return;

@@ -57,6 +57,10 @@ pub enum Happened {
     ClusterStopped,
     /// They may start again.
     ClusterStarted,
+    /// One node of a pair has fenced the other, or an operator has confirmed that it is off.
+    NodeFenced,
+    /// One node of a pair could not fence the other.
+    FenceFailed,
 }
 
 impl Happened {
@@ -84,12 +88,14 @@ impl Happened {
             Self::Drained => "drained",
             Self::ClusterStopped => "cluster_stopped",
             Self::ClusterStarted => "cluster_started",
+            Self::NodeFenced => "node_fenced",
+            Self::FenceFailed => "fence_failed",
         }
     }
 
     /// Whether somebody may have to do something about it.
     pub const fn is_bad(self) -> bool {
-        matches!(self, Self::ResourceFailed | Self::ResourceIll | Self::GroupBlocked)
+        matches!(self, Self::ResourceFailed | Self::ResourceIll | Self::GroupBlocked | Self::FenceFailed)
     }
 }
 
@@ -125,6 +131,11 @@ impl Notice {
     /// Something happened to a group; number, node and time are the recorder's.
     pub fn of(what: Happened, group: &GroupId, text: impl Into<String>) -> Self {
         Self { group: Some(group.to_string()), ..Self::plain(what, text.into()) }
+    }
+
+    /// An event that concerns a node and no particular group.
+    pub fn about_node(what: Happened, node: String, text: String) -> Self {
+        Self { node: Some(node), ..Self::plain(what, text) }
     }
 
     fn plain(what: Happened, text: String) -> Self {
@@ -238,6 +249,8 @@ impl Notice {
             Happened::ResourceFailed => {
                 format!("{resource} failed on {here} ({})", self.action.as_deref().unwrap_or("it says so itself"))
             }
+            Happened::NodeFenced => format!("{here} fenced {place}"),
+            Happened::FenceFailed => format!("{here} could not fence {place}"),
             Happened::ResourceRestarted => format!("{resource} runs again on {here}"),
             Happened::ResourceIll => format!("{resource} is ill on {here}"),
             Happened::ResourceWell => format!("{resource} is well again on {here}"),
@@ -267,7 +280,7 @@ mod tests {
     use super::*;
     use baton_cluster::entry::{DrainSummary, Hindrance};
 
-    const ALL: [Happened; 21] = [
+    const ALL: [Happened; 23] = [
         Happened::ResourceFailed,
         Happened::ResourceRestarted,
         Happened::ResourceIll,
@@ -289,6 +302,8 @@ mod tests {
         Happened::Drained,
         Happened::ClusterStopped,
         Happened::ClusterStarted,
+        Happened::NodeFenced,
+        Happened::FenceFailed,
     ];
 
     #[test]

@@ -137,9 +137,9 @@ fn the_shipped_examples_are_good() {
         let out = baton(&["check", file.to_str().unwrap(), "--name", second]);
         let (example, said) = (example.display(), text(&out.stdout));
         assert_eq!(out.status.code(), Some(0), "{example}: {}", text(&out.stderr));
-        // Only that a shared volume has no fence is warned of, and that this machine lacks the programs.
+        // Only that a shared volume has no fence is warned of, and that this machine lacks the programs and addresses.
         let unsafe_volume = content.contains("fence = [\"unsafe\"]");
-        let warnings = text(&out.stderr).lines().filter(|line| !line.contains("it will fail on this machine")).count();
+        let warnings = text(&out.stderr).lines().filter(|line| !line.contains(" this machine")).count();
         assert_eq!(warnings == 0, !unsafe_volume, "{example}: {}", text(&out.stderr));
         let voters = format!(" {} voters, ", content.matches("\n[[voter]]\n").count());
         assert!(said.contains("is good: cluster ") && said.contains(&voters), "{example}: {said}");

@@ -84,6 +84,10 @@ impl World {
                 }
             }
             Event::Storage(_, _, step) => self.storage_goes_on(position, &mut agent, step),
+            Event::Front(_, _, number) => agent.inbox.push_back(Item::Front(number, self.probe_front(position))),
+            Event::PowerState(_, _, number) => {
+                agent.inbox.push_back(Item::PowerState(number, self.other_is_off(position)))
+            }
             Event::Tell(_, item) => agent.inbox.push_back(*item),
             Event::Device(_, _, number, done) => agent.inbox.push_back(Item::PowerOff(number, done)),
             _ => {}
@@ -350,6 +354,8 @@ impl World {
                 let outcome = if done { Ok(()) } else { Err("no answer".to_owned()) };
                 agent.core.on_power_off(now, number, outcome);
             }
+            Item::Front(number, probe) => agent.core.on_front_probe(now, number, probe),
+            Item::PowerState(number, off) => agent.core.on_power_state(now, number, off),
             Item::SeatRefused(number) => agent.core.on_seat_refused(now, number, "it runs again".to_owned()),
             Item::CaughtUp(node, since) => agent.core.on_caught_up(now, &self.group_ids[0], node, since),
             Item::Shutdown => {
@@ -394,7 +400,7 @@ fn view_of(machine: &mut Machine, agent: &mut Agent, now: Instant) -> Option<Vie
         gained: machine.clock.gained(now, agent.core.hold_ns()),
         peers: kernel.view(),
         lease_end: kernel.control.lease_end,
-        punctual_since: kernel.control.punctual_since,
+        stalls: kernel.control.stalls,
         front_up: machine.front_up,
         spared: Vec::new(),
         steers: machine.steers,
@@ -402,6 +408,9 @@ fn view_of(machine: &mut Machine, agent: &mut Agent, now: Instant) -> Option<Vie
         disk_hangs: false,
         today: now / 1_000_000_000,
         configuration_differs: false,
+        withholds_disputed_vips: false,
+        cannot_fence: 0,
+        kept_off: 0,
         raft: RaftView { leader, term, log_index },
         seat,
     })

@@ -114,8 +114,8 @@ pub struct Control {
     pub silent: u16,
     /// The newest entry that the core has applied (no part of the protocol; a mutation beats this instead of the gate index).
     pub applied: Index,
-    /// Since when the pulse has been punctual.
-    pub punctual_since: Nanos,
+    /// The stalls that the pulse has noticed.
+    pub stalls: baton_cluster::stalls::Stalls,
     /// The instant until which this machine holds its lease.
     pub lease_end: Nanos,
 }
@@ -256,7 +256,7 @@ impl Kernel {
         let mut news = News { holds_lease: now < self.control.lease_end, ..News::default() };
         for (peer, row) in &self.peers {
             if let Some(beat) = row.newest {
-                let heard = now.saturating_sub(row.seen.max(self.control.punctual_since)) <= hold_ns;
+                let heard = now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns;
                 news.peers[usize::from(peer.0) - 1] =
                     (heard, beat.incarnation, beat.holds_lease, beat.leader, beat.term, beat.log_index, beat.silent);
             }

@@ -23,6 +23,7 @@ mod driver;
 mod faults;
 mod growth;
 pub mod kernel;
+mod lasting;
 mod log;
 mod machine;
 mod mutation;
@@ -43,6 +44,7 @@ mod trace;
 mod world;
 
 pub use checker::{Statistics, Violation};
+pub use lasting::OUTAGE_MAX_NS;
 pub use mutation::Mutation;
 pub use recovery::{RECOVERY_MAX_NS, REFUSAL_MAX_NS, SETTLED_MAX_NS};
 pub use runner::{Summary, first_failing, main_loop};
@@ -62,12 +64,14 @@ pub struct Options {
     pub faults_ns: Option<u64>,
     /// A rule to leave out.
     pub mutation: Option<Mutation>,
+    /// Whether to run lasting faults at the default timing instead of short ones.
+    pub lasting: bool,
 }
 
 impl Options {
     /// The real code, for the seed's own time.
     pub const fn new(voters: u8) -> Self {
-        Self { voters, faults_ns: None, mutation: None }
+        Self { voters, faults_ns: None, mutation: None, lasting: false }
     }
 
     /// The same with a rule left out.

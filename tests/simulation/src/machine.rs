@@ -71,8 +71,6 @@ pub struct Machine {
     pub off: bool,
     /// Whether it may fence the other one of two.
     pub permitted: bool,
-    /// Whether anybody answered on the front for what the other owns.
-    pub answered: Option<bool>,
     /// Grows with every start and end of the agent; events of an earlier one are void.
     pub generation: u64,
     /// What raft is, for the trace.
@@ -130,6 +128,10 @@ pub enum Item {
     Ask(Ask, Question),
     /// A node was fenced, or could not be.
     Fenced(Writer, bool),
+    /// The result of a probe of the client network.
+    Front(u64, baton_cluster::pair::FrontProbe),
+    /// Whether the other machine is off.
+    PowerState(u64, bool),
     /// The device has answered about the other machine's power: it is off, or it failed.
     PowerOff(u64, bool),
     /// The third seat could not be taken.

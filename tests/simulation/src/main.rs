@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use baton_simulation::Mutation;
+use baton_simulation::{Mutation, Options};
 use clap::Parser;
 
 /// Runs the cluster core through random faults; a seed that fails is printed with its trace.
@@ -21,14 +21,18 @@ struct Arguments {
     /// Leave out one rule, by the mutation's name: the simulation must find what it was good for.
     #[arg(long)]
     without: Option<String>,
+    /// Run faults that last for a minute, at the default timing, and check liveness during them.
+    #[arg(long)]
+    lasting: bool,
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { seeds, from, voters, without } = Arguments::parse();
+    let Arguments { seeds, from, voters, without, lasting } = Arguments::parse();
     let mutation = match &without {
         Some(name) => Some(Mutation::named(name).with_context(|| format!("no mutation is named {name}"))?),
         None => None,
     };
-    let good = baton_simulation::main_loop(seeds, from, voters.parse()?, mutation)?;
+    let options = Options { mutation, lasting, ..Options::new(voters.parse()?) };
+    let good = baton_simulation::main_loop(seeds, from, &options)?;
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

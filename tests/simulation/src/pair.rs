@@ -6,7 +6,7 @@
 use baton_cluster::{
     command::GateRole,
     ids::{Nanos, VoterId},
-    pair::{PairCommand, PairSettings, SeatView, ThirdVote},
+    pair::{ClientSide, FrontProbe, PairCommand, PairSettings, SeatView, ThirdVote},
 };
 
 use super::{
@@ -25,6 +25,8 @@ pub struct Pair {
     patience_ns: Nanos,
     /// Whether a device only switches off, or on again as well.
     reboots: bool,
+    /// Whether the client network has a gateway to probe.
+    gateway: bool,
 }
 
 impl Pair {
@@ -32,12 +34,19 @@ impl Pair {
     pub fn of(seed: u64, hold_ns: Nanos) -> Self {
         let mut random = Random::new(seed, 12);
         let (fence_ns, reboots) = (random.range(4, 12) * hold_ns, random.per_mille(500));
-        Self { fence_ns, patience_ns: random.range(2, 5) * hold_ns, reboots, random }
+        Self { fence_ns, patience_ns: random.range(2, 5) * hold_ns, reboots, gateway: random.per_mille(500), random }
+    }
+
+    /// The longest that a healthy node waits for its turn and for the fence.
+    pub const fn longest_wait(&self) -> Nanos {
+        2 * (self.patience_ns + self.fence_ns)
     }
 
     /// What a machine is told of it.
     pub fn settings(&self, me: VoterId) -> PairSettings {
-        PairSettings { other: other(me), fence_ns: self.fence_ns, patience_ns: self.patience_ns }
+        // The turns must be further apart than the device's time, even if one of them is the early one.
+        let fence_ns = self.fence_ns + self.patience_ns;
+        PairSettings { other: other(me), early_ns: self.patience_ns * 5 / 8, patience_ns: self.patience_ns, fence_ns }
     }
 }
 
@@ -58,7 +67,6 @@ pub fn seat_view(machine: &Machine, agent: &Agent) -> SeatView {
         alone: seating.alone(),
         other_start: seating.start(other(machine.id)),
         may_fence,
-        answered: machine.answered,
     }
 }
 
@@ -69,10 +77,13 @@ impl World {
         let (id, life) = (machine.id, machine.generation);
         match command {
             PairCommand::Permit(on) => machine.permitted = on,
-            PairCommand::AskFront => {
-                machine.answered = None;
+            PairCommand::ProbeFront(number) => {
                 let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::Front(position, life));
+                self.queue.push(self.now + takes, Event::Front(position, life, number));
+            }
+            PairCommand::QueryPower(number) => {
+                let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
+                self.queue.push(self.now + takes, Event::PowerState(position, life, number));
             }
             PairCommand::Fence(number) => self.ask_device(position, life, number),
             PairCommand::TakeSeat(number, incarnation, _) => {
@@ -131,16 +142,25 @@ impl World {
     }
 
     /// Whether anybody answers on the front for what the other machine owns.
-    pub fn look_on_front(&mut self, position: usize) {
+    pub fn probe_front(&self, position: usize) -> FrontProbe {
         let answers = |machine: &Machine| {
             let serves = |slot| matches!(machine.role(slot, self.now), GateRole::Owner { .. });
-            machine.front_up && machine.powered && !machine.stalled && (0..self.group_ids.len()).any(serves)
+            // The periodic stalls of a run with lasting faults are shorter than a probe.
+            let runs = machine.powered && (!machine.stalled || self.lasting.is_some());
+            machine.front_up && runs && (0..self.group_ids.len()).any(serves)
         };
         let asks = self.machines.get(position).is_some_and(|machine| machine.front_up);
         let answered = self.machines.iter().enumerate().any(|(at, machine)| at != position && answers(machine));
-        if let Some(machine) = self.machines.get_mut(position).filter(|_| asks) {
-            machine.answered = Some(answered);
-        }
-        self.call(position, self.now);
+        let client_side = match (asks, self.pair.as_ref().is_some_and(|pair| pair.gateway)) {
+            (true, true) => ClientSide::Proven,
+            (true, false) => ClientSide::Traffic,
+            (false, _) => ClientSide::Unreachable,
+        };
+        FrontProbe { vip_answered: Some(asks && answered), client_side }
+    }
+
+    /// Whether the other machine of the pair has no power.
+    pub fn other_is_off(&self, position: usize) -> bool {
+        self.machines.get(1 - position.min(1)).is_some_and(|machine| !machine.powered)
     }
 }

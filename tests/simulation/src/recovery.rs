@@ -57,7 +57,7 @@ impl World {
         {
             self.checker.statistics.recovery_ns = served;
             self.checker.statistics.settled_ns = since - self.plan.until;
-            self.done = true;
+            self.done = !self.begin_lasting();
             return;
         }
         if since_calm > SETTLED_MAX_NS + refused {

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{LEGEND, Mutation, Options, Report, Statistics, Violation, run, run_once};
+use super::{LEGEND, Options, Report, Statistics, Violation, run, run_once};
 
 /// Lines of the trace that a failing run prints.
 const LINES_PRINTED: usize = 400;
@@ -106,13 +106,10 @@ impl Summary {
 ///
 /// # Errors
 /// Standard output cannot be written.
-pub fn main_loop(seeds: u64, from: u64, voters: u8, mutation: Option<Mutation>) -> io::Result<bool> {
-    let mut options = Options::new(voters);
-    if let Some(mutation) = mutation {
-        options = options.without(mutation);
-    }
+pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
+    let voters = options.voters;
     let threads = thread::available_parallelism().map_or(1, usize::from);
-    let summary = first_failing(from, seeds, &options, threads, |done| eprintln!("{done} of {seeds} seeds"));
+    let summary = first_failing(from, seeds, options, threads, |done| eprintln!("{done} of {seeds} seeds"));
     let mut out = io::stdout().lock();
     let sum = summary.statistics;
     let per_second = summary.seeds * 1_000 / u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -134,11 +131,11 @@ pub fn main_loop(seeds: u64, from: u64, voters: u8, mutation: Option<Mutation>) 
     let Some(report) = summary.failure else {
         return Ok(true);
     };
-    write_report(&mut out, &report)?;
+    write_report(&mut out, &report, options)?;
     Ok(false)
 }
 
-fn write_report(out: &mut impl Write, report: &Report) -> io::Result<()> {
+fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io::Result<()> {
     let seed = report.seed;
     writeln!(out, "\n{LEGEND}\n")?;
     let skipped = report.trace.len().saturating_sub(LINES_PRINTED);
@@ -155,5 +152,6 @@ fn write_report(out: &mut impl Write, report: &Report) -> io::Result<()> {
             violation.what
         )?;
     }
-    writeln!(out, "again: cargo xtask simulate --seeds 1 --from {seed} --voters {}", report.voters)
+    let lasting = if options.lasting { " --lasting" } else { "" };
+    writeln!(out, "again: cargo xtask simulate --seeds 1 --from {seed} --voters {}{lasting}", report.voters)
 }

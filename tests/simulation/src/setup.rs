@@ -39,18 +39,24 @@ impl World {
     pub fn new(seed: u64, options: &Options, trace: bool) -> Self {
         let mut random = Random::new(seed, 1);
         let timing = match random.below(10) {
+            _ if options.lasting => Timing::DEFAULT,
             0..=3 => Timing::DEFAULT,
             4..=8 => Timing::QUICK,
             _ => Timing::FAST,
         };
         let pair = (options.voters == 2).then(|| Pair::of(seed, timing.hold_ns()));
-        let reforms = Self::reforms(seed, options.mutation).filter(|_| pair.is_none());
-        let growth = if pair.is_some() { Growth::of(seed, options.mutation) } else { None };
+        let reforms = Self::reforms(seed, options.mutation).filter(|_| pair.is_none() && !options.lasting);
+        let growth = if pair.is_some() && !options.lasting { Growth::of(seed, options.mutation) } else { None };
         // Of three voters none can be removed: a fourth machine comes and goes.
         let spare = u8::from(growth.is_some() || reforms.is_some() && usize::from(options.voters) <= VOTERS_MIN);
         let voters = roles(options.voters + spare, &mut random);
         let mut groups = groups(&voters, &mut random);
-        let storage = if pair.is_some() { None } else { Storage::of(seed, voters.len(), &mut groups) };
+        if options.lasting {
+            // Every node is eligible for every group, so the oracle needs no placement logic of its own.
+            groups = groups.iter().map(|group| GroupSettings::anywhere(&group.id.0)).collect();
+        }
+        let storage =
+            if pair.is_some() || options.lasting { None } else { Storage::of(seed, voters.len(), &mut groups) };
         let links = 1 + random.index(LINKS_MAX.min(3));
         let mut network = Network::new(links, Random::new(seed, 2));
         network.channel_both_ways = random.per_mille(500);
@@ -98,7 +104,8 @@ impl World {
             trace: Trace::new(trace),
             plan,
             mutation: options.mutation,
-            calm: false,
+            calm: options.lasting,
+            lasting: options.lasting.then(Default::default),
             raft_lease_ns,
             log_max,
             racy,
@@ -217,7 +224,6 @@ fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> Mach
         left: BTreeMap::new(),
         off: false,
         permitted: false,
-        answered: None,
         generation: 0,
         raft_letter: ' ',
         agent_gone: true,

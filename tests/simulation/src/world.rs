@@ -95,8 +95,12 @@ pub enum Event {
     Cut(usize),
     /// A device answers whoever asked it.
     Device(usize, u64, u64, bool),
-    /// The question on the front is over.
-    Front(usize, u64),
+    /// A probe of the client network completes: the machine, its generation and the probe's number.
+    Front(usize, u64, u64),
+    /// A query of the other machine's power state completes.
+    PowerState(usize, u64, u64),
+    /// The next tick of the lasting faults.
+    Lasting,
     /// The next planned restart.
     Upgrade,
     /// An operator flips a switch.
@@ -152,6 +156,8 @@ pub struct World {
     pub mutation: Option<Mutation>,
     /// Whether the faults are over.
     pub calm: bool,
+    /// The state of the lasting faults, in a run that has them.
+    pub lasting: Option<crate::lasting::Lasting>,
     /// Raft's leader lease, and the time between its heartbeats.
     pub raft_lease_ns: Nanos,
     /// Log entries that are kept before they become a snapshot.
@@ -321,7 +327,6 @@ impl World {
         machine.keeper = None;
         machine.left.clear();
         machine.permitted &= self.mutation == Some(Mutation::PermissionStays);
-        machine.answered = None;
         machine.backlog.clear();
         self.close_storage(position);
     }
@@ -355,6 +360,8 @@ impl World {
             | Event::Drive(to, life, _)
             | Event::Storage(to, life, _)
             | Event::Device(to, life, ..)
+            | Event::Front(to, life, _)
+            | Event::PowerState(to, life, _)
             | Event::Executed(to, life, ..) => {
                 let Some(machine) = self.machines.get_mut(to) else {
                     return;
@@ -371,11 +378,7 @@ impl World {
                 _ => self.keep(to, life),
             },
             Event::Cut(at) => self.cut_power(at),
-            Event::Front(at, life) => {
-                if self.machines.get(at).is_some_and(|machine| machine.generation == life) {
-                    self.look_on_front(at);
-                }
-            }
+            Event::Lasting => self.lasting_tick(),
             Event::Upgrade => self.upgrade(),
             Event::Switch => self.flip(),
             Event::Reform => self.reform(),

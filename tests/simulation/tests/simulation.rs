@@ -66,6 +66,16 @@ fn two_machines_never_both_serve_and_recover() {
     assert!(sum.reforms > seeds / 5 && sum.vacated > 0, "{sum:?}");
 }
 
+#[test]
+fn under_lasting_faults_clusters_serve_and_recover() {
+    for voters in [2, 3, 5] {
+        let (options, seeds) = (Options { lasting: true, ..Options::new(voters) }, (seeds(0) / 40).max(15));
+        let summary = first_failing(first(), seeds, &options, threads(), |_| ());
+        assert_eq!(summary.failure.map(|report| (report.seed, report.violation)), None, "{voters} voters");
+        assert!(summary.statistics.faults > seeds / 2 && summary.statistics.takeovers > 0, "{:?}", summary.statistics);
+    }
+}
+
 /// The one that was switched off had booted, and led, before its device answered.
 #[test]
 fn whoever_has_taken_the_seat_waits_for_no_other_leader() {

@@ -1,4 +1,7 @@
-//! The sockets that heartbeats leave by.
+//! The heartbeat sockets: one for each peer on each link.
+//!
+//! Datagrams that wait for a dead neighbour's ARP reply stay charged to their socket. A shared
+//! socket would fill up with them and block the heartbeats to the living peers.
 
 use std::{
     io,
@@ -6,11 +9,39 @@ use std::{
     os::fd::AsRawFd,
 };
 
+use baton_cluster::ids::VoterId;
 use baton_ebpf::wire;
 
 use super::PulseError;
 
-/// Opens the heartbeat socket of one link: no UDP checksum (the programs rewrite the payload), highest ordinary priority, CS6.
+/// The socket that sends to one peer on one link.
+///
+/// All sockets of a link share one address and port, so any of them may receive from any peer.
+#[derive(Debug)]
+pub struct PeerSocket {
+    /// The peer.
+    pub peer: VoterId,
+    /// The number of the backplane link.
+    pub link: usize,
+    /// The peer's address on that link.
+    pub address: SocketAddr,
+    /// The socket, bound to this machine's address on that link.
+    pub socket: UdpSocket,
+}
+
+/// Opens the sockets for all peers. `links` has this machine's address on each link, and `peers`
+/// has each peer's addresses in the same order.
+pub fn open_sockets(links: &[SocketAddr], peers: &[(VoterId, Vec<SocketAddr>)]) -> Result<Vec<PeerSocket>, PulseError> {
+    let mut sockets = Vec::new();
+    for (peer, addresses) in peers {
+        for (link, (local, address)) in links.iter().zip(addresses).enumerate() {
+            sockets.push(PeerSocket { peer: *peer, link, address: *address, socket: bind(*local)? });
+        }
+    }
+    Ok(sockets)
+}
+
+/// Opens a heartbeat socket: no UDP checksum (the programs rewrite the payload), highest ordinary priority, CS6.
 ///
 /// The address need not be on the machine yet (IP_FREEBIND): a backplane that comes up later is used then.
 pub fn bind(address: SocketAddr) -> Result<UdpSocket, PulseError> {
@@ -33,7 +64,7 @@ pub fn bind(address: SocketAddr) -> Result<UdpSocket, PulseError> {
             }
         }
         socket.set_priority(wire::PRIORITY)?;
-        // An agent that restarts and its keeper beat from the same port, one after the other.
+        // The port is shared by the sockets of all peers, and by the keeper during a restart.
         socket.set_reuse_port(true)?;
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;

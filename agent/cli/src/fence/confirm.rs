@@ -41,6 +41,12 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     if groups.is_empty() {
         writeln!(out, "no group waits for a fence of {node}; nothing to do")?;
     }
+    if !groups.is_empty() && !client.status()?.fence_devices.is_empty() {
+        // An agent of an earlier version does not know this request, and must still take the confirmation.
+        if let Err(error) = client.order(&Request::KeepOff { node: node.clone() }) {
+            eprintln!("baton: warning: {node} may be powered on again automatically: {error}");
+        }
+    }
     for group in groups {
         client.order(&Request::Off { group: group.clone(), node: node.clone() })?;
         client.wait(LOGGED_WITHIN, "the log does not say so", |s| !waits(s, &group))?;
@@ -51,8 +57,12 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
 
 /// Of two machines this one goes on alone for an operator's word.
 fn go_alone(node: &str, forget: bool, mut client: Client) -> Result<Exit, Failure> {
+    // The agent waits a few seconds for the last signs of life to end, and has its own timeouts.
+    client.be_patient()?;
     client.order(&Request::Vouch { node: node.to_owned(), forget })?;
-    let alone = |s: &StatusReport| s.pair.as_ref().is_some_and(|pair| pair.alone.as_deref() == Some(&*s.node));
+    let alone = |s: &StatusReport| {
+        s.pair.as_ref().is_some_and(|pair| pair.alone.as_deref() == Some(&*s.node) && pair.blocked_by.is_none())
+    };
     let status = client.wait(LOGGED_WITHIN, "this machine does not go on alone", alone)?;
     writeln!(io::stdout().lock(), "{} goes on without {node}", status.node)?;
     Ok(Exit::Done)

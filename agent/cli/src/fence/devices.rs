@@ -4,6 +4,7 @@ use std::{
     future::Future,
     io::{self, Write as _},
     path::Path,
+    time::Duration,
 };
 
 use comfy_table::Table;
@@ -16,7 +17,7 @@ use crate::{
 };
 use baton_api::status::FenceDeviceStatus;
 use baton_config::{self as config, CONFIG_FILE, Config, FenceDevice, Voter};
-use baton_resources::fencing::device::Devices;
+use baton_resources::fencing::device::{Devices, Heartbeat, Heartbeats};
 use baton_telemetry::wall;
 
 /// Arguments of `baton fence list`.
@@ -145,7 +146,7 @@ pub(super) fn status(args: &Asked, file: Option<&Path>) -> Result<Exit, Failure>
 }
 
 /// Tries devices. The exit code is 1 if one cannot be used.
-pub(super) fn test(args: &Tested, file: Option<&Path>) -> Result<Exit, Failure> {
+pub(super) fn test(args: &Tested, file: Option<&Path>, agent: Option<Client>) -> Result<Exit, Failure> {
     let config = load(file)?;
     let names: Vec<&str> = config.shared.fence_devices.iter().map(|device| device.name.as_str()).collect();
     if let Some(unknown) = args.devices.iter().find(|device| !names.contains(&device.as_str())) {
@@ -153,7 +154,7 @@ pub(super) fn test(args: &Tested, file: Option<&Path>) -> Result<Exit, Failure> 
         let there_are = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         return Err(Failure::Wrong(format!("no fence device is called \"{unknown}\"{hint}; there are: {there_are}")));
     }
-    let devices = Devices::new(&config);
+    let devices = Devices::new(&config).checked_against(heartbeats(agent));
     let wanted = |name: &&str| args.devices.is_empty() || args.devices.iter().any(|device| device == name);
     let (mut is_well, mut answers) = (true, Vec::new());
     for name in names.into_iter().filter(wanted) {
@@ -174,6 +175,17 @@ pub(super) fn test(args: &Tested, file: Option<&Path>) -> Result<Exit, Failure> 
         writeln!(io::stdout().lock(), "{:#}", json!(answers))?;
     }
     Ok(if is_well { Exit::Done } else { Exit::Error })
+}
+
+/// Reads heartbeats from the status of the local agent, if one runs.
+pub(super) fn heartbeats(agent: Option<Client>) -> Heartbeats {
+    let agent = std::sync::Mutex::new(agent);
+    std::sync::Arc::new(move |node| {
+        let status = agent.lock().ok()?.as_mut()?.status().ok()?;
+        let voter = status.voters.iter().find(|voter| voter.id == node)?;
+        let age = Duration::from_nanos(if voter.me { 0 } else { voter.last_seen_ns? });
+        Some(Heartbeat { incarnation: voter.incarnation, age, interval: Duration::from_nanos(status.interval_ns) })
+    })
 }
 
 /// Whether somebody sits there who can be asked.

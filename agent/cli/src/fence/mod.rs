@@ -29,13 +29,13 @@ enum Verb {
     Status(devices::Asked),
     /// Try devices now, as the agent does regularly; they switch nothing
     Test(devices::Tested),
-    /// Switch a node off, and wait until its devices say that it is
+    /// Power a node off and verify it. It stays off until you power it on
     Off(power::Change),
     /// Give a node its power
     On(power::Change),
     /// Switch a node off, and on again
     Reboot(power::Change),
-    /// Show the changes of owner that waited for a fence, and for how long
+    /// Show the fences of this node, and the failovers that waited for one
     History {
         /// One JSON object a line
         #[arg(long)]
@@ -55,7 +55,7 @@ pub(super) fn run(
     match &args.verb {
         Verb::List(args) => devices::list(args, file, connect),
         Verb::Status(args) => devices::status(args, file),
-        Verb::Test(args) => devices::test(args, file),
+        Verb::Test(args) => devices::test(args, file, connect().ok()),
         Verb::Off(args) => power::run(args, power::Verb::Off, file, connect),
         Verb::On(args) => power::run(args, power::Verb::On, file, connect),
         Verb::Reboot(args) => power::run(args, power::Verb::Reboot, file, connect),
@@ -71,7 +71,7 @@ pub(super) fn try_those_of_others(file: &Path) -> Result<(), Failure> {
     let me = config.this.id;
     let of_others = config.shared.fence_devices.iter().filter(|device| device.nodes.keys().any(|node| *node != me));
     let names: Vec<String> = of_others.map(|device| device.name.clone()).collect();
-    if !names.is_empty() && devices::test(&devices::Tested::these(names), Some(file))? != Exit::Done {
+    if !names.is_empty() && devices::test(&devices::Tested::these(names), Some(file), None)? != Exit::Done {
         eprintln!(
             "baton: nobody takes over from a machine that cannot be switched off; once this is mended, `baton fence test` tries again"
         );

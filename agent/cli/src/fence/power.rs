@@ -10,9 +10,10 @@ use crate::{
     client::Client,
     exit::{Exit, Failure},
 };
+use baton_api::protocol::Request;
 use baton_api::status::StatusReport;
 use baton_config::Config;
-use baton_resources::fencing::device::{DeviceError, Devices};
+use baton_resources::fencing::device::{DeviceError, Devices, KeptOff};
 
 /// Arguments of the three.
 #[derive(Debug, clap::Args)]
@@ -48,8 +49,11 @@ pub(super) fn run(
     if !devices.has(target.id) {
         return Err(Failure::Wrong(DeviceError::Missing { node: args.node.clone() }.to_string()));
     }
+    let mut agent = None;
     if verb != Verb::On {
-        let status = connect().and_then(|mut client| client.status().map_err(Failure::from)).ok();
+        let answered = connect().ok().and_then(|mut client| Some((client.status().ok()?, client)));
+        let status;
+        (status, agent) = answered.unzip();
         if let Some(why) = hindrance(&config, status.as_ref(), &args.node).filter(|_| !args.force) {
             return Err(Failure::NotReady(format!("{why}; --force switches it off all the same")));
         }
@@ -68,6 +72,20 @@ pub(super) fn run(
         }
     }
     let undone = |error: DeviceError| Failure::Undone(error.to_string());
+    let kept_off = KeptOff::new(&config);
+    let unrecorded = |error: io::Error| {
+        Failure::Undone(format!("cannot record the request in {}: {error}", config.this.data_dir.display()))
+    };
+    // The marker comes first, because another node may fence this one as soon as its heartbeats stop.
+    let _in_progress = (verb == Verb::Off).then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
+    if let Some(client) = agent.as_mut().filter(|_| verb == Verb::Off) {
+        if let Err(error) = client.order(&Request::KeepOff { node: args.node.clone() }) {
+            eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
+        }
+    } else if verb != Verb::Off {
+        kept_off.remove(target.id).map_err(unrecorded)?;
+    }
+    let devices = devices.checked_against(super::devices::heartbeats(agent));
     if verb != Verb::On {
         let fenced = wait(devices.off(target.id))?.map_err(undone)?;
         let (by, seconds) = (fenced.devices.join(" and "), fenced.took.as_secs_f64());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Core;
 use crate::{
     ids::{Nanos, VoterId},
-    pair::{Attempt, PairSettings, VouchRefused},
+    pair::{self, Attempt, FrontProbe, LoneStart, PairSettings, VouchRefused},
     voters,
 };
 
@@ -24,6 +24,16 @@ pub struct PairStatus {
     pub failed: Option<String>,
     /// Whether this machine may fence: it was a part of the pair since its boot.
     pub may_fence: bool,
+    /// Whether this node may fence before its regular turn.
+    pub may_fence_early: bool,
+    /// When the next fence begins, if one is planned.
+    pub fence_at: Option<Nanos>,
+    /// Whether maintenance mode prevents automatic fencing.
+    pub maintenance: bool,
+    /// The latest probe of the client network.
+    pub front: Option<FrontProbe>,
+    /// Whether and why a node that starts alone still waits.
+    pub lone_start: LoneStart,
 }
 
 impl Core {
@@ -37,6 +47,18 @@ impl Core {
     pub fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
         self.wake = Some(now);
         self.pairing.power_off(now, number, outcome);
+    }
+
+    /// The result of a [`crate::pair::PairCommand::ProbeFront`].
+    pub fn on_front_probe(&mut self, now: Nanos, number: u64, probe: FrontProbe) {
+        self.wake = Some(now);
+        self.pairing.front_probed(now, number, probe);
+    }
+
+    /// The result of a [`crate::pair::PairCommand::QueryPower`]. A failed query counts as "not off".
+    pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
+        self.wake = Some(now);
+        self.pairing.power_queried(now, number, off);
     }
 
     /// The seat could not be taken.
@@ -71,6 +93,11 @@ impl Core {
             attempt: self.pairing.attempt(),
             failed: self.pairing.failed().map(str::to_owned),
             may_fence: self.view.seat.may_fence,
+            fence_at: self.pairing.fence_at(),
+            may_fence_early: self.pairing.may_be_early(),
+            maintenance: pair::in_maintenance(&self.situation(self.now), pair.other),
+            front: self.pairing.front(),
+            lone_start: self.pairing.lone_start(),
         })
     }
 }

@@ -52,6 +52,16 @@ impl Core {
             .fold(0, |mask, (voter, _)| mask | voter.bit())
     }
 
+    /// The nodes that other voters report as powered off by an operator, as [`VoterId::bit`]s. The
+    /// last report of a dead voter counts only for that voter itself, because it is never updated.
+    pub fn kept_off_elsewhere(&self) -> u16 {
+        let situation = self.situation(self.now);
+        let reports = self.reports.iter().filter(|(voter, _)| **voter != self.settings.me);
+        reports.fold(0, |mask, (voter, report)| {
+            mask | report.kept_off & if situation.heard(*voter) { u16::MAX } else { voter.bit() }
+        })
+    }
+
     /// Which of these checks come and go here, in words.
     pub fn on_flapping(&mut self, now: Nanos, group: &GroupId, which: Option<String>) {
         self.wake = Some(now);

@@ -65,7 +65,11 @@ pub(crate) fn check(situation: &Situation<'_>, order: &Order) -> Result<(), Orde
             if let Some(node) = state.drain.filter(|node| node != to && !force) {
                 return Err(OrderRefused::Draining(group.clone(), node));
             }
-            let against = placement::against(situation, settings, *to);
+            let mut against = placement::against(situation, settings, *to);
+            // Such a node is a last resort, and a group that has an owner needs none.
+            if against.is_empty() && situation.report(*to).is_some_and(|report| !report.same_configuration) {
+                against.push(Unfit::OtherConfiguration);
+            }
             if against.is_empty() {
                 return bound(situation, group, *to);
             }

@@ -19,8 +19,12 @@ pub(super) fn configure(situation: &Situation<'_>, out: &mut Out<'_>) {
     groups.dedup();
     let formed = !situation.state.voters.is_empty();
     // A group that somebody still owns goes later; until then it is no difference.
-    let present =
-        situation.state.groups.iter().filter(|(id, g)| g.owner.is_none() || groups.contains(id)).map(|(id, _)| id);
+    let present = situation
+        .state
+        .groups
+        .iter()
+        .filter(|(id, g)| g.owner.is_none() || groups.binary_search(id).is_ok())
+        .map(|(id, _)| id);
     let differs = !present.eq(groups.iter());
     if !formed || (differs && situation.agrees() && !situation.view.configuration_differs) {
         // Once there are voters, only entries of their own change them, or the lease.
@@ -62,7 +66,7 @@ pub(super) fn note_storage(situation: &Situation<'_>, out: &mut Out<'_>) {
 fn left_nowhere(situation: &Situation<'_>, group: &GroupSettings, state: &GroupState) -> bool {
     situation.state.voters.iter().all(|(id, voter)| {
         let since = state.since.max(voter.concluded);
-        let stopped = |r: &Report| r.applied >= since && !r.unfit.contains(&group.id);
+        let stopped = |r: &Report| r.applied >= since && !r.refuses(&group.id);
         state.owner == Some(*id) || !group.allows(*id) || situation.report(*id).is_some_and(stopped)
     })
 }

@@ -15,6 +15,10 @@ use crate::{
 const SECOND: Nanos = 1_000 * MILLISECOND;
 const FENCE: Nanos = 10 * SECOND;
 const PATIENCE: Nanos = 2 * SECOND;
+const EARLY: Nanos = 1_250 * MILLISECOND;
+const SERVED: FrontProbe = FrontProbe { vip_answered: Some(true), client_side: ClientSide::Proven };
+const UNSERVED: FrontProbe = FrontProbe { vip_answered: Some(false), client_side: ClientSide::Proven };
+const NOTHING_TO_ASK: FrontProbe = FrontProbe { vip_answered: None, client_side: ClientSide::Traffic };
 
 /// One of two machines, of which A owns the group and B leads, with the permission to fence.
 fn bench(me: VoterId) -> Bench {
@@ -30,7 +34,7 @@ fn bench(me: VoterId) -> Bench {
         incarnation: 1,
         adopted: BTreeMap::new(),
         keys: Vec::new(),
-        pair: Some(PairSettings { other, fence_ns: FENCE, patience_ns: PATIENCE }),
+        pair: Some(PairSettings { other, early_ns: EARLY, fence_ns: FENCE, patience_ns: PATIENCE }),
         pairs_with: other.bit(),
         mutations: Default::default(),
     });
@@ -44,7 +48,7 @@ fn bench(me: VoterId) -> Bench {
     bench.view.raft.log_index = 4;
     bench.view.seat = SeatView { other_start: 1, may_fence: true, ..SeatView::default() };
     bench.pass_ms(100);
-    bench.report(other, |_| {});
+    bench.report(other, |report| report.never_fences_early = true);
     bench.settle();
     bench.stopped(0);
     bench.settle();
@@ -61,7 +65,30 @@ fn asked(commands: &[Command]) -> Vec<PairCommand> {
 }
 
 fn after(bench: &mut Bench, nanos: Nanos) -> Vec<PairCommand> {
-    asked(&bench.pass_ms(nanos / MILLISECOND))
+    observing(bench, nanos, NOTHING_TO_ASK, false)
+}
+
+/// Lets time pass while every probe and power query has this result. Returns the other commands.
+fn observing(bench: &mut Bench, nanos: Nanos, front: FrontProbe, off: bool) -> Vec<PairCommand> {
+    let mut others = Vec::new();
+    for _ in 0..nanos / MILLISECOND {
+        for command in asked(&bench.pass_ms(1)) {
+            match command {
+                PairCommand::ProbeFront(number) => bench.core.on_front_probe(bench.now, number, front),
+                PairCommand::QueryPower(number) => bench.core.on_power_state(bench.now, number, off),
+                other => others.push(other),
+            }
+        }
+    }
+    others
+}
+
+/// The standby, after a probe with this result while both nodes were healthy.
+fn standby_after(probe: FrontProbe) -> Bench {
+    let mut bench = bench(B);
+    bench.core.on_front_probe(bench.now, 1, probe);
+    bench.settle();
+    bench
 }
 
 #[test]
@@ -72,6 +99,7 @@ fn an_owner_whose_replicated_disk_is_frozen_waits_for_no_agent() {
     bench.settle();
     bench.beating.clear();
     bench.core.on_ask(bench.now, group, Ask::Outdate { replica: B });
+    assert_eq!(after(&mut bench, SECOND), [], "a stall is tolerated");
     assert_eq!(after(&mut bench, 300 * MILLISECOND), [PairCommand::Fence(1)]);
 }
 
@@ -134,15 +162,87 @@ fn a_fence_that_fails_is_tried_again_after_a_pause() {
 }
 
 #[test]
-fn a_standby_asks_on_the_front_before_it_fences_the_owner() {
-    let mut bench = bench(B);
+fn a_standby_never_fences_an_owner_that_serves() {
+    let mut bench = standby_after(SERVED);
     bench.beating.clear();
-    assert_eq!(after(&mut bench, SECOND / 2), [PairCommand::AskFront]);
-    bench.view.seat.answered = Some(true);
-    let while_it_serves = after(&mut bench, 2 * FENCE);
-    assert!(while_it_serves.iter().all(|c| *c == PairCommand::AskFront), "{while_it_serves:?}");
-    bench.view.seat.answered = Some(false);
-    assert!(after(&mut bench, 2 * SECOND).contains(&PairCommand::Fence(1)), "nobody serves");
+    assert_eq!(observing(&mut bench, 5 * FENCE, SERVED, false), []);
+    assert_eq!(bench.core.on_power_vouched(bench.now, false), Err(VouchRefused::Serving));
+    assert_eq!(observing(&mut bench, 2 * SECOND, UNSERVED, false), [PairCommand::Fence(1)]);
+}
+
+#[test]
+fn a_standby_with_proof_fences_right_after_the_tolerated_stall() {
+    let mut bench = standby_after(SERVED);
+    bench.beating.clear();
+    assert_eq!(observing(&mut bench, SECOND + 100 * MILLISECOND, UNSERVED, false), []);
+    assert_eq!(observing(&mut bench, 200 * MILLISECOND, UNSERVED, false), [PairCommand::Fence(1)]);
+}
+
+#[test]
+fn a_standby_without_proof_waits_for_its_turn_unless_the_owner_has_no_power() {
+    let traffic = FrontProbe { client_side: ClientSide::Traffic, ..UNSERVED };
+    let mut bench = standby_after(FrontProbe { vip_answered: Some(true), ..traffic });
+    bench.beating.clear();
+    assert_eq!(observing(&mut bench, PATIENCE + FENCE - SECOND, traffic, false), []);
+    let left = bench.core.pair_status().and_then(|pair| pair.fence_at).map(|at| at - bench.now);
+    assert!(left.is_some_and(|left| left <= SECOND + 10 * MILLISECOND), "{left:?}");
+    assert_eq!(observing(&mut bench, 2 * SECOND, traffic, false), [PairCommand::Fence(1)]);
+
+    let mut bench = standby_after(NOTHING_TO_ASK);
+    bench.beating.clear();
+    assert_eq!(observing(&mut bench, SECOND / 2, NOTHING_TO_ASK, true), [PairCommand::Fence(1)]);
+}
+
+#[test]
+fn maintenance_prevents_fencing() {
+    for scope in [Scope::Cluster, Scope::Node(A), Scope::Node(B)] {
+        let mut bench = bench(A);
+        bench.apply(&Entry::Switch { what: Switch::Maintenance(scope), on: true });
+        bench.beating.clear();
+        assert_eq!(observing(&mut bench, 4 * FENCE, NOTHING_TO_ASK, true), []);
+        assert_eq!(bench.core.on_power_vouched(bench.now, false), Ok(()), "the way out");
+    }
+}
+
+#[test]
+fn a_node_that_an_operator_confirmed_as_off_is_not_powered_on() {
+    let mut bench = bench(A);
+    bench.beating.clear();
+    after(&mut bench, SECOND);
+    assert_eq!(bench.core.on_power_vouched(bench.now, false), Ok(()));
+    bench.settle();
+    bench.view.seat.mine = true;
+    bench.apply(&Entry::Seat(SeatEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false }));
+    assert_eq!(after(&mut bench, 2 * SWITCH_ON), []);
+}
+
+#[test]
+fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
+    let boot = || {
+        let mut bench = bench(A);
+        bench.apply(&Entry::Seat(SeatEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false }));
+        let (settings, state) =
+            (Settings { incarnation: 2, ..bench.core.settings().clone() }, bench.core.state().clone());
+        bench.beating.clear();
+        bench.pass_ms(1_000);
+        bench.core = crate::core::Core::new(settings, bench.now);
+        bench.core.restore(bench.now, state);
+        bench.view.seat = SeatView { mine: true, alone: Some(A), other_start: 1, ..SeatView::default() };
+        bench
+    };
+    let starts =
+        |bench: &mut Bench| proposals(&bench.pass_ms(500)).contains(&Entry::Barrier { voter: A, incarnation: 2 });
+    let mut bench = boot();
+    assert!(!starts(&mut bench), "before the first probe");
+    bench.core.on_front_probe(bench.now, 1, UNSERVED);
+    assert!(starts(&mut bench));
+
+    let mut bench = boot();
+    observing(&mut bench, SECOND, SERVED, false);
+    observing(&mut bench, FENCE, UNSERVED, false);
+    assert_eq!(bench.core.pair_status().map(|pair| pair.lone_start), Some(LoneStart::Contested));
+    observing(&mut bench, FENCE, UNSERVED, true);
+    assert!(starts(&mut bench), "the other node is off now");
 }
 
 #[test]
@@ -150,7 +250,6 @@ fn without_the_permission_nobody_is_fenced_and_the_other_is_switched_on() {
     let mut bench = bench(B);
     bench.beating.clear();
     bench.view.seat.may_fence = false;
-    bench.view.seat.answered = Some(false);
     let asked = after(&mut bench, 40 * SECOND);
     assert!(asked.contains(&PairCommand::SwitchOn), "{asked:?}");
     assert!(!asked.iter().any(|c| matches!(c, PairCommand::Fence(_))), "{asked:?}");
@@ -176,4 +275,32 @@ fn who_leaves_gives_its_permission_back_first_and_says_so_through_the_other() {
     assert!(!bench.core.is_drained());
     bench.apply(&left);
     assert!(bench.core.is_drained());
+}
+
+#[test]
+fn a_standby_tolerates_a_stall_of_the_owner_while_the_backplane_is_down() {
+    let mut bench = standby_after(SERVED);
+    bench.beating.clear();
+    assert_eq!(observing(&mut bench, 3 * SECOND, SERVED, false), []);
+    assert_eq!(observing(&mut bench, SECOND, UNSERVED, false), []);
+    assert_eq!(observing(&mut bench, SECOND / 2, UNSERVED, false), [PairCommand::Fence(1)]);
+}
+
+#[test]
+fn a_committed_entry_restarts_the_wait() {
+    let mut bench = bench(A);
+    bench.beating.clear();
+    assert_eq!(after(&mut bench, PATIENCE - SECOND / 2), []);
+    bench.apply(&Entry::Barrier { voter: B, incarnation: 2 });
+    assert_eq!(after(&mut bench, PATIENCE - SECOND / 2), []);
+    assert_eq!(after(&mut bench, SECOND), [PairCommand::Fence(1)]);
+}
+
+#[test]
+fn a_fenced_node_that_still_counts_as_heard_is_not_eligible() {
+    let mut bench = bench(B);
+    bench.view.seat.mine = true;
+    bench.apply(&Entry::Seat(SeatEntry::Alone { node: B, other: A, incarnation: 1, left: false, forced: false }));
+    let web = GroupId::new("web");
+    assert_eq!(proposals(&bench.settle()), [Entry::Assign { group: web, epoch: 2, to: B, cause: Cause::Silent }]);
 }

@@ -64,7 +64,8 @@ pub(crate) fn gather(
 ) -> World {
     let nodes = situation.state.voters.iter().map(|(id, v)| {
         let room = situation.settings.rooms.get(id).copied().unwrap_or_default();
-        (*id, Node { standby: v.standby, room, load: situation.state.owned(*id) })
+        let differs = situation.report(*id).is_some_and(|report| !report.same_configuration);
+        (*id, Node { standby: v.standby, differs, room, load: situation.state.owned(*id) })
     });
     let nodes: BTreeMap<VoterId, Node> = nodes.collect();
     let standby = |node: VoterId| nodes.get(&node).is_some_and(|n| n.standby);

@@ -85,7 +85,7 @@ impl fmt::Display for Unfit {
             Self::Silent => "its heartbeats do not arrive",
             Self::Wedged => "its agent makes no progress",
             Self::Restarting => "it has restarted and has not caught up",
-            Self::NoReport => "it has not reported",
+            Self::NoReport => "its reports do not arrive",
             Self::NotReady => "it is starting or stopping",
             Self::FrontDown => "a front link is down",
             Self::OtherConfiguration => "its configuration differs from the cluster's",
@@ -193,7 +193,8 @@ pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: Vo
         note(situation.wedged(node), Unfit::Wedged);
         let restarting =
             situation.peer(node).is_some_and(|p| node != situation.me() && p.incarnation != voter.incarnation);
-        note(restarting, Unfit::Restarting);
+        // A node that was just fenced may still count as heard.
+        note(restarting || situation.state.alone_but(node).is_some(), Unfit::Restarting);
         note(!situation.holds_lease(node), Unfit::NoLease);
     }
     match situation.report(node) {
@@ -201,9 +202,13 @@ pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: Vo
         Some(report) => {
             note(!report.ready || situation.state.passes(node), Unfit::NotReady);
             note(report.lacks_front(&group.id), Unfit::FrontDown);
-            note(!report.same_configuration, Unfit::OtherConfiguration);
+            let refuses = report.refuses(&group.id);
+            // Unless it withholds the disputed VIPs, it might serve one that another node serves in a different group.
+            let harmless = report.withholds_disputed_vips && !refuses;
+            note(!report.same_configuration && !harmless, Unfit::OtherConfiguration);
+            note(situation.disconnected(node), Unfit::NoReport);
             // Where it never runs, none of its resources has failed.
-            note(group.allows(node) && report.unfit.contains(&group.id), Unfit::Refuses);
+            note(group.allows(node) && refuses, Unfit::Refuses);
             note(report.unready.iter().any(|(id, _)| *id == group.id), Unfit::Unready);
         }
     }
@@ -244,7 +249,8 @@ pub(super) fn awaits_better(
     let score = |n: VoterId| group.score(n) + situation.checks(&group.id, n);
     let cost = |n: VoterId| (-score(n), load.get(&n).copied().unwrap_or(0));
     let mut better = nodes.map(|(n, _)| *n).filter(|n| cost(*n) < cost(chosen));
-    better.any(|n| !fit(situation, group, n))
+    // A node that was fenced is not about to arrive.
+    better.any(|n| !fit(situation, group, n) && situation.state.alone_but(n).is_none())
 }
 
 /// Explains a group's place as this machine sees it; `None` for an unknown group.

@@ -24,6 +24,7 @@ fn each_reason_is_named() {
     assert_eq!(against_a(|b| b.report(A, |r| r.ready = false)), [Unfit::NotReady]);
     assert_eq!(against_a(|b| b.report(A, |r| r.front_up = false)), [Unfit::FrontDown]);
     assert_eq!(against_a(|b| b.report(A, |r| r.same_configuration = false)), [Unfit::OtherConfiguration]);
+    assert_eq!(against_a(|b| b.report(A, |r| (r.same_configuration, r.withholds_disputed_vips) = (false, true))), []);
     assert_eq!(against_a(|b| b.report(A, |r| r.unfit = vec![web()])), [Unfit::Refuses]);
     assert_eq!(against_a(|b| b.peer(A).holds_lease = false), [Unfit::NoLease]);
     assert_eq!(against_a(|b| b.peer(A).incarnation = 2), [Unfit::Restarting]);

@@ -211,7 +211,7 @@ impl<'w> WorkingPlan<'w> {
         // Among nodes that are as good by what counts here, the usual order decides.
         let gain = |t: &Trial| if group.by_checks { t.checks } else { t.score };
         let cost = |t: &Trial| (t.missing, t.unready, t.moves, Reverse(gain(t)), self.cost(t));
-        let best = others.filter(Trial::possible).min_by_key(cost);
+        let best = others.filter(|t| t.possible() && !t.differs).min_by_key(cost);
         let leads = |t: &Trial| t.missing <= here.missing && gain(t) > gain(&here).saturating_add(group.stickiness);
         let Some(best) = best.filter(leads) else {
             return false;
@@ -253,7 +253,8 @@ impl<'w> WorkingPlan<'w> {
     /// What counts when nodes are compared; the least is best.
     fn cost(&self, trial: &Trial) -> impl Ord + use<> {
         let load = self.load.get(&trial.node).copied().unwrap_or(0);
-        (trial.missing, trial.unready, trial.moves, Reverse((trial.score, trial.promotion)), load, trial.node)
+        let preference = Reverse((trial.score, trial.promotion));
+        (trial.missing, trial.differs, trial.unready, trial.moves, preference, load, trial.node)
     }
 
     /// Whether what keeps a group forbids that it goes to `to`.

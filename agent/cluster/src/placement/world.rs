@@ -91,6 +91,8 @@ pub struct World {
 pub struct Node {
     /// Whether it shall own nothing.
     pub standby: bool,
+    /// Whether its configuration differs from the cluster's, which makes it the last choice.
+    pub differs: bool,
     /// What it offers.
     pub room: Room,
     /// How many groups it owns.

@@ -128,11 +128,28 @@ fn a_promise_stands_until_the_conclusion_which_is_the_new_floor() {
 }
 
 #[test]
-fn a_late_timer_and_a_late_barrier_start_the_hold_afresh() {
+fn each_stall_delays_a_promise_by_its_own_length() {
+    let mut bench = Bench::new(ARBITER);
+    bench.beating.remove(&A);
+    ask(&mut bench, 0);
+    bench.settle();
+    for _ in 0..5 {
+        assert_eq!(messages(&bench.pass_ms(1)), []);
+        bench.now += 40 * crate::ids::MILLISECOND;
+        bench.view.stalls.total += 40 * crate::ids::MILLISECOND;
+        bench.view.stalls.last_end = bench.now;
+    }
+    let remaining = hold(&bench) - 5;
+    assert_eq!(messages(&bench.pass_ms(remaining - 2)), []);
+    assert_eq!(messages(&bench.pass_ms(2)), [promise(0)]);
+}
+
+#[test]
+fn an_unobserved_clock_and_a_late_barrier_restart_the_hold() {
     let mut bench = Bench::new(ARBITER);
     bench.beating.remove(&A);
     bench.pass_ms(100);
-    bench.view.punctual_since = bench.now;
+    bench.view.stalls.observing_since = bench.now;
     ask(&mut bench, 0);
     assert_eq!(messages(&bench.settle()), []);
     let wait = hold(&bench);

@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_types, reason = "it says how long a search took")]
 
+mod lost_node;
 mod rules;
 mod state;
 mod step;

@@ -36,6 +36,7 @@ struct File {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct FileNode {
+    differs: bool,
     arbiter: bool,
     standby: bool,
     /// Why it is fit for no group.
@@ -98,7 +99,9 @@ impl Case {
         };
         let mut world = World::default();
         for (name, node) in &file.nodes {
-            world.nodes.insert(id(name), Node { standby: node.standby, room: node.room(), load: 0 });
+            world
+                .nodes
+                .insert(id(name), Node { standby: node.standby, differs: node.differs, room: node.room(), load: 0 });
         }
         for (name, group) in &file.groups {
             let copies = match group.count {

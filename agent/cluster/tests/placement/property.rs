@@ -59,7 +59,7 @@ fn world(rooms: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> World {
     let mut world = World::default();
     for (number, (cpu, memory, standby)) in rooms.iter().enumerate() {
         let room = Room { cpu: Some(*cpu), memory: Some(*memory).filter(|m| *m > 0) };
-        world.nodes.insert(VoterId(number as u8 + 1), Node { standby: *standby, room, load: 0 });
+        world.nodes.insert(VoterId(number as u8 + 1), Node { standby: *standby, differs: false, room, load: 0 });
     }
     for (number, d) in draws.iter().enumerate() {
         let earlier =

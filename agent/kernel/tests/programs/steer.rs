@@ -161,7 +161,7 @@ fn the_old_owner_is_the_home_of_what_nobody_knows() {
     for family in FAMILIES {
         let node = Node::new(DRAIN);
         for frame in
-            [to_vip(family, 1, ACK), to_vip(family, 1, RST), udp(family, 2), echo(family), segment_error(family, 3)]
+            [to_vip(family, 1, ACK), to_vip(family, 1, RST), udp(family, 2), gre(family), segment_error(family, 3)]
         {
             assert_eq!(node.taken(&frame), Pass);
             assert_eq!(node.last(&frame), Pass);
@@ -169,9 +169,10 @@ fn the_old_owner_is_the_home_of_what_nobody_knows() {
         // It accepts nothing new, whoever asks.
         assert_eq!(node.taken(&to_vip(family, 1, SYN)), Drop);
         assert_eq!(node.last(&to_vip(family, 1, SYN)), Drop);
+        assert_eq!(node.taken(&echo(family)), Drop, "the next owner answers pings already");
         assert!(!node.tenure());
         let counters = node.counters();
-        assert_eq!((counters.taken, counters.drained, counters.dropped_ingress, counters.steered), (10, 10, 2, 0));
+        assert_eq!((counters.taken, counters.drained, counters.dropped_ingress, counters.steered), (10, 10, 3, 0));
         // A datagram that the new owner gave back is this node's wherever it comes in.
         assert_eq!(node.front(&udp(family, 2)), Pass);
     }

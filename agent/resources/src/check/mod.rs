@@ -7,7 +7,7 @@ mod config;
 
 mod http;
 mod local;
-mod ping;
+pub mod ping;
 #[cfg(test)]
 mod tests;
 
@@ -113,7 +113,7 @@ impl Asker {
 
     async fn attempt(&self, caller: &Caller) -> Result<(), String> {
         match &self.spec.probe {
-            Probe::Ping(address) => ping::ping(*address).await.map_err(|e| e.to_string()),
+            Probe::Ping(address) => ping::ping(*address, None).await.map_err(|e| e.to_string()),
             Probe::Tcp(address) => TcpStream::connect(address).await.map(drop).map_err(|e| e.to_string()),
             Probe::Http(page) => http::get(page).await,
             Probe::Link(device) => local::link(device).await,

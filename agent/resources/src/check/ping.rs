@@ -15,14 +15,14 @@ const PAYLOAD_BYTES: usize = 16;
 /// What an answer has at most of what was asked: an IPv4 header with options, the ICMP header, and the payload.
 const ANSWER_BYTES_MAX: usize = 60 + 8 + PAYLOAD_BYTES;
 
-/// Asks once, and waits for the answer for as long as it takes.
+/// Sends one echo request, through `interface` if one is given, and waits for the reply without a timeout.
 ///
 /// # Errors
 /// The kernel's.
-pub async fn ping(address: IpAddr) -> io::Result<()> {
+pub async fn ping(address: IpAddr, interface: Option<&str>) -> io::Result<()> {
     static SEQUENCE: AtomicU16 = AtomicU16::new(0);
     let sequence = SEQUENCE.fetch_add(1, Relaxed);
-    let (socket, raw) = open(address)?;
+    let (socket, raw) = open(address, interface)?;
     let mut payload = [0; PAYLOAD_BYTES];
     payload[..8].copy_from_slice(&clock::now().to_ne_bytes());
     payload[8..12].copy_from_slice(&std::process::id().to_ne_bytes());
@@ -40,7 +40,7 @@ pub async fn ping(address: IpAddr) -> io::Result<()> {
     }
 }
 
-fn open(address: IpAddr) -> io::Result<(UdpSocket, bool)> {
+fn open(address: IpAddr, interface: Option<&str>) -> io::Result<(UdpSocket, bool)> {
     let (domain, protocol) = match address {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
         IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6),
@@ -53,6 +53,9 @@ fn open(address: IpAddr) -> io::Result<(UdpSocket, bool)> {
         Err(e) => return Err(e),
     };
     socket.set_nonblocking(true)?;
+    if let Some(interface) = interface {
+        socket.bind_device(Some(interface.as_bytes()))?;
+    }
     socket.connect(&SocketAddr::new(address, 0).into())?;
     Ok((socket.into(), raw))
 }

@@ -30,6 +30,8 @@ pub struct Parameter {
     pub kind: String,
     /// What it may be, where that is a list.
     pub options: Vec<String>,
+    /// Its default value.
+    pub default: Option<String>,
 }
 
 /// One of its actions.
@@ -45,6 +47,8 @@ pub struct Action {
     pub interval: Option<Duration>,
     /// Of a fence agent: whether the node must call it itself.
     pub on_target: bool,
+    /// Of a fence agent: whether a cluster should run it when the node starts, to reconnect it to a fabric.
+    pub automatic: bool,
 }
 
 /// Why there is none.
@@ -101,6 +105,7 @@ impl MetaData {
                 obsoletes: node.attribute("obsoletes").map(str::to_owned),
                 required: node.attribute("required").is_some_and(|r| matches!(r, "1" | "true" | "yes")),
                 kind: content.and_then(|c| c.attribute("type")).unwrap_or("string").to_ascii_lowercase(),
+                default: content.and_then(|c| c.attribute("default")).map(str::to_owned),
                 options: options.filter_map(|o| o.attribute("value").map(str::to_owned)).collect(),
             })
         });
@@ -117,6 +122,7 @@ impl MetaData {
                 timeout: time("timeout"),
                 interval: time("interval"),
                 on_target: node.attribute("on_target") == Some("1"),
+                automatic: ["automatic", "required"].iter().any(|name| node.attribute(*name) == Some("1")),
             })
         });
         Ok(Self { parameters: parameters.collect(), actions: actions.collect() })

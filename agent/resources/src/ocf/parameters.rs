@@ -69,6 +69,7 @@ mod tests {
     fn unknown_missing_and_wrong_parameters_are_named() {
         let parameter = |name: &str, required, kind: &str| Parameter {
             obsoletes: None,
+            default: None,
             name: name.to_owned(),
             required,
             kind: kind.to_owned(),

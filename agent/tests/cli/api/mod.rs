@@ -124,8 +124,9 @@ fn a_plan_starts_from_the_running_cluster() {
     let file = with_db(&servers);
     let out = servers.baton(&["plan", &file]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
+    // The configuration of lb2 differs, so it is the last choice.
     let expected = "from: the running cluster lb as lb1 sees it\n\n\
-        db   on lb2: the best node that can take it, score 0\nweb  on lb1: it stays\n1. start db on lb2\n";
+        db   on lb1: the best node that can take it, score 0\nweb  on lb1: it stays\n1. start db on lb1\n";
     assert_eq!(text(&out.stdout), expected);
     let out = text(&servers.baton(&["plan", &file, "--down", "lb1"]).stdout);
     assert!(out.contains("1. start web on lb2\n2. start db on lb2, once web runs\n"), "{out}");
@@ -321,7 +322,9 @@ fn members_of_the_status_group_look_and_order_nothing() {
         Control::bind(&servers.dir.path().join("x")).unwrap().show_to("no-such-group"),
         Err(ControlError::NoGroup { .. })
     ));
-    runtime.spawn(control.show_to("daemon").unwrap().serve(servers.backend.clone()));
+    let mut control = control;
+    control.show_to("daemon").unwrap();
+    runtime.spawn(control.serve(servers.backend.clone()));
     drop(inside);
     const ASKED: &str = "{\"request\":\"status\"}\n{\"request\":\"standby\",\"node\":\"lb1\",\"on\":true}\n";
     // Debian's number of "daemon".

@@ -101,6 +101,10 @@ impl Backend for Fake {
         }
     }
 
+    async fn keep_off(&self, node: VoterId) -> Result<String, OrderError> {
+        Ok(format!("{node} stays off"))
+    }
+
     async fn vouch(&self, node: VoterId, forget: bool) -> Result<String, OrderError> {
         let refused = |message: &str| Err(OrderError { kind: ErrorKind::Refused, message: message.to_owned() });
         let mut status = self.status.lock().unwrap();
@@ -310,6 +314,7 @@ fn shared() -> Shared {
     };
     Shared {
         two_nodes: false,
+        pair_fencing: Default::default(),
         fence_devices: Vec::new(),
         name: "lb".into(),
         timing: Timing::DEFAULT,
@@ -334,6 +339,9 @@ pub fn report() -> StatusReport {
     };
     let voter = |id: u8, name: &str, role| VoterStatus {
         keys: Vec::new(),
+        cannot_reach: Vec::new(),
+        cannot_fence: Vec::new(),
+        kept_off: false,
         id: VoterId(id),
         name: name.into(),
         role,

@@ -86,15 +86,17 @@ impl World {
         let (Some(kernel), Some(agent)) = (machine.kernel.as_mut(), machine.agent.as_mut()) else {
             return;
         };
-        if now > agent.pulse_due + interval / 2 {
-            kernel.control.punctual_since = now;
+        let stalled = now > agent.pulse_due + interval / 2;
+        if stalled {
+            kernel.control.stalls.total += now - agent.pulse_due;
+            kernel.control.stalls.last_end = now;
         }
         // Missed beats are not made up for.
         agent.pulse_due = (agent.pulse_due + interval).max(now + interval / 2);
         let next = machine.clock.instant(agent.pulse_due);
         let regained = kernel.renew_alone(now);
         let news = kernel.news(now, self.timing.hold_ns());
-        let wakes = std::mem::replace(&mut agent.news, news) != news;
+        let wakes = std::mem::replace(&mut agent.news, news) != news || stalled;
         if regained {
             self.check_serving();
         }

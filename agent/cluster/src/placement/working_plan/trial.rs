@@ -14,6 +14,8 @@ pub(super) struct Trial {
     /// What stands against the others.
     pub obstacles: Vec<Vec<Obstacle>>,
     pub missing: usize,
+    /// Whether the node's configuration differs from the cluster's.
+    pub differs: bool,
     pub unready: usize,
     pub moves: usize,
     pub score: i64,
@@ -42,6 +44,7 @@ impl WorkingPlan<'_> {
             there: Vec::with_capacity(bundle.members.len()),
             obstacles: Vec::with_capacity(bundle.members.len()),
             missing: 0,
+            differs: false,
             unready: 0,
             moves: 0,
             score: 0,
@@ -104,6 +107,7 @@ impl WorkingPlan<'_> {
                 trial.score += neighbours.map(|(_, score)| score).sum::<i64>();
                 trial.checks += checks;
                 trial.promotion += group.promotion.get(&node).copied().unwrap_or(0);
+                trial.differs |= !here && self.world.nodes.get(&node).is_some_and(|node| node.differs);
                 let unready = |why: &Vec<Unfit>| why.contains(&Unfit::Unready);
                 trial.unready += usize::from(group.against.get(&node).is_some_and(unready));
                 trial.moves += usize::from(position > 0 && !here && self.at[m].is_some());

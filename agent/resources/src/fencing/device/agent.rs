@@ -17,7 +17,7 @@ use baton_host::{
 
 use crate::output::last_lines;
 
-/// What `status` exits with where the outlet is off. A Python that finds no program exits so, too.
+/// How `status` exits when the outlet is off. The fence agent API defines no output for it.
 const EXIT_OFF: &str = "exited with 2";
 /// No secret is longer.
 const SECRET_BYTES_MAX: u64 = 64 << 10;
@@ -46,6 +46,12 @@ impl Power {
 pub(super) struct Cause {
     pub what: String,
     pub remedy: String,
+}
+
+impl std::fmt::Display for Cause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; {}", self.what, self.remedy)
+    }
 }
 
 impl Cause {
@@ -77,19 +83,11 @@ pub(super) async fn status(device: &FenceDevice, outlet: Outlet<'_>, limit: Dura
     let done = call(device, outlet, "status", limit).await?;
     if done.success {
         Ok(Power::On)
-    } else if done.status == EXIT_OFF && says_off(&done.output) {
+    } else if done.status == EXIT_OFF {
         Ok(Power::Off)
     } else {
         Err(refused(device, "status", &done))
     }
-}
-
-/// Whether a line says "Status: OFF". All agents do, and the exit code alone is no proof.
-fn says_off(output: &str) -> bool {
-    output.lines().any(|line| {
-        let line = line.to_ascii_lowercase();
-        line.split_once("status").is_some_and(|(_, rest)| rest.trim_matches([':', ' ', '\t', '.']) == "off")
-    })
 }
 
 /// Calls the agent once. Dropping the future kills it, with all that it has started.
@@ -195,14 +193,6 @@ fn complaint(output: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_words_prove_that_it_is_off() {
-        assert!(says_off("a warning\nStatus: OFF\n") && says_off("status: off"));
-        for no in ["Status: ON", "python3: can't open file 'x': off", "Status: off-line", "Status: UNKNOWN", ""] {
-            assert!(!says_off(no), "{no}");
-        }
-    }
 
     #[test]
     fn a_value_survives_what_agents_strip() {

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::{Devices, Due};
+use super::{Devices, Due, Heartbeats, KeptOff};
 use crate::fencing::{Fence, FenceError, Target};
 use baton_cluster::ids::VoterId;
 use baton_config::{Config, Group};
@@ -35,12 +35,26 @@ pub struct PowerSwitch {
     pub is_silent: IsSilent,
     /// Those that say themselves that they could not stop in time, a bit each.
     pub stuck: Arc<AtomicU16>,
+    /// The nodes that an operator has powered off, as far as this machine has recorded.
+    pub kept_off: KeptOff,
+    /// The nodes that other members report as powered off by an operator, a bit each.
+    pub kept_off_elsewhere: Arc<AtomicU16>,
+    /// The nodes whose devices failed their last test here, a bit each.
+    pub unusable: Arc<AtomicU16>,
 }
 
 impl PowerSwitch {
     /// That of a configuration.
-    pub fn new(config: &Config, is_silent: IsSilent) -> Self {
-        Self { devices: Devices::new(config), due: Due::new(config), is_silent, stuck: Arc::default() }
+    pub fn new(config: &Config, is_silent: IsSilent, heartbeats: Heartbeats) -> Self {
+        Self {
+            devices: Devices::new(config).checked_against(heartbeats),
+            due: Due::new(config),
+            is_silent,
+            stuck: Arc::default(),
+            kept_off: KeptOff::new(config),
+            kept_off_elsewhere: Arc::default(),
+            unusable: Arc::default(),
+        }
     }
 }
 
@@ -61,13 +75,12 @@ pub(in crate::fencing) struct ByDevice {
     switch: PowerSwitch,
     /// How long a node that is heard may take to stop the group.
     patience: Duration,
-    longest: Duration,
+    nodes: Vec<VoterId>,
 }
 
 impl ByDevice {
     pub fn new(group: &Group, switch: PowerSwitch) -> Self {
-        let longest = group.nodes.iter().map(|node| switch.devices.longest(*node)).max().unwrap_or_default();
-        Self { switch, patience: Duration::from_nanos(group.stop_limit().unwrap_or(0)), longest }
+        Self { switch, patience: Duration::from_nanos(group.stop_limit().unwrap_or(0)), nodes: group.nodes.clone() }
     }
 }
 
@@ -77,8 +90,9 @@ impl Fence for ByDevice {
     }
 
     fn limit(&self) -> Duration {
-        // The devices may be busy with another order about the node.
-        self.patience + 2 * self.longest + Duration::from_secs(1)
+        let longest = self.nodes.iter().map(|node| self.switch.devices.longest(*node)).max().unwrap_or_default();
+        // The devices may be busy with another order about the node, and the result is checked against its heartbeats.
+        self.patience + 2 * longest + Duration::from_secs(3)
     }
 
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {

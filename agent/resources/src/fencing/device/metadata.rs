@@ -6,6 +6,7 @@ use baton_config::{Config, FenceDevice, did_you_mean};
 use baton_host::process;
 
 use super::agent::{find, read_secrets};
+use super::profile::Profile;
 use crate::ocf::{
     metadata::{MetaData, MetaDataError, Parameter},
     parameters::wrong,
@@ -22,9 +23,30 @@ struct Agent {
     meta: MetaData,
 }
 
+/// Reads the metadata of a device's agent. Blocks.
+pub(super) fn read(device: &FenceDevice) -> Option<MetaData> {
+    let program = find(&device.agent).ok()?;
+    Agent::ask(&program, LIMIT.min(device.timeout())).ok().map(|agent| agent.meta)
+}
+
+/// Returns an error for each device that a two-node cluster cannot use, because it does not cut the power.
+pub fn fabric_devices(config: &Config) -> Vec<String> {
+    let devices = config.shared.fence_devices.iter();
+    devices.filter_map(|device| refuse_fabric(device, read(device).as_ref())).collect()
+}
+
+fn refuse_fabric(device: &FenceDevice, meta: Option<&MetaData>) -> Option<String> {
+    Profile::new(device, meta)
+        .fabric
+        .then(|| format!("fence device {}: {}", device.name, super::one::not_power(device)))
+}
+
 impl Agent {
-    fn ask(program: &Path) -> Result<Self, MetaDataError> {
-        let done = process::run(program, &["-o", "metadata"], LIMIT)?;
+    fn ask(program: &Path, limit: Duration) -> Result<Self, MetaDataError> {
+        // As with the other actions, the fence agent and its children end with this process.
+        let (cancelled, _keep_open) = std::io::pipe()?;
+        let done =
+            process::run_with_input(program, &["-o", "metadata"], &[], limit, std::os::fd::AsFd::as_fd(&cancelled))?;
         if !done.success {
             return Err(MetaDataError::Refused(format!("{}: {}", done.status, crate::output::said(&done.output))));
         }
@@ -71,7 +93,10 @@ impl Agent {
             if let Some(new) = self.new_name(given) {
                 doubts.push(format!("warning: {name} calls `{given}` `{new}` today, and may forget the old name"));
             }
-            if let Some((value, wanted)) = device.parameters.get(*given).and_then(|v| Some((v, wrong(parameter, v)?))) {
+            // Unlike OCF agents, fence agents ignore the case of a choice.
+            let is_choice = |value: &&String| parameter.options.iter().any(|option| option.eq_ignore_ascii_case(value));
+            let value = device.parameters.get(*given).filter(|value| !is_choice(value));
+            if let Some((value, wanted)) = value.and_then(|v| Some((v, wrong(parameter, v)?))) {
                 mistakes.push(format!("the parameter `{given}` of {name} is \"{value}\", but must be {wanted}"));
             }
         }
@@ -103,8 +128,13 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
     let is_node = config.me().is_some_and(|me| !me.front.is_empty());
     for device in config.shared.fence_devices.iter().filter(|_| is_node) {
         let mut doubt = |text: String| doubts.push(format!("warning: the fence device {}: {text}", device.name));
-        let program = match find(&device.agent) {
-            Ok(program) => program,
+        let asked = find(&device.agent).map(|program| (Agent::ask(&program, LIMIT), program));
+        if config.shared.two_nodes {
+            let meta = asked.as_ref().ok().and_then(|(agent, _)| agent.as_ref().ok()).map(|agent| &agent.meta);
+            mistakes.extend(refuse_fabric(device, meta));
+        }
+        let (agent, program) = match asked {
+            Ok(asked) => asked,
             Err(cause) => {
                 doubt(format!("{}: it will fail on this machine; {}", cause.what, cause.remedy));
                 continue;
@@ -113,7 +143,7 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
         if let Err(cause) = read_secrets(device) {
             doubt(format!("{}: it will fail on this machine; {}", cause.what, cause.remedy));
         }
-        match Agent::ask(&program) {
+        match agent {
             Ok(agent) => {
                 let (wrong, told) = agent.judge(device);
                 mistakes.extend(wrong.iter().map(|text| format!("the fence device {}: {text}", device.name)));
@@ -157,6 +187,7 @@ mod tests {
             secrets: BTreeMap::new(),
             level: 1,
             timeout_ns: 1,
+            default_timeout: true,
             retries: 0,
         }
     }
@@ -178,6 +209,31 @@ mod tests {
         for (mistake, expected) in mistakes.iter().zip(expected) {
             assert!(mistake.contains(expected), "{mistake}");
         }
+    }
+
+    #[test]
+    fn the_profile_follows_the_fence_agent_api() {
+        let more = r#"<parameter name="lanplus"><content type="boolean"/></parameter>
+<parameter name="method"><content type="select"><option value="onoff"/></content></parameter>
+<parameter name="power_timeout"><content type="second" default="150"/></parameter></parameters>"#;
+        let agent = Agent::parse(&META.replace("</parameters>", more)).unwrap();
+        let mut device = device(&[("ip", "0"), ("lanplus", "No"), ("method", "OnOff")], &["1"]);
+        assert_eq!(agent.judge(&device).0, [""; 0], "choices ignore case");
+        let profile = Profile::new(&device, Some(&agent.meta));
+        assert_eq!(profile.omitted, ["lanplus".to_owned()].into());
+        assert!(!profile.fabric && profile.timeout > Duration::from_secs(150));
+        device.default_timeout = false;
+        assert_eq!(Profile::new(&device, Some(&agent.meta)).timeout, device.timeout());
+    }
+
+    #[test]
+    fn fabric_agents_are_recognized_by_metadata_name_or_mode() {
+        let fabric = META.replace("</actions>", "<action name=\"on\" automatic=\"1\"/></actions>");
+        let plain = device(&[], &["1"]);
+        assert!(refuse_fabric(&plain, Some(&Agent::parse(&fabric).unwrap().meta)).unwrap().contains("power"));
+        assert!(refuse_fabric(&FenceDevice { agent: "/usr/sbin/fence_ifmib".into(), ..plain.clone() }, None).is_some());
+        assert!(refuse_fabric(&device(&[("network-fencing", "true")], &["1"]), None).is_some());
+        assert_eq!(refuse_fabric(&plain, Some(&Agent::parse(META).unwrap().meta)), None);
     }
 
     #[test]

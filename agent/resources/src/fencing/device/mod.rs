@@ -4,9 +4,12 @@
 
 mod agent;
 mod fence;
+mod kept_off;
+mod liveness;
 pub mod metadata;
 mod one;
 mod power_on_due;
+mod profile;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,14 +30,25 @@ use self::{agent::Cause, one::Device};
 pub use self::{
     agent::Power,
     fence::{IsSilent, PowerSwitch},
+    kept_off::KeptOff,
+    liveness::{Heartbeat, Heartbeats},
     power_on_due::Due,
 };
 
 /// The fence devices of a cluster. Clones share them: one device does one thing at a time.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone)]
 pub struct Devices {
     devices: Arc<[Device]>,
     nodes: Arc<BTreeMap<VoterId, Node>>,
+    heartbeats: Heartbeats,
+    /// Whether only a power cut counts as a fence, as in a two-node cluster.
+    needs_power: bool,
+}
+
+impl fmt::Debug for Devices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Devices").field("devices", &self.devices).finish_non_exhaustive()
+    }
 }
 
 /// What is known of a node.
@@ -98,7 +112,56 @@ impl Devices {
         let devices = config.shared.fence_devices.iter().cloned().map(Device::new);
         let node = |name: &Arc<str>| Node { name: Arc::clone(name), off: Mutex::default() };
         let nodes = config.shared.voters.values().map(|voter| (voter.id, node(&voter.name)));
-        Self { devices: devices.collect(), nodes: Arc::new(nodes.collect()) }
+        let (heartbeats, needs_power) = (Arc::new(|_| None), config.shared.two_nodes);
+        Self { devices: devices.collect(), nodes: Arc::new(nodes.collect()), heartbeats, needs_power }
+    }
+
+    /// Returns the same devices, whose claims that a node is off are checked against its heartbeats.
+    #[must_use]
+    pub fn checked_against(self, heartbeats: Heartbeats) -> Self {
+        Self { heartbeats, ..self }
+    }
+
+    /// Returns the same devices, of which only those that cut the power can fence.
+    #[must_use]
+    pub fn power_only(self) -> Self {
+        Self { needs_power: true, ..self }
+    }
+
+    /// Whether some level of the node's devices has only devices for which `usable` holds.
+    pub fn can_fence(&self, node: VoterId, usable: impl Fn(&str) -> bool) -> bool {
+        self.levels(node).iter().any(|level| level.iter().all(|device| usable(device.name())))
+    }
+
+    /// Whether the named device's claim that a node is off can be relied on.
+    pub async fn is_trusted(&self, name: &str) -> bool {
+        self.untrusted(&self.devices.iter().filter(|device| device.name() == name).collect::<Vec<_>>()).await.is_empty()
+    }
+
+    /// Whether the named device cuts off a network or a disk instead of the power.
+    pub async fn is_fabric(&self, name: &str) -> bool {
+        let named = self.devices.iter().filter(|device| device.name() == name);
+        join_all(named.map(Device::is_fabric)).await.contains(&true)
+    }
+
+    /// Reads the metadata of all agents, so that no fence has to wait for it.
+    pub async fn prepare(&self) {
+        join_all(self.devices.iter().map(Device::is_fabric)).await;
+    }
+
+    /// Distrusts devices that report a node as off while its heartbeats keep arriving.
+    /// A node keeps running behind a closed switch port, so fabric devices are exempt.
+    async fn verify_off(&self, devices: &[&Device], node: VoterId, name: &str) {
+        let fabric = join_all(devices.iter().map(|device| device.is_fabric())).await;
+        let power: Vec<_> = devices.iter().zip(fabric).filter(|(_, fabric)| !fabric).collect();
+        if !power.is_empty() && liveness::still_runs(&self.heartbeats, node).await {
+            power.iter().for_each(|(device, _)| device.set_lied_about(Some(name.to_owned())));
+        }
+    }
+
+    /// The failures of the devices whose claims cannot be relied on.
+    async fn untrusted(&self, devices: &[&Device]) -> Vec<Failure> {
+        failures_of(devices, join_all(devices.iter().map(|device| device.check_trusted(self.needs_power))).await)
     }
 
     /// Whether a node has any.
@@ -128,9 +191,17 @@ impl Devices {
         }
         let mut failures = Vec::new();
         for level in self.levels(node) {
-            let done = join_all(level.iter().map(|device| device.switch(node, name, Power::Off))).await;
-            let asked = done.iter().flatten().min().copied();
-            let failed = failures_of(&level, done);
+            // A device with the wrong plug would power off another machine.
+            let (mut failed, mut asked) = (self.untrusted(&level).await, None);
+            if failed.is_empty() {
+                let done = join_all(level.iter().map(|device| device.switch(node, name, Power::Off))).await;
+                asked = done.iter().flatten().min().copied();
+                failed = failures_of(&level, done);
+            }
+            if failed.is_empty() {
+                self.verify_off(&level, node, name).await;
+                failed = self.untrusted(&level).await;
+            }
             if failed.is_empty() {
                 let fenced =
                     Fenced { took: began.elapsed(), devices: level.iter().map(|d| d.name().to_owned()).collect() };
@@ -150,11 +221,34 @@ impl Devices {
     /// # Errors
     /// [`DeviceError`], when no level has done it, or a device says that an outlet is still off.
     pub async fn on(&self, node: VoterId) -> Result<(), DeviceError> {
+        self.switch_on(node, self.levels(node)).await
+    }
+
+    /// Powers a node on after a fence. Fabric devices stay off: the node behind them was never reset,
+    /// and only an operator may reconnect it. Returns whether the node has such a device.
+    ///
+    /// # Errors
+    /// As [`Self::on`].
+    pub async fn restore_power(&self, node: VoterId) -> Result<bool, DeviceError> {
+        let (mut levels, mut has_fabric) = (Vec::new(), false);
+        for level in self.levels(node) {
+            let fabric = join_all(level.iter().map(|device| device.is_fabric())).await;
+            has_fabric |= fabric.contains(&true);
+            let power = level.into_iter().zip(fabric).filter(|(_, fabric)| !fabric).map(|(device, _)| device);
+            levels.extend(Some(power.collect::<Vec<_>>()).filter(|power| !power.is_empty()));
+        }
+        if !levels.is_empty() {
+            self.switch_on(node, levels).await?;
+        }
+        Ok(has_fabric)
+    }
+
+    async fn switch_on(&self, node: VoterId, levels: Vec<Vec<&Device>>) -> Result<(), DeviceError> {
         let known = self.node(node)?;
         let name = &known.name;
         let _switching = known.off.lock().await;
         let (mut failures, mut is_on) = (Vec::new(), false);
-        for level in self.levels(node).into_iter().rev() {
+        for level in levels.into_iter().rev() {
             let done = join_all(level.iter().map(|device| device.switch(node, name, Power::On))).await;
             let failed = failures_of(&level, done);
             is_on |= failed.is_empty();
@@ -201,8 +295,14 @@ impl Devices {
         for node in known.nodes() {
             let name = self.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
             let power = known.status(node, &name).await.map_err(failure)?;
+            match power {
+                Power::Off => self.verify_off(&[known], node, &name).await,
+                Power::On if known.lied_about().is_some_and(|about| about == name) => known.set_lied_about(None),
+                Power::On => {}
+            }
             found.push((name, power));
         }
+        known.check_trusted(self.needs_power).await.map_err(failure)?;
         Ok(found)
     }
 

@@ -1,9 +1,10 @@
 //! One fence device: it does one thing at a time, within its time limit, and is tried again where it fails.
 
-use std::time::Duration;
+use std::{sync::PoisonError, time::Duration};
 
+use super::{metadata, profile::Profile};
 use tokio::{
-    sync::{Mutex, Notify},
+    sync::{Mutex, Notify, OnceCell},
     time::{Instant, sleep, timeout},
 };
 
@@ -23,11 +24,77 @@ pub(super) struct Device {
     turn: Mutex<()>,
     /// Told when somebody has to switch: whoever only looks gives way.
     urgent: Notify,
+    /// The profile and the configuration adjusted to it, once the metadata has been read.
+    adjusted: OnceCell<Adjusted>,
+    /// A running node that the device has reported as off. The device is not trusted while this is set.
+    lied_about: std::sync::Mutex<Option<String>>,
+}
+
+#[derive(Clone, Debug)]
+struct Adjusted {
+    fabric: bool,
+    spec: FenceDevice,
+}
+
+impl Adjusted {
+    fn new(spec: &FenceDevice, profile: &Profile) -> Self {
+        let mut spec = spec.clone();
+        spec.parameters.retain(|name, _| !profile.omitted.contains(name));
+        spec.timeout_ns = u64::try_from(profile.timeout.as_nanos()).unwrap_or(spec.timeout_ns);
+        Self { fabric: profile.fabric, spec }
+    }
+}
+
+/// Explains why a two-node cluster cannot use a fabric agent.
+pub(super) fn not_power(device: &FenceDevice) -> Cause {
+    Cause::new(
+        format!("{} cuts off a network or a disk and does not cut the power", device.agent.display()),
+        "a two-node cluster needs a power fence agent (IPMI, Redfish, a PDU or the hypervisor), or use an arbiter",
+    )
 }
 
 impl Device {
     pub fn new(spec: FenceDevice) -> Self {
-        Self { spec, turn: Mutex::new(()), urgent: Notify::new() }
+        Self { spec, turn: Mutex::new(()), urgent: Notify::new(), adjusted: OnceCell::new(), lied_about: None.into() }
+    }
+
+    /// Reads the agent's metadata once. If that fails, the next call tries again.
+    async fn adjusted(&self) -> Adjusted {
+        let read = || async {
+            let spec = self.spec.clone();
+            let meta = tokio::task::spawn_blocking(move || metadata::read(&spec)).await.ok().flatten().ok_or(())?;
+            Ok(Adjusted::new(&self.spec, &Profile::new(&self.spec, Some(&meta))))
+        };
+        let known = self.adjusted.get_or_try_init(read).await.cloned();
+        known.unwrap_or_else(|()| Adjusted::new(&self.spec, &Profile::new(&self.spec, None)))
+    }
+
+    /// Whether the device cuts off a network or a disk instead of the power.
+    pub async fn is_fabric(&self) -> bool {
+        self.adjusted().await.fabric
+    }
+
+    /// Fails if the device's claim that a node is off cannot be relied on.
+    pub async fn check_trusted(&self, needs_power: bool) -> Result<(), Cause> {
+        if needs_power && self.is_fabric().await {
+            return Err(not_power(&self.spec));
+        }
+        self.lied_about.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(Ok(()), |node| {
+            Err(Cause::new(
+                format!("it reports {node} as off although {node} is running, so it is not trusted"),
+                "check its address and plugs, which probably belong to another machine",
+            ))
+        })
+    }
+
+    /// Records the running node that the device reports as off, or that there is none.
+    pub fn set_lied_about(&self, node: Option<String>) {
+        *self.lied_about.lock().unwrap_or_else(PoisonError::into_inner) = node;
+    }
+
+    /// The running node that the device has reported as off.
+    pub fn lied_about(&self) -> Option<String> {
+        self.lied_about.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn name(&self) -> &str {
@@ -44,7 +111,8 @@ impl Device {
 
     /// How long [`Self::switch`] takes at most.
     pub fn longest(&self) -> Duration {
-        self.spec.timeout() * (self.spec.retries + 1) + PAUSE * self.spec.retries
+        self.adjusted.get().map_or(&self.spec, |known| &known.spec).timeout() * (self.spec.retries + 1)
+            + PAUSE * self.spec.retries
     }
 
     /// Switches all outlets of a node, and sees that they are as wanted. Returns when it began to look.
@@ -63,19 +131,20 @@ impl Device {
         // What is known when the time is over.
         let mut so_far = Cause::new("it was busy all the time", "see `baton events` for what else it had to do");
         self.urgent.notify_waiters();
+        let spec = self.adjusted().await.spec;
         let all = async {
             let _turn = self.turn.lock().await;
-            let silent = format!("it has not answered within {:?}", self.spec.timeout());
+            let silent = format!("it has not answered within {:?}", spec.timeout());
             so_far = Cause::new(
                 silent,
                 "see whether it can be reached from here, and raise its `timeout` if it is that slow",
             );
             for outlet in self.outlets(node, name) {
-                agent::order(&self.spec, outlet, wanted, self.spec.timeout()).await?;
+                agent::order(&spec, outlet, wanted, spec.timeout()).await?;
             }
             let looked = Instant::now();
             for outlet in self.outlets(node, name) {
-                while agent::status(&self.spec, outlet, self.spec.timeout()).await? != wanted {
+                while agent::status(&spec, outlet, spec.timeout()).await? != wanted {
                     let plug = outlet.plug.map(|plug| format!(" of plug {plug}")).unwrap_or_default();
                     let (said, is) = if wanted == Power::Off { ("off", "on") } else { ("on", "off") };
                     so_far = Cause::new(
@@ -87,7 +156,7 @@ impl Device {
             }
             Ok(looked)
         };
-        let done = timeout(self.spec.timeout(), all).await;
+        let done = timeout(spec.timeout(), all).await;
         done.unwrap_or(Err(so_far))
     }
 
@@ -100,19 +169,20 @@ impl Device {
     pub async fn status(&self, node: VoterId, name: &str) -> Result<Power, Cause> {
         // Taken before the turn: no call between the two is missed.
         let urgent = self.urgent.notified();
+        let spec = self.adjusted().await.spec;
         let all = async {
             let _turn = self.turn.lock().await;
             let mut found = Power::Off;
             for outlet in self.outlets(node, name) {
-                if agent::status(&self.spec, outlet, self.spec.timeout()).await? == Power::On {
+                if agent::status(&spec, outlet, spec.timeout()).await? == Power::On {
                     found = Power::On;
                 }
             }
             Ok(found)
         };
-        let silent = || format!("its status did not come within {:?}", self.spec.timeout());
+        let silent = || format!("its status did not come within {:?}", spec.timeout());
         tokio::select! {
-            done = timeout(self.spec.timeout(), all) => {
+            done = timeout(spec.timeout(), all) => {
                 done.unwrap_or_else(|_| Err(Cause::new(silent(), "see whether it can be reached from here")))
             }
             () = urgent => Err(Cause::new("it was needed to switch a node", "ask again")),

@@ -12,12 +12,13 @@ const PREFIX: &str = "switched-off-";
 #[derive(Clone, Debug)]
 pub struct Due {
     folder: PathBuf,
+    added: std::sync::Arc<tokio::sync::Notify>,
 }
 
 impl Due {
     /// Those that this machine has noted.
     pub fn new(config: &Config) -> Self {
-        Self { folder: config.this.data_dir.clone() }
+        Self { folder: config.this.data_dir.clone(), added: Default::default() }
     }
 
     /// Notes a node.
@@ -26,7 +27,14 @@ impl Due {
     /// The kernel's.
     pub async fn add(&self, node: VoterId) -> io::Result<()> {
         let file = self.file(node);
-        tokio::task::spawn_blocking(move || fs::write(file, "")).await.map_err(io::Error::other)?
+        tokio::task::spawn_blocking(move || fs::write(file, "")).await.map_err(io::Error::other)??;
+        self.added.notify_one();
+        Ok(())
+    }
+
+    /// Waits until a node has been added.
+    pub async fn added(&self) {
+        self.added.notified().await;
     }
 
     /// All that are noted. Blocks.

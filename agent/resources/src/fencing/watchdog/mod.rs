@@ -23,7 +23,10 @@ use tracing::{info, warn};
 
 use self::timer::Timer;
 use super::{Fence, FenceError, Target};
-use baton_cluster::{ids::GroupId, storage_right::StorageRight};
+use baton_cluster::{
+    ids::{GroupId, VoterId},
+    storage_right::StorageRight,
+};
 use baton_config::{self as config, Config};
 use baton_host::realtime;
 
@@ -31,8 +34,8 @@ pub use guard::{GUARD, Guard};
 
 /// It is fed so often within its time.
 const MEALS: u32 = 10;
-/// The agent before this one may still have it open.
-const BUSY_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between attempts to open a running watchdog.
+const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The watchdog of this machine.
 #[derive(Clone)]
@@ -47,7 +50,19 @@ struct Shared {
     /// What the core said last.
     right: AtomicU8,
     holds_lease: Box<dyn Fn() -> bool + Send + Sync>,
-    timer: Mutex<Option<Timer>>,
+    /// Whether a node's last heartbeat named the same configuration as this node has.
+    same_configuration: Box<dyn Fn(VoterId) -> bool + Send + Sync>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+enum State {
+    /// The timer is not running, and no thread feeds it.
+    Stopped,
+    /// The timer is running, and the device is open.
+    Open(Timer),
+    /// The timer is running, and the device is closed because this node may not feed it.
+    Expiring,
 }
 
 impl fmt::Debug for Watchdog {
@@ -58,7 +73,11 @@ impl fmt::Debug for Watchdog {
 
 impl Watchdog {
     /// That of a configuration; nothing is opened unless an agent before this one has left it running.
-    pub fn new(config: &Config, holds_lease: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+    pub fn new(
+        config: &Config,
+        holds_lease: impl Fn() -> bool + Send + Sync + 'static,
+        same_configuration: impl Fn(VoterId) -> bool + Send + Sync + 'static,
+    ) -> Self {
         let groups = config.shared.groups.values().filter(|group| group.fence.contains(&config::Fence::Watchdog));
         let shared = Shared {
             path: config.this.watchdog.clone(),
@@ -68,20 +87,15 @@ impl Watchdog {
             // Until the core has looked: what was left running here may write.
             right: AtomicU8::new(StorageRight::Owned as u8),
             holds_lease: Box::new(holds_lease),
-            timer: Mutex::default(),
+            same_configuration: Box::new(same_configuration),
+            state: Mutex::new(State::Stopped),
         };
         let watchdog = Self(Arc::new(shared));
         if watchdog.0.marker.exists() {
-            let again = watchdog.clone();
-            thread::spawn(move || {
-                while let Err(error) = again.arm() {
-                    if error.raw_os_error() != Some(libc::EBUSY) {
-                        warn!(%error, device = %again.0.path.display(), "the watchdog runs, and cannot be fed: it will reset this machine");
-                        return;
-                    }
-                    thread::sleep(BUSY_PAUSE);
-                }
-            });
+            *watchdog.state() = State::Expiring;
+            if let Err(error) = watchdog.start_feeding() {
+                warn!(%error, "cannot feed the running watchdog; it will reset this machine");
+            }
         }
         watchdog
     }
@@ -96,65 +110,115 @@ impl Watchdog {
         self.0.right.store(right as u8, Relaxed);
     }
 
+    /// Arms the watchdog if one of these running groups needs it. A reload may have added the fence,
+    /// and the other nodes rely on it as soon as this node's heartbeats name the new configuration.
+    ///
+    /// # Errors
+    /// The device cannot be armed.
+    pub fn arm_for<'a>(&self, mut running: impl Iterator<Item = &'a GroupId>) -> io::Result<()> {
+        if running.any(|group| self.0.groups.contains(group)) && !self.is_armed() {
+            self.arm()?;
+        }
+        Ok(())
+    }
+
     /// Has it armed, and returns after how long it resets this machine.
     fn arm(&self) -> io::Result<Duration> {
-        let mut timer = self.timer();
-        if let Some(timer) = &*timer {
-            return Ok(timer.timeout);
+        let mut state = self.state();
+        match &*state {
+            State::Open(timer) => Ok(timer.timeout),
+            State::Expiring if self.may_feed() => self.open(&mut state),
+            State::Expiring => {
+                Err(io::Error::other("it is about to reset this machine, which has lost its lease or a group"))
+            }
+            State::Stopped => {
+                fs::write(&self.0.marker, "")?;
+                let timeout = self.open(&mut state).inspect_err(|_| drop(fs::remove_file(&self.0.marker)))?;
+                self.start_feeding().map(|()| timeout)
+            }
         }
-        let known = self.0.marker.exists();
-        fs::write(&self.0.marker, "")?;
-        let opened = Timer::open(&self.0.path, self.0.timeout).inspect_err(|_| {
-            if !known {
-                fs::remove_file(&self.0.marker).ok();
-            }
-        })?;
-        let timeout = opened.timeout;
+    }
+
+    fn open(&self, state: &mut State) -> io::Result<Duration> {
+        let timer = Timer::open(&self.0.path, self.0.timeout)?;
+        let timeout = timer.timeout;
         info!(device = %self.0.path.display(), ?timeout, "the watchdog is armed");
-        *timer = Some(opened);
-        drop(timer);
-        let fed = self.clone();
-        thread::Builder::new().name("watchdog".into()).spawn(move || {
-            if let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "the watchdog is fed without realtime priority");
-            }
-            while fed.feed() {
-                thread::sleep(timeout / MEALS);
-            }
-        })?;
+        *state = State::Open(timer);
         Ok(timeout)
     }
 
-    fn is_armed(&self) -> bool {
-        self.timer().is_some()
+    fn start_feeding(&self) -> io::Result<()> {
+        let watchdog = self.clone();
+        let feed = move || {
+            if let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
+                warn!(%error, "the watchdog is fed without realtime priority");
+            }
+            let mut failing = false;
+            while let Some((pause, fed)) = watchdog.feed() {
+                // The previous agent may still have the device open.
+                let error = fed.err().filter(|error| error.raw_os_error() != Some(libc::EBUSY));
+                if let Some(error) = error.as_ref().filter(|_| !failing) {
+                    warn!(%error, device = %watchdog.0.path.display(), "cannot feed the watchdog; it will reset this machine");
+                }
+                failing = error.is_some();
+                thread::sleep(pause);
+            }
+        };
+        thread::Builder::new().name("watchdog".into()).spawn(feed).map(drop)
     }
 
-    /// Feeds it if it may be; `false` once it is disarmed.
-    fn feed(&self) -> bool {
+    fn is_armed(&self) -> bool {
+        !matches!(*self.state(), State::Stopped)
+    }
+
+    fn may_feed(&self) -> bool {
         let right = self.0.right.load(Relaxed);
-        let may = right == StorageRight::Idle as u8 || (right == StorageRight::Owned as u8 && (self.0.holds_lease)());
-        let mut timer = self.timer();
-        let Some(timer) = &mut *timer else { return false };
-        if may && let Err(error) = timer.feed() {
-            warn!(%error, device = %self.0.path.display(), "the watchdog cannot be fed: it will reset this machine");
+        right == StorageRight::Idle as u8 || (right == StorageRight::Owned as u8 && (self.0.holds_lease)())
+    }
+
+    /// Feeds the timer if this node may. Returns the pause until the next call, or `None` once the timer is stopped.
+    ///
+    /// The kernel also feeds the timer when the device is opened or closed. So the device is open only
+    /// while this node may feed it, and an agent that is killed or restarted without a lease feeds nothing.
+    fn feed(&self) -> Option<(Duration, io::Result<()>)> {
+        let mut state = self.state();
+        let fed = match &mut *state {
+            State::Stopped => return None,
+            State::Open(timer) if self.may_feed() => timer.feed(),
+            State::Expiring if self.may_feed() => self.open(&mut state).map(drop),
+            State::Open(_) | State::Expiring => Ok(()),
+        };
+        // This check also covers a thread that was stalled between the first check and the keepalive.
+        match &*state {
+            State::Open(timer) if self.may_feed() => return Some((timer.timeout / MEALS, fed)),
+            State::Open(_) => {
+                *state = State::Expiring;
+                warn!("lease or group lost; the watchdog resets this machine unless its resources stop in time");
+            }
+            State::Expiring | State::Stopped => {}
         }
-        true
+        Some((REOPEN_PAUSE, fed))
     }
 
     /// The agent ends. Where nothing of such groups runs any more the watchdog is stopped, else it resets the machine.
     pub fn end(&self) {
+        let mut state = self.state();
         if self.0.right.load(Relaxed) != StorageRight::Idle as u8 {
             return;
         }
-        let Some(timer) = self.timer().take() else { return };
-        match timer.disarm() {
+        let timer = match std::mem::replace(&mut *state, State::Stopped) {
+            State::Stopped => return,
+            State::Open(timer) => Ok(timer),
+            State::Expiring => Timer::open(&self.0.path, self.0.timeout),
+        };
+        match timer.and_then(Timer::disarm) {
             Ok(()) => drop(fs::remove_file(&self.0.marker)),
             Err(error) => warn!(%error, device = %self.0.path.display(), "the watchdog cannot be stopped"),
         }
     }
 
-    fn timer(&self) -> std::sync::MutexGuard<'_, Option<Timer>> {
-        self.0.timer.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -166,13 +230,13 @@ fn bound(timeout: Duration) -> Duration {
 
 /// The fence of a group.
 pub(super) struct ByWatchdog {
-    /// The time of this node's own, as all nodes should have it.
-    timeout: Duration,
+    /// This node's watchdog, whose timeout all nodes should share.
+    own: Watchdog,
 }
 
 impl ByWatchdog {
     pub fn new(own: &Watchdog) -> Self {
-        Self { timeout: own.0.timeout }
+        Self { own: own.clone() }
     }
 }
 
@@ -183,15 +247,18 @@ impl Fence for ByWatchdog {
 
     fn limit(&self) -> Duration {
         // Another node may have a longer time.
-        4 * bound(self.timeout)
+        4 * bound(self.own.0.timeout)
     }
 
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
         Box::pin(async move {
             let claimed = target.claims.get(GUARD).and_then(|claim| claim.parse().ok()).map(Duration::from_millis);
-            let timeout = claimed.ok_or_else(|| FenceError::Failed {
+            // With this configuration a node starts nothing before its claim is committed, and the log refuses a late
+            // claim. If a reload has just added the fence to a running group, the watchdog was armed before the claim.
+            let unclaimed = || (self.own.0.same_configuration)(target.writer.node).then_some(self.own.0.timeout);
+            let timeout = claimed.or_else(unclaimed).ok_or_else(|| FenceError::Failed {
                 object: target.name.to_string(),
-                cause: "the log does not say that its watchdog was armed".to_owned(),
+                cause: "its watchdog is not known to be armed, and its configuration may not require one".to_owned(),
                 remedy: format!("if the machine is off, say `baton fence confirm {}`", target.name),
             })?;
             // Its lease had ended when the group was taken from it. Should it stop all by itself, this call is dropped.

@@ -1,0 +1,145 @@
+//! What a node of a pair can find out without the backplane: who answers on the client network,
+//! and whether the other node has power.
+
+use super::{PairCommand, PairSettings};
+use crate::{command::Command, ids::Nanos, step_output::Out};
+
+/// The number of consecutive failed probes after which a node no longer expects to prove its
+/// position. One is not enough: it may have run into the very fault that breaks the backplane.
+const FAILED_PROBES: u8 = 2;
+
+/// Whether this node is on the clients' side of the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientSide {
+    /// A probe target or the gateway responded.
+    Proven,
+    /// There are probe targets, and none responded.
+    Unreachable,
+    /// There are no probe targets, but frames arrive. They may come from a neighbour that is cut off too.
+    Traffic,
+    /// There are no probe targets, and nothing arrives.
+    Quiet,
+}
+
+/// The result of one probe of the client network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FrontProbe {
+    /// Whether another machine answers for a VIP. `None` if there was no VIP to probe.
+    pub vip_answered: Option<bool>,
+    /// Whether this node reaches the clients' side.
+    pub client_side: ClientSide,
+}
+
+/// A repeated query, of which at most one is in progress.
+#[derive(Debug, Default)]
+struct Query {
+    /// Identifies the query in progress. A reply with another number is outdated.
+    number: u64,
+    running: bool,
+    finished_at: Option<Nanos>,
+}
+
+impl Query {
+    fn repeat(&mut self, pause: Nanos, command: fn(u64) -> PairCommand, out: &mut Out<'_>) {
+        if self.running {
+            return;
+        }
+        let due = self.finished_at.map_or(0, |at| at.saturating_add(pause));
+        out.wake_at(due);
+        if out.now >= due {
+            (self.number, self.running) = (self.number + 1, true);
+            out.push(Command::Pair(command(self.number)));
+        }
+    }
+
+    fn finish(&mut self, now: Nanos, number: u64) -> bool {
+        let expected = self.running && number == self.number;
+        if expected {
+            (self.running, self.finished_at) = (false, Some(now));
+        }
+        expected
+    }
+
+    fn cancel(&mut self) {
+        (self.running, self.finished_at) = (false, None);
+    }
+}
+
+/// The latest observations, all made since contact with the other node was last lost or regained.
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    front_query: Query,
+    power_query: Query,
+    in_contact: bool,
+    /// The latest probe of the client network.
+    pub front: Option<FrontProbe>,
+    /// Whether the fence devices report the other node as off.
+    pub other_is_off: bool,
+    /// When another machine last answered for a VIP, as far as the probes show.
+    pub answered_at: Option<Nanos>,
+    /// How many more probes may fail before [`Self::expects_proof`] becomes false.
+    confidence: u8,
+}
+
+impl Observations {
+    /// Discards the observations when contact is lost or regained.
+    pub fn set_contact(&mut self, in_contact: bool) {
+        if std::mem::replace(&mut self.in_contact, in_contact) != in_contact {
+            self.discard();
+        }
+    }
+
+    /// Discards the observations and the queries in progress.
+    pub fn discard(&mut self) {
+        (self.front, self.other_is_off, self.answered_at) = (None, false, None);
+        self.front_query.cancel();
+        self.power_query.cancel();
+    }
+
+    /// Whether probes have worked while both nodes were healthy: a target responded, and so did the
+    /// owner's VIP. Only then does a silent VIP mean that the owner has failed. The value does not
+    /// change without contact, so both nodes use the same one.
+    pub const fn expects_proof(&self) -> bool {
+        self.confidence > 0
+    }
+
+    /// Probes the client network: continuously without contact, and rarely otherwise.
+    pub fn probe_front(&mut self, pair: PairSettings, out: &mut Out<'_>) {
+        let has_targets = |probe: FrontProbe| matches!(probe.client_side, ClientSide::Proven | ClientSide::Unreachable);
+        let pause = if !self.in_contact {
+            pair.early_ns / 8
+        } else if self.confidence == 0 && self.front.is_some_and(has_targets) {
+            pair.early_ns
+        } else {
+            pair.fence_ns / 2
+        };
+        self.front_query.repeat(pause, PairCommand::ProbeFront, out);
+    }
+
+    /// Queries the other node's power state.
+    pub fn query_power(&mut self, pair: PairSettings, out: &mut Out<'_>) {
+        self.power_query.repeat(pair.fence_ns / 4, PairCommand::QueryPower, out);
+    }
+
+    /// Records the result of a [`PairCommand::ProbeFront`].
+    pub fn front_probed(&mut self, now: Nanos, number: u64, probe: FrontProbe) {
+        if !self.front_query.finish(now, number) {
+            return;
+        }
+        self.front = Some(probe);
+        if probe.vip_answered == Some(true) {
+            self.answered_at = Some(now);
+        }
+        if self.in_contact {
+            let works = probe.client_side == ClientSide::Proven && probe.vip_answered == Some(true);
+            self.confidence = if works { FAILED_PROBES } else { self.confidence.saturating_sub(1) };
+        }
+    }
+
+    /// Records the result of a [`PairCommand::QueryPower`].
+    pub fn power_queried(&mut self, now: Nanos, number: u64, off: bool) {
+        if self.power_query.finish(now, number) {
+            self.other_is_off = off;
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Faults that last for a minute while a majority stays healthy, with two oracles:
+//!
+//! - **Liveness:** every group is served within [`OUTAGE_MAX_NS`] (a pair has its own bound).
+//! - **Honesty:** within two seconds, every healthy voter names the node that serves as the owner.
+//!
+//! The other runs check liveness only after all faults have ended.
+
+use baton_cluster::{
+    command::GateRole,
+    ids::{MILLISECOND, Nanos, Role},
+    message::Order,
+};
+
+use super::{
+    machine::{Item, Running},
+    world::{Event, World},
+};
+
+/// The longest outage in a cluster of three or five voters.
+pub const OUTAGE_MAX_NS: Nanos = 3_000 * MILLISECOND;
+const HONEST_WITHIN: Nanos = 2_000 * MILLISECOND;
+/// The interval between two checks, and the number of checks for which the faults last.
+const TICK: Nanos = 10 * MILLISECOND;
+const TICKS: u64 = 6_000;
+/// The failures begin at this tick, after the periodic stalls.
+const FAILURES_AT: u64 = 50;
+
+/// The state of a run with lasting faults.
+#[derive(Debug, Default)]
+pub struct Lasting {
+    tick: u64,
+    /// The machines that do not count as healthy.
+    failed: Vec<usize>,
+    /// The machine that stalls for one tick in every so many.
+    stalls: Option<(usize, u64)>,
+    /// For each group, when it was last served, and when all healthy voters last named its server.
+    fine_at: Vec<(Nanos, Nanos)>,
+}
+
+impl World {
+    /// Begins the faults, once the cluster is healthy. Returns false if there are none to begin.
+    pub fn begin_lasting(&mut self) -> bool {
+        let Some(lasting) = self.lasting.as_mut().filter(|lasting| lasting.tick == 0) else { return false };
+        lasting.fine_at = vec![(self.now, self.now); self.group_ids.len()];
+        // A TCP connection survives one-way loss only for a moment.
+        self.network.channel_both_ways = true;
+        let (random, count) = (&mut self.plan.random, self.machines.len());
+        // A stall of 20 ms or less is shorter than the lease, so the machine is still healthy.
+        lasting.stalls = random.per_mille(700).then(|| (random.index(count), random.range(4, 7)));
+        if random.per_mille(400) {
+            self.machines[random.index(count)].disk.latency = (MILLISECOND, self.timing.hold_ns() / 2);
+        }
+        self.queue.push(self.now, Event::Lasting);
+        true
+    }
+
+    /// One tick: continues the faults and checks the oracles.
+    pub fn lasting_tick(&mut self) {
+        let Some(mut lasting) = self.lasting.take() else { return };
+        lasting.tick += 1;
+        if let Some((at, period)) = lasting.stalls {
+            let stalled = lasting.tick % period < 2;
+            if std::mem::replace(&mut self.machines[at].stalled, stalled) && !stalled {
+                self.resume(at);
+            }
+        }
+        if lasting.tick == FAILURES_AT {
+            for _ in 0..((self.machines.len() - 1) / 2).max(1) {
+                self.fail_for_long(&mut lasting);
+            }
+        }
+        if lasting.tick > FAILURES_AT && self.plan.random.below(400) == 0 {
+            self.operate(&lasting);
+        }
+        self.check_oracles(&mut lasting);
+        let over = lasting.tick >= TICKS;
+        self.lasting = Some(lasting);
+        if over {
+            (self.plan.until, self.served_since, self.well_since) = (self.now, None, None);
+            self.calm_down();
+        } else {
+            self.queue.push(self.now + TICK, Event::Lasting);
+        }
+    }
+
+    /// The positions of the healthy machines that may own groups.
+    fn healthy_nodes(&self, lasting: &Lasting) -> Vec<usize> {
+        let nodes = self.voters.iter().filter(|(_, role)| *role == Role::Node).map(|(id, _)| Self::position(*id));
+        nodes.filter(|at| !lasting.failed.contains(at)).collect()
+    }
+
+    fn fail_for_long(&mut self, lasting: &mut Lasting) {
+        let at = self.target();
+        if lasting.failed.contains(&at) || self.healthy_nodes(lasting) == [at] {
+            return;
+        }
+        lasting.failed.push(at);
+        self.checker.statistics.faults += 1;
+        let lasts = (TICKS - FAILURES_AT) * TICK;
+        match self.plan.random.below(7) {
+            0 => self.strike_machine(at, lasts),
+            1 => self.strike_agent(at, lasts),
+            2 => self.pause(at, lasts),
+            3 => self.wedge(at, lasts),
+            kind => self.cut(self.around(at, kind != 4, kind != 5), lasts),
+        }
+    }
+
+    fn operate(&mut self, lasting: &Lasting) {
+        let nodes = self.healthy_nodes(lasting);
+        let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
+        let node = self.machines[at].id;
+        match self.plan.random.below(3) {
+            // The agent refuses a reload during a reload.
+            0 if self.machines[at].agent.as_ref().is_some_and(|agent| agent.restarting) => {}
+            0 => self.queue.push(self.now, Event::Tell(at, Box::new(Item::Restart))),
+            1 => self.order(Order::Move { group: self.group_ids[slot].clone(), to: node, force: false }),
+            // The first healthy node stays eligible.
+            _ => {
+                let on = at != nodes[0] && self.plan.random.per_mille(500);
+                self.order(Order::Standby { node, on });
+            }
+        }
+    }
+
+    fn check_oracles(&mut self, lasting: &mut Lasting) {
+        let bound = OUTAGE_MAX_NS + self.pair.as_ref().map_or(0, |pair| pair.longest_wait());
+        for (slot, (served_at, honest_at)) in lasting.fine_at.iter_mut().enumerate() {
+            let id = &self.group_ids[slot];
+            let serves = |at: &usize| {
+                let started = matches!(self.running(*at, slot), Some(Running::Started(_)));
+                // The services of a node go on while its agent is replaced.
+                let runs = started || self.machines[*at].agent.is_none();
+                runs && matches!(self.machines[*at].role(slot, self.now), GateRole::Owner { .. })
+            };
+            let server = (0..self.machines.len()).find(serves).map(|at| self.machines[at].id);
+            let healthy = self.machines.iter().enumerate().filter(|(at, _)| !lasting.failed.contains(at));
+            let mut cores = healthy.filter_map(|(_, machine)| machine.agent.as_ref()).map(|agent| &agent.core);
+            let witness = cores.clone().next();
+            if server.is_some() {
+                *served_at = self.now;
+            }
+            if server.is_none() || cores.all(|core| core.state().groups.get(id).and_then(|group| group.owner) == server)
+            {
+                *honest_at = self.now;
+            }
+            if self.now - *served_at > bound {
+                let why = witness.and_then(|core| core.explain(id));
+                self.checker.stuck(self.now, format!("{id} is not served although a majority is healthy: {why:?}"));
+            } else if self.now - *honest_at > HONEST_WITHIN {
+                self.checker.stuck(self.now, format!("a healthy voter does not name {server:?} as the owner of {id}"));
+            }
+        }
+    }
+}
