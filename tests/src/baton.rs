@@ -162,6 +162,13 @@ impl Baton {
         self
     }
 
+    /// Uses the lab's fence agent with these `[[fence_device]]` sections. `{lab}` is replaced by the lab's directory.
+    #[must_use]
+    pub fn with_power_switch_as(mut self, devices: &str) -> Self {
+        self.devices = Some(devices.to_owned());
+        self.with_power_switch()
+    }
+
     /// The same with fence devices of one's own: sections `[[fence_device]]`.
     #[must_use]
     pub fn two_nodes_with(mut self, devices: String) -> Self {
@@ -311,7 +318,7 @@ impl Baton {
             let made = Command::new(Self::program()?).arg("keygen").arg(&key).output().context("cannot run `baton`")?;
             ensure!(made.status.success(), "`baton keygen` failed: {}", String::from_utf8_lossy(&made.stderr));
         }
-        if self.power_switch && self.devices.is_none() {
+        if self.power_switch {
             self.programs.push((power::AGENT.to_owned(), power::agent(lab)));
         }
         for (name, text) in &self.programs {

@@ -1,7 +1,7 @@
 //! Who may use a lab now: timing and two CPUs leave little room for others.
 //!
-//! A test by itself, the demo and the benches have the machine alone. `cargo xtask test` runs labs side by side and gives each a place, by
-//! `BATON_LAB_PLACE`: these share the machine with one another, and with nobody else.
+//! The demo, the benchmarks and a test under `cargo test` have the machine to themselves. Tests under
+//! cargo-nextest share it, because nextest limits how many run concurrently (`.config/nextest.toml`).
 
 use std::{
     fs::{File, TryLockError},
@@ -11,26 +11,22 @@ use std::{
 
 use anyhow::{Context, Result};
 
-const PLACE: &str = "BATON_LAB_PLACE";
-
 /// Held while a lab is in use; given back when dropped, or by the kernel when the process dies.
 #[derive(Debug)]
 pub struct Exclusive {
-    _files: Vec<File>,
+    _file: File,
 }
 
 impl Exclusive {
-    /// Waits until no other process and no other test of this one uses the machine, or its place on it.
+    /// Waits until no other process or test uses the machine in a conflicting way.
     pub fn take() -> Result<Self> {
         let machine = open("baton-lab.lock")?;
-        let Ok(place) = std::env::var(PLACE) else {
+        if std::env::var_os("NEXTEST").is_some() {
+            wait_for(&machine, File::try_lock_shared, File::lock_shared)?;
+        } else {
             wait_for(&machine, File::try_lock, File::lock)?;
-            return Ok(Self { _files: vec![machine] });
-        };
-        wait_for(&machine, File::try_lock_shared, File::lock_shared)?;
-        let own = open(&format!("baton-lab-{place}.lock"))?;
-        wait_for(&own, File::try_lock, File::lock)?;
-        Ok(Self { _files: vec![own, machine] })
+        }
+        Ok(Self { _file: machine })
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) fn agent(lab: &Lab) -> String {
     let home = lab.home().path().display();
     format!(
         r#"#!/bin/sh
+[ "$2" != metadata ] || action=metadata
 while IFS='=' read -r name value; do
     case "$name" in action) action=$value ;; plug) plug=$value ;; esac
 done
@@ -24,7 +25,12 @@ machine={home}/$plug
 if [ -e {home}/broken ]; then echo "the device does not answer" >&2; exit 1; fi
 case "$action" in
 off)
-    echo "$plug" >>{home}/fences
+    [ -n "$DELAYED" ] || echo "$plug" >>{home}/fences
+    if [ -e {home}/delay ] && [ -z "$DELAYED" ]; then
+        # A real device has no connection to the process that made the request.
+        printf 'action=off\nplug=%s\n' "$plug" | DELAYED=1 setsid -w sh -c 'sleep "$(cat {home}/delay)"; exec "$0"' "$0"
+        exit
+    fi
     nsenter --net={home}/$plug.net ip address flush dev front0 to {VIP4}/32
     nsenter --net={home}/$plug.net ip address flush dev front0 to {VIP6}/128
     # Whatever has a file of the machine on its command line: the agent, and its HAProxy.
@@ -36,7 +42,7 @@ off)
     # The gates in the kernel outlive the agent by a lease. A machine without power does not.
     sleep 0.1
     touch "$machine/off" ;;
-on) rm -f "$machine/off" ;;
+on) [ ! -e {home}/cannot-power-on ] && rm -f "$machine/off" ;;
 metadata) echo '<resource-agent name="fence_lab"><parameters/><actions><action name="off"/><action name="status"/></actions></resource-agent>' ;;
 *) if [ -e "$machine/off" ]; then echo "Status: OFF"; exit 2; fi; echo "Status: ON" ;;
 esac
@@ -66,6 +72,25 @@ pub fn cuts(lab: &Lab) -> Result<Vec<String>> {
 /// Whether a machine has power.
 pub fn is_on(lab: &Lab, machine: &Machine) -> bool {
     !Baton::folder(lab, machine).join("off").exists()
+}
+
+/// Records a power failure of a machine whose agent the caller has killed.
+///
+/// # Errors
+/// The lab's directory is not writable.
+pub fn lose(lab: &Lab, machine: &Machine) -> Result<()> {
+    let dir = Baton::folder(lab, machine);
+    // Only a node of a pair has this file.
+    fs::remove_file(dir.join("run/may-fence")).ok();
+    Ok(fs::write(dir.join("off"), "")?)
+}
+
+/// Makes the device cut the power only after a delay, even if the requesting node has died by then.
+///
+/// # Errors
+/// The lab's directory is not writable.
+pub fn set_delay(lab: &Lab, delay: std::time::Duration) -> Result<()> {
+    Ok(fs::write(lab.home().path().join("delay"), delay.as_secs_f64().to_string())?)
 }
 
 /// Gives a machine its power back, before its agent starts.

@@ -11,6 +11,7 @@ use crate::{
     overlap::{self, Tenure},
     probe::Probe,
     responder::Responder,
+    safety::{self, Claimants},
     stall::StallMeter,
     system::System,
     topology::{Lab, Spec, VIP4},
@@ -41,6 +42,8 @@ pub struct Scene {
     _responders: Vec<Responder>,
     /// The networks and machines.
     pub lab: Lab,
+    /// Who may answer for a VIP at the same time. The teardown checks this, however the test ends.
+    pub claimants: Claimants,
     began: Nanos,
 }
 
@@ -83,7 +86,18 @@ impl Scene {
         let wire = WireObserver::start(&lab, &Lab::vips())?;
         system.start(&lab)?;
         let probe = Probe::start(&lab.client()?.ns, IpAddr::V4(VIP4), probe_interval_ns)?;
-        Ok(Self { system, probe, probe6: None, wire, addresses, stall, _responders: responders, lab, began })
+        Ok(Self {
+            system,
+            probe,
+            probe6: None,
+            wire,
+            addresses,
+            stall,
+            _responders: responders,
+            lab,
+            claimants: Claimants::One,
+            began,
+        })
     }
 
     /// Waits until one node alone serves, and the system says that it is ready for a fault. Returns that node.
@@ -134,6 +148,11 @@ impl Scene {
         Ok(found)
     }
 
+    /// Checks the safety invariants now. Only a run that discards old observations needs to call this.
+    pub fn check_safety(&mut self) -> Result<()> {
+        safety::one_owner(self.system.as_mut(), &self.lab, &self.wire, self.claimants, self.began)
+    }
+
     /// When the observers began.
     pub fn began(&self) -> Nanos {
         self.began
@@ -142,8 +161,6 @@ impl Scene {
 
 impl Drop for Scene {
     fn drop(&mut self) {
-        if let Err(error) = self.system.stop() {
-            eprintln!("baton-lab: {error:#}");
-        }
+        safety::teardown(self.system.as_mut(), &self.lab, &self.wire, self.claimants, self.began);
     }
 }

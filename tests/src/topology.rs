@@ -197,6 +197,12 @@ impl Lab {
         self.nodes.iter().position(|n| n.name == name)
     }
 
+    /// Makes the observer the nodes' default gateway, which a pair probes before it fences early.
+    pub fn add_gateway(&self) -> Result<()> {
+        let (gateway, _) = self.observer.front.context("the observer is on the front")?;
+        self.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route add default via {gateway}")))
+    }
+
     /// The VIPs that every lab reserves.
     pub fn vips() -> [IpAddr; 2] {
         [IpAddr::V4(VIP4), IpAddr::V6(VIP6)]

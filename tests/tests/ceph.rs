@@ -80,8 +80,8 @@ fn a_client_that_hangs_is_shut_out_before_its_lock_is_free() -> Result<()> {
         name: "a".into(),
         claims: [("disk".to_owned(), format!("{IMAGE} {address}"))].into(),
     };
-    let switch = PowerSwitch::new(&config, Arc::new(|_| true));
-    let watchdog = Watchdog::new(&config, || false);
+    let switch = PowerSwitch::new(&config, Arc::new(|_| true), Arc::new(|_| None));
+    let watchdog = Watchdog::new(&config, || false, |_| true);
     let fence = |target: &Target| {
         let (group, target, switch, watchdog) = (group.clone(), target.clone(), switch.clone(), watchdog.clone());
         let done = node.ns.run(move || {

@@ -183,12 +183,16 @@ fn a_node_that_is_heard_gets_the_time_that_its_resources_may_take_to_stop() -> R
         claims: BTreeMap::new(),
     };
     let is_silent = Arc::new(AtomicBool::new(false));
-    let switch = PowerSwitch::new(&config, {
-        let is_silent = Arc::clone(&is_silent);
-        Arc::new(move |_| is_silent.load(SeqCst))
-    });
+    let switch = PowerSwitch::new(
+        &config,
+        {
+            let is_silent = Arc::clone(&is_silent);
+            Arc::new(move |_| is_silent.load(SeqCst))
+        },
+        Arc::new(|_| None),
+    );
     let due = switch.due.clone();
-    let watchdog = Watchdog::new(&config, || false);
+    let watchdog = Watchdog::new(&config, || false, |_| true);
     let group = config.shared.groups[&target.group].clone();
     let fence = site.lab.nodes[1].ns.run(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -222,5 +226,48 @@ fn a_controller_that_speaks_redfish_switches_its_machine() -> Result<()> {
     fs::write(&password, "wr0ng-one\n")?;
     let error = site.off(&devices)?.unwrap_err().to_string();
     ensure!(controller.has_power()? && error.contains("fence_redfish") && !error.contains("wr0ng-one"), "{error}");
+    Ok(())
+}
+
+/// A configuration whose group is fenced by a watchdog. The device is a regular file, so that every
+/// attempt to use it leaves a trace.
+fn with_watchdog(site: &Site) -> Result<Config> {
+    let group = "[[group]]\nname = \"g\"\nfence = [\"watchdog\"]\n[[group.resource]]\nname = \"r\"\n\
+        kind = \"script\"\ncommand = \"/bin/true\"";
+    let mut config = site.with(group)?;
+    config.this.run_dir = site.lab.home().path().to_owned();
+    (config.this.watchdog, config.this.watchdog_timeout_ns) = (config.this.run_dir.join("watchdog"), 100_000_000);
+    fs::write(&config.this.watchdog, "")?;
+    Ok(config)
+}
+
+#[test]
+fn a_restarted_agent_opens_a_running_watchdog_only_with_a_lease() -> Result<()> {
+    let site = Site::new("watchdog-restart", 0)?;
+    let config = with_watchdog(&site)?;
+    fs::write(config.this.run_dir.join("watchdog-armed"), "")?;
+    let leased = Arc::new(AtomicBool::new(false));
+    let holds_lease = Arc::clone(&leased);
+    let _watchdog = Watchdog::new(&config, move || holds_lease.load(SeqCst), |_| true);
+    let opened = || Ok(!fs::read(&config.this.watchdog)?.is_empty());
+    std::thread::sleep(Duration::from_millis(500));
+    baton_lab::ensure_safe!(!opened()?, "opening the device feeds the watchdog");
+    leased.store(true, SeqCst);
+    baton_lab::wait::until(Duration::from_secs(30), "the device to be opened", opened)
+}
+
+#[test]
+fn an_owner_that_died_before_its_watchdog_claim_is_fenced_if_it_had_the_same_configuration() -> Result<()> {
+    let site = Site::new("watchdog-claim", 0)?;
+    let config = with_watchdog(&site)?;
+    let (group, writer) = (GroupId::new("g"), Writer { node: LB1, epoch: 1 });
+    let target = Target { group: group.clone(), epoch: 2, writer, name: "lb1".into(), claims: BTreeMap::new() };
+    let switch = PowerSwitch::new(&config, Arc::new(|_| true), Arc::new(|_| None));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    for same in [true, false] {
+        let watchdog = Watchdog::new(&config, || false, move |_| same);
+        let mut fences = fencing::build(&config.shared.groups[&group], Vec::new(), &switch, &watchdog);
+        ensure!(runtime.block_on(fence_all(&mut fences, &target)).is_ok() == same);
+    }
     Ok(())
 }

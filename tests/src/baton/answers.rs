@@ -52,12 +52,16 @@ pub(crate) fn agreed(statuses: &[Value], members: usize) -> bool {
     let Some(owner) = statuses.first().and_then(|s| group(s)["owner"].as_str()) else {
         return false;
     };
+    // In a pair whose nodes both own groups, the leader has to be an owner.
+    let spread = |s: &Value| {
+        s["pair"].is_object() && s["groups"].as_array().is_some_and(|all| all.iter().any(|g| g["owner"] != owner))
+    };
     let agreed = statuses.iter().all(|s| {
         let voters = s["voters"].as_array();
         group(s)["owner"] == owner
             && s["quorum"] == true
             && s["leader"].is_string()
-            && s["leader"] != owner
+            && (s["leader"] != owner || spread(s))
             && (s["role"] != "node" || s["lease"]["held"] == true)
             && voters.is_some_and(|v| v.iter().all(|v| v["life"] == "alive"))
             && group(s)["moving_to"].is_null()

@@ -68,7 +68,8 @@ impl Baton {
             text.push_str(&Self::section(lab, voter));
         }
         if self.power_switch {
-            text.push_str(&self.devices.clone().unwrap_or_else(|| power::devices(lab)));
+            let devices = self.devices.clone().unwrap_or_else(|| power::devices(lab));
+            text.push_str(&devices.replace("{lab}", &lab.home().path().display().to_string()));
         }
         write!(text, "\n[[group]]\nname = \"{GROUP}\"\n{}\n", self.placement).unwrap_or_default();
         if let Some(seconds) = self.drain_seconds {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
@@ -83,7 +83,7 @@ fn main() -> Result<()> {
     }
     moved.nothing_lost().context("a planned move lost something")?;
     let overlap = steps.iter().find(|s| s.outcome.overlap.ns() > 0);
-    ensure!(overlap.is_none(), "two nodes served at once during `{}`", overlap.map_or("", |s| s.title));
+    baton_lab::ensure_safe!(overlap.is_none(), "two nodes served at once during `{}`", overlap.map_or("", |s| s.title));
     Ok(())
 }
 
@@ -141,7 +141,6 @@ fn planned_moves(progress: &Progress) -> Result<Report> {
         owner = to;
     }
     let report = load.finish(from)?;
-    stage.one_owner_at_a_time()?;
     progress.end("planned moves under load: done");
     Ok(report)
 }

@@ -92,13 +92,14 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
             return Ok(run);
         }
     };
+    let oracles = crate::oracle::Oracles::start(&scene.lab)?;
     let mut most = first;
     let mut checked = scene.began();
     for step in Schedule::new(plan.seed).skip(plan.from.saturating_sub(1)).take(plan.steps) {
         if began.elapsed() >= plan.time {
             break;
         }
-        let outcome = step::run(&mut scene, &step, &mut checked);
+        let outcome = step::run(&mut scene, &oracles, &step, &mut checked);
         let held = outcome.and_then(|outcome| Ok((outcome, Footprint::of(&mut scene)?)));
         let judged = held.and_then(|(outcome, held)| {
             most = most.or(held);
@@ -116,6 +117,7 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
         }
     }
     run.footprints = Some((first, most));
+    drop(oracles);
     if let Err(error) = leaks::none_after(scene) {
         run.failure = Some(Failure { step: None, error: told(&error), logs: String::new() });
     }

@@ -49,7 +49,7 @@ pub struct Outcome {
 }
 
 /// Runs a step. `checked` is until when the owners have been looked at.
-pub fn run(scene: &mut Scene, step: &Step, checked: &mut Nanos) -> Result<Outcome> {
+pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, checked: &mut Nanos) -> Result<Outcome> {
     let expected = step.case.expected;
     let calm = clock::now();
     thread::sleep(step.calm);
@@ -92,7 +92,12 @@ pub fn run(scene: &mut Scene, step: &Step, checked: &mut Nanos) -> Result<Outcom
     let stall_ns = scene.stall.worst(calm, now);
 
     let overlap = scene.overlap(*checked, now)?;
-    ensure!(overlap.ns() == 0 && overlap.conflicts.is_empty(), "two nodes served at once: {overlap:?}");
+    scene.check_safety()?;
+    oracles.check_honesty(calm)?;
+    // Without a majority the client has to wait for the repair.
+    let (served_from, bound) = if expected == Expected::Stops { (repair, AFTER_REPAIR) } else { (start, AFTER_FAULT) };
+    oracles.check_liveness(served_from, bound)?;
+    oracles.forget(start);
     // What was seen before the fault is of no more use, and a long run would fill the memory with it.
     scene.wire.forget(start);
     scene.stall.forget(calm - BLAMED_NS);

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_kernel::GateCounters;
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     gates,
     netns::NetNs,
-    overlap,
+    safety::{self, Claimants},
     stall::StallMeter,
     system::System,
     topology::{Lab, Spec, VIP4, VIP6},
@@ -137,28 +137,11 @@ impl Stage {
         }
         Ok(text)
     }
-
-    /// An error if two nodes answered for a VIP, or opened flows of one, at the same instant since the stage was made.
-    pub fn one_owner_at_a_time(&mut self) -> Result<()> {
-        let now = clock::now();
-        for vip in Lab::vips() {
-            let answers = self.wire.tenures(vip, self.began, now);
-            let conflicts = overlap::conflicts(&answers);
-            ensure!(conflicts.is_empty(), "two nodes answered for {vip} at once: {conflicts:?}");
-        }
-        if let Some(tenures) = self.system.tenures(&self.lab)? {
-            let conflicts = overlap::conflicts(&overlap::within(&tenures, self.began, now));
-            ensure!(conflicts.is_empty(), "two gates were open at once: {conflicts:?}");
-        }
-        Ok(())
-    }
 }
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        if let Err(error) = self.system.stop() {
-            eprintln!("baton-lab: {error:#}");
-        }
+        safety::teardown(self.system.as_mut(), &self.lab, &self.wire, Claimants::One, self.began);
     }
 }
 

@@ -85,6 +85,8 @@ pub struct Report {
     pub refused: u64,
     /// Flows that were answered by a node that had not seen the flow's earlier questions.
     pub strayed: u64,
+    /// The longest wait for an answer.
+    pub slowest: Duration,
     /// Answers by node.
     pub by: BTreeMap<u8, u64>,
 }
@@ -205,9 +207,8 @@ impl Flow {
             }
             let word = |at: usize| answer[at..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
             let (flow, question, node, count) = (word(0), word(8), answer[QUESTION], word(QUESTION + 1));
-            if flow != self.number || self.waiting.remove(&question).is_none() {
-                continue;
-            }
+            let Some(asked) = (flow == self.number).then(|| self.waiting.remove(&question)).flatten() else { continue };
+            report.slowest = report.slowest.max(asked.elapsed());
             *report.by.entry(node).or_default() += 1;
             if self.known.is_some_and(|(by, seen)| by != node || count < seen) {
                 report.strayed += 1;

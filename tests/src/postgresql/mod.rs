@@ -57,7 +57,12 @@ impl Clients {
         let rows = self.sql("SELECT n FROM ledger")?;
         let rows = rows.lines().map(str::parse).collect::<Result<BTreeSet<u64>, _>>()?;
         let lost: Vec<_> = expected.difference(&rows).collect();
-        ensure!(lost.is_empty(), "{} of {} acknowledged transactions are lost: {lost:?}", lost.len(), expected.len());
+        crate::ensure_safe!(
+            lost.is_empty(),
+            "{} of {} acknowledged transactions are lost: {lost:?}",
+            lost.len(),
+            expected.len()
+        );
         Ok(expected.len())
     }
 

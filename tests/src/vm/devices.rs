@@ -41,8 +41,7 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
         .and_then(|()| fronts_change(&mut scene))
         .and_then(|()| backplanes_are_made_anew(&mut scene));
     done.with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
-    let overlap = scene.overlap(scene.began(), clock::now())?;
-    ensure!(overlap.ns() == 0 && overlap.conflicts.is_empty(), "two nodes served at once: {overlap:?}");
+    scene.check_safety()?;
     Ok(())
 }
 

@@ -3,7 +3,6 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use baton_host::clock;
 
 use super::{
     cluster::{self, Cluster},
@@ -37,8 +36,7 @@ pub fn run(kernel: &Kernel, guest: &Path, faults: &[Fault]) -> Result<()> {
         let gap = outcome.gap_ns / 1_000_000;
         println!("  {}: served by another node, the client's gap was {gap} ms under emulation", said(*fault));
     }
-    let overlap = scene.overlap(scene.began(), clock::now())?;
-    ensure!(overlap.ns() == 0 && overlap.conflicts.is_empty(), "two nodes served at once: {overlap:?}");
+    scene.check_safety()?;
     Ok(())
 }
 

@@ -80,7 +80,7 @@ impl Store {
     fn verify(&mut self, owner: usize) -> Result<()> {
         let expected: String = (1..=self.written).map(|number| format!("{number}\n")).collect();
         let found = self.on.guest(owner)?.shell("cat $(ls -d /srv/[0-9]* | sort -t/ -k3 -n)")?;
-        ensure!(found == expected, "what was written is not there: {found:?} instead of {expected:?}");
+        crate::ensure_safe!(found == expected, "what was written is not there: {found:?} instead of {expected:?}");
         Ok(())
     }
 }
@@ -135,7 +135,7 @@ fn stands_still(store: &mut Store) -> Result<()> {
     ensure!(!refused.is_empty(), "no late write was refused");
     store.on.steady()?;
     let after = store.on.guest(heir)?.shell(&format!("echo 3 >/proc/sys/vm/drop_caches; {SUMS}"))?;
-    ensure!(before == after, "the late writes changed the data:\n{before}\n{after}");
+    crate::ensure_safe!(before == after, "the late writes changed the data:\n{before}\n{after}");
     println!("  the owner's machine stands still, then goes on: shut out, taken over, its late writes refused");
     println!("{}", indented(&last_failover(&mut store.on.scene, heir)?));
     Ok(())

@@ -129,7 +129,7 @@ fn the_example_of_many_containers_works() -> Result<()> {
         let log = hosts.log(name);
         let killed = usize::from(before.iter().any(|(n, _)| n == name) && log.first() == log.get(1));
         let twice = log[killed..].windows(2).any(|pair| pair[0] == pair[1]);
-        ensure!(!twice, "{name} ran twice at once: {log:?}");
+        baton_lab::ensure_safe!(!twice, "{name} ran twice at once: {log:?}");
     }
     hosts.command(1, &["online", &node])?;
 

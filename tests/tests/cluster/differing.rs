@@ -10,7 +10,7 @@ use baton_lab::{
 };
 use serde_json::Value;
 
-use super::{LIMIT, no_overlap, scene, serves, usual};
+use super::{LIMIT, scene, serves, usual};
 
 const SAME: &str = "[[group]]\n";
 const OTHER: &str = "[[group]]\nstickiness = 77\n";
@@ -51,5 +51,5 @@ fn a_node_with_another_configuration_keeps_its_group_and_is_given_none() -> Resu
     ensure!(scene.steady(LIMIT)? == 1 - owner);
     Baton::command(&scene.lab, &other, &["move", GROUP, &node.name])?;
     ensure!(scene.steady(LIMIT)? == owner);
-    no_overlap(&mut scene)
+    Ok(())
 }

@@ -14,7 +14,7 @@ use baton_lab::{
 };
 use serde_json::Value;
 
-use super::{LIMIT, MILLISECOND, STAYS, no_overlap, on_record, scene, serves, usual};
+use super::{LIMIT, MILLISECOND, STAYS, on_record, scene, serves, usual};
 
 /// Writes the node's name into `data` again and again, until it is stopped or the folder is gone.
 const WRITER: &str = r#"#!/bin/sh
@@ -87,7 +87,7 @@ fn the_next_owner_waits_until_the_one_before_it_has_stopped() -> Result<()> {
     scene.system.start(lab)?;
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "it to write", || Ok(turns(&scene)?.len() > 1))?;
-    ensure!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
+    baton_lab::ensure_safe!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
     on_record(&scene, 1 - owner, &["waits for a fence", "fenced"])?;
 
     // In a planned move the owner stops first, and nobody is waited for.
@@ -95,7 +95,7 @@ fn the_next_owner_waits_until_the_one_before_it_has_stopped() -> Result<()> {
     serves(&scene, owner)?;
     wait::until(LIMIT, "it to write", || Ok(turns(&scene)?.len() > 2))?;
     ensure!(turns(&scene)?.len() == 3 && group(&scene, owner)?["fence"].is_null(), "{:?}", turns(&scene)?);
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn an_operators_word_is_a_fence() -> Result<()> {
     wait::until(LIMIT, "it to write", || Ok(turns(&scene)?.len() > 1))?;
     let written: BTreeSet<String> = turns(&scene)?.into_iter().collect();
     ensure!(written.len() == 2 && turns(&scene)?.len() == 2, "{:?}", turns(&scene)?);
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 /// What a machine without power does: all that runs in its network ends.
@@ -152,16 +152,16 @@ fn switchable(name: &str, stop_timeout: &str) -> Result<(Scene, usize, Vec<Bmc>)
 #[test]
 fn a_node_that_cannot_stop_its_storage_is_switched_off() -> Result<()> {
     let _one = Exclusive::take()?;
-    let (mut scene, owner, bmcs) = switchable("fence-stuck", "2s")?;
+    let (scene, owner, bmcs) = switchable("fence-stuck", "2s")?;
     let names: Vec<String> = [owner, 1 - owner].map(|node| scene.lab.nodes[node].name.clone()).into();
     fs::write(scene.lab.home().path().join("hangs"), "")?;
     Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["move", "--no-wait", GROUP, &names[1]])?;
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "the other to write", || Ok(turns(&scene)?.len() > 1))?;
-    ensure!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
+    baton_lab::ensure_safe!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
     on_record(&scene, 1 - owner, &["waits for a fence", "fenced"])?;
     ensure!(bmcs[1 - owner].has_power()?, "the next owner was switched off");
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -173,12 +173,12 @@ fn a_dead_node_is_switched_off_before_the_next_owner_starts() -> Result<()> {
     scene.system.kill(owner)?;
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "the other to write", || Ok(turns(&scene)?.len() > 1))?;
-    ensure!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
+    baton_lab::ensure_safe!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
     on_record(&scene, 1 - owner, &["waits for a fence", "fenced"])?;
     let history = Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["fence", "history"])?;
     ensure!(history.contains("waits for a fence"), "{history}");
     println!("{history}");
     wait::until(LIMIT, "the node to have power again", || bmcs[owner].has_power())?;
     ensure!(bmcs[1 - owner].has_power()?, "the next owner was switched off");
-    no_overlap(&mut scene)
+    Ok(())
 }

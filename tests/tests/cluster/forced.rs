@@ -11,7 +11,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, no_overlap, scene, usual};
+use super::{LIMIT, MILLISECOND, SERVED, scene, usual};
 
 /// Far longer than the test.
 const LEASE_NS: u64 = 600_000 * MILLISECOND;
@@ -22,8 +22,9 @@ fn two_gates_that_are_forced_open_are_seen_by_the_gates_and_on_the_wire() -> Res
     let mut scene = scene("two-gates", usual())?;
     let owner = scene.steady(LIMIT)?;
     let standby = 1 - owner;
-    no_overlap(&mut scene)?;
 
+    scene.check_safety()?;
+    scene.claimants = baton_lab::safety::Claimants::Any;
     // Agents that stand still change nothing any more; without beats the lease of the owner runs out.
     scene.system.pause(standby)?;
     scene.system.pause(owner)?;

@@ -11,7 +11,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, SERVED, no_overlap, scene, serves};
+use super::{LIMIT, SERVED, scene, serves};
 
 const QUICK_START: &str = include_str!("../../../docs/quick-start.md");
 
@@ -35,7 +35,7 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
     }
     ensure!(keys.windows(2).all(|pair| pair[0] == pair[1]), "the keys differ");
     follow_quick_start(&mut scene)?;
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 /// Types the page's commands that follow the start, and looks for what the page shows of their output.

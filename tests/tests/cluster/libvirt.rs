@@ -15,7 +15,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, no_overlap, usual};
+use super::{LIMIT, MILLISECOND, usual};
 
 const MAKE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/guests");
 const GUEST: &str = "guest1";
@@ -157,7 +157,7 @@ fn a_guest_moves_as_it_runs() -> Result<()> {
     hosts.said(&["start 1"])?;
     hosts.order(&["group", "stop", GROUP])?;
     hosts.said(&["start 1", "halt"])?;
-    no_overlap(&mut hosts.scene)
+    Ok(())
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn a_guest_runs_on_one_node_through_deaths_and_moves() -> Result<()> {
     })?;
     hosts.said(&["start 1", "start 2", "halt", "start 3", "halt", "start 4", "start 5"])?;
     ensure!(hosts.qemu(owner)?.is_some());
-    no_overlap(&mut hosts.scene)
+    Ok(())
 }
 
 #[test]
@@ -245,5 +245,5 @@ fn a_guest_is_off_the_network_while_its_node_has_no_lease() -> Result<()> {
         let device = device().unwrap_or_default();
         Ok(device.contains(",UP") && !device.contains("baton: no lease"))
     })?;
-    no_overlap(&mut hosts.scene)
+    Ok(())
 }

@@ -15,17 +15,22 @@ mod firewall;
 mod forced;
 mod fronts;
 mod idle;
+mod interfaces;
 mod joined;
 mod keys;
 mod libvirt;
+mod liveness;
+mod many_groups;
 mod networks;
 mod notified;
 mod outlook;
 mod owners;
 mod packages;
 mod pair;
+mod pair_fencing;
 mod placement;
 mod regrouped;
+mod reloads;
 mod repeats;
 mod restart;
 mod roles;
@@ -86,7 +91,6 @@ fn fail_over(scene: &mut Scene, fault: Fault) -> Result<Outcome> {
     let outcome = trial::run(scene, fault, Watch { steady_limit: LIMIT, ..Watch::default() })?;
     let after = outcome.after.with_context(|| format!("nobody served after `{}`: {outcome:?}", fault.name()))?;
     ensure!(after != outcome.before, "the owner did not change: {outcome:?}");
-    no_overlap(scene)?;
     Ok(outcome)
 }
 
@@ -128,15 +132,9 @@ fn on_record(scene: &Scene, node: usize, words: &[&str]) -> Result<()> {
 /// Waits until an agent warns of this.
 fn warned(scene: &Scene, machine: &Machine, words: &str) -> Result<()> {
     wait::until(LIMIT, &format!("`{words}` in the status of {}", machine.name), || {
-        let status = Baton::status(&scene.lab, machine)?;
+        // An agent that is still looking for the other voters does not respond.
+        let status = Baton::status(&scene.lab, machine).ok().flatten();
         let warnings = status.as_ref().and_then(|s| s["warnings"].as_array());
         Ok(warnings.is_some_and(|all| all.iter().filter_map(Value::as_str).any(|w| w.contains(words))))
     })
-}
-
-/// From the start of the observers until now.
-fn no_overlap(scene: &mut Scene) -> Result<()> {
-    let overlap = scene.overlap(scene.began(), clock::now())?;
-    ensure!(overlap.ns() == 0 && overlap.conflicts.is_empty(), "two nodes served at once: {overlap:?}");
-    Ok(())
 }

@@ -11,7 +11,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, SERVED, no_overlap, nobody_answers, scene, usual};
+use super::{LIMIT, SERVED, nobody_answers, scene, usual};
 
 /// Waits until a warning of the agent on a machine has all these words.
 pub fn warns(scene: &Scene, machine: &Machine, words: &[&str]) -> Result<()> {
@@ -61,7 +61,7 @@ fn with_the_arbiter_dead_and_then_the_owner_the_service_stops_and_the_status_say
     scene.system.start(&scene.lab)?;
     wait::until(LIMIT, "somebody to serve", || Ok(scene.probe.steady_owner(SERVED).is_some()))?;
     scene.steady(LIMIT)?;
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -88,5 +88,5 @@ fn a_standby_that_could_not_take_over_is_told_before_it_has_to() -> Result<()> {
     wait::until(LIMIT, "the warning to go", || {
         Ok(!Baton::command(&scene.lab, &mine, &["status"])?.contains("one failure from an outage"))
     })?;
-    no_overlap(&mut scene)
+    Ok(())
 }

@@ -9,7 +9,6 @@ use baton_lab::{
     baton::{Baton, GROUP, Profile},
     gates,
     lock::Exclusive,
-    overlap::{self, Tenure},
     probe::Probe,
     responder::Responder,
     scene::Scene,
@@ -63,8 +62,7 @@ impl Others {
         let seen = self.vips.iter().map(|vip| self.wire.tenures(*vip, self.began, now));
         let recorded = gates::by_slot(lab)?.into_values();
         for tenures in seen.chain(recorded) {
-            let conflicts: Vec<(Tenure, Tenure)> = overlap::conflicts(&tenures);
-            ensure!(conflicts.is_empty(), "two nodes served at once: {conflicts:?}");
+            baton_lab::safety::one_holder("of an address", &tenures)?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use baton_lab::{
 };
 
 use super::{
-    LIMIT, MILLISECOND, SERVED, no_overlap,
+    LIMIT, MILLISECOND, SERVED,
     restart::{both_probed, unnoticed},
     usual,
 };
@@ -46,7 +46,6 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
         let program = booted.run(&["readlink", &format!("/proc/{}/exe", booted.property("baton", "MainPID")?)])?;
         ensure!(program.trim() == "/usr/bin/baton", "the agent is still the one of before: {program}");
     }
-    no_overlap(&mut scene)?;
 
     let owner = scene.steady(LIMIT)?;
     let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;

@@ -11,7 +11,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, no_overlap, scene, usual};
+use super::{LIMIT, MILLISECOND, SERVED, scene, usual};
 
 /// lb1 by far; the first node of the lab.
 const PREFERRED: usize = 0;
@@ -49,7 +49,7 @@ fn a_group_stays_when_a_better_node_returns() -> Result<()> {
     thread::sleep(STAYS);
     ensure!(scene.steady(LIMIT)? == owner && owner != PREFERRED, "{GROUP} went back by itself");
     ensure!(scene.system.takeovers(&scene.lab)? == epoch, "{GROUP} moved without a fault");
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_group_with_failback_returns() -> Result<()> {
     let epoch = scene.system.takeovers(&scene.lab)?;
     thread::sleep(STAYS);
     ensure!(scene.system.takeovers(&scene.lab)? == epoch, "{GROUP} goes to and fro");
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 /// Holds on a node until `ill-NODE` is there.
@@ -97,5 +97,5 @@ fn a_group_leaves_a_node_against_which_checks_speak_and_stays_away() -> Result<(
     let epoch = scene.system.takeovers(&scene.lab)?;
     thread::sleep(STAYS);
     ensure!(scene.system.takeovers(&scene.lab)? == epoch, "{GROUP} went back by itself");
-    no_overlap(&mut scene)
+    Ok(())
 }

@@ -13,7 +13,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, no_overlap, restart::unnoticed, usual};
+use super::{LIMIT, MILLISECOND, SERVED, restart::unnoticed, usual};
 
 /// A filesystem, a process of another user that works on it, and a unit of systemd that needs it.
 const STACK: &str = r#"
@@ -133,5 +133,5 @@ fn a_stack_runs_under_the_unit_with_its_drop_in() -> Result<()> {
         "the stack to be back",
         || Ok(scene.probe.steady_owner(SERVED).map(usize::from) == Some(owner)),
     )?;
-    no_overlap(&mut scene)
+    Ok(())
 }

@@ -9,7 +9,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, no_overlap, scene, switches, usual};
+use super::{LIMIT, scene, switches, usual};
 
 #[test]
 fn a_cluster_that_was_stopped_stays_so_through_a_power_cut_until_it_is_started() -> Result<()> {
@@ -32,5 +32,5 @@ fn a_cluster_that_was_stopped_stays_so_through_a_power_cut_until_it_is_started()
     let said = Baton::command(&scene.lab, &machine, &["cluster", "start"])?;
     ensure!(said.contains(&format!("{GROUP} is on ")) && said.contains("the cluster runs"), "{said}");
     scene.steady(LIMIT)?;
-    no_overlap(&mut scene)
+    Ok(())
 }

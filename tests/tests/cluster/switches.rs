@@ -10,7 +10,7 @@ use baton_lab::{
 };
 use serde_json::Value;
 
-use super::{LIMIT, no_overlap, nobody_answers, on_record, scene, serves, usual};
+use super::{LIMIT, nobody_answers, on_record, scene, serves, usual};
 
 /// The group as the agent on a machine tells it.
 fn group(scene: &Scene, machine: &Machine) -> Result<Value> {
@@ -56,7 +56,7 @@ fn a_group_is_stopped_and_started() -> Result<()> {
         scene.steady(LIMIT)?;
         ensure!(scene.system.takeovers(&scene.lab)? > epoch, "it is another ownership");
     }
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_stopped_group_stays_stopped_when_all_agents_start_again() -> Result<()> {
     down(&scene, &machine)?;
     Baton::command(&scene.lab, &machine, &["group", "start", GROUP])?;
     scene.steady(LIMIT)?;
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -110,7 +110,6 @@ fn in_maintenance_nothing_moves_but_the_lease_still_ends() -> Result<()> {
         serves(&scene, 1 - owner)?;
         scene.system.start(&scene.lab)?;
         scene.steady(LIMIT)?;
-        no_overlap(&mut scene)?;
     }
     Ok(())
 }
@@ -138,5 +137,5 @@ fn the_nodes_of_a_group_are_asked_and_answer() -> Result<()> {
     ensure!(said.contains(&format!("{}: it ", other.name)), "{said}");
     Baton::command(&scene.lab, &mine, &["group", "stop", GROUP])?;
     refused(&scene, &mine, &["resource", "restart", GROUP, "vip"], "has no owner now")?;
-    no_overlap(&mut scene)
+    Ok(())
 }

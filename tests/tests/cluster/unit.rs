@@ -18,7 +18,7 @@ use baton_lab::{
 };
 
 use super::{
-    EXCUSES, LIMIT, MILLISECOND, SERVED, hasty, no_overlap,
+    EXCUSES, LIMIT, MILLISECOND, SERVED, hasty,
     restart::{both_probed, unnoticed},
     usual,
 };
@@ -52,7 +52,7 @@ fn a_reload_and_a_restart_by_systemd_are_not_noticed() -> Result<()> {
     // The keepers have ended, and nothing else was left.
     let group = booted.root().join("sys/fs/cgroup/system.slice/baton.service/cgroup.procs");
     wait::until(LIMIT, "the agent to be alone", || Ok(fs::read_to_string(&group)?.lines().count() == 1))?;
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_stop_gives_the_groups_away_and_a_start_takes_none() -> Result<()> {
     let to = clock::now() - 30 * MILLISECOND;
     let report = scene.probe.report(from, to);
     ensure!(report.lost == 0 || scene.stall.worst(from, to) > EXCUSES, "a client noticed the start: {report:?}");
-    no_overlap(&mut scene)
+    Ok(())
 }
 
 #[test]
@@ -89,5 +89,5 @@ fn an_agent_that_is_killed_is_replaced_at_once_and_started_again() -> Result<()>
     // Nobody but systemd starts it.
     ensure!(scene.steady(LIMIT)? != before);
     ensure!(booted.property("baton", "NRestarts")? == "1", "{}", booted.journal("baton"));
-    no_overlap(&mut scene)
+    Ok(())
 }

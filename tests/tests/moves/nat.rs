@@ -80,7 +80,6 @@ fn flows_into_containers_outlive_a_move() -> Result<()> {
         report.nothing_lost()?;
     }
     drained(&stage)?;
-    stage.one_owner_at_a_time()?;
     drop(containers);
     Ok(())
 }

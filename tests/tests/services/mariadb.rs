@@ -54,5 +54,5 @@ fn mariadb_keeps_its_rows_through_a_move_and_deaths() -> Result<()> {
 
     site.kill_agent(owner)?;
     ensure!(sql(&site, "SELECT n FROM orders")? == "1\n2\n3");
-    site.no_overlap()
+    Ok(())
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
     booted::Booted,
@@ -166,13 +165,6 @@ impl Site {
         let started = record.phases.iter().filter(|p| p.phase == PhaseName::ResourceStarted);
         let started: Vec<&str> = started.filter_map(|p| p.detail.strip_prefix("web/")).collect();
         ensure!(started == names, "started in this order: {started:?}");
-        Ok(())
-    }
-
-    /// No two nodes served at once, from the beginning until now.
-    pub fn no_overlap(&mut self) -> Result<()> {
-        let overlap = self.scene.overlap(self.scene.began(), clock::now())?;
-        ensure!(overlap.ns() == 0 && overlap.conflicts.is_empty(), "two nodes served at once: {overlap:?}");
         Ok(())
     }
 }

@@ -131,7 +131,12 @@ impl Writer {
         let text = wait::until_some(limit, "the service to tell all that it has", || Ok(all(&self.ns).ok()))?;
         let there: BTreeSet<u64> = text.lines().map(str::parse).collect::<Result<_, _>>().context("an odd line")?;
         let lost: Vec<_> = acknowledged.difference(&there).collect();
-        ensure!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), acknowledged.len());
+        crate::ensure_safe!(
+            lost.is_empty(),
+            "{} of {} acknowledged writes are lost: {lost:?}",
+            lost.len(),
+            acknowledged.len()
+        );
         Ok(())
     }
 }

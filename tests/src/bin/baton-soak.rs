@@ -1,0 +1,49 @@
+//! Runs the soak test (docs/contributing/soak.md).
+
+use std::{thread, time::Duration};
+
+use anyhow::{Result, anyhow, ensure};
+use baton_lab::{
+    lock::Exclusive,
+    soak::{self, Plan, Topology},
+};
+use clap::Parser;
+
+/// Runs real agents at the default timing under long faults and ordinary operations.
+#[derive(Parser)]
+#[command(name = "cargo xtask soak")]
+struct Arguments {
+    /// How long each topology runs
+    #[arg(long, default_value_t = 10)]
+    minutes: u64,
+    /// The topologies, which run concurrently
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "three,five,pair")]
+    topology: Vec<Topology>,
+    /// The seed of the schedule
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The first episode, to repeat one that failed
+    #[arg(long, default_value_t = 1)]
+    from: usize,
+    /// The length of the longest faults, in seconds
+    #[arg(long, default_value_t = 150)]
+    longest_fault: u64,
+}
+
+fn main() -> Result<()> {
+    let Arguments { minutes, topology, seed, from, longest_fault } = Arguments::parse();
+    let _machine = Exclusive::take()?;
+    let (time, longest_fault) = (Duration::from_secs(minutes.saturating_mul(60)), Duration::from_secs(longest_fault));
+    let run = move |topology| {
+        let outcome = soak::run(Plan { topology, seed, from, time, longest_fault });
+        match &outcome {
+            Ok(summary) => println!("{topology:?} passed: {summary:.2?}"),
+            Err(error) => println!("{topology:?} FAILED: {error:#}"),
+        }
+        outcome.is_ok()
+    };
+    let runs: Vec<_> = topology.into_iter().map(|topology| thread::spawn(move || run(topology))).collect();
+    let passed: Vec<_> = runs.into_iter().map(|run| run.join().map_err(|_| anyhow!("a run has panicked"))).collect();
+    ensure!(passed.into_iter().all(|passed| passed.unwrap_or(false)), "the soak test has failed");
+    Ok(())
+}

@@ -1,0 +1,43 @@
+//! A cluster with many groups and VIPs.
+
+use std::{fmt::Write as _, net::Ipv4Addr, thread, time::Duration};
+
+use anyhow::Result;
+use baton_netlink::{RequestSocket, address};
+
+use crate::{
+    baton::Baton,
+    topology::{Lab, Machine},
+    wait,
+};
+
+/// The pause between two counts, each of which makes the kernel list all addresses.
+const PAUSE: Duration = Duration::from_millis(25);
+
+/// Adds groups and VIPs until the cluster has these totals, including the lab's own group and VIPs.
+pub fn configure(baton: Baton, groups: usize, vips: usize) -> Baton {
+    let (added, mut text) = (vips.saturating_sub(Lab::vips().len()), String::new());
+    for group in 1..groups {
+        writeln!(text, "[[group]]\nname = \"g{group}\"\ndrain_timeout = \"1s\"").unwrap_or_default();
+        for number in (group - 1..added).step_by(groups - 1) {
+            let address = Ipv4Addr::new(172, 16, (number / 250) as u8, (number % 250 + 1) as u8);
+            writeln!(text, "[[group.vip]]\naddress = \"{address}/32\"\ndevice = \"front0\"").unwrap_or_default();
+        }
+    }
+    baton.with_groups(&text)
+}
+
+/// Waits until a node has all the added VIPs on its front interface.
+pub fn wait_for_all(node: &Machine, vips: usize, limit: Duration) -> Result<()> {
+    node.ns.run(move || {
+        let mut socket = RequestSocket::open()?;
+        let front = baton_netlink::link::by_name(&mut socket, "front0")?.index;
+        wait::until(limit, "all VIPs to be on one node", || {
+            let is_added =
+                |found: &&address::Present| matches!(found.ip, std::net::IpAddr::V4(ip) if ip.octets()[0] == 172);
+            let all = address::list(&mut socket, front)?.iter().filter(is_added).count() + Lab::vips().len() >= vips;
+            thread::sleep(if all { Duration::ZERO } else { PAUSE });
+            Ok(all)
+        })
+    })?
+}

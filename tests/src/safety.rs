@@ -1,0 +1,104 @@
+//! The safety invariants, and how a test reports that one is broken.
+//!
+//! A violation makes the process exit with [`VIOLATION`], whatever the test returns. The test runner
+//! recognizes that exit code and never retries the test.
+
+use std::{fmt::Display, sync::Once};
+
+use anyhow::{Result, anyhow};
+
+use crate::{
+    overlap::{self, Tenure},
+    system::System,
+    topology::Lab,
+    wire::WireObserver,
+};
+use baton_cluster::ids::Nanos;
+
+/// The exit code of a process that has seen two owners, two writers or lost data.
+pub const VIOLATION: i32 = 86;
+
+extern "C" fn exit_with_violation() {
+    // SAFETY: _exit(2) takes no pointers, and may be called from an exit handler.
+    unsafe { libc::_exit(VIOLATION) }
+}
+
+/// Records a violation, and returns it as an error so that the caller can stop.
+pub fn violation(what: impl Display) -> anyhow::Error {
+    static RECORDED: Once = Once::new();
+    eprintln!("SAFETY VIOLATION: {what}");
+    RECORDED.call_once(|| {
+        // SAFETY: the handler is a plain function that stays loaded until the process exits.
+        if unsafe { libc::atexit(exit_with_violation) } != 0 {
+            exit_with_violation();
+        }
+    });
+    anyhow!("safety violation: {what}")
+}
+
+/// Like `anyhow::ensure!`, for a condition whose failure is a safety violation.
+#[macro_export]
+macro_rules! ensure_safe {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err($crate::safety::violation(format!($($message)+)));
+        }
+    };
+}
+
+/// Checks that no two holders overlap.
+pub fn one_holder(what: impl Display, tenures: &[Tenure]) -> Result<()> {
+    let conflicts = overlap::conflicts(tenures);
+    ensure_safe!(conflicts.is_empty(), "two owners {what}: {:?}", &conflicts[..conflicts.len().min(5)]);
+    Ok(())
+}
+
+/// Which machines a fixture allows to answer for a VIP at the same time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Claimants {
+    /// Never two.
+    #[default]
+    One,
+    /// The test lets a machine outside the cluster claim a VIP.
+    OneAndStrangers,
+    /// The test produces two owners on purpose.
+    Any,
+}
+
+/// Checks that each VIP has had one owner at a time since `from`, on the wire and by the gates' records.
+pub(crate) fn one_owner(
+    system: &mut dyn System,
+    lab: &Lab,
+    wire: &WireObserver,
+    claimants: Claimants,
+    from: Nanos,
+) -> Result<()> {
+    // Only a system with a lease promises this. Its peers are measured, not judged.
+    if claimants == Claimants::Any || system.lease().is_none() {
+        return Ok(());
+    }
+    for vip in Lab::vips() {
+        let mut tenures = wire.tenures(vip, from, Nanos::MAX);
+        tenures.retain(|tenure| claimants == Claimants::One || tenure.holder < lab.nodes.len());
+        one_holder(format_args!("answered for {vip}"), &tenures)?;
+    }
+    let recorded = system.tenures(lab)?.unwrap_or_default();
+    one_holder("had an open gate", &overlap::within(&recorded, from, Nanos::MAX))
+}
+
+/// The teardown of every fixture: stops the system, then checks the invariants.
+pub(crate) fn teardown(system: &mut dyn System, lab: &Lab, wire: &WireObserver, claimants: Claimants, from: Nanos) {
+    // nextest shows this only if the test has failed.
+    if std::env::var_os("NEXTEST").is_some() {
+        eprintln!("the logs at the end of the test:\n{}", system.logs());
+    }
+    if let Err(error) = system.stop() {
+        eprintln!("baton-lab: {error:#}");
+    }
+    // A check that could not be completed has not passed.
+    if let Err(error) = one_owner(system, lab, wire, claimants, from)
+        && !std::thread::panicking()
+    {
+        panic!("{error:#}");
+    }
+}

@@ -1,0 +1,49 @@
+//! A reload that cannot succeed leaves the running agent alone.
+
+use std::{fs, net::TcpListener};
+
+use anyhow::{Result, ensure};
+use baton_lab::{baton::Baton, lock::Exclusive, metrics::Scrape, wait};
+
+use super::{LIMIT, restart::incarnation, scene, serves, usual, voters::unnoticed, warned};
+
+#[test]
+fn a_reload_is_refused_for_anything_that_would_fail_the_start() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = scene("bad-reloads", usual())?;
+    let owner = scene.steady(LIMIT)?;
+    let node = scene.lab.nodes[owner].clone();
+    let file = Baton::folder(&scene.lab, &node).join("baton.toml");
+    let (valid, before) = (fs::read_to_string(&file)?, incarnation(&scene, &node)?);
+    let typo =
+        "[[group.track]]\nname = \"t\"\nweight = 5\ncommand = [\"/bin/true\", \"--check\"]\nintervall = \"1s\"\n";
+    for (text, reason) in [
+        (format!("{valid}{typo}"), "intervall"),
+        (valid.replace("front0", "fornt0"), "fornt0"),
+        (valid.replace("[this]", "[this]\nstatus_group = \"prometeus\""), "prometeus"),
+        (valid.replace(&format!("\"{}\"", node.backplane[0]), "\"10.77.0.99\""), "10.77.0.99"),
+        (valid.replace("/data\"", "/other-data\""), "data_dir"),
+        (valid.replace("port = 7420", "port = 7421"), "port"),
+    ] {
+        fs::write(&file, text)?;
+        let refusal = Baton::command(&scene.lab, &node, &["restart"]).err().map(|error| format!("{error:#}"));
+        ensure!(refusal.as_ref().is_some_and(|refusal| refusal.contains(reason)), "{reason}: {refusal:?}");
+        ensure!(incarnation(&scene, &node)? == before, "the agent was replaced despite {reason}");
+    }
+    serves(&scene, owner)
+}
+
+#[test]
+fn a_metrics_port_that_is_in_use_is_reported_and_opened_later() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = scene("metrics-port", usual())?;
+    let node = scene.lab.nodes.clone().swap_remove(scene.steady(LIMIT)?);
+    Baton::edit_one(&scene.lab, &node, "127.0.0.1:9420", "127.0.0.1:9421")?;
+    Baton::command(&scene.lab, &node, &["restart"])?;
+    let taken = node.ns.run(|| TcpListener::bind("127.0.0.1:9420"))??;
+    Baton::edit_one(&scene.lab, &node, "127.0.0.1:9421", "127.0.0.1:9420")?;
+    unnoticed(&mut scene, "the reload", |scene| Baton::command(&scene.lab, &node, &["restart"]).map(drop))?;
+    warned(&scene, &node, "cannot serve metrics on 127.0.0.1:9420")?;
+    drop(taken);
+    wait::until(LIMIT, "the metrics", || Ok(Scrape::of(&node).is_ok()))
+}
