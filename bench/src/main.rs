@@ -1,6 +1,7 @@
 //! Baton's benchmarks: failover against the peers, the takeover's phases, stacks of resources, what an idle agent and the BPF programs cost.
 
 mod browser;
+mod evacuate;
 mod failover;
 mod idle;
 mod matrix;
@@ -38,6 +39,8 @@ enum Verb {
     Takeover(takeover::Arguments),
     /// What a planned move costs the clients of a service under load, beside keepalived and Pacemaker.
     Move(moves::Arguments),
+    /// How long `baton standby` takes with up to 256 groups and 4,096 VIPs.
+    Evacuate(evacuate::Arguments),
     /// What a client sees when one of two machines without an arbiter dies, beside Pacemaker.
     Pair(pair::Arguments),
     /// What the executor adds to a stack of resources, how fast a death is noticed, and how long seventy groups take to fail over.
@@ -57,6 +60,7 @@ fn main() -> anyhow::Result<()> {
         Verb::Failover(arguments) => failover::run(&arguments),
         Verb::Takeover(arguments) => takeover::run(&arguments),
         Verb::Move(arguments) => moves::run(&arguments),
+        Verb::Evacuate(arguments) => evacuate::run(&arguments),
         Verb::Pair(arguments) => pair::run(&arguments),
         Verb::Stack(arguments) => stack::run(&arguments),
         Verb::Idle(arguments) => idle::run(&arguments),

@@ -33,7 +33,7 @@ pub fn run(revision: &str, rounds: u32, arguments: &[String]) -> Result<()> {
 }
 
 /// Runs both, and prints the ratios.
-pub fn run_in_turns(agents: &Agents, revision: &str, rounds: u32, arguments: &[String]) -> Result<()> {
+fn run_in_turns(agents: &Agents, revision: &str, rounds: u32, arguments: &[String]) -> Result<()> {
     let mut found: Vec<[Figures; 2]> = Vec::new();
     for round in 1..=rounds {
         // Who goes first changes, too.

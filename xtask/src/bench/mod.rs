@@ -20,7 +20,7 @@ pub struct Arguments {
     /// With `--against`: how often each of the two runs.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// `failover`, `takeover`, `move`, `pair`, `stack`, `placement`, `page`, `programs` or `idle`, and its options (`failover --help` lists them).
+    /// `failover`, `takeover`, `move`, `evacuate`, `pair`, `stack`, `placement`, `page`, `programs` or `idle`, and its options (`failover --help` lists them).
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     arguments: Vec<String>,
 }
