@@ -45,7 +45,7 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
 fn write() -> Result<()> {
     let folder = root().join(FOLDER);
     fs::create_dir_all(&folder)?;
-    let object = compile()?;
+    let object = compile("programs")?;
     fs::write(folder.join(OBJECT), &object)?;
     fs::write(folder.join(MADE_FROM), made_from()?)?;
     eprintln!("bpf: {FOLDER}/{OBJECT}, {} KiB", object.len() / 1_024);
@@ -64,7 +64,7 @@ pub fn check() -> Result<()> {
         sources(&kept) == sources(&now),
         "agent-ebpf has changed since its object was compiled: run `cargo xtask bpf`"
     );
-    let compiled = compile()?;
+    let compiled = compile("programs")?;
     if kept != now {
         println!(
             "LEFT OUT: the comparison of the BPF object's bytes, since another toolchain has compiled it:\n{kept}"
@@ -111,8 +111,24 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
+/// Writes a copy of an agent in which the embedded BPF object is replaced by one without the gate.
+pub fn without_gate(agent: &std::path::Path, copy: &std::path::Path) -> Result<()> {
+    let shipped = fs::read(root().join(FOLDER).join(OBJECT))?;
+    let mut disabled = compile("programs,disable-gate")?;
+    ensure!(disabled.len() <= shipped.len(), "the object without the gate does not fit into the agent");
+    // An ELF file may end in padding.
+    disabled.resize(shipped.len(), 0);
+    let mut bytes = fs::read(agent).with_context(|| format!("cannot read {}", agent.display()))?;
+    let at = bytes.windows(shipped.len()).position(|window| window == shipped);
+    let at = at.context("the agent does not contain the current BPF object")?;
+    bytes[at..at + shipped.len()].copy_from_slice(&disabled);
+    fs::copy(agent, copy)
+        .and_then(|_| fs::write(copy, bytes))
+        .with_context(|| format!("cannot write {}", copy.display()))
+}
+
 /// Compiles the programs, and takes out of the object what only a debugger reads.
-fn compile() -> Result<Vec<u8>> {
+fn compile(features: &str) -> Result<Vec<u8>> {
     let found = toolchain::find().map_err(|error| anyhow!(error))?;
     let target = target_folder().join("bpf");
     let mut cargo = match &found.compiler {
@@ -129,7 +145,7 @@ fn compile() -> Result<Vec<u8>> {
     };
     cargo
         .current_dir(root().join("agent-ebpf"))
-        .args(["--release", "--bin", OBJECT, "--features", "programs", "--target", TARGET])
+        .args(["--release", "--bin", OBJECT, "--features", features, "--target", TARGET])
         // However the agent is optimised: bpf-linker does that for the programs, and old verifiers were tried with what it makes.
         .args(["--config", "profile.release.opt-level=3"])
         .args(["--config", "profile.release.lto=false", "--config", "profile.release.codegen-units=16"])

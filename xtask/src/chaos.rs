@@ -1,4 +1,4 @@
-//! `chaos`: a real cluster under a seeded schedule of faults; further arguments are the program's own.
+//! `chaos` and `soak`: real clusters under a seeded schedule of faults. All arguments are passed on.
 
 use std::process::Command;
 
@@ -9,19 +9,19 @@ use crate::{
     setup,
 };
 
-/// Options of `chaos`.
+/// Options of `chaos` and `soak`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// `--minutes M`, `--seed S`, `--json`, and what `--help` after `--` lists.
+    /// `--minutes M`, `--seed S`, and what `--help` after `--` lists.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
 
 /// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn verb(program: &str, arguments: &Arguments) -> Result<()> {
     setup::ensure_for_demo()?;
     run(cargo().args(["build", "--release", "--package", "baton", "--package", "baton-lab", "--bins"]))?;
-    let mut command = Command::new(release_folder().join("baton-chaos"));
+    let mut command = Command::new(release_folder().join(program));
     command.env("BATON_BIN", release_folder().join("baton")).args(&arguments.arguments);
     become_it(&mut command)
 }

@@ -1,4 +1,4 @@
-//! The project's own tasks: `cargo xtask setup | demo | test | bench | bpf | build-times | simulate | chaos | versions | fuzz | vm | package`.
+//! The project's own tasks: `cargo xtask setup | demo | test | bench | bpf | build-times | simulate | chaos | soak | versions | fuzz | vm | package`.
 //!
 //! It depends on none of the project's crates, so that `setup` can run before they can be built.
 
@@ -11,6 +11,7 @@ mod demo;
 #[cfg(test)]
 mod features;
 mod fuzz;
+mod lint;
 mod package;
 mod run;
 mod setup;
@@ -35,8 +36,10 @@ enum Verb {
     Setup(setup::Arguments),
     /// A cluster on this machine that fails over while you watch.
     Demo(demo::Arguments),
-    /// Format check, lints, build, and all tests.
+    /// Build, and run a fixed set of tests. `--since` and `--all` add the lints and the slow suites.
     Test(test::Arguments),
+    /// The format check, clippy, and the check of the BPF object.
+    Lint,
     /// Benchmarks against the peers.
     Bench(bench::Arguments),
     /// Compile the BPF programs anew, after a change in agent-ebpf.
@@ -47,6 +50,8 @@ enum Verb {
     Simulate(simulate::Arguments),
     /// A real cluster under a seeded schedule of faults.
     Chaos(chaos::Arguments),
+    /// Real clusters under faults that last for minutes, judged by a TCP client.
+    Soak(chaos::Arguments),
     /// Agents of an earlier version beside those of this one.
     Versions(versions::Arguments),
     /// The parsers of what comes from outside, under libFuzzer.
@@ -62,11 +67,13 @@ fn main() -> anyhow::Result<()> {
         Verb::Setup(arguments) => setup::verb(&arguments),
         Verb::Demo(arguments) => demo::verb(&arguments),
         Verb::Test(arguments) => test::verb(&arguments),
+        Verb::Lint => lint::verb(),
         Verb::Bench(arguments) => bench::verb(&arguments),
         Verb::Bpf(arguments) => bpf::verb(&arguments),
         Verb::BuildTimes => build_times::verb(),
         Verb::Simulate(arguments) => simulate::verb(&arguments),
-        Verb::Chaos(arguments) => chaos::verb(&arguments),
+        Verb::Chaos(arguments) => chaos::verb("baton-chaos", &arguments),
+        Verb::Soak(arguments) => chaos::verb("baton-soak", &arguments),
         Verb::Versions(arguments) => versions::verb(&arguments),
         Verb::Fuzz(arguments) => fuzz::verb(&arguments),
         Verb::Vm(arguments) => vm::verb(&arguments),

@@ -192,7 +192,8 @@ fn set_up(check: bool, toolchain: Toolchain, needs: Needs) -> Result<()> {
 
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
-    set_up(arguments.check, arguments.toolchain, if arguments.vm { TESTS } else { DEMO })
+    set_up(arguments.check, arguments.toolchain, if arguments.vm { TESTS } else { DEMO })?;
+    if arguments.vm && !arguments.check { ensure_nextest() } else { Ok(()) }
 }
 
 /// What tasks call that build: quick when everything is there.
@@ -220,7 +221,16 @@ pub fn ensure_for_bench(name: &str) -> Result<()> {
 
 /// The same for tests and guests.
 pub fn ensure_for_tests() -> Result<()> {
-    set_up(false, Toolchain::Auto, TESTS)
+    set_up(false, Toolchain::Auto, TESTS)?;
+    ensure_nextest()
+}
+
+fn ensure_nextest() -> Result<()> {
+    if find("cargo-nextest").is_some() {
+        return Ok(());
+    }
+    eprintln!("setup: building cargo-nextest, which takes several minutes");
+    run(cargo().args(["install", "cargo-nextest", "--locked", "--debug"])).context("cannot build cargo-nextest")
 }
 
 /// The same for making packages.

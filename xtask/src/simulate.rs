@@ -24,6 +24,9 @@ pub struct Arguments {
     /// Leave out one rule of the real code, by the name of its mutation: the simulation must then fail.
     #[arg(long)]
     without: Option<String>,
+    /// Run faults that last for a minute, and check that groups are served meanwhile.
+    #[arg(long)]
+    lasting: bool,
 }
 
 /// The verb.
@@ -39,5 +42,5 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     if let Some(without) = &arguments.without {
         command.args(["--without", without]);
     }
-    become_it(&mut command)
+    become_it(command.args(arguments.lasting.then_some("--lasting")))
 }

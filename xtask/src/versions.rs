@@ -5,30 +5,29 @@ use std::{path::PathBuf, process::Command};
 use anyhow::{Context, Result};
 
 use crate::{
-    bench::against::{self, Agents},
-    run::{cargo, cargo_aside, root, run, succeeds, target_folder},
+    run::{cargo, root, run, succeeds, target_folder},
     setup,
 };
 
-/// The released version, and the oldest whose agents must work beside those of this one.
-pub const RELEASED: &str = "3be3170";
-
-/// The test that upgrades a cluster.
-pub const TEST: &str = "cluster::versions::a_cluster_is_upgraded_machine_by_machine";
+/// The released versions, whose agents must work beside those of this one.
+pub const RELEASED: [&str; 2] = ["3be3170", "26f9da7f"];
 
 /// Options of `versions`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The earlier version, as git names it.
-    #[arg(default_value = RELEASED)]
-    revision: String,
+    /// The earlier versions, as git names them.
+    #[arg(default_values = RELEASED)]
+    revisions: Vec<String>,
 }
 
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
     setup::ensure_for_tests()?;
-    run(&mut build(&arguments.revision)?)?;
-    upgrade()
+    let mut results = crate::test::Results::default();
+    for revision in &arguments.revisions {
+        results.upgrade_from(revision, &build(revision)?)?;
+    }
+    results.finish()
 }
 
 /// Whether this clone has a revision: one of the last commits alone, as continuous integration may make it, has not.
@@ -36,9 +35,9 @@ pub fn is_here(revision: &str) -> bool {
     succeeds(git().args(["cat-file", "-e", &format!("{revision}^{{commit}}")]))
 }
 
-/// What builds the agent of an earlier version, in folders of its own and with what the processors have to spare.
-pub fn build(revision: &str) -> Result<Command> {
-    let mut build = cargo_aside();
+/// Builds the agent of an earlier version at low priority, and returns its path.
+pub fn build(revision: &str) -> Result<PathBuf> {
+    let mut build = crate::run::cargo_aside();
     build.args(BUILD).arg(check_out(revision)?.join("Cargo.toml"));
     // One folder for all revisions: what two of them have in common is built once.
     build.arg("--target-dir").arg(folder().join("built")).env("CARGO_INCREMENTAL", "0");
@@ -46,7 +45,15 @@ pub fn build(revision: &str) -> Result<Command> {
     for quick in ["opt-level=1", "lto=\"off\"", "debug=false"] {
         build.args(["--config", &format!("profile.dev.{quick}")]);
     }
-    Ok(build)
+    crate::run::start_aside(&mut build, folder().join(format!("{}.log", file_name(revision))))?.end()?;
+    // The next revision overwrites the binary in the shared directory.
+    let agent = folder().join(format!("baton-{}", file_name(revision)));
+    std::fs::copy(folder().join("built/debug/baton"), &agent).context("cannot copy the earlier agent")?;
+    Ok(agent)
+}
+
+fn file_name(revision: &str) -> String {
+    revision.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }
 
 /// Builds the agent of an earlier version as it would be shipped, and returns it.
@@ -80,30 +87,6 @@ fn git() -> Command {
     let mut git = Command::new("git");
     git.current_dir(root());
     git
-}
-
-/// Upgrades a cluster from the version that was built to this one.
-fn upgrade() -> Result<()> {
-    run(cargo().args(["build", "--package", "baton"]))?;
-    let mut test = cargo();
-    test.args(["test", "--package", "baton-lab", "--test", "cluster", "versions", "--", "--ignored", "--nocapture"]);
-    run(name_earlier(&mut test))
-}
-
-/// Tells a test where the agent is that [`build`] makes.
-pub fn name_earlier(test: &mut Command) -> &mut Command {
-    test.env("BATON_EARLIER_BIN", folder().join("built/debug/baton"))
-}
-
-/// Prints by how much the takeovers of that version and of this one differ: nobody is to find by chance, a week later, that one has become
-/// slower. What is measured on a machine that tests decides nothing.
-pub fn compare() -> Result<()> {
-    run(cargo().args(["build", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
-    let built = target_folder().join("debug");
-    let (now, bench) = (built.join("baton"), built.join("baton-bench"));
-    let agents = Agents { earlier: folder().join("built/debug/baton"), now, bench };
-    let arguments = ["takeover", "--trials", "5", "--faults", "cut-off,move", "--many-trials", "1"];
-    against::run_in_turns(&agents, RELEASED, 2, &arguments.map(str::to_owned))
 }
 
 fn folder() -> PathBuf {

@@ -1,170 +1,120 @@
-//! `test`: setup, format check, lints, build, and the tests: all that guard the lease, and of the others what the change is about.
+//! `test`: setup, format check and a fixed set of tests, plus the lints and the slow suites on request.
 
-mod labs;
+mod nextest;
+mod results;
 mod suites;
 
-use std::{
-    path::Path,
-    process::Command,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{ffi::OsStr, path::PathBuf, thread, time::Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
-use self::{
-    labs::{Ended, Outcome},
-    suites::{Choice, Suites},
-};
+pub use self::results::Results;
+use self::{nextest::Verdict, suites::Selection};
 use crate::{
-    artifacts::built,
-    bpf,
-    run::{become_it, cargo, cargo_aside, run, start_aside, target_folder},
+    bpf, lint,
+    run::{cargo, run, target_folder},
     setup, versions,
 };
 
 /// Options of `test`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Only tests whose name contains this; format check and lints are left out then.
+    /// Run only the tests whose name contains this.
+    #[arg(conflicts_with_all = ["all", "since", "prove"])]
     filter: Option<String>,
-    /// Also the tests that run only in turns, or for changes of what they test.
-    #[arg(long)]
+    /// Also run the lints and all slow suites.
+    #[arg(long, conflicts_with = "since")]
     all: bool,
-    /// Choose the tests for what has changed since this revision [default: six hours before the newest commit]
+    /// Also run the lints, and the slow suites that the changes since this revision touch.
     #[arg(long, value_name = "REVISION")]
     since: Option<String>,
+    /// Run four suites against an agent without the gate, and succeed only if each of them fails.
+    #[arg(long, conflicts_with_all = ["all", "since"])]
+    prove: bool,
 }
 
-/// Seeds of the simulation (docs/contributing/simulation.md), others at each commit; `cargo test` by itself runs fewer.
+/// The number of simulation seeds in the slow suite. Each commit gets other seeds.
 const SEEDS: u64 = 4_000;
-/// Continuous integration has a limit: what need not run for every change does not begin later than this.
-const OCCASIONAL_WITHIN: Duration = Duration::from_secs(60 * 60);
-/// How many of the slowest tests are named at the end.
-const SLOWEST: usize = 20;
-
-/// What has a command of its own.
-const APART: &str = "`cargo xtask package --test`; `cargo xtask vm` with `kernels`, `steer`, `drbd`, `postgresql` or `guests`; the largest \
-                     models, by `cargo test --release -p baton-cluster --test change_model --test pair_model -- --ignored`";
+/// The tests that only their own command runs.
+const SEPARATE: &str = "`cargo xtask soak`, `cargo xtask package --test`, `cargo xtask vm`, and the largest models \
+    (`cargo test --release -p baton-cluster --test change_model --test pair_model -- --ignored`)";
 
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
-    let begin = Instant::now();
     setup::ensure_for_tests()?;
-    // The agent that the end-to-end tests start is the one that cargo builds for the tests: with the overflow checks that a release leaves
-    // out, and in half the time.
-    let tests = ["test", "--workspace", "--no-fail-fast"];
+    let begin = Instant::now();
+    let progress = |what: &str| eprintln!("test: {what} after {:.1} minutes", begin.elapsed().as_secs_f64() / 60.0);
+    let mut results = Results::default();
     if let Some(filter) = &arguments.filter {
-        return become_it(cargo().args(tests).arg(filter));
+        results.run(&format!("test(~{filter})"), &[])?;
+        return results.finish();
     }
-    let suites = if arguments.all { Suites::all() } else { Suites::for_change(arguments.since.as_deref())? };
-    run(cargo().args(["fmt", "--all", "--check"]))?;
-    let programs_kept = bpf::check();
-    let mut programs = built(&["test", "--workspace", "--no-run"])?;
-    programs.retain(|program| is_lab(&program.source));
-    step("built", begin);
-    let (first_seed, upgrades) = (1 + suites.commits() * SEEDS, suites.choose("versions::upgrade") != Choice::Left);
-    let aside = thread::spawn(move || aside(first_seed, upgrades));
-    // Both wait more than they compute.
-    let (units, others) = thread::scope(|scope| {
-        let units = scope.spawn(|| run(cargo().args(tests).args(["--lib", "--bins"])));
-        let apart = ["--exclude", "baton-simulation", "--exclude", "baton-lab", "--test", "*"];
-        let others = run(cargo().args(tests).args(apart));
-        (units.join().unwrap_or_else(|_panic| Err(anyhow!("the unit tests' thread has panicked"))), others)
-    });
-    step("the tests of the crates have run", begin);
-    let deadline = std::env::var_os("CI").map(|_| begin + OCCASIONAL_WITHIN);
-    let mut labs = labs::run(&programs, &suites, deadline)?;
-    step("the end-to-end tests have run", begin);
-    let Aside { lints, simulation, released } =
-        aside.join().map_err(|_panic| anyhow!("the work aside has panicked"))?;
-    if matches!(released, Ok(true)) {
-        labs::run_ignored(&programs, versions::TEST, &mut labs)?;
-        compare();
+    let selection = match &arguments.since {
+        Some(revision) => Selection::changed_since(revision)?,
+        None if arguments.all => Selection::All,
+        None => Selection::Fixed,
+    };
+    lint::format()?;
+    // The end-to-end tests start this build of the agent, which has overflow checks.
+    run(cargo().args(["test", "--workspace", "--no-run"]))?;
+    progress("compiled");
+    if arguments.prove {
+        return prove();
     }
-    step("all has run", begin);
-    report(&labs);
-    let failed = labs.ended.iter().filter(|test| test.failed.is_some());
-    let failed: Vec<String> = [programs_kept, units, others, lints, simulation, released.map(drop)]
-        .into_iter()
-        .filter_map(Result::err)
-        .map(|error| format!("{error:#}"))
-        .chain(failed.map(|test| format!("{} failed", test.name)))
-        .collect();
-    ensure!(failed.is_empty(), "{}", failed.join("\n"));
+
+    let (lints, upgrades) = (selection.includes_lints(), selection.includes_upgrades());
+    let background = thread::spawn(move || background(lints, upgrades));
+    results.run(&selection.filter(), &[])?;
+    progress("tests finished");
+    let (checks, earlier) = background.join().map_err(|_panic| anyhow!("the background thread has panicked"))?;
+    checks.into_iter().for_each(|check| results.step(check));
+    for (revision, agent) in earlier {
+        let upgraded = agent.and_then(|agent| results.upgrade_from(revision, &agent));
+        results.step(upgraded);
+    }
+    if selection.includes_models() {
+        let (seeds, first) = (SEEDS.to_string(), (1 + suites::commits() * SEEDS).to_string());
+        let environment = [("BATON_SEEDS", OsStr::new(&seeds)), ("BATON_FIRST_SEED", OsStr::new(&first))];
+        results.run("package(baton-simulation) & test(/_and_recover$/)", &environment)?;
+    }
+    progress("everything finished");
+    println!("\nNot run (`--all` adds them): {}", selection.omitted());
+    println!("Not run, because they have their own command: {SEPARATE}");
+    results.finish()
+}
+
+/// The agents of the released revisions.
+type Earlier = Vec<(&'static str, Result<PathBuf>)>;
+
+/// Runs the steps that only need CPU time, at low priority beside the tests.
+fn background(lints: bool, upgrades: bool) -> (Vec<Result<()>>, Earlier) {
+    let checks = if lints { vec![lint::clippy(), bpf::check()] } else { Vec::new() };
+    let released = versions::RELEASED.into_iter().filter(|_| upgrades);
+    let (present, missing): (Vec<_>, Vec<_>) = released.partition(|revision| versions::is_here(revision));
+    for revision in missing {
+        println!("NOT RUN: the upgrade from {revision}, because the history of this clone does not contain it");
+    }
+    (checks, present.into_iter().map(|revision| (revision, versions::build(revision))).collect())
+}
+
+/// Shows that the tests cannot hide two owners.
+fn prove() -> Result<()> {
+    let agent = target_folder().join("debug/baton-without-gate");
+    bpf::without_gate(&target_folder().join("debug/baton"), &agent)?;
+    let suites = [
+        ("failover", "binary_id(=baton-lab::failover) & test(=agent_killed)"),
+        ("move", "binary_id(=baton-lab::moves) & test(/^deaths::/)"),
+        ("pair", "binary_id(=baton-lab::cluster) & test(/^pair_fencing::an_owner_whose_agent_hangs/)"),
+        ("upgrade", results::UPGRADE),
+    ];
+    let mut missed = Vec::new();
+    for (suite, filter) in suites {
+        let mut results = Results::default();
+        results.run(filter, &[("BATON_BIN", agent.as_os_str())])?;
+        let violations = results.runs.iter().filter(|run| run.verdict == Verdict::Violation).count();
+        println!("{suite}: {violations} of {} tests reported a safety violation", results.runs.len());
+        missed.extend((violations == 0).then_some(suite));
+    }
+    ensure!(missed.is_empty(), "these suites did not notice the missing gate: {}", missed.join(", "));
     Ok(())
-}
-
-/// How the work ended that needs processors and nothing else.
-struct Aside {
-    lints: Result<()>,
-    simulation: Result<()>,
-    /// Whether there is an agent of the released version.
-    released: Result<bool>,
-}
-
-/// Does it one after the other, with what the tests leave over: they mostly wait.
-fn aside(first_seed: u64, upgrades: bool) -> Aside {
-    let work = |mut command: Command, log| start_aside(&mut command, target_folder().join(log))?.end();
-    let mut lints = cargo_aside();
-    lints.args(["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"]);
-    let mut simulation = cargo_aside();
-    simulation.args(["test", "--workspace", "--test", "simulation"]);
-    simulation.env("BATON_SEEDS", SEEDS.to_string()).env("BATON_FIRST_SEED", first_seed.to_string());
-    Aside {
-        // First what leaves cargo's folder unlocked: the tests of the crates are about to begin.
-        simulation: work(simulation, "simulation.log"),
-        lints: work(lints, "clippy.log"),
-        released: if !upgrades {
-            println!("LEFT OUT this time: the upgrade from {}", versions::RELEASED);
-            Ok(false)
-        } else if versions::is_here(versions::RELEASED) {
-            versions::build(versions::RELEASED).and_then(|build| work(build, "released.log")).map(|()| true)
-        } else {
-            println!("LEFT OUT: the upgrade from {}, which this clone's history does not reach", versions::RELEASED);
-            Ok(false)
-        },
-    }
-}
-
-/// How fast this version is beside the released one. It is there to be read: speed fails no test.
-fn compare() {
-    if let Err(error) = versions::compare() {
-        println!("LEFT OUT: the comparison with {}: {error:#}", versions::RELEASED);
-    }
-}
-
-/// Whether a test starts clusters, and so takes turns with others.
-fn is_lab(source: &Path) -> bool {
-    source.to_string_lossy().contains("/tests/tests/")
-}
-
-fn step(what: &str, begin: Instant) {
-    eprintln!("test: {what}, after {:.1} minutes", begin.elapsed().as_secs_f64() / 60.0);
-}
-
-/// What the labs' tests come to: the slowest, those that failed with what they said, and what was left out.
-fn report(outcome: &Outcome) {
-    let mut slowest: Vec<&Ended> = outcome.ended.iter().collect();
-    slowest.sort_by_key(|test| std::cmp::Reverse(test.took));
-    println!("\nThe slowest end-to-end tests:");
-    for test in slowest.iter().take(SLOWEST) {
-        println!("{:6.1} s  {}", test.took.as_secs_f64(), test.name);
-    }
-    if !outcome.left.is_empty() {
-        println!("\nLEFT OUT this time (`cargo xtask test --all` runs them): {}", outcome.left.join(", "));
-    }
-    println!("\nLEFT OUT always, for the time that they take: {APART}");
-    for test in &outcome.unsteady {
-        println!("\nUNSTEADY, failed beside other work and passed alone: {}: {}", test.name, test.reason);
-    }
-    let failed: Vec<&Ended> = outcome.ended.iter().filter(|test| test.failed.is_some()).collect();
-    for test in &failed {
-        println!("\n{} FAILED:", test.name);
-        test.failed.iter().for_each(|log| labs::show(log));
-    }
-    println!("\n{} passed, {} failed", outcome.ended.len() - failed.len(), failed.len());
-    for test in &failed {
-        println!("{}: {}", test.name, test.failed.as_deref().map(labs::reason).unwrap_or_default());
-    }
 }

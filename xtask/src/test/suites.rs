@@ -1,24 +1,25 @@
-//! Which end-to-end tests run: those that guard the lease always, the others when a change touches what they test, and in turns.
+//! Which tests run: always a fixed set, and the slow suites on request.
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::run::{first_line, root};
 
-/// Tests that need not run for every change.
-struct Occasional {
-    /// How their names begin: the test's program, and its module.
+/// End-to-end tests that are too slow for the fixed set.
+#[derive(Clone, Copy)]
+struct Suite {
+    /// The prefix of their names: the test binary, then the module or test.
     tests: &'static str,
-    /// What they test: files whose paths begin so.
-    of: &'static [&'static str],
+    /// The prefixes of the paths that they test.
+    paths: &'static [&'static str],
 }
 
-/// All others run always.
-const OCCASIONAL: &[Occasional] = &[
-    Occasional {
+/// Slow suites with the paths that they test. Tests that no list in this file names are in the fixed set.
+const SLOW: &[Suite] = &[
+    Suite {
         tests: "drbd::",
-        of: &[
+        paths: &[
             "agent/cli/src/drbd",
             "agent/cluster/src/state/storage",
             "agent/cluster/src/storage_",
@@ -28,133 +29,178 @@ const OCCASIONAL: &[Occasional] = &[
             "tests/src/vm/drbd",
         ],
     },
-    Occasional {
+    Suite {
         tests: "storage::",
-        of: &["agent/resources/src/lvm", "agent/resources/src/rbd", "agent/resources/src/fencing", "tests/src/vm"],
+        paths: &["agent/resources/src/lvm", "agent/resources/src/rbd", "agent/resources/src/fencing", "tests/src/vm"],
     },
-    Occasional {
+    Suite {
         tests: "ceph::",
-        of: &["agent/resources/src/rbd", "agent/resources/src/fencing/rbd", "tests/src/ceph.rs"],
+        paths: &["agent/resources/src/rbd", "agent/resources/src/fencing/rbd", "tests/src/ceph.rs"],
     },
-    Occasional { tests: "guests::a_node_whose_agent_stands_still", of: &["agent/resources/src/fencing/watchdog"] },
-    Occasional { tests: "guests::an_export_of_nfs", of: &["agent/resources/src/filesystem"] },
-    Occasional { tests: "guests::", of: &["agent-ebpf", "agent/kernel", "tests/src/vm"] },
-    Occasional {
+    Suite { tests: "guests::a_node_whose_agent_stands_still", paths: &["agent/resources/src/fencing/watchdog"] },
+    Suite { tests: "guests::an_export_of_nfs", paths: &["agent/resources/src/filesystem"] },
+    Suite { tests: "guests::", paths: &["agent-ebpf", "agent/kernel", "tests/src/vm"] },
+    Suite {
         tests: "services::",
-        of: &["agent/resources/src/process", "agent/resources/src/ocf", "agent/resources/src/filesystem", "config"],
+        paths: &["agent/resources/src/process", "agent/resources/src/ocf", "agent/resources/src/filesystem", "config"],
     },
-    Occasional { tests: "chaos::", of: &["agent/src", "agent/quorum", "agent/backplane", "tests/src/chaos"] },
-    Occasional {
-        tests: "moves::unit::",
-        of: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"],
+    Suite {
+        tests: "chaos::",
+        paths: &["agent/src", "agent/quorum", "agent/backplane", "tests/src/chaos", "tests/src/oracle"],
     },
-    Occasional { tests: "moves::nat::", of: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains.rs"] },
-    // That forgeries move nothing is tested always; this one is about memory and time.
-    Occasional { tests: "cluster::attack::a_minute", of: &["agent-ebpf", "agent/backplane"] },
-    Occasional { tests: "cluster::dashboard::", of: &["agent/telemetry", "agent/src/status", "config"] },
-    Occasional { tests: "demo::", of: &["tests/src/bin/baton-demo"] },
-    Occasional { tests: "keepalived::", of: &["tests/src/keepalived.rs"] },
-    Occasional { tests: "pacemaker::", of: &["tests/src/pacemaker"] },
-    // An agent of the first release is built for it.
-    Occasional {
-        tests: "versions::",
-        of: &[
-            "agent-ebpf",
-            "agent/backplane",
-            "agent/cluster/src/entry",
-            "agent/cluster/src/message",
-            "agent/cluster/src/protocol",
-            "agent/cluster/src/state",
-            "agent/config",
-            "agent/keeper",
-            "agent/quorum",
-            "agent/src/peer_message",
-            "tests/tests/cluster/versions",
-        ],
+    Suite {
+        tests: "soak::",
+        paths: &["agent/src", "agent/cluster", "agent/quorum", "agent/backplane", "tests/src/soak", "tests/src/oracle"],
     },
-    Occasional { tests: "cluster::libvirt::", of: &["agent/resources/src/libvirt", "agent/src/isolator.rs"] },
-    Occasional { tests: "cluster::containers::", of: &["agent/resources/src/lxc", "agent/src/isolator.rs"] },
-    Occasional { tests: "cluster::stacks::", of: &["agent/src/executor", "agent/resources/src"] },
+    Suite { tests: "moves::unit::", paths: &["agent/resources/src/haproxy", "agent/resources/src/systemd", "config"] },
+    Suite { tests: "moves::nat::", paths: &["agent-ebpf", "agent/kernel", "agent/netlink", "agent/src/drains.rs"] },
+    Suite { tests: "cluster::dashboard::", paths: &["agent/telemetry", "agent/src/status", "config"] },
+    Suite { tests: "demo::", paths: &["tests/src/bin/baton-demo"] },
+    Suite { tests: "keepalived::", paths: &["tests/src/keepalived.rs"] },
+    Suite { tests: "pacemaker::", paths: &["tests/src/pacemaker"] },
+    Suite { tests: "cluster::libvirt::", paths: &["agent/resources/src/libvirt", "agent/src/isolator.rs"] },
+    Suite { tests: "cluster::containers::", paths: &["agent/resources/src/lxc", "agent/src/isolator.rs"] },
+    Suite { tests: "cluster::stacks::", paths: &["agent/src/executor", "agent/resources/src"] },
 ];
 
-/// The occasional tests take this many commits to have all been run, besides.
-const TURNS: u64 = 6;
+/// Slow modules that test the agent as a whole, so that any change of its source runs them.
+const GENERAL: &[&str] = &[
+    "cluster::addresses::",
+    "cluster::attack::",
+    "cluster::disks::",
+    "cluster::firewall::",
+    "cluster::joined::",
+    "cluster::keys::",
+    "cluster::many_groups::",
+    "cluster::outlook::",
+    "cluster::placement::",
+    "cluster::regrouped::",
+    "cluster::repeats::",
+    "cluster::restart::",
+    "cluster::roles::",
+    "cluster::sandbox::",
+    "cluster::standing_orders::",
+    "cluster::switches::",
+    "cluster::unit::",
+    "cluster::voters::",
+    "cluster::watched::",
+    "moves::haproxy::",
+    "moves::keepalive::",
+    "moves::stale::",
+    "moves::transfers::",
+];
 
-/// Why a test runs, or that it does not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Choice {
-    /// It guards what every change may break, or the change is about what it tests.
-    Runs,
-    /// It is its turn.
-    Turn,
-    /// It is left out.
-    Left,
+fn slow() -> impl Iterator<Item = Suite> {
+    SLOW.iter().copied().chain(GENERAL.iter().map(|tests| Suite { tests, paths: &["agent", "config", "tests/src"] }))
 }
 
-/// What decides.
-pub struct Suites {
-    /// The files that have changed; `None`: everything runs.
-    changed: Option<Vec<String>>,
-    /// How many commits there are.
-    commits: u64,
+/// What the upgrades from the released versions test. Each needs an earlier agent to be built.
+const UPGRADES: &[&str] = &[
+    "agent-ebpf",
+    "agent/backplane",
+    "agent/cluster/src/entry",
+    "agent/cluster/src/message",
+    "agent/cluster/src/protocol",
+    "agent/cluster/src/state",
+    "agent/config",
+    "agent/keeper",
+    "agent/quorum",
+    "agent/src/peer_message",
+    "tests/tests/cluster/versions",
+];
+/// The exhaustive models and the mutation searches.
+const MODEL_TESTS: &str = "binary_id(/^baton-cluster::(lease|change)_model$/) \
+    | (package(baton-simulation) & test(/^rule_left_out::/))";
+/// What they and the long run of the simulation test.
+const MODELS: &[&str] = &["agent/cluster", "agent-ebpf", "tests/simulation"];
+
+impl Suite {
+    fn filter(self) -> String {
+        let (binary, prefix) = self.tests.split_once("::").unwrap_or((self.tests, ""));
+        format!("(binary_id(=baton-lab::{binary}) & test(/^{prefix}/))")
+    }
+
+    /// The path of the suite's own source, without the extension.
+    fn source(self) -> String {
+        let module = self.tests.rsplit_once("::").map_or(self.tests, |(module, _)| module);
+        format!("tests/tests/{}", module.replace("::", "/"))
+    }
 }
 
-impl Suites {
-    /// Everything.
-    pub const fn all() -> Self {
-        Self { changed: None, commits: 0 }
+/// Which slow suites run in addition to the fixed set.
+pub enum Selection {
+    /// None.
+    Fixed,
+    /// Those that test one of these changed files.
+    Changed(Vec<String>),
+    /// All.
+    All,
+}
+
+impl Selection {
+    /// Selects the suites for the files that differ from a revision.
+    pub fn changed_since(revision: &str) -> Result<Self> {
+        let output =
+            git().args(["diff", "--name-only", "--no-renames", "--end-of-options", revision, "--"]).output()?;
+        ensure!(output.status.success(), "cannot compare with {revision}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(Self::Changed(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()))
     }
 
-    /// For what has changed since a revision; without one, in the six hours up to the newest commit.
-    pub fn for_change(since: Option<&str>) -> Result<Self> {
-        let git = |words: &[&str]| first_line(Command::new("git").current_dir(root()).args(words));
-        let newest = git(&["log", "-1", "--format=%ct"]).and_then(|time| time.parse::<u64>().ok()).unwrap_or(0);
-        let range = match since {
-            Some(revision) => format!("{revision}..HEAD"),
-            None => format!("--since={}", newest.saturating_sub(6 * 3_600)),
-        };
-        let output = Command::new("git")
-            .current_dir(root())
-            .args(["log", "--format=", "--name-only", "--no-renames", &range])
-            .output()?;
-        let mut changed: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
-        changed.sort_unstable();
-        changed.dedup();
-        let commits = git(&["rev-list", "--count", "HEAD"]).and_then(|count| count.parse().ok()).unwrap_or(0);
-        Ok(Self { changed: Some(changed), commits })
-    }
-
-    /// How many commits there are: what goes round from one to the next begins with this.
-    pub const fn commits(&self) -> u64 {
-        self.commits
-    }
-
-    /// Whether a test need not run for every change.
-    pub fn is_occasional(test: &str) -> bool {
-        OCCASIONAL.iter().any(|occasional| test.starts_with(occasional.tests))
-    }
-
-    /// Whether a test runs.
-    pub fn choose(&self, test: &str) -> Choice {
-        let Some(changed) = &self.changed else { return Choice::Runs };
-        let suites = || OCCASIONAL.iter().filter(|occasional| test.starts_with(occasional.tests));
-        // A test is about its own file, too.
-        let own =
-            format!("tests/tests/{}", test.rsplit_once("::").map_or(test, |(module, _)| module).replace("::", "/"));
-        let tested = || suites().flat_map(|suite| suite.of).copied().chain([own.as_str()]);
-        if !Self::is_occasional(test) || changed.iter().any(|file| tested().any(|prefix| file.starts_with(prefix))) {
-            Choice::Runs
-        } else if turn(test) == self.commits % TURNS {
-            Choice::Turn
-        } else {
-            Choice::Left
+    fn touches(&self, paths: &[&str]) -> bool {
+        match self {
+            Self::Fixed => false,
+            Self::Changed(files) => files.iter().any(|file| paths.iter().any(|path| file.starts_with(path))),
+            Self::All => true,
         }
     }
+
+    fn includes(&self, suite: &Suite) -> bool {
+        self.touches(suite.paths) || self.touches(&[&suite.source()])
+    }
+
+    /// Whether to upgrade from the released versions.
+    pub fn includes_upgrades(&self) -> bool {
+        self.touches(UPGRADES)
+    }
+
+    /// Whether to run the models, the mutation searches and thousands of additional simulation seeds.
+    pub fn includes_models(&self) -> bool {
+        self.touches(MODELS)
+    }
+
+    /// Whether to run clippy and the check of the BPF object.
+    pub const fn includes_lints(&self) -> bool {
+        !matches!(self, Self::Fixed)
+    }
+
+    /// The nextest filterset of the selected tests.
+    pub fn filter(&self) -> String {
+        let all_slow: Vec<String> = slow().map(Suite::filter).collect();
+        let fixed = format!("not ({MODEL_TESTS} | {})", all_slow.join(" | "));
+        let models = self.includes_models().then(|| MODEL_TESTS.to_owned());
+        let added = slow().filter(|suite| self.includes(suite)).map(Suite::filter);
+        [fixed].into_iter().chain(models).chain(added).collect::<Vec<_>>().join(" | ")
+    }
+
+    /// The names of the suites that do not run.
+    pub fn omitted(&self) -> String {
+        let mut names: Vec<&str> = slow().filter(|suite| !self.includes(suite)).map(|suite| suite.tests).collect();
+        names.extend((!self.includes_upgrades()).then_some("the upgrades from released versions"));
+        names.extend((!self.includes_models()).then_some("the models, the mutations and more simulation seeds"));
+        names.extend((!self.includes_lints()).then_some("the lints (`cargo xtask lint`)"));
+        if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
+    }
 }
 
-/// When it is a test's turn: by its name, so that a new test does not put off the others.
-fn turn(test: &str) -> u64 {
-    test.bytes().fold(7, |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(u64::from(byte))) % TURNS
+/// The number of commits in the history.
+pub fn commits() -> u64 {
+    first_line(git().args(["rev-list", "--count", "HEAD"])).and_then(|count| count.parse().ok()).unwrap_or(0)
+}
+
+fn git() -> Command {
+    let mut git = Command::new("git");
+    git.current_dir(root());
+    git
 }
 
 #[cfg(test)]
@@ -162,27 +208,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_suites_test_is_there() {
-        for prefix in OCCASIONAL.iter().flat_map(|suite| suite.of) {
-            let (folder, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
-            let mut files = std::fs::read_dir(root().join(folder)).unwrap();
+    fn every_listed_path_exists() {
+        let sources: Vec<String> = slow().map(Suite::source).collect();
+        let listed = SLOW.iter().flat_map(|suite| suite.paths).chain(UPGRADES).chain(MODELS).copied();
+        for prefix in listed.chain(sources.iter().map(String::as_str)) {
+            let (dir, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+            let mut files = std::fs::read_dir(root().join(dir)).unwrap();
             assert!(files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(name)), "{prefix}");
         }
     }
 
     #[test]
-    fn a_test_runs_for_its_change_and_in_its_turn() {
-        let suites = |file: &str, commits| Suites { changed: Some(vec![file.to_owned()]), commits };
-        let test = "drbd::every_acknowledged_write_outlives_its_owner";
-        assert_eq!(suites("agent/resources/src/drbd/mod.rs", 0).choose(test), Choice::Runs);
-        assert_eq!(suites("tests/tests/drbd.rs", 0).choose(test), Choice::Runs);
-        let watchdog = "guests::a_node_whose_agent_stands_still_is_reset_by_its_watchdog";
-        for file in ["agent/resources/src/fencing/watchdog/mod.rs", "agent/kernel/src/gate.rs"] {
-            assert_eq!(suites(file, 0).choose(watchdog), Choice::Runs);
-        }
-        let turns: Vec<_> = (0..TURNS).map(|commits| suites("docs/cli.md", commits).choose(test)).collect();
-        assert_eq!(turns.iter().filter(|choice| **choice == Choice::Turn).count(), 1, "{turns:?}");
-        assert_eq!(suites("docs/cli.md", 0).choose("failover::agent_killed"), Choice::Runs);
-        assert_eq!(Suites::all().choose(test), Choice::Runs);
+    fn a_slow_suite_runs_only_for_a_change_that_touches_it() {
+        let omits_drbd = |selection: Selection| selection.omitted().contains("drbd::");
+        let changed = |file: &str| Selection::Changed(vec![file.to_owned()]);
+        assert!(omits_drbd(Selection::Fixed) && omits_drbd(changed("docs/cli.md")));
+        assert!(!omits_drbd(changed("agent/resources/src/drbd/mod.rs")) && !omits_drbd(changed("tests/tests/drbd.rs")));
+        assert_eq!(Selection::All.omitted(), "nothing");
+        assert_eq!(changed("docs/cli.md").filter(), Selection::Fixed.filter());
     }
 }
