@@ -43,12 +43,11 @@ impl Driver {
         !self.core.is_started() && self.core.pair_status().is_some_and(|pair| pair.missed_since.is_some())
     }
 
-    /// Keeps the adopted gates open while a pair waits for a fence. The other node can take over
-    /// only by powering this one off, so the keeper's lease needs no time limit (rule 12).
+    /// Keeps the adopted gates open while a pair cannot commit this start, for example because the other node is dead or
+    /// its disk hangs. That node can take over only by powering this one off, so the keeper needs no time limit (rule 12).
     pub(super) fn extend_keeper(&mut self) {
-        if self.lifecycle.keeper.is_some()
-            && self.waits_for_partner()
-            && let Some(keeper) = &self.lifecycle.keeper
+        if let Some(keeper) = &self.lifecycle.keeper
+            && self.core.pair_status().is_some()
         {
             keeper.extend();
         }

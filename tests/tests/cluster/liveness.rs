@@ -17,7 +17,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, STAYS, scene, usual, warned};
+use super::{LIMIT, MILLISECOND, SERVED, STAYS, keeps_serving, scene, usual, warned};
 
 /// The arbiter stalls more often than once per hold, as a small and busy virtual machine does.
 fn fails_over_despite_stalls(name: &str, fault: impl FnOnce(&mut Scene, usize) -> Result<()>) -> Result<()> {
@@ -105,9 +105,7 @@ fn a_node_whose_configuration_differs_takes_over_the_vips_that_all_agree_on() ->
     warned(&scene, &scene.lab.nodes[owner], "differs")?;
     scene.system.kill(owner)?;
     scene.served_by_another(owner, SERVED, LIMIT)?;
-    thread::sleep(STAYS);
-    ensure!(scene.probe.steady_owner(SERVED).map(usize::from) == Some(1 - owner), "the standby has stopped serving");
-    Ok(())
+    keeps_serving(&scene, 1 - owner, STAYS)
 }
 
 #[test]

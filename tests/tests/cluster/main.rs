@@ -99,6 +99,19 @@ fn serves(scene: &Scene, node: usize) -> Result<()> {
     wait::until(LIMIT, "the node to serve", || Ok(scene.probe.steady_owner(SERVED).map(usize::from) == Some(node)))
 }
 
+/// Checks that a node, and no other, answers nearly all probes that are sent during the next `span`.
+fn keeps_serving(scene: &Scene, node: usize, span: Duration) -> Result<()> {
+    let from = clock::now();
+    thread::sleep(span);
+    let to = clock::now();
+    // On a busy machine, the last answers may still be on their way.
+    serves(scene, node)?;
+    let report = scene.probe.report(from, to);
+    let alone = scene.probe.first_answer_by_another(from, node).is_none();
+    ensure!(alone && report.lost * 20 < report.sent, "node {node} has stopped serving: {report:?}");
+    Ok(())
+}
+
 /// Nobody answers for the VIPs for a while.
 fn nobody_answers(scene: &Scene) -> Result<()> {
     // A lease may have to end first.

@@ -5,6 +5,7 @@ use std::{fs, thread, time::Duration};
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
+    disk::{Disk, Halted},
     gates,
     lock::Exclusive,
     power,
@@ -14,7 +15,7 @@ use baton_lab::{
 };
 
 use super::{
-    LIMIT, MILLISECOND, SERVED, STAYS,
+    LIMIT, MILLISECOND, SERVED, STAYS, keeps_serving,
     liveness::at_risk_everywhere,
     nobody_answers,
     pair::{alone, paired, said, together},
@@ -240,12 +241,27 @@ fn an_owner_keeps_serving_and_may_still_fence_after_reloads_with_a_dead_peer() -
     for _ in 0..2 {
         warned(&pair.scene, &node, "could not be fenced")?;
         pair.run(&node, &["restart", "--no-wait", "--within", "3s"])?;
-        thread::sleep(STAYS + STAYS / 2);
-        ensure!(pair.scene.probe.steady_owner(SERVED).is_some(), "the owner has stopped serving");
+        keeps_serving(&pair.scene, owner, STAYS + STAYS / 2)?;
     }
     power::set_broken(&pair.scene.lab, false)?;
     alone(&pair.scene, owner)?;
     serves(&pair.scene, owner)
+}
+
+#[test]
+fn an_owner_keeps_serving_after_a_reload_while_the_disk_of_its_peer_hangs() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let lab = Lab::new(Spec { arbiter: false, ..Spec::usual("pair-hung-disk") })?;
+    let _disks = Disk::under_logs(&lab)?;
+    let mut scene = Scene::around(lab, Box::new(super::usual().two_nodes()), MILLISECOND)?;
+    let owner = scene.steady(LIMIT)?;
+    paired(&scene)?;
+    let halted = Halted::new(&Baton::data(&scene.lab, &scene.lab.nodes[1 - owner]))?;
+    Baton::command(&scene.lab, &scene.lab.nodes[owner], &["restart", "--no-wait", "--within", "4s"])?;
+    keeps_serving(&scene, owner, Duration::from_secs(6))?;
+    drop(halted);
+    ensure!(scene.steady(LIMIT)? == owner, "the owner has changed");
+    Ok(())
 }
 
 #[test]
