@@ -13,6 +13,9 @@ use rustix::{
 pub const PROBE: i32 = 60;
 /// Priority of clients and servers of a load: below all agents, above whatever else the machine has to do.
 pub const LOAD: i32 = 1;
+/// Priority of the UDP client and server of a load. The TCP load can occupy every CPU for a second,
+/// and a socket that is not read for that long drops datagrams.
+pub const DATAGRAMS: i32 = LOAD + 1;
 /// Priority of the stall meter: above everything that it judges.
 pub const METER: i32 = 70;
 

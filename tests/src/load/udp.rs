@@ -10,12 +10,13 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
+        mpsc,
     },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use crate::{netns::NetNs, realtime, responder};
 
@@ -43,7 +44,7 @@ impl Server {
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let stop = Arc::new(AtomicBool::new(false));
         let inside = stop.clone();
-        let thread = realtime::spawn(&format!("udp{node}"), realtime::LOAD, move || {
+        let thread = realtime::spawn(&format!("udp{node}"), realtime::DATAGRAMS, move || {
             Ok(move || {
                 let mut seen: HashMap<SocketAddr, u64> = HashMap::new();
                 let mut buffer = [0; ANSWER];
@@ -95,7 +96,8 @@ pub struct Report {
 #[derive(Debug)]
 pub struct Flows {
     stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Report>>,
+    thread: Option<JoinHandle<()>>,
+    report: mpsc::Receiver<Report>,
 }
 
 impl Flows {
@@ -115,7 +117,7 @@ impl Flows {
             sockets.context("cannot make the flows")?.into_iter().zip(0..).map(|(s, n)| Flow::new(s, n)).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let inside = stop.clone();
-        let thread = thread::Builder::new().name("udp-flows".to_owned()).spawn(move || {
+        let mut work = move || {
             let mut report = Report::default();
             let pause = (every / u32::try_from(flows.len().max(1)).unwrap_or(u32::MAX)).max(Duration::from_millis(1));
             let begin = Instant::now();
@@ -138,15 +140,16 @@ impl Flows {
             }
             report.lost += flows.iter().map(|f| f.waiting.len() as u64).sum::<u64>();
             report
-        })?;
-        Ok(Self { stop, thread: Some(thread) })
+        };
+        let (done, report) = mpsc::sync_channel(1);
+        let thread = realtime::spawn("udp-flows", realtime::DATAGRAMS, move || Ok(move || drop(done.send(work()))))?;
+        Ok(Self { stop, thread: Some(thread), report })
     }
 
     /// Asks no more, waits for the answers that are missing, and tells what became of all questions.
-    pub fn finish(mut self) -> Result<Report> {
+    pub fn finish(self) -> Result<Report> {
         self.stop.store(true, Ordering::Relaxed);
-        let thread = self.thread.take().context("the flows have ended already")?;
-        thread.join().map_err(|_panic| anyhow!("the thread of the flows panicked"))
+        self.report.recv().context("the thread of the flows panicked")
     }
 }
 
