@@ -20,7 +20,7 @@ use baton_lab::{
 use etherparse::{PacketBuilder, SlicedPacket, TransportSlice};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{LIMIT, MILLISECOND, SERVED, serves, usual};
+use super::{LIMIT, MILLISECOND, usual};
 
 const PORT: u16 = 7012;
 
@@ -114,8 +114,7 @@ fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
         let each = tunnels.iter_mut().flat_map(|tunnel| [tunnel.accepts(VIP4.into()), tunnel.accepts(VIP6.into())]);
         each.collect()
     };
-    serves(&scene, 0)?;
-    ensure!(accepted()? == [true; 4], "the owner serves its tunnels");
+    wait::until(LIMIT, "the owner to serve its tunnels", || Ok(accepted()? == [true; 4]))?;
 
     // The probe's flow keeps the drain open, and the VIP stays on the old owner's loopback interface.
     Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &scene.lab.nodes[1].name])?;
@@ -124,8 +123,12 @@ fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
     Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
     wait::until(LIMIT, "the owner to serve its tunnels again", || Ok(accepted()? == [true; 4]))?;
 
+    // The probe's flow still drains on the other node, so its answers do not show that the failover has happened.
     scene.system.kill(0)?;
-    scene.served_by_another(0, SERVED, LIMIT)?;
+    let other = &scene.lab.nodes[1];
+    wait::until(LIMIT, "the other node to own the group", || {
+        Ok(Baton::status(&scene.lab, other)?.is_some_and(|status| status["groups"][0]["owner"] == *other.name))
+    })?;
     let seen = accepted()?;
     ensure_safe!(seen == [false; 4], "a node without a lease accepted connections: {seen:?}");
     Ok(())
