@@ -1,5 +1,6 @@
 //! `test`: setup, format check and a fixed set of tests, plus the lints and the slow suites on request.
 
+mod deadline;
 mod nextest;
 mod results;
 mod suites;
@@ -9,7 +10,7 @@ use std::{ffi::OsStr, path::PathBuf, thread, time::Instant};
 use anyhow::{Result, anyhow, ensure};
 
 pub use self::results::Results;
-use self::{nextest::Verdict, suites::Selection};
+use self::{deadline::Deadline, nextest::Verdict, suites::Selection};
 use crate::{
     bpf, lint,
     run::{cargo, run, target_folder},
@@ -28,6 +29,9 @@ pub struct Arguments {
     /// Also run the lints, and the slow suites that the changes since this revision touch.
     #[arg(long, value_name = "REVISION")]
     since: Option<String>,
+    /// Start no long test (guests, storage, chaos, demo) after this many minutes, and list those that did not start.
+    #[arg(long, value_name = "MINUTES")]
+    deadline: Option<u16>,
     /// Run four suites against an agent without the gate, and succeed only if each of them fails.
     #[arg(long, conflicts_with_all = ["all", "since"])]
     prove: bool,
@@ -41,6 +45,7 @@ const SEPARATE: &str = "`cargo xtask soak`, `cargo xtask package --test`, `cargo
 
 /// The verb.
 pub fn verb(arguments: &Arguments) -> Result<()> {
+    let deadline = Deadline::after(arguments.deadline);
     setup::ensure_for_tests()?;
     let begin = Instant::now();
     let progress = |what: &str| eprintln!("test: {what} after {:.1} minutes", begin.elapsed().as_secs_f64() / 60.0);
@@ -77,7 +82,13 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
         let environment = [("BATON_SEEDS", OsStr::new(&seeds)), ("BATON_FIRST_SEED", OsStr::new(&first))];
         results.run("package(baton-simulation) & test(/_and_recover$/)", &environment)?;
     }
+    progress("upgrades and simulation finished");
+    let long = selection.long_filter().map_or(Ok(Vec::new()), |filter| nextest::list(&filter))?;
+    let late = deadline.run_each(long, suites::commits(), |test| results.run(&test.filter(), &[]))?;
     progress("everything finished");
+    for test in late {
+        println!("NOT RUN, because the deadline had passed: {}", test.name());
+    }
     println!("\nNot run (`--all` adds them): {}", selection.omitted());
     println!("Not run, because they have their own command: {SEPARATE}");
     results.finish()

@@ -23,22 +23,16 @@ pub enum Verdict {
 const EXIT_FAILED: i32 = 101;
 const EXIT_VIOLATION: i32 = 86;
 
-/// One run of one test.
+/// The identity of a test.
 #[derive(Clone, Debug)]
-pub struct TestRun {
+pub struct TestId {
     /// The id of the test binary, such as `baton-lab::cluster`.
     pub binary: String,
     /// The test's path within the binary.
     pub test: String,
-    /// How it ended.
-    pub verdict: Verdict,
-    /// How long it took.
-    pub seconds: f64,
-    /// Its output, unless it passed.
-    pub output: String,
 }
 
-impl TestRun {
+impl TestId {
     /// The full name. End-to-end tests are named without their package.
     pub fn name(&self) -> String {
         format!("{}::{}", self.binary.trim_start_matches("baton-lab::"), self.test)
@@ -48,6 +42,33 @@ impl TestRun {
     pub fn filter(&self) -> String {
         format!("binary_id(={}) & test(={})", self.binary, self.test)
     }
+}
+
+/// One run of one test.
+#[derive(Clone, Debug)]
+pub struct TestRun {
+    /// Which test ran.
+    pub id: TestId,
+    /// How it ended.
+    pub verdict: Verdict,
+    /// How long it took.
+    pub seconds: f64,
+    /// Its output, unless it passed.
+    pub output: String,
+}
+
+/// Lists the tests that match a filterset.
+pub fn list(filter: &str) -> Result<Vec<TestId>> {
+    let mut nextest = cargo();
+    nextest.args(["nextest", "list", "--workspace", "--color", "never", "--message-format", "oneline"]);
+    let output = nextest.args(["--filterset", filter]).output().context("cannot run cargo-nextest")?;
+    ensure!(output.status.success(), "cannot list the tests: {}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let tests = text.lines().map(|line| {
+        let (binary, test) = line.split_once(' ').with_context(|| format!("unexpected line from nextest: {line}"))?;
+        Ok(TestId { binary: binary.to_owned(), test: test.to_owned() })
+    });
+    tests.collect()
 }
 
 /// Runs the tests that match a filterset. Fails only if nextest itself could not run them.
@@ -82,8 +103,10 @@ fn parse(report: &str) -> Result<Vec<TestRun>> {
         };
         let streams = case.children().filter(|child| child.tag_name().name().starts_with("system-"));
         TestRun {
-            binary: case.attribute("classname").unwrap_or_default().to_owned(),
-            test: case.attribute("name").unwrap_or_default().to_owned(),
+            id: TestId {
+                binary: case.attribute("classname").unwrap_or_default().to_owned(),
+                test: case.attribute("name").unwrap_or_default().to_owned(),
+            },
             verdict,
             seconds: case.attribute("time").and_then(|time| time.parse().ok()).unwrap_or(0.0),
             output: streams.filter_map(|stream| stream.text()).collect(),
@@ -111,6 +134,6 @@ mod tests {
             verdicts,
             [Verdict::Passed, Verdict::Failed, Verdict::Violation, Verdict::Aborted, Verdict::Aborted]
         );
-        assert_eq!((runs[0].name().as_str(), runs[1].output.as_str()), ("moves::a", "two owners"));
+        assert_eq!((runs[0].id.name().as_str(), runs[1].output.as_str()), ("moves::a", "two owners"));
     }
 }

@@ -34,7 +34,7 @@ pub struct Results {
 }
 
 fn may_retry(run: &TestRun) -> bool {
-    run.verdict == Verdict::Failed && TIMING_SENSITIVE.contains(&run.name().as_str())
+    run.verdict == Verdict::Failed && TIMING_SENSITIVE.contains(&run.id.name().as_str())
 }
 
 impl Results {
@@ -42,7 +42,8 @@ impl Results {
     pub fn run(&mut self, filter: &str, environment: &[(&str, &OsStr)]) -> Result<()> {
         for first in nextest::run_tests(filter, environment)? {
             keep_log(&first, "")?;
-            let second = if may_retry(&first) { nextest::run_tests(&first.filter(), environment).ok() } else { None };
+            let second =
+                if may_retry(&first) { nextest::run_tests(&first.id.filter(), environment).ok() } else { None };
             match second.and_then(|mut runs| runs.pop()) {
                 Some(second) => {
                     keep_log(&second, ".retry")?;
@@ -58,7 +59,7 @@ impl Results {
     /// Runs the upgrade test with the agent of an earlier revision.
     pub fn upgrade_from(&mut self, revision: &str, agent: &Path) -> Result<()> {
         for mut run in nextest::run_tests(UPGRADE, &[("BATON_EARLIER_BIN", agent.as_os_str())])? {
-            run.test = format!("{}_from_{}", run.test, revision.replace('/', "_"));
+            run.id.test = format!("{}_from_{}", run.id.test, revision.replace('/', "_"));
             keep_log(&run, "")?;
             self.runs.push(run);
         }
@@ -75,10 +76,10 @@ impl Results {
         self.runs.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         println!("\nThe slowest tests:");
         for run in self.runs.iter().take(SLOWEST) {
-            println!("{:6.1} s  {}", run.seconds, run.name());
+            println!("{:6.1} s  {}", run.seconds, run.id.name());
         }
         for run in &self.flaky {
-            println!("\nFLAKY, passed only when retried: {}: {}", run.name(), reason(run));
+            println!("\nFLAKY, passed only when retried: {}: {}", run.id.name(), reason(run));
         }
         let failed: Vec<&TestRun> = self.runs.iter().filter(|run| run.verdict != Verdict::Passed).collect();
         println!(
@@ -87,7 +88,7 @@ impl Results {
             failed.len(),
             logs().display()
         );
-        let failed = failed.iter().map(|run| format!("{} ({:?}): {}", run.name(), run.verdict, reason(run)));
+        let failed = failed.iter().map(|run| format!("{} ({:?}): {}", run.id.name(), run.verdict, reason(run)));
         self.errors.extend(failed);
         ensure!(self.errors.is_empty(), "{}", self.errors.join("\n"));
         Ok(())
@@ -102,7 +103,7 @@ fn keep_log(run: &TestRun, suffix: &str) -> Result<()> {
     if run.verdict == Verdict::Passed {
         return Ok(());
     }
-    let file = logs().join(format!("{}{suffix}.log", run.name().replace("::", "-").replace('/', "-")));
+    let file = logs().join(format!("{}{suffix}.log", run.id.name().replace("::", "-").replace('/', "-")));
     fs::create_dir_all(logs())
         .and_then(|()| fs::write(&file, &run.output))
         .with_context(|| format!("cannot write {}", file.display()))
@@ -121,8 +122,8 @@ mod tests {
     #[test]
     fn only_an_ordinary_failure_of_a_listed_test_is_retried() {
         let run = |test: &str, verdict| {
-            let binary = "baton-lab::failover".to_owned();
-            TestRun { binary, test: test.to_owned(), verdict, seconds: 0.0, output: String::new() }
+            let id = nextest::TestId { binary: "baton-lab::failover".to_owned(), test: test.to_owned() };
+            TestRun { id, verdict, seconds: 0.0, output: String::new() }
         };
         assert!(may_retry(&run("cpu_saturated", Verdict::Failed)));
         assert!(!may_retry(&run("cpu_saturated", Verdict::Violation)));

@@ -90,6 +90,9 @@ const GENERAL: &[&str] = &[
     "moves::transfers::",
 ];
 
+/// Slow suites whose tests each need the whole machine for minutes. They run last, one at a time.
+const LONG: &[&str] = &["chaos::", "demo::", "drbd::", "guests::", "moves::unit::", "storage::"];
+
 fn slow() -> impl Iterator<Item = Suite> {
     SLOW.iter().copied().chain(GENERAL.iter().map(|tests| Suite { tests, paths: &["agent", "config", "tests/src"] }))
 }
@@ -118,6 +121,10 @@ impl Suite {
     fn filter(self) -> String {
         let (binary, prefix) = self.tests.split_once("::").unwrap_or((self.tests, ""));
         format!("(binary_id(=baton-lab::{binary}) & test(/^{prefix}/))")
+    }
+
+    fn is_long(self) -> bool {
+        LONG.iter().any(|long| self.tests.starts_with(long))
     }
 
     /// The path of the suite's own source, without the extension.
@@ -173,12 +180,18 @@ impl Selection {
         !matches!(self, Self::Fixed)
     }
 
-    /// The nextest filterset of the selected tests.
+    /// The nextest filterset of the selected long tests, if there are any.
+    pub fn long_filter(&self) -> Option<String> {
+        let long = slow().filter(|suite| suite.is_long() && self.includes(suite));
+        long.map(Suite::filter).reduce(|all, next| format!("{all} | {next}"))
+    }
+
+    /// The nextest filterset of the selected tests, except the long ones.
     pub fn filter(&self) -> String {
         let all_slow: Vec<String> = slow().map(Suite::filter).collect();
         let fixed = format!("not ({MODEL_TESTS} | {})", all_slow.join(" | "));
         let models = self.includes_models().then(|| MODEL_TESTS.to_owned());
-        let added = slow().filter(|suite| self.includes(suite)).map(Suite::filter);
+        let added = slow().filter(|suite| !suite.is_long() && self.includes(suite)).map(Suite::filter);
         [fixed].into_iter().chain(models).chain(added).collect::<Vec<_>>().join(" | ")
     }
 
@@ -226,5 +239,15 @@ mod tests {
         assert!(!omits_drbd(changed("agent/resources/src/drbd/mod.rs")) && !omits_drbd(changed("tests/tests/drbd.rs")));
         assert_eq!(Selection::All.omitted(), "nothing");
         assert_eq!(changed("docs/cli.md").filter(), Selection::Fixed.filter());
+    }
+
+    #[test]
+    fn every_slow_suite_is_in_exactly_one_phase() {
+        let (first, last) = (Selection::All.filter(), Selection::All.long_filter().unwrap());
+        let added = first.strip_prefix(&Selection::Fixed.filter()).unwrap();
+        for suite in slow() {
+            assert_ne!(added.contains(&suite.filter()), last.contains(&suite.filter()), "{}", suite.tests);
+        }
+        assert_eq!(Selection::Fixed.long_filter(), None);
     }
 }
