@@ -151,8 +151,7 @@ impl Reachability {
 }
 
 impl Driver {
-    /// Why the agent has to start again, if a device was made again and the programs that it needs are not on it. With a deaf backplane
-    /// device this node can go on serving by another one, so that waits until it serves nothing.
+    /// Returns why the agent must restart, if a front interface was re-created without the gate's programs.
     pub(super) fn unusable_device(&self) -> Option<String> {
         self.gate.network.ungated().map(|device| {
             format!(

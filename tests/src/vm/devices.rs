@@ -80,16 +80,14 @@ fn fronts_change(scene: &mut Scene) -> Result<()> {
     Ok(())
 }
 
-/// A VLAN and a team of the backplane: whoever serves nothing starts anew by itself, and hears the others there again.
+/// A team and a VLAN of the backplane are recreated. The running agents use them again.
 fn backplanes_are_made_anew(scene: &mut Scene) -> Result<()> {
     shell(scene, 1, "teamd -k -t bp0; again team bp0 10.77.0.2/24")?;
-    restarted(scene, 1)?;
     until_linked(scene, 1, "10.77.0.1")?;
     owned_by(scene, 0)?;
     scene.system.planned_move(&scene.lab, 0, 1)?;
     owned_by(scene, 1)?;
     shell(scene, 0, "$ip link del bp0; again vlan bp0 10.77.0.1/24")?;
-    restarted(scene, 0)?;
     until_linked(scene, 0, "10.77.0.2")?;
     owned_by(scene, 1)?;
     println!("  a team and a VLAN of the backplane are made anew: heard again");
