@@ -422,6 +422,7 @@ impl Driver {
             Request::Status(reply) => drop(reply.send(self.status(now))),
             Request::Metrics(reply) => drop(reply.send(self.metrics(now))),
             Request::MayRestart(reply) => drop(reply.send(self.may_restart())),
+            Request::FencePending(reply) => drop(reply.send(self.fence_pending())),
             Request::Restart(left) => {
                 info!("restarting: giving up the leadership alone");
                 self.core.begin_restart(now);

@@ -119,6 +119,8 @@ pub enum Request {
     Metrics(oneshot::Sender<(Snapshot, StatusReport)>),
     /// Whether the agent may be restarted now, and who sends its heartbeats meanwhile.
     MayRestart(oneshot::Sender<Result<crate::restart::Heartbeats, String>>),
+    /// Whether a failover in a pair is waiting for a fence that this node is about to carry out.
+    FencePending(oneshot::Sender<bool>),
     /// Hand over the leadership, start the new keeper if there is one, and exit.
     Restart(Option<Left>),
     /// Give everything up, then end.

@@ -7,7 +7,7 @@ use std::{
     os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, anyhow};
@@ -42,6 +42,10 @@ const CHECK: &str = "--check";
 const CHECK_TIME: Duration = Duration::from_secs(20);
 /// The number of characters of the validation's output that are passed on.
 const ERRORS_MAX: usize = 16 << 10;
+/// How long a restart waits for a pending fence. After that it proceeds, because the new configuration may be the fix.
+const FENCE_TIME: Duration = Duration::from_secs(20);
+/// How often it checks whether the fence is over.
+const FENCE_INTERVAL: Duration = Duration::from_millis(100);
 /// What a start may write before the agent serves: its number, a segment's head, what is remembered of the VIPs.
 const START_BYTES: usize = 1 << 20;
 /// The answer to whoever asked goes out before the process ends.
@@ -191,6 +195,10 @@ impl Restarter {
             )));
         }
         self.program.validate(&self.identity, CHECK_TIME).await.map_err(refuse)?;
+        if wait_for_fence(driver).await {
+            // The file may have changed during the wait.
+            self.program.validate(&self.identity, CHECK_TIME).await.map_err(refuse)?;
+        }
         let folder = self.data_dir.clone();
         let writes = tokio::task::spawn_blocking(move || check_space(&folder)).await;
         writes.map_err(|error| refuse(error.to_string()))?.map_err(refuse)?;
@@ -212,6 +220,26 @@ impl Restarter {
         let left = spawned.map_err(|error| refuse(error.to_string()))?;
         left.map(Some).map_err(|error| refuse(format!("{:#}", anyhow!(error))))
     }
+}
+
+/// Waits until a pair's pending failover is over, and returns whether there was one.
+///
+/// A new agent would start the wait before the fence from the beginning, and so prolong the outage.
+async fn wait_for_fence(driver: &mpsc::UnboundedSender<Input>) -> bool {
+    let pending = async || {
+        let (reply, answer) = oneshot::channel();
+        driver.send(Input::Request(Request::FencePending(reply))).is_ok()
+            && matches!(timeout(ANSWER_TIME, answer).await, Ok(Ok(true)))
+    };
+    if !pending().await {
+        return false;
+    }
+    info!("the reload waits until the other node is fenced");
+    let deadline = Instant::now() + FENCE_TIME;
+    while Instant::now() < deadline && pending().await {
+        tokio::time::sleep(FENCE_INTERVAL).await;
+    }
+    true
 }
 
 /// Whether the next program could write its first files: if not, it would end, and the node would lose its groups.

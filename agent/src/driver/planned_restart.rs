@@ -8,6 +8,7 @@ use super::Driver;
 use crate::restart::Heartbeats;
 use baton_cluster::{
     ids::{MILLISECOND, Nanos},
+    pair::Attempt,
     state::Movement,
 };
 use baton_host::clock;
@@ -36,6 +37,14 @@ impl Driver {
         } else {
             Ok(new_keeper)
         }
+    }
+
+    /// Whether the other node's groups are waiting for a fence that is scheduled or running, and has not failed yet.
+    pub(super) fn fence_pending(&self) -> bool {
+        self.core.pair_status().is_some_and(|pair| {
+            let planned = pair.fence_at.is_some() || pair.attempt != Attempt::None;
+            planned && pair.failed.is_none() && self.core.state().owns_any(pair.other)
+        })
     }
 
     /// Whether this start cannot be committed because the other node of a pair is unreachable.

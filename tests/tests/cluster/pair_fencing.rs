@@ -15,7 +15,7 @@ use baton_lab::{
 };
 
 use super::{
-    LIMIT, MILLISECOND, SERVED, STAYS, keeps_serving,
+    LIMIT, MILLISECOND, STAYS, keeps_serving,
     liveness::at_risk_everywhere,
     nobody_answers,
     pair::{alone, paired, said, together},
@@ -185,6 +185,17 @@ fn an_owner_whose_agent_hangs_is_replaced_and_the_status_shows_the_time_left() -
     let confirmed = pair.run(&pair.standby.1, &["fence", "confirm", &pair.owner.1.name]);
     confirmed.and_then(|_| serves(&pair.scene, pair.standby.0))?;
     pair.scene.system.kill(pair.owner.0)
+}
+
+#[test]
+fn a_reload_of_the_standby_does_not_postpone_the_fence() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut pair = Pair::usual("pair-reload-waits", false)?;
+    pair.scene.system.pause(pair.owner.0)?;
+    warned(&pair.scene, &pair.standby.1, "will be fenced in")?;
+    pair.run(&pair.standby.1, &["restart", "--no-wait"])?;
+    ensure!(pair.cuts()? == [pair.owner.1.name.clone()], "the agent restarted before it had fenced the owner");
+    serves(&pair.scene, pair.standby.0)
 }
 
 #[test]
