@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, Profile},
-    gates,
+    ensure_safe, gates,
     lock::Exclusive,
     power,
     process::Proc,
@@ -138,6 +138,10 @@ fn a_device_that_fails_blocks_the_takeover_until_an_operator_says_that_the_owner
     let (name, other) = (scene.lab.nodes[owner].name.clone(), scene.lab.nodes[1 - owner].clone());
     power::set_broken(&scene.lab, true)?;
     scene.system.kill(owner)?;
+    // The machine keeps its power and its addresses, so only the gate silences it.
+    thread::sleep(STAYS);
+    let answer = scene.probe.first_answer(clock::now() - 500 * MILLISECOND);
+    ensure_safe!(answer.is_none(), "a node answered after its lease had expired: {answer:?}");
     warned(&scene, &other, "could not be fenced")?;
     nobody_answers(&scene)?;
     Baton::command(&scene.lab, &other, &["fence", "confirm", &name])?;

@@ -1,10 +1,14 @@
 //! What dies in the middle of a drain: in the end there is one owner, new connections are served, and connections that
 //! cannot go on are reset rather than left hanging.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{SocketAddr, TcpStream},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
+    ensure_safe,
     load::{
         line::Line,
         server,
@@ -15,7 +19,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, divert_to, draining_on, without_haproxy};
+use super::{LIMIT, divert_to, draining_on, move_to, stale::believe, without_haproxy};
 
 /// Long-lived connections of each kind.
 const LINES: usize = 10;
@@ -105,6 +109,24 @@ fn the_new_owner_dies() -> Result<()> {
     stage.lab.wires().heal()?;
     ensure!(stage.steady(LIMIT)? == old);
     alive(&mut on_old, old)?;
+    Ok(())
+}
+
+#[test]
+fn the_agent_of_the_new_owner_is_killed() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut stage = without_haproxy("new-killed", 2)?;
+    let old = stage.steady(LIMIT)?;
+    move_to(&stage, 1 - old)?;
+    served_by(&stage, 1 - old)?;
+    stage.system.kill(1 - old)?;
+    served_by(&stage, old)?;
+    // That machine still has the VIPs and its servers, so only the gate keeps it from serving.
+    believe(&stage, Some(1 - old))?;
+    for target in targets() {
+        let connected = stage.client()?.run(move || TcpStream::connect_timeout(&target, Duration::from_millis(500)))?;
+        ensure_safe!(connected.is_err(), "a node without a lease accepted a connection to {target}");
+    }
     Ok(())
 }
 

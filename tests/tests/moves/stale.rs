@@ -19,7 +19,7 @@ use baton_netlink::link::Mac;
 use super::{LIMIT, divert_to, drained, without_haproxy};
 
 /// What the client knows of the VIPs: a node's address for good, or nothing, so that it asks.
-fn believe(stage: &Stage, node: Option<usize>) -> Result<()> {
+pub(super) fn believe(stage: &Stage, node: Option<usize>) -> Result<()> {
     let client = stage.client()?;
     for vip in Lab::vips() {
         match node {

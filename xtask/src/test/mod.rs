@@ -114,8 +114,8 @@ fn prove() -> Result<()> {
     bpf::without_gate(&target_folder().join("debug/baton"), &agent)?;
     let suites = [
         ("failover", "binary_id(=baton-lab::failover) & test(=agent_killed)"),
-        ("move", "binary_id(=baton-lab::moves) & test(/^deaths::/)"),
-        ("pair", "binary_id(=baton-lab::cluster) & test(/^pair_fencing::an_owner_whose_agent_hangs/)"),
+        ("move", "binary_id(=baton-lab::moves) & test(/^deaths::the_agent_of_the_new_owner/)"),
+        ("pair", "binary_id(=baton-lab::cluster) & test(/^pair::a_device_that_fails_blocks/)"),
         ("upgrade", results::UPGRADE),
     ];
     let mut missed = Vec::new();
