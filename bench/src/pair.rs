@@ -59,7 +59,6 @@ impl Site {
         let lab = Lab::new(Spec { arbiter: false, back_ends: 1, ..Spec::usual("pair") })?;
         let bmcs = lab.nodes.iter().zip(0..).map(|(node, n)| Bmc::start(lab.home(), &lab.back_ends[0], &node.name, n));
         let bmcs = bmcs.collect::<Result<Vec<_>>>()?;
-        lab.add_gateway()?;
         let system = make(&lab, &bmcs)?;
         let mut scene = Scene::around(lab, system, MILLISECOND)?;
         let owner = scene.steady(LIMIT)?;
@@ -105,6 +104,8 @@ impl Site {
 }
 
 fn baton(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
+    // Only Baton needs a gateway. With one that forwards nothing, Pacemaker takes minutes to start.
+    lab.add_gateway()?;
     let password = lab.home().path().join("password");
     fs::write(&password, PASSWORD)?;
     let sections = lab.nodes.iter().zip(bmcs).map(|(node, bmc)| {
