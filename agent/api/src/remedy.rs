@@ -46,6 +46,7 @@ pub fn of(why: Unfit, node: &str, group: &str) -> Option<Remedy> {
             Remedy::on(node, "systemctl status baton", "the agent, the machine or its backplane is down; see its log")
         }
         Unfit::Wedged => Remedy::on(node, "systemctl restart baton", "its agent hangs; keep its log first"),
+        Unfit::DiskHangs => Remedy::on(node, "dmesg", "shows why its disk does not respond"),
         Unfit::Restarting | Unfit::NoReport | Unfit::NotReady => {
             Remedy::on(node, "journalctl -u baton -n 50", "it starts or stops; if that lasts, its log says why")
         }

@@ -202,6 +202,9 @@ fn grounds(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) -> Optio
     {
         return Some(Cause::Wedged);
     }
+    if misses_a_takeover(situation, node) {
+        return Some(Cause::Wedged);
+    }
     if let Some(at) = no_lease_at(situation, node)
         && due(at, out)
     {
@@ -213,6 +216,18 @@ fn grounds(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) -> Optio
         return Some(Cause::Restart);
     }
     None
+}
+
+/// Whether `node` was given a group but cannot apply that entry because its disk hangs, while another node could serve the group.
+///
+/// A disk shows that it hangs only at the next write, which may be this very entry.
+fn misses_a_takeover(situation: &Situation<'_>, node: VoterId) -> bool {
+    let Some(report) = situation.report(node).filter(|report| report.disk_hangs) else { return false };
+    situation.settings.groups.iter().any(|settings| {
+        let group = situation.state.groups.get(&settings.id);
+        group.is_some_and(|group| group.owner == Some(node) && group.since > report.applied)
+            && situation.state.voters.keys().any(|other| placement::fit(situation, settings, *other))
+    })
 }
 
 /// When beats will have said for long enough that `node` holds no lease. A lease that merely lapsed comes back with the next
@@ -227,7 +242,7 @@ pub(super) fn no_lease_at(situation: &Situation<'_>, node: VoterId) -> Option<Na
 
 /// Whether `node` shows nothing that would be grounds for a round, as far as that can be seen while floors are infinite.
 fn well(situation: &Situation<'_>, node: VoterId) -> bool {
-    situation.heard(node) && !situation.wedged(node)
+    situation.heard(node) && !situation.wedged(node) && !misses_a_takeover(situation, node)
 }
 
 fn conclude_alive(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) {

@@ -72,6 +72,22 @@ fn an_owner_whose_disk_hangs_goes_on_and_is_replaced_when_it_dies() -> Result<()
 }
 
 #[test]
+fn a_group_does_not_stay_with_a_new_owner_whose_disk_hangs() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let lab = Lab::new(Spec { nodes: 3, spare: true, ..Spec::usual("disk-heir") })?;
+    let _disks = Disk::under_logs(&lab)?;
+    let mut scene = Scene::around(lab, Box::new(usual()), MILLISECOND)?;
+    let owner = scene.steady(LIMIT)?;
+    // Among equal nodes, the one with the lowest number takes over. Its idle log has not noticed the disk yet.
+    let heir = usize::from(owner == 0);
+    let _halted = Halted::new(&Baton::data(&scene.lab, &scene.lab.nodes[heir]))?;
+    scene.lab.wires().cut_off(&scene.lab.nodes[owner].name, &scene.lab.networks())?;
+    let next = scene.served_by_another(owner, SERVED, LIMIT).with_context(|| scene.system.logs())?;
+    ensure!(next != heir, "the node with the hung disk serves");
+    Ok(())
+}
+
+#[test]
 fn a_leader_whose_disk_hangs_is_replaced_and_groups_can_move() -> Result<()> {
     let _one = Exclusive::take()?;
     let (mut scene, _disks) = scene("disk-leader")?;

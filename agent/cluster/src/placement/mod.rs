@@ -48,6 +48,8 @@ pub enum Unfit {
     Silent,
     /// Its heartbeats arrive, but its agent makes no progress.
     Wedged,
+    /// Its Raft log is blocked on its disk, so it would not learn that it owns the group.
+    DiskHangs,
     /// It has restarted and has not yet caught up with the log.
     Restarting,
     /// It has not said how it is.
@@ -84,6 +86,7 @@ impl fmt::Display for Unfit {
             Self::Maintenance => "it is in maintenance",
             Self::Silent => "its heartbeats do not arrive",
             Self::Wedged => "its agent makes no progress",
+            Self::DiskHangs => "the disk under its Raft log does not respond",
             Self::Restarting => "it has restarted and has not caught up",
             Self::NoReport => "its reports do not arrive",
             Self::NotReady => "it is starting or stopping",
@@ -201,6 +204,7 @@ pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: Vo
         None => note(heard, Unfit::NoReport),
         Some(report) => {
             note(!report.ready || situation.state.passes(node), Unfit::NotReady);
+            note(report.disk_hangs, Unfit::DiskHangs);
             note(report.lacks_front(&group.id), Unfit::FrontDown);
             let refuses = report.refuses(&group.id);
             // Unless it withholds the disputed VIPs, it might serve one that another node serves in a different group.

@@ -50,6 +50,15 @@ fn one_voters_silence_is_no_ground_a_majoritys_is() {
 }
 
 #[test]
+fn an_owner_whose_disk_hangs_is_replaced_only_if_it_has_not_learned_of_its_group() {
+    let mut bench = Bench::new(B);
+    bench.report(A, |r| r.disk_hangs = true);
+    assert_eq!(asks(&bench.pass_ms(100)), [], "it keeps serving");
+    bench.report(A, |r| (r.disk_hangs, r.applied) = (true, r.applied - 1));
+    assert_eq!(asks(&bench.settle()), [ARBITER]);
+}
+
+#[test]
 fn a_majority_of_promises_concludes_at_once() {
     let mut bench = Bench::new(B);
     silence(&mut bench);
