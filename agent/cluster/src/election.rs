@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use super::{
     command::{Command, Fact},
-    ids::{Index, MILLISECOND, Nanos, Role, VoterId},
+    ids::{Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
     rounds,
     situation::Situation,
     step_output::Out,
@@ -42,6 +42,8 @@ pub(super) struct Election {
     behind: bool,
     /// The newest term that anybody is heard to know, and when it was first heard of.
     term: (u64, Nanos),
+    /// The sum of the incarnations in the voters' reports. It changes when a restarted voter is connected again.
+    starts: Incarnation,
 }
 
 /// How good a leader somebody would make: less is better.
@@ -65,6 +67,8 @@ impl Election {
         if term != self.term.0 {
             self.term = (term, situation.now);
         }
+        let starts = situation.reports.values().fold(0, |sum: Incarnation, r| sum.wrapping_add(r.incarnation));
+        let restarted = std::mem::replace(&mut self.starts, starts) != starts;
         // While the other of two machines is alone, this one follows. `pair` in the log here ends that, committed or not: it may be the only log
         // that has all.
         let seat = &situation.view.seat;
@@ -75,6 +79,10 @@ impl Election {
             self.attempts = 0;
             self.behind = false;
             return;
+        }
+        if restarted {
+            // The attempts so far may have failed only for lack of that voter, whose keeper sent heartbeats but could not vote.
+            (self.vacant_since, self.attempts) = (None, 0);
         }
         let since = *self.vacant_since.get_or_insert(situation.now);
         let step = STEP_MIN.max(situation.interval_ns());

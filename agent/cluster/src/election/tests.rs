@@ -63,6 +63,17 @@ fn attempts_grow_apart_and_never_stop() {
 }
 
 #[test]
+fn the_back_off_ends_when_a_restarted_voter_is_connected_again() {
+    let mut bench = Bench::new(ARBITER);
+    leader_dies(&mut bench, A);
+    bench.view.raft.leader = None;
+    stands(&mut bench, 3_000);
+    while stands(&mut bench, 1).is_empty() {}
+    bench.report(A, |r| r.incarnation += 1);
+    assert!(!stands(&mut bench, 30).is_empty());
+}
+
+#[test]
 fn a_broken_link_to_the_leader_is_no_reason_to_stand() {
     let mut bench = Bench::new(ARBITER);
     bench.beating.remove(&B);
