@@ -21,6 +21,8 @@ mod toolchain;
 mod versions;
 mod vm;
 
+use std::process::ExitCode;
+
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
@@ -62,8 +64,19 @@ enum Verb {
     Package(package::Arguments),
 }
 
-fn main() -> anyhow::Result<()> {
-    match Arguments::parse().verb {
+/// Prints an error without a backtrace, which would push the reason for a failed test out of the end of a CI log.
+fn main() -> ExitCode {
+    run(Arguments::parse().verb).map_or_else(
+        |error| {
+            eprintln!("Error: {error:#}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn run(verb: Verb) -> anyhow::Result<()> {
+    match verb {
         Verb::Setup(arguments) => setup::verb(&arguments),
         Verb::Demo(arguments) => demo::verb(&arguments),
         Verb::Test(arguments) => test::verb(&arguments),

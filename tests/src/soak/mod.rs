@@ -69,7 +69,12 @@ pub fn run(plan: Plan) -> Result<Summary> {
         if began.elapsed() >= plan.time {
             break;
         }
-        let outage = soak.episode(&episode).with_context(|| format!("{plan:?}\n{episode:?}\n{}", soak.logs()))?;
+        let outage = soak.episode(&episode).map_err(|error| {
+            eprintln!("{}", soak.logs());
+            // The cause comes first, because summaries show only the start of an error.
+            let summary = format!("{error:#}, in {episode:?} of {plan:?}");
+            error.context(summary)
+        })?;
         eprintln!(
             "{:?} {:3}: outage {outage:5.2?} in {:.0?} of {:?}",
             plan.topology, episode.number, episode.length, episode.faults
