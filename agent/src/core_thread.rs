@@ -334,6 +334,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             lease_log: driver::LeaseLog::default(),
             runs: BTreeMap::new(),
             reachability,
+            failing_checks: Default::default(),
             checks: driver::Checks::new(),
             flapping: BTreeMap::new(),
             watchdog,

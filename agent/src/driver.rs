@@ -14,8 +14,7 @@ use tokio::{io::unix::AsyncFd, sync::mpsc};
 use tracing::{error, info, warn};
 
 use super::{
-    executor::{Executor, Job, Report},
-    first_packet::Started,
+    executor::{Executor, Job},
     inputs::{Input, Request},
     peer_message::PeerMessage,
     timer::{self, Timer},
@@ -25,12 +24,7 @@ use baton_cluster::{
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
 };
 use baton_host::clock;
-use baton_resources::{ResourceEvent, What};
-use baton_telemetry::{
-    mark::Mark,
-    notice::{Happened, Notice},
-    recorder::Recorder,
-};
+use baton_telemetry::recorder::Recorder;
 
 mod commands;
 mod config_drift;
@@ -46,6 +40,7 @@ mod planned_restart;
 mod raft;
 mod reachability;
 mod remote_runs;
+mod resource_events;
 mod resource_orders;
 mod storage;
 mod switches;
@@ -338,75 +333,6 @@ impl Driver {
             Input::Pair(report) => self.pair_says(now, report),
             Input::Request(request) => self.answer(now, request),
         }
-    }
-
-    fn executor_says(&mut self, now: Nanos, report: Report) {
-        match report {
-            Report::Started(group, epoch) => {
-                self.core.on_started(now, &group, epoch);
-                self.observed.reachability.begin(now, &group, epoch);
-                if let Some(slot) = self.gate.slots.of(&group) {
-                    // Nobody follows the starts any more when the process is about to end.
-                    self.observed.starts.send(Started { group, slot, epoch }).ok();
-                }
-            }
-            Report::Stopped(group, epoch) => self.core.on_stopped(now, &group, epoch),
-            Report::Received(group, movement) => self.core.on_received(now, &group, movement),
-            Report::ReceiveFailed(group, movement, reason) => {
-                error!(%group, movement, %reason, "the group cannot be moved here");
-                self.core.on_receive_failed(now, &group, movement, reason);
-            }
-            Report::Fenced(group, writer, outcome) => self.fenced(now, &group, writer, outcome),
-            Report::CaughtUp(group, node, since) => self.core.on_caught_up(now, &group, node, since),
-            Report::Behind(group, node) => self.outdate(now, group, node),
-            Report::Message(to, message) => self.send(to, &message),
-            Report::Readiness(group, unready) => {
-                if let Some(why) = &unready {
-                    warn!(%group, why, "the group could not be taken over here");
-                }
-                self.core.on_readiness(now, &group, unready);
-            }
-            Report::Failed(group, epoch, reason) => {
-                error!(%group, epoch, reason, "the group has failed here and is given up");
-                self.core.on_start_failed(now, &group, epoch);
-            }
-            Report::Run(group, run) => {
-                self.observed.runs.insert(group, run);
-            }
-            Report::StartFailed(group, epoch, reason) => {
-                error!(%group, epoch, reason, "the group could not be started here");
-                self.core.on_start_failed(now, &group, epoch);
-            }
-        }
-    }
-
-    /// A resource reports by itself. One that died and is not mended in place costs its owner the group, at once.
-    fn resource_says(&mut self, now: Nanos, event: ResourceEvent) {
-        let ResourceEvent { group, resource, what } = event;
-        // It calls itself "db/data".
-        let name = resource.strip_prefix(&format!("{group}/")).unwrap_or(&resource);
-        let tell = |happened, text: &str| {
-            self.recorder.notice(Notice::of(happened, &group, text).resource(name));
-        };
-        match what {
-            What::Died { status, release } => {
-                tell(Happened::ResourceFailed, &status);
-                self.executor.send(Job::Died(group.clone(), resource.clone(), status.clone()));
-                // In maintenance a failure is reported, and no more.
-                let release = release && !self.in_maintenance(&group);
-                let state = self.core.state().groups.get(&group);
-                if let Some(epoch) = state.filter(|g| release && g.owner == Some(self.me)).map(|g| g.epoch) {
-                    let reason = format!("{resource}: {status}");
-                    self.recorder.mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason });
-                    self.core.on_start_failed(now, &group, epoch);
-                }
-            }
-            What::Restarted => tell(Happened::ResourceRestarted, "it sees to that itself"),
-            What::Ill(why) => tell(Happened::ResourceIll, &why),
-            What::Well => tell(Happened::ResourceWell, ""),
-        }
-        // Whether the group could be taken over may have changed.
-        self.executor.send(Job::Look);
     }
 
     fn answer(&mut self, now: Nanos, request: Request) {

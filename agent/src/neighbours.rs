@@ -23,7 +23,7 @@ use tracing::{debug, warn};
 
 use super::{
     inputs::Input,
-    peer_message::{Heard, PeerMessage, Question},
+    peer_message::{Heard, Question},
 };
 use baton_cluster::{
     command::GateRole,
@@ -98,7 +98,7 @@ pub enum News {
     /// Somebody else claims a VIP that is served here.
     Claimed(Claimed),
     /// The answer to a machine that asked.
-    Heard(VoterId, PeerMessage),
+    Heard(VoterId, Heard),
 }
 
 /// The handle of the thread, which ends with it.
@@ -412,7 +412,7 @@ impl FrontListener {
                 let Question { group, epoch, number, .. } = asked.question.clone();
                 let macs = |macs: &BTreeSet<Mac>| macs.iter().map(|mac| mac.0).collect();
                 let found = asked.answers.iter().map(|(ip, heard)| (*ip, macs(heard))).collect();
-                self.say(News::Heard(asked.from, PeerMessage::Heard(Heard { group, epoch, number, found })));
+                self.say(News::Heard(asked.from, Heard { group, epoch, number, found }));
                 return false;
             }
             for (at, frame) in &asked.frames {

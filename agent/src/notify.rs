@@ -145,7 +145,7 @@ fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
         });
     let failed = |why: &Unfit| match why {
         Unfit::Refuses => broken,
-        Unfit::FrontDown | Unfit::Unready | Unfit::NoLease | Unfit::Outdated => true,
+        Unfit::FrontDown | Unfit::Unready | Unfit::CheckFailed | Unfit::NoLease | Unfit::Outdated => true,
         _ => false,
     };
     let against = group.against.get(&status.node).is_some_and(|reasons| reasons.iter().any(failed));

@@ -95,7 +95,7 @@ fn stack(
         .resources
         .iter()
         .map(|resource| Slot {
-            policy: policy(resource.on_failure),
+            policy: policy(resource),
             holds: resource.holds(),
             ..Slot::plain(
                 &resource.name,
@@ -152,8 +152,10 @@ fn replicas(config: &Config, group: &Group) -> Vec<VoterId> {
     group.nodes.iter().copied().filter(|node| replicates && *node != config.this.id).collect()
 }
 
-fn policy(on_failure: OnFailed) -> Policy {
-    match on_failure {
+fn policy(resource: &config::Resource) -> Policy {
+    match resource.on_failure {
+        // Restarting a check would only remove the addresses.
+        OnFailed::Restart if matches!(resource.kind, Kind::Check(_)) => Policy::Move,
         OnFailed::Restart => Policy::Restart,
         OnFailed::Move => Policy::Move,
         OnFailed::Ignore => Policy::Ignore,

@@ -9,7 +9,10 @@ use super::inputs::Input;
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
 use baton_config::{Config, Track};
 use baton_host::clock;
-use baton_resources::{Common, check::Asker};
+use baton_resources::{
+    Common,
+    check::{CheckState, Prober, RiseFall},
+};
 
 /// For how long a failure of a check is remembered.
 pub const REMEMBERED: Nanos = 600_000 * MILLISECOND;
@@ -34,24 +37,24 @@ pub async fn follow(config: Arc<Config>, verdicts: UnboundedSender<Input>) {
     let mut tasks = JoinSet::new();
     for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
         for track in &group.tracks {
-            let asker = Asker::for_track(Common::of_track(&config, group, &track.name), track.check.clone());
-            tasks.spawn(look(group.id.clone(), track.clone(), asker, verdicts.clone()));
+            let prober = Prober::for_track(Common::of_track(&config, group, &track.name), track.check.clone());
+            tasks.spawn(look(group.id.clone(), track.clone(), prober, verdicts.clone()));
         }
     }
     while tasks.join_next().await.is_some() {}
 }
 
-async fn look(group: GroupId, track: Track, asker: Asker, verdicts: UnboundedSender<Input>) {
-    let mut judge = RiseFall { rise: track.rise, fall: track.fall, ill: false, row: 0 };
+async fn look(group: GroupId, track: Track, prober: Prober, verdicts: UnboundedSender<Input>) {
+    let mut counter = RiseFall::new(track.rise, track.fall, CheckState::Passing);
     let mut failures = Failures::default();
     let (mut holds, mut flaps) = (Ok(()), 0);
     loop {
-        let seen = asker.look().await;
-        let changed = judge.has_changed(seen.is_ok());
+        let seen = prober.probe().await.map_err(|why| prober.describe_failure(track.fall, &why));
+        let changed = counter.record(seen.clone());
         if changed {
             holds = seen;
         }
-        let now_flaps = failures.note(clock::now(), changed && judge.ill);
+        let now_flaps = failures.note(clock::now(), changed && holds.is_err());
         if changed || now_flaps != flaps {
             flaps = now_flaps;
             let verdict = Verdict { group: group.clone(), name: track.name.clone(), holds: holds.clone(), flaps };
@@ -60,32 +63,6 @@ async fn look(group: GroupId, track: Track, asker: Asker, verdicts: UnboundedSen
             }
         }
         sleep(Duration::from_nanos(track.check.interval_ns)).await;
-    }
-}
-
-/// Counts looks. A check counts as well until it has failed often enough.
-#[derive(Debug)]
-struct RiseFall {
-    rise: u32,
-    fall: u32,
-    ill: bool,
-    /// Looks in a row that spoke against the verdict.
-    row: u32,
-}
-
-impl RiseFall {
-    /// Takes a look into account; returns whether the verdict has changed.
-    fn has_changed(&mut self, well: bool) -> bool {
-        if well != self.ill {
-            self.row = 0;
-            return false;
-        }
-        self.row += 1;
-        let changed = self.row >= if well { self.rise } else { self.fall };
-        if changed {
-            (self.ill, self.row) = (!well, 0);
-        }
-        changed
     }
 }
 
@@ -115,14 +92,5 @@ mod tests {
         let looks = [(0, true), (1, false), (2, true), (3, true), (4, true), (9, false), (10, false), (12, false)];
         let told: Vec<usize> = looks.iter().map(|(at, failed)| failures.note(at * MINUTE, *failed)).collect();
         assert_eq!(told, [0, 0, 0, 3, 4, 4, 3, 0]);
-    }
-
-    #[test]
-    fn only_looks_in_a_row_change_the_verdict() {
-        let mut judge = RiseFall { rise: 2, fall: 3, ill: false, row: 0 };
-        let looks = [false, false, true, false, false, false, false, true, false, true, true, true];
-        let changes: Vec<usize> =
-            looks.iter().enumerate().filter(|(_, well)| judge.has_changed(**well)).map(|(at, _)| at).collect();
-        assert_eq!(changes, [5, 10]);
     }
 }

@@ -63,7 +63,7 @@ pub fn explain(shared: &Shared, status: &StatusReport, name: &str) -> Option<Exp
     let against = |node: VoterId| -> Vec<String> {
         let own = world.groups[&id].against.get(&node).into_iter().flatten();
         let own = own.map(|why| match seen.unready.get(&names(node)) {
-            Some(detail) if *why == Unfit::Unready => format!("{why}: {detail}"),
+            Some(detail) if matches!(why, Unfit::Unready | Unfit::CheckFailed) => format!("{why}: {detail}"),
             _ => why.to_string(),
         });
         let bound = if owner == Some(node) { Vec::new() } else { against_order(&world, &id, node) };

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::status::GroupStatus;
-use baton_cluster::ids::Nanos;
+use baton_cluster::{ids::Nanos, placement::Unfit};
 use baton_telemetry::run::RunState;
 
 /// One VIP.
@@ -123,6 +123,15 @@ impl GroupStatus {
         self.checks.iter().map(move |check| {
             let CheckStatus { name, weight, why } = check;
             format!("{name} of {} does not hold on {node}, which scores {weight} less: {why}", self.name)
+        })
+    }
+
+    /// The nodes that cannot own the group because a health check fails there.
+    pub(super) fn veto_warnings(&self) -> impl Iterator<Item = String> {
+        let failed = self.against.iter().filter(|(_, reasons)| reasons.contains(&Unfit::CheckFailed));
+        failed.map(move |(node, _)| {
+            let why = self.unready.get(node).map_or("", String::as_str);
+            format!("{node} cannot own {} until its health check passes: {why}", self.name)
         })
     }
 

@@ -182,6 +182,8 @@ fn deaths(shared: &Shared, status: &StatusReport, owner: &str) -> Vec<Risk> {
     let mine: Vec<GroupId> =
         world.groups.iter().filter(|(_, g)| g.owner == Some(lost)).map(|(id, _)| id.clone()).collect();
     for group in world.groups.values_mut() {
+        // The database promotes a replica when its primary dies.
+        group.against.values_mut().for_each(|reasons| reasons.retain(|why| *why != Unfit::NotPrimary));
         // A drain ends with its owner's death.
         group.halt = group.halt.filter(|halt| !matches!(halt, Halt::Draining(_)));
     }

@@ -39,6 +39,8 @@ impl Remedy {
 pub fn of(why: Unfit, node: &str, group: &str) -> Option<Remedy> {
     let remedy = match why {
         Unfit::Arbiter | Unfit::NotAllowed | Unfit::NoRoom | Unfit::Apart | Unfit::Without => return None,
+        Unfit::NotPrimary => return None,
+        Unfit::CheckFailed => Remedy::anywhere(format!("baton explain {group}"), "shows why the health check fails"),
         Unfit::Standby => Remedy::anywhere(format!("baton online {node}"), "ends its standby"),
         Unfit::Banned => Remedy::anywhere(format!("baton clear {group}"), "ends the bans of the group"),
         Unfit::Maintenance => Remedy::anywhere(format!("baton maintenance off --node {node}"), "ends its maintenance"),

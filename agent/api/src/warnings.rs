@@ -263,6 +263,7 @@ impl StatusReport {
         for g in &self.groups {
             found.extend(g.switch_warnings());
             found.extend(g.check_warnings(&self.node));
+            found.extend(g.veto_warnings());
             found.extend(g.flapping_warnings());
             match &g.owner {
                 None if g.stopped || self.stopped => (),

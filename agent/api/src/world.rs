@@ -112,6 +112,7 @@ fn against(
     let counts = |why: &&Unfit| match why {
         Unfit::NoRoom | Unfit::Apart | Unfit::Without => false,
         Unfit::Refuses | Unfit::Unready | Unfit::Outdated | Unfit::Banned | Unfit::FrontDown => true,
+        Unfit::CheckFailed | Unfit::NotPrimary => true,
         _ => origin == Origin::Running,
     };
     let reported = known.and_then(|g| g.against.get(&*voter.name)).into_iter().flatten();

@@ -10,6 +10,7 @@ use super::{
 
 /// A message between two cores. The channel adds the sender's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "nearly every message is a report")]
 pub enum Message {
     /// Level, not edge: what the sender sees now. Sent to everybody on change, and repeated at a slow pace.
     Report(Report),
@@ -65,6 +66,9 @@ pub struct Report {
     /// Groups whose resources are not ready to be taken over there, each with the reason.
     #[serde(default)]
     pub unready: Vec<(GroupId, String)>,
+    /// The groups that the sender cannot own because of a health check.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vetoes: Vec<(GroupId, Veto)>,
     /// The peers to which the sender can steer packets.
     #[serde(default)]
     pub steers: u16,
@@ -107,6 +111,18 @@ pub struct Report {
     /// The sender's configuration differs, and it would serve only VIPs that all nodes once agreed on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withholds_disputed_vips: bool,
+}
+
+/// Why a health check keeps a group from a node. Of several, the greatest is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Veto {
+    /// The check has no result yet. An owner keeps its group meanwhile.
+    Pending,
+    /// The check passes only on the primary, and this node is a replica.
+    NotPrimary,
+    /// The check fails.
+    Failed,
 }
 
 fn is_nobody(mask: &u16) -> bool {

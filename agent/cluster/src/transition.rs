@@ -18,6 +18,7 @@ use super::{
     command::{Command, Electorate, GateRole},
     entry::{Cause, DrainSummary},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos},
+    message::Veto,
     placement,
     situation::Situation,
     step_output::Out,
@@ -77,6 +78,7 @@ impl Transitions {
             local.stage != Stage::Stopped
                 || local.checks != 0
                 || local.flapping.is_some()
+                || !local.vetoes.is_empty()
                 || situation.state.groups.contains_key(id)
         });
         let mut plan = Plan::default();
@@ -161,12 +163,28 @@ impl Transitions {
     }
 
     /// The groups that could not be taken over here, and why.
-    pub(super) fn unready(&self, now: Nanos) -> Vec<(GroupId, String)> {
-        let why = |local: &Local| {
-            let turned_down = local.turned_down.as_ref().filter(|(until, _)| now < *until).map(|(_, why)| why);
-            turned_down.or(local.unready.as_ref()).cloned()
+    pub(super) fn unready(&self, situation: &Situation<'_>) -> Vec<(GroupId, String)> {
+        let why = |id: &GroupId, local: &Local| {
+            let failed = local.veto(situation, id).filter(|(veto, _)| *veto == Veto::Failed).map(|(_, why)| why);
+            let turned_down =
+                local.turned_down.as_ref().filter(|(until, _)| situation.now < *until).map(|(_, why)| why);
+            failed.or(turned_down).or(local.unready.as_ref()).cloned()
         };
-        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), why(local)?))).collect()
+        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), why(id, local)?))).collect()
+    }
+
+    /// Records or removes the veto of a health check, with its reason.
+    pub(super) fn set_veto(&mut self, id: &GroupId, check: &str, veto: Option<(Veto, String)>) {
+        let vetoes = &mut self.groups.entry(id.clone()).or_default().vetoes;
+        match veto {
+            Some(veto) => vetoes.insert(check.to_owned(), veto),
+            None => vetoes.remove(check),
+        };
+    }
+
+    /// The groups that health checks keep from this node.
+    pub(super) fn vetoes(&self, situation: &Situation<'_>) -> Vec<(GroupId, Veto)> {
+        self.groups.iter().filter_map(|(id, local)| Some((id.clone(), local.veto(situation, id)?.0))).collect()
     }
 
     /// What checks that weigh say about this node.

@@ -99,7 +99,7 @@ fn checked(url: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
         return Some(url.value.clone());
     }
     let message =
-        if url.value.starts_with("https://") { "the agent speaks no TLS" } else { "this is no address for HTTP" };
+        if url.value.starts_with("https://") { "alerts do not support TLS" } else { "this is no address for HTTP" };
     let help =
         "write `url = \"http://alertmanager:9093/api/v2/alerts\"`; where TLS is needed, let a `command` call curl";
     m.error(&url.span, message, help);

@@ -24,6 +24,16 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
             m.warning(&at.span, message, "take out `scope = \"node\"`: then it is asked where the group runs");
         }
     }
+    let is_primary = |r: &&Resource| matches!(&r.kind, Kind::Check(Check { scope: Scope::Primary, .. }));
+    for check in group.resources.iter().filter(is_primary).filter(|check| !group.decides_eligibility(check)) {
+        let mut names = raw.resources.iter().filter_map(|r| r.name.as_ref());
+        if let Some(name) = names.find(|name| name.value == check.name) {
+            let message =
+                format!("the check \"{}\" has `scope = \"primary\"`, but cannot choose the owner", check.name);
+            let help = "remove `on_failure = \"ignore\"`, and write `requires = []` if it follows a resource that runs only on the owner";
+            m.error(&name.span, message, help);
+        }
+    }
     for (track, at) in group.tracks.iter().zip(&raw.tracks) {
         if let Some(service) = started(&track.check.probe) {
             let message = format!(

@@ -7,16 +7,10 @@ use serde::Serialize;
 use super::{
     cluster::check_name,
     diagnostic::Mistakes,
-    kinds::{Check, Scope, read_probe, read_times, read_user},
+    kinds::{Check, FALL, INTERVAL, RISE, Scope, read_count, read_probe, read_times, read_user},
     raw::SCORE_MAX,
     reader::{At, Table},
 };
-
-/// So many looks in a row change the verdict, at most.
-const LOOKS_MAX: i64 = 100;
-/// As keepalived's scripts: one good answer is enough, three bad ones are needed.
-const RISE: u32 = 1;
-const FALL: u32 = 3;
 
 /// A check that weighs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -46,21 +40,28 @@ impl RawTrack {
         let name = t.required(m, "name", "name the check, as no other of the group is: `name = \"uplink\"`");
         let probe = read_probe(&mut t, m);
         let user = read_user(&mut t, probe.as_ref(), m);
-        let (interval_ns, timeout_ns) = read_times(&mut t, m);
+        let (interval_ns, timeout_ns) = read_times(&mut t, INTERVAL, m);
         let weight = t.integer(m, "weight", 1, SCORE_MAX);
         if t.any("weight").is_none() {
             let help = "say what a node loses of its score while it does not hold: `weight = 200`; more than `stickiness` moves the group";
             t.missing(m, "weight", help);
         }
-        let mut looks = |key, usual, m: &mut Mistakes<'_>| {
-            t.integer(m, key, 1, LOOKS_MAX).and_then(|n| u32::try_from(n.value).ok()).unwrap_or(usual)
-        };
-        let (rise, fall) = (looks("rise", RISE, m), looks("fall", FALL, m));
+        let rise = read_count(&mut t, "rise", m).unwrap_or(RISE);
+        let fall = read_count(&mut t, "fall", m).unwrap_or(FALL);
         let span = t.span().clone();
         t.finish(m);
         let track = name.as_ref().zip(probe).zip(weight).map(|((name, probe), weight)| Track {
             name: name.value.clone(),
-            check: Check { probe, attempts: 1, interval_ns, timeout_ns, scope: Scope::Node, user },
+            check: Check {
+                probe,
+                fall: 1,
+                rise: RISE,
+                interval_ns,
+                has_monitor_interval: false,
+                timeout_ns,
+                scope: Scope::Node,
+                user,
+            },
             weight: weight.value,
             rise,
             fall,

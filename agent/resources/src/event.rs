@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
-use super::ocf::peers::Memory;
+use super::{check::CheckState, ocf::peers::Memory};
 use baton_cluster::{
     ids::GroupId,
     storage_questions::{Ask, AskRefused},
@@ -41,6 +41,8 @@ pub enum What {
     Ill(String),
     /// It is well again, after it was ill.
     Well,
+    /// The state of a health check has changed.
+    Checked(CheckState),
 }
 
 /// Where a resource reports to, and asks the log. It is called from the resource's own threads, so it must hand the event on and not

@@ -1,6 +1,9 @@
 //! What the driver consists of beside the core: each part has one job, and the driver's own files work on them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -129,6 +132,8 @@ pub struct Observed {
     pub runs: BTreeMap<GroupId, GroupRun>,
     /// Whether clients reach the VIPs that are served here, and who else claims them.
     pub reachability: Reachability,
+    /// The health checks that fail on this node, by group and name.
+    pub failing_checks: BTreeSet<(GroupId, String)>,
     /// The checks that weigh and do not hold here.
     pub checks: Checks,
     /// Those that come and go here, and how often they have failed of late.

@@ -281,7 +281,7 @@ impl Driver {
     /// Something was heard on a front.
     pub(super) fn neighbours_say(&mut self, now: Nanos, news: News) {
         match news {
-            News::Heard(to, message) => self.send(to, &message),
+            News::Heard(to, heard) => self.send(to, &PeerMessage::Heard(heard)),
             News::Claimed(claimed) => self.claimed(now, claimed),
         }
     }

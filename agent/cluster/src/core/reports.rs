@@ -4,6 +4,7 @@ use super::Core;
 use crate::{
     entry::DrainSummary,
     ids::{Epoch, GroupId, Index, Nanos},
+    message::Veto,
     settings::FAILURE_EXPIRES,
 };
 
@@ -36,6 +37,12 @@ impl Core {
     pub fn on_readiness(&mut self, now: Nanos, group: &GroupId, unready: Option<String>) {
         self.wake = Some(now);
         self.transitions.readiness(group, unready);
+    }
+
+    /// A health check keeps the group from this node for a reason, or no longer does. An owner releases the group.
+    pub fn on_veto(&mut self, now: Nanos, group: &GroupId, check: &str, veto: Option<(Veto, String)>) {
+        self.wake = Some(now);
+        self.transitions.set_veto(group, check, veto);
     }
 
     /// What checks that weigh add to this node's score as the group's owner.

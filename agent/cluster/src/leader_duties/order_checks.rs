@@ -74,7 +74,7 @@ pub(crate) fn check(situation: &Situation<'_>, order: &Order) -> Result<(), Orde
                 return bound(situation, group, *to);
             }
             let text = |why: &Unfit| match placement::unready(situation, group, *to) {
-                Some(detail) if *why == Unfit::Unready => format!("{why}: {detail}"),
+                Some(detail) if matches!(why, Unfit::Unready | Unfit::CheckFailed) => format!("{why}: {detail}"),
                 _ => why.to_string(),
             };
             let reason = against.iter().map(text).collect::<Vec<_>>().join(", ");

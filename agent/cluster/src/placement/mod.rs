@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     entry::Cause,
     ids::{Epoch, GroupId, Index, Role, VoterId},
+    message::Veto,
     settings::GroupSettings,
     situation::Situation,
     state::Movement,
@@ -62,6 +63,10 @@ pub enum Unfit {
     OtherConfiguration,
     /// It refuses the group: a resource failed there, or is still being stopped.
     Refuses,
+    /// A health check of the group fails there.
+    CheckFailed,
+    /// The group follows a primary, and the node is a replica.
+    NotPrimary,
     /// A resource of the group is not ready to be taken over there.
     Unready,
     /// Its replica of the group's storage lacks writes.
@@ -93,6 +98,8 @@ impl fmt::Display for Unfit {
             Self::FrontDown => "a front link is down",
             Self::OtherConfiguration => "its configuration differs from the cluster's",
             Self::Refuses => "a resource of the group failed there or is still being stopped (`baton group show`)",
+            Self::CheckFailed => "a health check fails there",
+            Self::NotPrimary => "it is not the primary",
             Self::Unready => "a resource of the group is not ready there",
             Self::Outdated => "its replica of the group's storage lacks writes",
             Self::NoLease => "it holds no lease",
@@ -203,7 +210,8 @@ pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: Vo
     match situation.report(node) {
         None => note(heard, Unfit::NoReport),
         Some(report) => {
-            note(!report.ready || situation.state.passes(node), Unfit::NotReady);
+            let veto = report.vetoes.iter().find(|(id, _)| *id == group.id).map(|(_, veto)| *veto);
+            note(!report.ready || situation.state.passes(node) || veto == Some(Veto::Pending), Unfit::NotReady);
             note(report.disk_hangs, Unfit::DiskHangs);
             note(report.lacks_front(&group.id), Unfit::FrontDown);
             let refuses = report.refuses(&group.id);
@@ -212,8 +220,11 @@ pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: Vo
             note(!report.same_configuration && !harmless, Unfit::OtherConfiguration);
             note(situation.disconnected(node), Unfit::NoReport);
             // Where it never runs, none of its resources has failed.
-            note(group.allows(node) && refuses, Unfit::Refuses);
-            note(report.unready.iter().any(|(id, _)| *id == group.id), Unfit::Unready);
+            let failed = veto == Some(Veto::Failed);
+            note(group.allows(node) && refuses && !failed, Unfit::Refuses);
+            note(failed, Unfit::CheckFailed);
+            note(veto == Some(Veto::NotPrimary), Unfit::NotPrimary);
+            note(report.unready.iter().any(|(id, _)| *id == group.id) && !failed, Unfit::Unready);
         }
     }
     reasons

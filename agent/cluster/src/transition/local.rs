@@ -8,6 +8,7 @@ use crate::{
     command::{Command, GateRole},
     entry::{Cause, DrainSummary, Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
+    message::Veto,
     settings::GroupSettings,
     situation::Situation,
     state::{GroupState, Movement},
@@ -30,6 +31,8 @@ pub(super) struct Local {
     pub(super) exported: Option<Index>,
     /// Why the resources are not ready to be taken over here.
     pub(super) unready: Option<String>,
+    /// The health checks that keep the group from this node, each with its reason.
+    pub(super) vetoes: BTreeMap<String, (Veto, String)>,
     /// What checks that weigh say about this node as its owner.
     pub(super) checks: i64,
     /// Which of these checks come and go, in words.
@@ -120,6 +123,12 @@ impl Local {
         now < self.refused_until || matches!(self.stage, Stage::Unknown | Stage::Stopping(_))
     }
 
+    /// The strongest veto of the health checks that are not unmanaged.
+    pub(super) fn veto(&self, situation: &Situation<'_>, id: &GroupId) -> Option<&(Veto, String)> {
+        let managed = self.vetoes.iter().filter(|(check, _)| !situation.state.unmanaged(id).contains(*check));
+        managed.map(|(_, veto)| veto).max_by_key(|(veto, _)| *veto)
+    }
+
     pub(super) fn step(
         &mut self,
         situation: &Situation<'_>,
@@ -142,6 +151,11 @@ impl Local {
             && self.surrendered.is_none_or(|(e, _)| e != g.epoch)
         {
             self.surrendered = Some((g.epoch, reason));
+            if self.veto(situation, id).is_some_and(|(veto, _)| *veto == Veto::Failed) {
+                // A leader of an earlier version knows no vetoes, and would assign the group to this node again.
+                let refused_for = situation.settings.group(id).map_or(0, |group| group.refused_for);
+                self.refused_until = situation.now.saturating_add(refused_for);
+            }
         }
         let surrendered = owned.and_then(|g| self.surrendered.filter(|(e, _)| *e == g.epoch));
         let kept = if m.reopen_released { reason.is_none() } else { surrendered.is_none() };
@@ -269,6 +283,8 @@ impl Local {
             Some(Cause::FrontDown)
         } else if !situation.settings.may_run(id)
             || self.nowhere_since.is_some_and(|s| situation.now >= s + NOWHERE_PATIENCE)
+            || (self.veto(situation, id).is_some_and(|(veto, _)| *veto != Veto::Pending)
+                && situation.state.maintenance(id).is_none())
         {
             Some(Cause::Resource)
         } else {

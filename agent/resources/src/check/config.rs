@@ -1,4 +1,4 @@
-//! `kind = "check"`: something that must hold where the group is: an address that answers, a port, a page, a command.
+//! The configuration keys of a health check.
 
 use serde::Serialize;
 use std::{net::IpAddr, path::PathBuf};
@@ -17,9 +17,13 @@ use crate::{
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
-const ATTEMPTS: u32 = 3;
-const ATTEMPTS_MAX: i64 = 100;
-const INTERVAL: Nanos = SECOND;
+/// The defaults of `fall` and `rise`.
+pub(crate) const FALL: u32 = 3;
+pub(crate) const RISE: u32 = 1;
+const COUNT_MAX: i64 = 100;
+/// The default `interval`, and the one with `scope = "primary"`.
+pub(crate) const INTERVAL: Nanos = SECOND;
+const PRIMARY_INTERVAL: Nanos = 200 * MILLISECOND;
 const TIMEOUT: Nanos = SECOND;
 /// Of one attempt, and between two of them.
 const TIMES: (Nanos, Nanos) = (10 * MILLISECOND, 3_600 * SECOND);
@@ -28,25 +32,36 @@ const COMM_MAX: usize = 15;
 /// What a page is looked through for.
 const CONTAINS_BYTES_MAX: usize = 1 << 10;
 
-/// The keys of a check.
+/// The keys of a check. Keys that released versions lack are serialized only when set, which keeps the digest unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What is asked.
+    /// What to probe.
     pub probe: Probe,
-    /// So many attempts in a row must fail before the check does.
-    pub attempts: u32,
-    /// Between two attempts, ns.
+    /// The number of consecutive failed probes that fail the check.
+    #[serde(rename = "attempts")]
+    pub fall: u32,
+    /// The number of consecutive successful probes after which a failed check passes again.
+    #[serde(skip_serializing_if = "is_default_rise")]
+    pub rise: u32,
+    /// The pause between two probes, in nanoseconds.
     pub interval_ns: Nanos,
-    /// How long an attempt may take, ns.
+    /// Whether `monitor_interval` is set. It then replaces the pause after a successful probe.
+    #[serde(skip)]
+    pub has_monitor_interval: bool,
+    /// The timeout of a probe, in nanoseconds.
     pub timeout_ns: Nanos,
-    /// What a failure says about.
+    /// Where the check runs, and what its result means.
     pub scope: Scope,
-    /// Who a command runs as; none: root.
+    /// The user that runs a command, if not root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
 
-/// What is asked.
+fn is_default_rise(rise: &u32) -> bool {
+    *rise == RISE
+}
+
+/// What a check probes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Probe {
@@ -79,22 +94,39 @@ pub struct Http {
     pub status: Option<u16>,
     /// What the page must have in it.
     pub contains: Option<String>,
+    /// The TLS settings of an `https` URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
 }
 
-/// What a failure of a check says about.
+/// How the server's certificate is verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tls {
+    /// Against the system's certificate authorities.
+    SystemRoots,
+    /// Against the certificates in a PEM file.
+    CaFile(PathBuf),
+    /// Any certificate is accepted.
+    Unverified,
+}
+
+/// Where a check runs, and what its result means.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// The group, where it runs.
+    /// It runs on the owner. A failure moves the group.
     #[default]
     Group,
-    /// The node: a standby whose check fails may not take the group over.
+    /// It runs on every node. A node where it fails cannot own the group.
     Node,
+    /// It runs on every node and passes on one. The group follows that node, and the others have not failed.
+    Primary,
 }
 
-/// The keys that say what is asked.
+/// Reads the keys that describe the probe.
 pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Probe> {
-    let known = ["ping", "tcp", "http", "command", "link", "process", "file"];
+    let known = ["ping", "tcp", "http", "https", "command", "link", "process", "file"];
     let given: Vec<(&str, std::ops::Range<usize>)> =
         known.iter().filter_map(|key| Some((*key, t.any(key)?.span))).collect();
     let help = "write one of `ping = \"192.0.2.1\"`, `tcp = \"192.0.2.1:443\"`, `http = \"http://192.0.2.1/health\"`, `command = [\"/usr/local/bin/check\"]`, `link = \"eth1\"`, `process = \"named\"`, `file = \"/run/ready\"`";
@@ -104,27 +136,15 @@ pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<
     if let Some((second, at)) = given.get(1) {
         m.error(at, format!("the check asks by `{second}` and by `{}`", given[0].0), "make it two");
     }
-    let status = t.integer(m, "status", 100, 599).map(|s| s.with(u16::try_from(s.value).unwrap_or(200)));
-    let contains = t.string(m, "contains");
-    if given.first().is_none_or(|(word, _)| *word != "http") {
-        for (key, at) in
-            [("status", status.as_ref().map(|s| &s.span)), ("contains", contains.as_ref().map(|c| &c.span))]
-        {
-            if let Some(at) = at {
-                m.error(at, format!("`{key}` is for a check by `http`"), "remove it");
-            }
-        }
+    let key = given.first().map(|(key, _)| *key);
+    if !matches!(key, Some("http" | "https")) {
+        refuse_keys(t, &["status", "contains", "host", "ca_file", "verify"], "a check by `http`", m);
     }
-    if let Some(given) = contains.as_ref().filter(|c| c.value.is_empty() || c.value.len() > CONTAINS_BYTES_MAX) {
-        m.error(&given.span, "`contains` must have 1 to 1,024 bytes", "write a word that a good page has in it");
-    }
-    match given.first()?.0 {
+    match key? {
         "ping" => t.string(m, "ping").and_then(|a| ping(&a, m)).map(Probe::Ping),
         "tcp" => t.string(m, "tcp").and_then(|a| resources::host_port(&a, "tcp", m)).map(Probe::Tcp),
-        "http" => t.string(m, "http").and_then(|url| http(&url, m)).map(|(address, host, path)| {
-            let (status, contains) = (status.map(|s| s.value), contains.map(|c| c.value));
-            Probe::Http(Http { address, host, path, status, contains })
-        }),
+        "http" => read_http(t, "http", m).map(Probe::Http),
+        "https" => read_http(t, "https", m).map(Probe::Http),
         "link" => t.string(m, "link").map(|device| {
             check_device(&device, m);
             Probe::Link(device.value)
@@ -145,20 +165,39 @@ pub(crate) fn read_user(t: &mut Table<'_, '_>, probe: Option<&Probe>, m: &mut Mi
     user
 }
 
-/// The keys `interval` and `timeout`, in nanoseconds.
-pub(crate) fn read_times(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> (Nanos, Nanos) {
+/// Reads `interval`, which has the given default, and `timeout`, in nanoseconds.
+pub(crate) fn read_times(t: &mut Table<'_, '_>, interval: Nanos, m: &mut Mistakes<'_>) -> (Nanos, Nanos) {
     let mut time = |key, m: &mut Mistakes<'_>| t.string(m, key).and_then(|d| check_duration(&d, key, TIMES, m));
-    (time("interval", m).unwrap_or(INTERVAL), time("timeout", m).unwrap_or(TIMEOUT))
+    (time("interval", m).unwrap_or(interval), time("timeout", m).unwrap_or(TIMEOUT))
+}
+
+/// Reads a number of consecutive probes, such as `fall`.
+pub(crate) fn read_count(t: &mut Table<'_, '_>, key: &'static str, m: &mut Mistakes<'_>) -> Option<u32> {
+    t.integer(m, key, 1, COUNT_MAX).and_then(|count| u32::try_from(count.value).ok())
 }
 
 impl Keys for Check {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
         let probe = read_probe(t, m);
-        let attempts = t.integer(m, "attempts", 1, ATTEMPTS_MAX).and_then(|n| u32::try_from(n.value).ok());
-        let (interval_ns, timeout_ns) = read_times(t, m);
-        let scope = choice(&t.string(m, "scope"), "scope", &[("group", Scope::Group), ("node", Scope::Node)], m);
-        let user = read_user(t, probe.as_ref(), m);
-        Some(Self { probe: probe?, attempts: attempts.unwrap_or(ATTEMPTS), interval_ns, timeout_ns, scope, user })
+        let scopes = [("group", Scope::Group), ("node", Scope::Node), ("primary", Scope::Primary)];
+        let scope = choice(&t.string(m, "scope"), "scope", &scopes, m);
+        let (default_fall, interval) = if scope == Scope::Primary { (1, PRIMARY_INTERVAL) } else { (FALL, INTERVAL) };
+        let (fall, attempts) = (read_count(t, "fall", m), read_count(t, "attempts", m));
+        if let (Some(_), Some(attempts)) = (fall, t.any("attempts")) {
+            m.error(&attempts.span, "`attempts` is another name for `fall`, and both are set", "remove `attempts`");
+        }
+        let (interval_ns, timeout_ns) = read_times(t, interval, m);
+        let (rise, user) = (read_count(t, "rise", m).unwrap_or(RISE), read_user(t, probe.as_ref(), m));
+        Some(Self {
+            probe: probe?,
+            fall: fall.or(attempts).unwrap_or(default_fall),
+            rise,
+            interval_ns,
+            has_monitor_interval: t.any("monitor_interval").is_some(),
+            timeout_ns,
+            scope,
+            user,
+        })
     }
 
     fn storage(&self) -> Option<String> {
@@ -173,9 +212,9 @@ impl Keys for Check {
         None
     }
 
-    /// Its own times say how long a look takes at most: all attempts, and what lies between them.
+    /// The timeouts cover `fall` probes and the pauses between them.
     fn times(&self) -> Times {
-        let attempts = Nanos::from(self.attempts);
+        let attempts = Nanos::from(self.fall);
         let longest = attempts.saturating_mul(self.timeout_ns.saturating_add(self.interval_ns)).saturating_add(SECOND);
         Times { start: longest, stop: USUAL.stop, monitor: longest, interval: USUAL.interval }
     }
@@ -202,30 +241,67 @@ fn ping(given: &At<String>, m: &mut Mistakes<'_>) -> Option<IpAddr> {
     parsed
 }
 
-/// "host:port", the host as given, and the path of a URL.
-fn http(given: &At<String>, m: &mut Mistakes<'_>) -> Option<(String, String, String)> {
-    let help = "write `http = \"http://192.0.2.1:8080/health\"`; for https use a command";
-    let url = given.value.as_str();
-    let mut wrong = |why: &str| {
-        m.error(&given.span, format!("`http` is \"{}\", {why}", url.escape_debug()), help);
-        None
-    };
-    if !url.bytes().all(|b| b.is_ascii_graphic()) {
-        return wrong("which has characters that no URL has");
+/// Reports each of these keys that is set, because they apply only to `what`.
+fn refuse_keys(t: &mut Table<'_, '_>, keys: &[&'static str], what: &str, m: &mut Mistakes<'_>) {
+    for key in keys {
+        if let Some(given) = t.any(key) {
+            m.error(&given.span, format!("`{key}` is for {what}"), "remove it");
+        }
     }
-    let Some(rest) = url.strip_prefix("http://") else { return wrong("which does not begin with http://") };
+}
+
+/// Reads an HTTP probe whose URL is in `key`.
+fn read_http(t: &mut Table<'_, '_>, key: &'static str, m: &mut Mistakes<'_>) -> Option<Http> {
+    let status = t.integer(m, "status", 100, 599).and_then(|status| u16::try_from(status.value).ok());
+    let contains = t.string(m, "contains");
+    if let Some(given) = contains.as_ref().filter(|c| c.value.is_empty() || c.value.len() > CONTAINS_BYTES_MAX) {
+        m.error(&given.span, "`contains` must have 1 to 1,024 bytes", "write a word that a good page has in it");
+    }
+    let host = t.string(m, "host");
+    if let Some(host) = host.as_ref().filter(|host| with_port(&host.value, 80).is_none()) {
+        m.error(&host.span, "`host` is not a valid host name", "write `host = \"www.example.com\"`");
+    }
+    let (ca_file, verify) = (t.string(m, "ca_file"), t.boolean(m, "verify"));
+    let given = t.string(m, key)?;
+    let help = format!("write `{key} = \"{key}://192.0.2.1:8080/health\"`");
+    // The message omits the URL, which may contain a secret.
+    let url = parse_url(&given.value, key);
+    let mut page = url.map_err(|why| m.error(&given.span, format!("the URL in `{key}` {why}"), help)).ok()?;
+    match (&page.tls, ca_file, verify.is_none_or(|verify| verify.value)) {
+        (None, ..) => refuse_keys(t, &["ca_file", "verify"], "an https:// URL", m),
+        (_, Some(file), true) => page.tls = Some(Tls::CaFile(absolute(&file, "ca_file", "/etc/ssl/ca.pem", m))),
+        (_, Some(file), false) => m.error(&file.span, "`ca_file` has no effect with `verify = false`", "remove one"),
+        (_, None, true) => {}
+        (_, None, false) => page.tls = Some(Tls::Unverified),
+    }
+    let host = host.map_or(page.host, |host| host.value);
+    Some(Http { host, status, contains: contains.map(|contains| contains.value), ..page })
+}
+
+/// Splits a URL. The key `http` accepts both schemes, and `https` only its own.
+fn parse_url(url: &str, key: &str) -> Result<Http, String> {
+    if !url.bytes().all(|b| b.is_ascii_graphic()) {
+        return Err("contains a space or another invalid character".to_owned());
+    }
+    let (rest, tls, port) = match url.split_once("://") {
+        Some(("https", rest)) => (rest, Some(Tls::SystemRoots), 443),
+        Some(("http", rest)) if key == "http" => (rest, None, 80),
+        _ => return Err(format!("does not begin with {key}://")),
+    };
     let rest = rest.split('#').next().unwrap_or_default();
-    let split = rest.find(['/', '?']).unwrap_or(rest.len());
-    let (host, path) = rest.split_at(split);
+    let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
     if host.contains('@') {
-        return wrong("which has a user in it");
+        return Err("contains a user name, which is not supported".to_owned());
     }
+    let address = with_port(host, port).ok_or("has an invalid host or port")?;
+    Ok(Http { address, host: host.to_owned(), path, status: None, contains: None, tls })
+}
+
+/// Returns "host:port" for a valid host with an optional port.
+fn with_port(host: &str, default: u16) -> Option<String> {
     // A colon outside of brackets begins the port.
     let bare = host.rsplit_once(']').map_or(host, |(_, after)| after);
-    let address = if bare.contains(':') { host.to_owned() } else { format!("{host}:80") };
-    if resources::split_host_port(&address).is_none() {
-        return wrong("which names no host and port");
-    }
-    Some((address, host.to_owned(), path))
+    let address = if bare.contains(':') { host.to_owned() } else { format!("{host}:{default}") };
+    resources::split_host_port(&address).is_some().then_some(address)
 }

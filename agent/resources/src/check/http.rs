@@ -1,7 +1,9 @@
 //! One request by HTTP/1.1, strictly bounded: Envoy and others refuse what is older.
 
+use std::io::ErrorKind;
+
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
 };
 
@@ -15,9 +17,16 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// Nor is a status line, or that before a chunk.
 const LINE_BYTES_MAX: usize = 1 << 10;
 
-/// Asks for a page; why it is not well, in words.
+/// Requests a page, and returns the reason if the response is not as expected.
 pub async fn get(page: &Http) -> Result<(), String> {
-    let mut stream = TcpStream::connect(&page.address).await.map_err(|e| e.to_string())?;
+    let stream = TcpStream::connect(&page.address).await.map_err(|e| e.to_string())?;
+    match &page.tls {
+        Some(tls) => exchange(super::tls::connect(stream, &page.host, tls).await?, page).await,
+        None => exchange(stream, page).await,
+    }
+}
+
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) -> Result<(), String> {
     let request = format!(
         "GET {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: baton/{}\r\nAccept: */*\r\nConnection: close\r\n\r\n",
         page.path,
@@ -25,6 +34,7 @@ pub async fn get(page: &Http) -> Result<(), String> {
         env!("CARGO_PKG_VERSION")
     );
     stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
+    stream.flush().await.map_err(|e| e.to_string())?;
     let mut answer = Answer { stream, bytes: Vec::new() };
     let mut begin = 0;
     let status = loop {
@@ -53,12 +63,12 @@ pub async fn get(page: &Http) -> Result<(), String> {
     if has { Ok(()) } else { Err(format!("the page does not have \"{}\" in its first MiB", contains.escape_debug())) }
 }
 
-struct Answer {
-    stream: TcpStream,
+struct Answer<S> {
+    stream: S,
     bytes: Vec<u8>,
 }
 
-impl Answer {
+impl<S: AsyncRead + Unpin> Answer<S> {
     /// Reads until some bytes have come at or after `from`; the end of them, or `None` when the answer ends before, or at `limit`.
     async fn until(&mut self, wanted: &[u8], from: usize, limit: usize) -> Result<Option<usize>, String> {
         let mut at = from;
@@ -103,7 +113,11 @@ impl Answer {
     /// Reads what has come; `false` at the end of the answer.
     async fn more(&mut self) -> Result<bool, String> {
         let mut more = [0; 4 << 10];
-        let length = self.stream.read(&mut more).await.map_err(|e| e.to_string())?;
+        let length = match self.stream.read(&mut more).await {
+            // Many servers close a TLS connection without close_notify.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
+            read => read.map_err(|e| e.to_string())?,
+        };
         self.bytes.extend(more.get(..length).unwrap_or_default());
         Ok(length > 0)
     }

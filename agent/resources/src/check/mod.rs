@@ -1,5 +1,6 @@
-//! `kind = "check"`: something that must hold where the group is. There is nothing to start and to stop: a start asks once, and
-//! a monitor judges.
+//! `kind = "check"`: a health check. A background task probes, and reports each change of state as [`What::Checked`].
+//!
+//! The operations of the resource read the latest state, so a failover waits for a probe only if the check is not known to pass.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
@@ -8,167 +9,156 @@ mod config;
 mod http;
 mod local;
 pub mod ping;
+mod prober;
+mod state;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tls;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use tokio::{
-    net::TcpStream,
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
-use tracing::{info, warn};
 
+pub use self::{
+    prober::Prober,
+    state::{CheckState, RiseFall},
+};
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, Timeouts, What, Work,
-    program_call::Caller,
+    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, What, Work,
+    process::{OWN_PART, part},
 };
-use baton_config::kinds::{self, Probe, Scope};
-use baton_host::process::Ended;
+use baton_config::kinds::{self, Scope};
 
-/// How often a standby asks, where the resource is not looked at regularly.
-const STANDBY_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A check.
+/// A health check.
 #[derive(Debug)]
 pub struct Check {
     label: String,
-    asker: Arc<Asker>,
+    shared: Arc<Shared>,
+    /// The task that probes in the background.
+    task: Option<JoinHandle<()>>,
+}
+
+/// What the resource shares with its task.
+#[derive(Debug)]
+struct Shared {
+    prober: Prober,
     notifier: Notifier,
+    status: Mutex<Status>,
+}
+
+#[derive(Debug)]
+struct Status {
+    state: CheckState,
+    /// Whether the group runs on this node.
     started: bool,
-    /// Asks on every node of the group, for `scope = "node"`.
-    standby: Option<JoinHandle<()>>,
+}
+
+impl Shared {
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_state(&self, state: CheckState) {
+        let before = std::mem::replace(&mut self.status().state, state.clone());
+        if std::mem::discriminant(&before) != std::mem::discriminant(&state) {
+            self.notifier.tell(self.prober.common.event(What::Checked(state)));
+        }
+    }
+
+    /// Whether probes are needed. A check of the group continues after a failure, to find out when the node has recovered.
+    fn is_needed(&self) -> bool {
+        let status = self.status();
+        self.prober.spec.scope != Scope::Group || status.started || matches!(status.state, CheckState::Failing(_))
+    }
+
+    /// The pause after a probe.
+    fn pause(&self, healthy: bool) -> Duration {
+        let Prober { common, spec, .. } = &self.prober;
+        let relaxed = common.monitor_interval.filter(|_| healthy && spec.has_monitor_interval);
+        relaxed.unwrap_or(Duration::from_nanos(spec.interval_ns))
+    }
+
+    async fn probe_while_needed(self: Arc<Self>) {
+        let (spec, state) = (&self.prober.spec, self.status().state.clone());
+        if state != CheckState::Pending {
+            sleep(self.pause(state == CheckState::Passing)).await;
+        }
+        let mut counter = RiseFall::new(spec.rise, spec.fall, state);
+        while self.is_needed() {
+            let result = self.prober.probe().await.map_err(|why| self.prober.describe_failure(spec.fall, &why));
+            let succeeded = result.is_ok();
+            counter.record(result);
+            self.set_state(counter.state().clone());
+            sleep(self.pause(succeeded && *counter.state() == CheckState::Passing)).await;
+        }
+    }
+
+    /// Probes until one succeeds or the start timeout is nearly over: the checked service may still be starting.
+    async fn wait_for_success(&self) -> Result<(), String> {
+        let deadline = Instant::now() + part(self.prober.common.timeouts.start, OWN_PART);
+        let (mut failures, mut last) = (0, "no answer within `start_timeout`".to_owned());
+        let probes = async {
+            while let Err(why) = self.prober.probe().await {
+                (failures, last) = (failures + 1, why);
+                sleep(self.pause(false)).await;
+            }
+        };
+        let outcome = timeout_at(deadline, probes).await;
+        outcome.map_err(|_| self.prober.describe_failure(failures.max(1), &last))
+    }
+}
+
+impl Check {
+    /// Creates the check. It does not probe yet.
+    pub fn new(common: &Common, spec: kinds::Check, notifier: &Notifier) -> Self {
+        let shared = Shared {
+            prober: Prober::for_resource(common.clone(), spec),
+            notifier: notifier.clone(),
+            status: Mutex::new(Status { state: CheckState::Pending, started: false }),
+        };
+        Self { label: common.name(), shared: Arc::new(shared), task: None }
+    }
+
+    fn scope(&self) -> Scope {
+        self.shared.prober.spec.scope
+    }
+
+    /// Starts the background task if it is needed and does not run.
+    fn resume_probing(&mut self) {
+        if self.shared.is_needed() && self.task.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.task = Some(tokio::spawn(Arc::clone(&self.shared).probe_while_needed()));
+        }
+    }
+
+    async fn suspend_probing(&mut self) {
+        if let Some(task) = self.task.take() {
+            task.abort();
+            drop(task.await);
+        }
+    }
+
+    async fn start_when_passing(&mut self) -> Result<(), ResourceError> {
+        self.suspend_probing().await;
+        let result = self.shared.wait_for_success().await;
+        // In maintenance, the group continues after a failed start.
+        self.shared.status().started = true;
+        self.shared.set_state(result.clone().map_or_else(CheckState::Failing, |()| CheckState::Passing));
+        self.resume_probing();
+        let remedy = "check the service, or raise `start_timeout` if it starts slowly";
+        result.map_err(|why| self.shared.prober.common.failed(Operation::Start, "the health check", why, remedy))
+    }
 }
 
 impl Drop for Check {
     fn drop(&mut self) {
-        if let Some(standby) = &self.standby {
-            standby.abort();
-        }
-    }
-}
-
-/// Asks what a check asks.
-#[derive(Debug)]
-pub struct Asker {
-    common: Common,
-    spec: kinds::Check,
-    /// One caller a user: a program that is called by one of them does not end that of the other.
-    monitor: Caller,
-    standby: Caller,
-}
-
-impl Check {
-    /// Nothing is asked yet.
-    pub fn new(common: &Common, spec: kinds::Check, notifier: &Notifier) -> Self {
-        let asker = Asker {
-            common: common.clone(),
-            monitor: Caller::new(common.file("log"), common.file("action")).as_user(spec.user.clone()),
-            standby: Caller::new(common.file("standby.log"), common.file("standby")).as_user(spec.user.clone()),
-            spec,
-        };
-        Self { label: common.name(), asker: Arc::new(asker), notifier: notifier.clone(), started: false, standby: None }
-    }
-}
-
-impl Asker {
-    /// For a check that weighs, which is no resource.
-    pub fn for_track(common: Common, spec: kinds::Check) -> Self {
-        let caller = |log, record| Caller::new(common.file(log), common.file(record)).as_user(spec.user.clone());
-        let (monitor, standby) = (caller("track.log", "track"), caller("track.log", "track"));
-        Self { common, spec, monitor, standby }
-    }
-
-    /// Looks once.
-    ///
-    /// # Errors
-    /// Why it does not hold.
-    pub async fn look(&self) -> Result<(), String> {
-        self.ask(&self.monitor).await
-    }
-
-    /// Why it does not hold, after all attempts.
-    async fn ask(&self, caller: &Caller) -> Result<(), String> {
-        self.try_times(caller, self.spec.attempts).await
-    }
-
-    async fn try_times(&self, caller: &Caller, attempts: u32) -> Result<(), String> {
-        let spec = &self.spec;
-        let limit = Duration::from_nanos(spec.timeout_ns);
-        let mut why = String::new();
-        for attempt in 0..attempts {
-            if attempt > 0 {
-                sleep(Duration::from_nanos(spec.interval_ns)).await;
-            }
-            why = match timeout(limit, self.attempt(caller)).await {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(why)) => why,
-                Err(_) => format!("no answer within {limit:?}"),
-            };
-        }
-        let times = if attempts == 1 { "once".to_owned() } else { format!("{attempts} times in a row") };
-        Err(format!("{} failed {times}: {why}", self.object()))
-    }
-
-    async fn attempt(&self, caller: &Caller) -> Result<(), String> {
-        match &self.spec.probe {
-            Probe::Ping(address) => ping::ping(*address, None).await.map_err(|e| e.to_string()),
-            Probe::Tcp(address) => TcpStream::connect(address).await.map(drop).map_err(|e| e.to_string()),
-            Probe::Http(page) => http::get(page).await,
-            Probe::Link(device) => local::link(device).await,
-            Probe::Process(name) => local::process(name).await,
-            Probe::File(path) => local::file(path).await,
-            Probe::Command(words) => {
-                let common = &self.common;
-                let environment = [
-                    ("BATON_GROUP", common.group.to_string()),
-                    ("BATON_RESOURCE", common.name.clone()),
-                    ("BATON_NODE", common.node.clone()),
-                ];
-                let environment = environment.map(|(name, value)| (name.to_owned(), value)).to_vec();
-                match caller.call(words.clone(), environment).await {
-                    Ok(answer) if answer.ended == Ended::Code(0) => Ok(()),
-                    Ok(answer) => Err(answer.words()),
-                    Err(e) => Err(format!("it cannot be called: {e}")),
-                }
-            }
-        }
-    }
-
-    /// What is asked, in words.
-    fn object(&self) -> String {
-        match &self.spec.probe {
-            Probe::Ping(address) => format!("ping of {address}"),
-            Probe::Tcp(address) => format!("connection to {address}"),
-            Probe::Http(page) => format!("http://{}{}", page.host, page.path),
-            // Not its arguments: passwords stand in them.
-            Probe::Command(words) => format!("the command {}", words.first().map_or("", |program| program)),
-            Probe::Link(device) => format!("look at link {device}"),
-            Probe::Process(name) => format!("look for a process {name}"),
-            Probe::File(path) => format!("look for {}", path.display()),
-        }
-    }
-
-    /// Asks for ever, and tells when the answer changes.
-    async fn stand_by(self: Arc<Self>, notifier: Notifier) {
-        let every = self.common.monitor_interval.unwrap_or(STANDBY_INTERVAL);
-        let mut ill = false;
-        loop {
-            match self.ask(&self.standby).await {
-                Ok(()) if ill => {
-                    info!(resource = self.common.name(), "the check holds again");
-                    notifier.tell(self.common.event(What::Well));
-                    ill = false;
-                }
-                Err(why) if !ill => {
-                    warn!(resource = self.common.name(), why, "the check does not hold on this node");
-                    notifier.tell(self.common.event(What::Ill(why)));
-                    ill = true;
-                }
-                Ok(()) | Err(_) => {}
-            }
-            sleep(every).await;
+        if let Some(task) = &self.task {
+            task.abort();
         }
     }
 }
@@ -185,73 +175,65 @@ impl Resource for Check {
     }
 
     fn timeouts(&self) -> Timeouts {
-        self.asker.common.timeouts
+        self.shared.prober.common.timeouts
     }
 
-    /// Whether it was started: what it asks for may hold anywhere.
+    /// Reports whether the check was started, because its probe may succeed on any node.
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::ok(if self.started { Health::Running } else { Health::Stopped })
+        Work::ok(if self.shared.status().started { Health::Running } else { Health::Stopped })
+    }
+
+    fn attend(&mut self) -> Work<'_, ()> {
+        if self.scope() != Scope::Group && self.task.is_none() {
+            self.shared.notifier.tell(self.shared.prober.common.event(What::Checked(CheckState::Pending)));
+            self.resume_probing();
+        }
+        Work::ok(())
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(async {
-            let asked = self.asker.ask(&self.asker.monitor).await;
-            let remedy = "what starts after it waits for it; see what it asks, or raise `attempts` and `timeout`";
-            asked.map_err(|why| self.asker.common.failed(Operation::Start, "the check", why, remedy))?;
-            self.started = true;
-            Ok(())
-        })
+        let passing = self.shared.status().state == CheckState::Passing;
+        // The cluster releases the group on a replica, which is not a failed start.
+        if self.scope() == Scope::Primary || (self.scope() == Scope::Node && passing) {
+            self.shared.status().started = true;
+            return Work::ok(());
+        }
+        Work::pending(self.start_when_passing())
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
+        self.shared.status().started = false;
+        if self.shared.is_needed() {
+            self.resume_probing();
+            return Work::ok(());
+        }
         Work::pending(async {
-            let cleared = self.asker.monitor.clear().await;
-            let common = &self.asker.common;
-            let remedy = "see what the command waits for";
-            cleared.map_err(|e| common.refused(Operation::Stop, "its command", "it cannot be ended", &e, remedy))?;
-            self.started = false;
-            Ok(())
+            self.suspend_probing().await;
+            let Prober { caller, common, .. } = &self.shared.prober;
+            let remedy = "find out what the command is waiting for";
+            let cleared = caller.clear().await;
+            cleared.map_err(|e| common.refused(Operation::Stop, "its command", "it cannot be killed", &e, remedy))
         })
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        if !self.started {
-            return Work::ok(Health::Stopped);
-        }
-        Work::pending(async {
-            Ok(match self.asker.ask(&self.asker.monitor).await {
-                Ok(()) => Health::Running,
-                Err(why) => Health::Failed(why),
-            })
-        })
-    }
-
-    fn attend(&mut self) -> Work<'_, ()> {
-        if self.asker.spec.scope == Scope::Group {
-            return Work::ok(());
-        }
-        Work::pending(async {
-            if self.standby.as_ref().is_none_or(JoinHandle::is_finished) {
-                self.standby = Some(tokio::spawn(Arc::clone(&self.asker).stand_by(self.notifier.clone())));
-            }
-            Ok(())
+        let status = self.shared.status();
+        Work::ok(match &status.state {
+            _ if !status.started => Health::Stopped,
+            CheckState::Failing(why) if self.scope() != Scope::Primary => Health::Failed(why.clone()),
+            _ => Health::Running,
         })
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        if self.asker.spec.scope == Scope::Group {
-            return Work::ok(Readiness::Ready);
-        }
-        Work::pending(async {
-            // Whoever asks for readiness waits for less than the pause between two attempts, and would hear of that instead of the reason.
-            Ok(match self.asker.try_times(&self.asker.monitor, 1).await {
-                Ok(()) => Readiness::Ready,
-                Err(why) => Readiness::NotReady(why),
-            })
+        Work::ok(match &self.shared.status().state {
+            CheckState::Failing(why) if self.scope() == Scope::Node => Readiness::NotReady(why.clone()),
+            _ => Readiness::Ready,
         })
     }
 
+    /// Monitoring only reads the state, so it can follow every probe.
     fn monitor_interval(&self) -> Option<Duration> {
-        self.asker.common.monitor_interval
+        Some(self.shared.pause(true).max(Duration::from_secs(1)))
     }
 }

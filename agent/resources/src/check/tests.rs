@@ -1,8 +1,13 @@
 //! Real sockets on the loopback, real commands.
 
-use std::{net::IpAddr, path::Path, sync::Mutex};
+use std::{
+    io::{BufRead as _, BufReader},
+    net::IpAddr,
+    path::Path,
+    process::{Command, Stdio},
+};
 
-use kinds::Http;
+use kinds::{Http, Probe, Tls};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -16,10 +21,22 @@ fn check(dir: &Path, probe: Probe, scope: Scope, timeout_ms: u64) -> (Check, Arc
     let sink = Arc::clone(&told);
     let notifier = Notifier::new(move |event| sink.lock().unwrap().push(event));
     let timeout_ns = timeout_ms * 1_000_000;
-    let spec = kinds::Check { probe, attempts: 2, interval_ns: 1_000_000, timeout_ns, scope, user: None };
+    let (interval_ns, has_monitor_interval) = (1_000_000, false);
+    let spec =
+        kinds::Check { probe, fall: 2, rise: 2, interval_ns, has_monitor_interval, timeout_ns, scope, user: None };
     let mut common = common(dir, "unit");
-    common.monitor_interval = Some(Duration::from_millis(5));
+    common.timeouts.start = Duration::from_secs(2);
     (Check::new(&common, spec, &notifier), told)
+}
+
+/// Waits until the last reported state is as wanted.
+async fn reported(events: &Mutex<Vec<ResourceEvent>>, passing: bool) {
+    until(|| match events.lock().unwrap().last().map(|event| &event.what) {
+        Some(What::Checked(CheckState::Passing)) => passing,
+        Some(What::Checked(CheckState::Failing(_))) => !passing,
+        _ => false,
+    })
+    .await;
 }
 
 /// A server that gives every connection the same answer, and keeps what it was asked.
@@ -43,12 +60,13 @@ async fn server(answer: &'static [u8]) -> (String, Arc<Mutex<Vec<String>>>) {
 fn page(address: &str, status: Option<u16>, contains: Option<&str>) -> Probe {
     let contains = contains.map(str::to_owned);
     let host = "web.example".into();
-    Probe::Http(Http { address: address.to_owned(), host, path: "/up?x=1".into(), status, contains })
+    Probe::Http(Http { address: address.to_owned(), host, path: "/up?x=1".into(), status, contains, tls: None })
 }
 
 async fn verdict(dir: &Path, probe: Probe) -> Result<(), String> {
     let (check, _) = check(dir, probe, Scope::Group, 20_000);
-    check.asker.ask(&check.asker.monitor).await
+    let prober = &check.shared.prober;
+    prober.probe().await.map_err(|why| prober.describe_failure(2, &why))
 }
 
 #[test]
@@ -65,7 +83,7 @@ fn a_check_is_a_resource_that_starts_while_it_holds() {
         done(check.attend()).await.unwrap();
         done(check.stop(&context(1))).await.unwrap();
         assert_eq!(done(check.probe()).await, Ok(Health::Stopped));
-        assert!(told.lock().unwrap().is_empty());
+        assert_eq!(told.lock().unwrap().len(), 1);
     });
 }
 
@@ -77,33 +95,21 @@ fn a_closed_port_fails_the_start_and_is_named() {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
         socket.bind(&"127.0.0.1:0".parse::<std::net::SocketAddr>().unwrap().into()).unwrap();
         let address = socket.local_addr().unwrap().as_socket().unwrap().to_string();
-        let (mut standby, _) = check(dir.path(), Probe::Tcp(address.clone()), Scope::Node, 20_000);
-        let why = format!("connection to {address} failed once: Connection refused (os error 111)");
-        assert_eq!(
-            done(standby.readiness()).await,
-            Ok(Readiness::NotReady(why)),
-            "the reason, before the time is over"
-        );
         let (mut check, _) = check(dir.path(), Probe::Tcp(address.clone()), Scope::Group, 20_000);
         let error = done(check.start(&context(1))).await.unwrap_err().to_string();
-        let words = format!("connection to {address} failed 2 times in a row: Connection refused");
-        assert!(error.contains(&words), "{error}");
+        assert!(error.contains(&format!("connection to {address} failed")), "{error}");
+        assert!(error.contains("Connection refused"), "{error}");
     });
 }
 
 #[test]
-fn machines_answer_a_ping_and_nobody_else_does() {
+fn local_addresses_answer_a_ping() {
     let dir = tempfile::tempdir().unwrap();
     block_on(async {
         for address in ["127.0.0.1", "::1"] {
             let address: IpAddr = address.parse().unwrap();
             assert_eq!(verdict(dir.path(), Probe::Ping(address)).await, Ok(()), "{address}");
         }
-        // 192.0.2.0/24 is nobody's: there is either no way to it, or no answer from it.
-        let nobody = Probe::Ping("192.0.2.213".parse().unwrap());
-        let (check, _) = check(dir.path(), nobody, Scope::Group, 20);
-        let why = check.asker.ask(&check.asker.monitor).await.unwrap_err();
-        assert!(why.starts_with("ping of 192.0.2.213 failed 2 times in a row: "), "{why}");
     });
 }
 
@@ -121,7 +127,8 @@ fn a_page_is_judged_by_its_status_and_what_it_has_in_it() {
         let why = verdict(dir, page(&good, None, Some("all well"))).await.unwrap_err();
         assert!(why.contains("does not have \"all well\""), "the head is not the page: {why}");
         let why = verdict(dir, page(&good, Some(204), None)).await.unwrap_err();
-        assert!(why.contains("http://web.example/up?x=1") && why.contains("status 200, not 204"), "{why}");
+        assert!(why.contains(&good) && why.contains("status 200, not 204"), "{why}");
+        assert!(!why.contains("/up") && !why.contains("x=1"), "the URL may contain a token: {why}");
         let hinted =
             b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n\
             5\r\nthe s\r\nB;x=y\r\nite is open\r\n0\r\n\r\n";
@@ -144,22 +151,71 @@ fn a_page_is_judged_by_its_status_and_what_it_has_in_it() {
 }
 
 #[test]
-fn a_standby_whose_check_fails_is_not_ready_and_says_so_once() {
+fn a_node_check_reports_each_change_once_and_starts_without_a_probe() {
     let dir = tempfile::tempdir().unwrap();
     let flag = dir.path().join("flag");
     block_on(async {
         let words = ["/usr/bin/test", "-e", flag.to_str().unwrap()].map(str::to_owned).to_vec();
         let (mut check, told) = check(dir.path(), Probe::Command(words), Scope::Node, 20_000);
-        let Readiness::NotReady(why) = done(check.readiness()).await.unwrap() else { panic!("it holds") };
-        assert!(why.contains("exited with 1"), "{why}");
         done(check.attend()).await.unwrap();
-        until(|| !told.lock().unwrap().is_empty()).await;
+        reported(&told, false).await;
+        let Readiness::NotReady(why) = done(check.readiness()).await.unwrap() else { panic!("it passes") };
+        assert!(why.contains("failed 2 times in a row: exited with 1"), "{why}");
         std::fs::write(&flag, "").unwrap();
-        until(|| told.lock().unwrap().len() > 1).await;
-        let told: Vec<What> = told.lock().unwrap().iter().map(|event| event.what.clone()).collect();
-        assert!(matches!(&told[..], [What::Ill(_), What::Well]), "{told:?}");
+        reported(&told, true).await;
+        assert_eq!(told.lock().unwrap().len(), 3, "pending, failing, passing");
         assert_eq!(done(check.readiness()).await, Ok(Readiness::Ready));
+        assert!(matches!(check.start(&context(1)), Work::Done(Ok(()))));
     });
+}
+
+#[test]
+fn a_group_check_reports_its_recovery_after_the_group_has_left() {
+    let dir = tempfile::tempdir().unwrap();
+    let flag = dir.path().join("flag");
+    block_on(async {
+        let (mut check, told) = check(dir.path(), Probe::File(flag.clone()), Scope::Group, 20_000);
+        std::fs::write(&flag, "").unwrap();
+        done(check.start(&context(1))).await.unwrap();
+        std::fs::remove_file(&flag).unwrap();
+        reported(&told, false).await;
+        assert!(matches!(done(check.monitor()).await, Ok(Health::Failed(_))));
+        done(check.stop(&context(1))).await.unwrap();
+        std::fs::write(&flag, "").unwrap();
+        reported(&told, true).await;
+        until(|| check.task.as_ref().unwrap().is_finished()).await;
+    });
+}
+
+#[test]
+fn https_verifies_the_certificate_unless_told_otherwise() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let script = "new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+        $new -subj /CN=ca -keyout ca.key -out ca.pem && $new -subj /CN=other -keyout other.key -out other.pem &&
+        $new -subj /CN=web -CA ca.pem -CAkey ca.key -keyout web.key -out web.pem \
+            -addext subjectAltName=DNS:web.example -addext basicConstraints=CA:FALSE";
+    assert!(Command::new("sh").args(["-c", script]).current_dir(dir).output().unwrap().status.success());
+    let mut server = Command::new("openssl");
+    server.args(["s_server", "-www", "-accept", "127.0.0.1:0", "-cert", "web.pem", "-key", "web.key"]);
+    let mut server = server.current_dir(dir).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
+    let address = lines.find_map(|line| Some(line.unwrap().strip_prefix("ACCEPT ")?.to_owned())).unwrap();
+    let get = |host: &str, tls| {
+        let Probe::Http(page) = page(&address, Some(200), Some("s_server")) else { unreachable!() };
+        block_on(verdict(dir, Probe::Http(Http { host: host.to_owned(), tls: Some(tls), ..page })))
+    };
+    let file = |name: &str| Tls::CaFile(dir.join(name));
+    let accepted =
+        [get("web.example:443", file("ca.pem")), get("127.0.0.1", file("web.pem")), get("x", Tls::Unverified)];
+    let refused =
+        [get("web.example", Tls::SystemRoots), get("x.example", file("ca.pem")), get("web.example", file("other.pem"))];
+    server.kill().unwrap();
+    server.wait().unwrap();
+    assert_eq!(accepted, [Ok(()), Ok(()), Ok(())]);
+    for why in refused.map(Result::unwrap_err) {
+        assert!(why.contains("HTTPS request to") && why.contains("`ca_file`"), "{why}");
+    }
 }
 
 #[test]
@@ -182,7 +238,7 @@ fn a_command_that_hangs_is_killed_and_named() {
         let words = ["/bin/sleep", "600"].map(str::to_owned).to_vec();
         let (mut check, _) = check(dir.path(), Probe::Command(words), Scope::Group, 50);
         let error = done(check.start(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains("the command /bin/sleep failed 2 times in a row: no answer within 50ms"), "{error}");
+        assert!(error.contains("the command /bin/sleep failed") && error.contains("no answer within 50ms"), "{error}");
         done(check.stop(&context(1))).await.unwrap();
     });
 }

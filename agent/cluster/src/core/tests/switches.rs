@@ -136,3 +136,29 @@ fn a_cleanup_ends_the_refusal_of_a_group_that_failed() {
     lab.until(500, "node 1 serves", |l| l.server() == Some(v(1)));
     lab.assert_safe();
 }
+
+#[test]
+fn a_veto_moves_the_group_except_in_maintenance_and_ends_by_itself() {
+    use crate::message::Veto;
+    let veto = |lab: &mut Lab, node, veto: Option<Veto>| {
+        let now = lab.now;
+        lab.host(node).core.on_veto(now, &g(), "health", veto.map(|veto| (veto, String::new())));
+    };
+    let mut lab = serving();
+    veto(&mut lab, v(1), Some(Veto::Pending));
+    switch(&mut lab, maintenance(Scope::Cluster), true);
+    lab.run_ms(100);
+    veto(&mut lab, v(1), Some(Veto::NotPrimary));
+    veto(&mut lab, v(2), Some(Veto::Failed));
+    lab.run_ms(500);
+    assert_eq!(lab.server(), Some(v(1)));
+    switch(&mut lab, maintenance(Scope::Cluster), false);
+    lab.run_ms(3_000);
+    assert_eq!((lab.server(), lab.state().groups[&g()].owner), (None, None));
+    veto(&mut lab, v(2), None);
+    lab.until(50, "the recovered node serves", |l| l.server() == Some(v(2)));
+    veto(&mut lab, v(2), Some(Veto::NotPrimary));
+    veto(&mut lab, v(1), None);
+    lab.until(50, "the new primary serves", |l| l.server() == Some(v(1)));
+    lab.assert_safe();
+}
