@@ -277,7 +277,8 @@ impl Backend for Handle {
     }
 
     async fn resource_order(&self, resource_order: ResourceOrder) -> Result<String, OrderError> {
-        match timeout(ANSWER_TIME, self.ask(|reply| Request::ResourceOrder(resource_order, reply))).await {
+        let limit = Duration::from_nanos(crate::driver::order_timeout(&self.config.shared, &resource_order));
+        match timeout(limit + ANSWER_TIME, self.ask(|reply| Request::ResourceOrder(resource_order, reply))).await {
             Ok(answer) => answer.map_err(|message| OrderError { kind: ErrorKind::Refused, message }),
             Err(_late) => Err(late()),
         }

@@ -57,7 +57,7 @@ pub use pair::{ConfirmRefused, Pair, PairReport};
 pub use parts::{Backplane, Gate, Lifecycle, Observed, OwnerChanges, Raft, Waiting};
 pub use reachability::Reachability;
 pub use remote_runs::RunQueries;
-pub use resource_orders::{Answer, PendingResourceOrders};
+pub use resource_orders::{Answer, PendingResourceOrders, order_timeout};
 pub use storage::{LogThrottle, Questions};
 pub use track_scores::Checks;
 pub use withheld_vips::WithheldVips;

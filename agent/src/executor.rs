@@ -50,7 +50,7 @@ mod wanted;
 
 use group::{Group, Shared};
 use inbox::Outbox;
-pub use jobs::{Job, Report};
+pub use jobs::{Action, Job, Report, Ticket};
 pub use pace::{Pace, pace};
 pub use stack::{Policy, Slot, Stack};
 pub use wanted::{Mode, Stage, Wanted};

@@ -95,6 +95,10 @@ impl Driver {
         }));
         report.warnings.extend(self.refused_heartbeats());
         report.warnings.extend(self.gate_warnings());
+        let alive = report.voters.iter().filter(|voter| voter.life == Life::Alive);
+        report
+            .warnings
+            .extend(alive.filter_map(|voter| self.core.report_of(voter.id)).flat_map(|r| r.warnings.clone()));
         report.warnings.extend(self.raft.quorum.disk_warning(now));
         report.warnings.extend(strangers.iter().map(|voter| {
             format!(

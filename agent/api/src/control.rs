@@ -33,6 +33,7 @@ use baton_resources::Others;
 use baton_telemetry::metrics::{self, Format};
 
 mod named;
+mod reload;
 
 use named::{group_and_voter, group_named, resource_named, standing, switched, voter_named};
 
@@ -242,7 +243,12 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
             }
             Ok(Request::Events { follow, since }) => events(&mut reader, &mut writer, backend, follow, since).await?,
             Ok(request) => {
-                let limit = if matches!(request, Request::Restart { .. }) { RESTART_ANSWER_TIME } else { ANSWER_TIME };
+                let limit = match request {
+                    Request::Restart { .. } => RESTART_ANSWER_TIME,
+                    // The timeouts of the resources limit these.
+                    Request::RestartResource { .. } | Request::ReloadResource { .. } => Duration::MAX,
+                    _ => ANSWER_TIME,
+                };
                 let response = match timeout(limit, answer(backend, request)).await {
                     Ok(response) => response,
                     Err(_late) => {
@@ -325,6 +331,10 @@ async fn carry_out<B: Backend>(backend: &B, request: Request) -> Result<String, 
         Request::RestartResource { group, resource } => {
             let (group, resource) = resource_named(backend, &group, &resource)?;
             backend.resource_order(ResourceOrder::Restart { group, resource }).await
+        }
+        Request::ReloadResource { group, resource } => {
+            let (group, resource) = resource_named(backend, &group, &resource)?;
+            reload::on_all_nodes(backend, &group, &resource).await
         }
         Request::Cleanup { group, resource: Some(resource) } => {
             let (group, resource) = resource_named(backend, &group, &resource)?;

@@ -121,8 +121,15 @@ pub enum Request {
         /// Unmanaged, or managed again.
         on: bool,
     },
-    /// Stop a resource and what requires it, and start them again. Answer: [`Response::Done`] when it begins.
+    /// Stop a resource and what requires it, and start them again. Answer: [`Response::Done`] when they run.
     RestartResource {
+        /// The group.
+        group: String,
+        /// The resource.
+        resource: String,
+    },
+    /// Reload a resource on every node where it runs. Answer: [`Response::Done`] when all have reloaded.
+    ReloadResource {
         /// The group.
         group: String,
         /// The resource.

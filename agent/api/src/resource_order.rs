@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::GroupId;
+use baton_cluster::ids::{GroupId, VoterId};
+use baton_resources::ReloadStep;
 
 /// A request to the nodes of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +15,17 @@ pub enum ResourceOrder {
         group: GroupId,
         /// The resource.
         resource: String,
+    },
+    /// One step of a reload, for one node.
+    Reload {
+        /// The group.
+        group: GroupId,
+        /// The resource.
+        resource: String,
+        /// The node.
+        node: VoterId,
+        /// The step.
+        step: ReloadStep,
     },
     /// Forget what failed, try again at once what could not be stopped, and refuse the group no longer: for every node of the group.
     Cleanup {
@@ -28,7 +40,7 @@ impl ResourceOrder {
     /// The group that it is about.
     pub const fn group(&self) -> &GroupId {
         match self {
-            Self::Restart { group, .. } | Self::Cleanup { group, .. } => group,
+            Self::Restart { group, .. } | Self::Reload { group, .. } | Self::Cleanup { group, .. } => group,
         }
     }
 }

@@ -109,7 +109,7 @@ enum Command {
     Group(group::Args),
     /// Try the devices that switch nodes off, and use them; or tell the cluster yourself that a machine is off
     Fence(fence::Args),
-    /// Restart a single resource, or take it out of Baton's hands
+    /// Restart or reload a single resource, or stop managing it
     Resource(resource::Args),
     /// Keep Baton from acting on its own: nothing is moved, started again or stopped for a failure
     Maintenance(maintenance::Args),

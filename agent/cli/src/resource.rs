@@ -1,4 +1,4 @@
-//! `baton resource`: one resource of a group is restarted, left alone, or managed again.
+//! `baton resource`: restarts, reloads, unmanages or manages one resource of a group.
 
 use std::io::{self, Write as _};
 
@@ -19,6 +19,8 @@ pub(super) struct Args {
 enum Verb {
     /// Stop a resource and what requires it, and start them again, where the group runs
     Restart(Resource),
+    /// Apply a resource's changed configuration or certificate: validate on all nodes, then reload the standbys and the owner
+    Reload(Resource),
     /// Let Baton start and stop a resource again
     Manage(Resource),
     /// Take a resource out of Baton's hands: it is neither started, stopped nor restarted
@@ -38,9 +40,13 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let (Resource { group, resource }, on) = match &args.verb {
         Verb::Restart(Resource { group, resource }) => {
             let request = Request::RestartResource { group: group.clone(), resource: resource.clone() };
-            let message = client.order(&request)?;
-            writeln!(io::stdout().lock(), "{message}; `baton group show {group}` says how it goes")?;
-            return Ok(Exit::Done);
+            return wait_for(&request, &mut client);
+        }
+        Verb::Reload(Resource { group, resource }) => {
+            return wait_for(
+                &Request::ReloadResource { group: group.clone(), resource: resource.clone() },
+                &mut client,
+            );
         }
         Verb::Manage(named) => (named, false),
         Verb::Unmanage(named) => (named, true),
@@ -59,5 +65,14 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         )?,
         false => writeln!(out, "{resource} of {group} is managed again")?,
     }
+    Ok(Exit::Done)
+}
+
+/// Gives an order that the agent answers when it is carried out.
+fn wait_for(request: &Request, client: &mut Client) -> Result<Exit, Failure> {
+    // An agent that hangs is noticed here, with the usual timeout.
+    client.life()?;
+    client.be_patient()?;
+    writeln!(io::stdout().lock(), "{}", client.order(request)?)?;
     Ok(Exit::Done)
 }

@@ -69,6 +69,8 @@ pub struct Core {
     /// What the events between two steps want to say.
     outbox: Vec<Command>,
     reporter: Reporter,
+    /// The warnings of this node's resources, by subject.
+    warnings: BTreeMap<String, String>,
     notices: Notices,
     pairing: Pairing,
     raft: RaftView,
@@ -104,6 +106,7 @@ impl Core {
             proposals,
             outbox: Vec::new(),
             reporter: Reporter::default(),
+            warnings: BTreeMap::new(),
             notices: Notices::default(),
             pairing: Pairing::default(),
             raft: RaftView::default(),
@@ -289,7 +292,7 @@ impl Core {
         self.notices.step(&situation, &self.transitions, &mut out);
         let report = reporting::own(&situation, &self.promises, &self.transitions, leaving);
         let never_fences_early = situation.pair().is_some() && !self.pairing.may_be_early();
-        let report = Report { never_fences_early, ..report };
+        let report = Report { never_fences_early, warnings: self.warnings.values().cloned().collect(), ..report };
         let report = self.reporter.step(&situation, report, &mut out);
         reports.insert(settings.me, report);
 

@@ -69,6 +69,9 @@ pub struct Report {
     /// The groups that the sender cannot own because of a health check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vetoes: Vec<(GroupId, Veto)>,
+    /// What the sender's resources want an operator to know. Every member shows it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The peers to which the sender can steer packets.
     #[serde(default)]
     pub steers: u16,

@@ -93,7 +93,8 @@ pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &
         cannot_fence: situation.view.cannot_fence | unpermitted(situation),
         kept_off: situation.view.kept_off,
         withholds_disputed_vips: situation.view.configuration_differs && situation.view.withholds_disputed_vips,
-        // The core fills this in.
+        // The core fills these in.
+        warnings: Vec::new(),
         never_fences_early: false,
     }
 }

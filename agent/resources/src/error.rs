@@ -20,6 +20,10 @@ pub enum Operation {
     Promote,
     /// `demote`.
     Demote,
+    /// `reload`.
+    Reload,
+    /// `restart_in_place`.
+    Restart,
     /// `announce`.
     Announce,
     /// `attend`.
@@ -51,6 +55,8 @@ impl fmt::Display for Operation {
             Self::Monitor => "monitor",
             Self::Promote => "promote",
             Self::Demote => "demote",
+            Self::Reload => "reload",
+            Self::Restart => "restart",
             Self::Announce => "announce",
             Self::Attend => "attend",
             Self::Readiness => "readiness",
@@ -116,6 +122,14 @@ pub enum ResourceError {
         /// What to do.
         remedy: String,
     },
+    /// The resource has no way to reload.
+    #[error("{resource} cannot be reloaded: {why}; use `baton resource restart`")]
+    NoReload {
+        /// The resource.
+        resource: String,
+        /// What is missing.
+        why: &'static str,
+    },
     /// The kind has no roles.
     #[error(
         "{operation} of {resource} in group {group}: this kind of resource has no roles; give it no role in the configuration"
@@ -139,7 +153,12 @@ impl ResourceError {
             | Self::TimedOut { operation, .. }
             | Self::Foreign { operation, .. }
             | Self::NoRoles { operation, .. } => *operation,
+            Self::NoReload { .. } => Operation::Reload,
         }
+    }
+
+    pub(super) fn no_reload(resource: &str, why: &'static str) -> Self {
+        Self::NoReload { resource: resource.to_owned(), why }
     }
 
     pub(super) fn no_roles(resource: &str, operation: Operation, context: &Context) -> Self {

@@ -41,6 +41,8 @@ pub enum What {
     Ill(String),
     /// It is well again, after it was ill.
     Well,
+    /// Something needs an operator's attention until this is reported with `None`.
+    Warning(Option<String>),
     /// The state of a health check has changed.
     Checked(CheckState),
 }

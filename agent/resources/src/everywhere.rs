@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Common, Context, Health, Notifier, Readiness, Resource, ResourceError, Timeouts, What, Work};
+use super::{Common, Context, Health, Notifier, Readiness, ReloadStep, Resource, ResourceError, Timeouts, What, Work};
 
 /// Between two looks at a kind that otherwise only reports by itself: on a standby nothing else starts it again.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -148,6 +148,10 @@ impl Resource for Everywhere {
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::ok(())
+    }
+
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        self.service.reload(step)
     }
 
     fn restart_at_next_start(&mut self) {

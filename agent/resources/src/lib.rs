@@ -124,6 +124,16 @@ pub enum Readiness {
     NotReady(String),
 }
 
+/// The two steps of a reload. Every node validates before any node applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReloadStep {
+    /// Change nothing, and fail if the reload cannot work.
+    Validate,
+    /// Reload.
+    Apply,
+}
+
 /// What is known of another node's replica of a storage.
 ///
 /// In this order: of several resources the one counts that says the worst.
@@ -181,10 +191,12 @@ impl Timeouts {
     pub fn of(&self, operation: Operation) -> Duration {
         match operation {
             Operation::Probe | Operation::Readiness => self.probe,
+            Operation::Restart => self.stop + self.start,
             Operation::Promote => self.promote,
             Operation::Demote => self.demote,
             Operation::Start
             | Operation::Stay
+            | Operation::Reload
             | Operation::Attend
             | Operation::Receive
             | Operation::Export
@@ -226,6 +238,16 @@ pub trait Resource: Send {
 
     /// An operator wants it restarted. Only what [`Self::stop`] leaves running has to know.
     fn restart_at_next_start(&mut self) {}
+
+    /// Restarts a resource that supervises itself, without stopping what requires it. `None` asks for a stop and a start instead.
+    fn restart_in_place(&mut self) -> Option<Work<'_, ()>> {
+        None
+    }
+
+    /// Makes the running service read its configuration again, or only validates that this is possible.
+    fn reload(&mut self, _step: ReloadStep) -> Work<'_, ()> {
+        Work::Done(Err(ResourceError::no_reload(self.name(), "this kind of resource has no reload")))
+    }
 
     /// Is it well? May repair what can be repaired in place at once, and then reports what is the case afterwards.
     fn monitor(&mut self) -> Work<'_, Health>;

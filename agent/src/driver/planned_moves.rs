@@ -5,7 +5,7 @@ use tracing::{info, warn};
 use super::Driver;
 use crate::{
     drains::{Drain, Lost},
-    executor::{Job, Stage},
+    executor::{Job, Stage, Ticket},
     inputs::Plan,
     peer_message::PeerMessage,
     steering::Obstacle,
@@ -57,8 +57,7 @@ impl Driver {
             }
             PeerMessage::Configuration { digest, sections } => self.compare_with(from, digest, &sections),
             PeerMessage::ResourceOrder { number, resource_order } => {
-                let answer = self.resource_order(now, &resource_order);
-                self.send(from, &PeerMessage::ResourceOrderAnswer { number, answer });
+                self.resource_order(now, &resource_order, Ticket { asker: from, number });
             }
             PeerMessage::WhoHas(question) => self.ask_the_front(from, question),
             PeerMessage::Heard(heard) => self.heard(now, from, heard),

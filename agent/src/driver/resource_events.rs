@@ -38,6 +38,7 @@ impl Driver {
             Report::Fenced(group, writer, outcome) => self.fenced(now, &group, writer, outcome),
             Report::CaughtUp(group, node, since) => self.core.on_caught_up(now, &group, node, since),
             Report::Behind(group, node) => self.outdate(now, group, node),
+            Report::Answer(ticket, answer) => self.answer_order(now, ticket, answer),
             Report::Message(to, message) => self.send(to, &message),
             Report::Readiness(group, unready) => {
                 if let Some(why) = &unready {
@@ -82,6 +83,10 @@ impl Driver {
             What::Restarted => tell(Happened::ResourceRestarted, "it sees to that itself"),
             What::Ill(why) => tell(Happened::ResourceIll, &why),
             What::Well => tell(Happened::ResourceWell, ""),
+            What::Warning(text) => {
+                text.iter().for_each(|text| warn!("{text}"));
+                self.core.on_warning(now, &resource, text);
+            }
             What::Checked(state) => self.check_changed(now, &group, name, state),
         }
         // Whether the group could be taken over may have changed.
@@ -89,7 +94,7 @@ impl Driver {
     }
 
     /// The epoch in which this node owns a group.
-    fn owned_epoch(&self, group: &GroupId) -> Option<Epoch> {
+    pub(super) fn owned_epoch(&self, group: &GroupId) -> Option<Epoch> {
         self.core.state().groups.get(group).filter(|state| state.owner == Some(self.me)).map(|state| state.epoch)
     }
 

@@ -1,22 +1,40 @@
-//! The driver's part of `baton resource restart` and `baton group cleanup`: to the nodes concerned, and their answers back.
+//! Sends `baton resource restart`, `baton resource reload` and `baton group cleanup` to the nodes concerned, and collects their answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::oneshot;
 
 use super::Driver;
-use crate::{executor::Job, peer_message::PeerMessage};
+use crate::{
+    executor::{Action, Job, Ticket},
+    peer_message::PeerMessage,
+};
 use baton_api::resource_order::ResourceOrder;
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, VoterId};
+use baton_config::Shared;
+use baton_resources::ReloadStep;
 use baton_telemetry::notice::{Happened, Notice};
 
 /// How long the other nodes may take to answer.
 const PATIENCE: Nanos = 2_000 * MILLISECOND;
+/// The time for an operation on HAProxy or the addresses, which have no configurable timeouts.
+const BUILT_IN_TIME: Nanos = 30_000 * MILLISECOND;
 /// How many requests may wait for answers.
 const OPEN_MAX: usize = 16;
 
 /// What a node answers: what it does, or why not.
 pub type Answer = Result<String, String>;
+
+/// How long the nodes may take to carry out an order.
+pub fn order_timeout(shared: &Shared, order: &ResourceOrder) -> Nanos {
+    let resources = shared.groups.get(order.group()).into_iter().flat_map(|group| &group.resources);
+    let restart_all: Nanos = resources.map(|resource| resource.stop_timeout_ns + resource.start_timeout_ns).sum();
+    match order {
+        ResourceOrder::Cleanup { .. } => PATIENCE,
+        ResourceOrder::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIME,
+        ResourceOrder::Reload { .. } | ResourceOrder::Restart { .. } => restart_all + 2 * BUILT_IN_TIME,
+    }
+}
 
 /// The requests of this machine's operators that wait for other nodes.
 #[derive(Debug, Default)]
@@ -56,21 +74,27 @@ impl Driver {
         };
         self.waiting.resource_orders.last += 1;
         let number = self.waiting.resource_orders.last;
-        let mut pending =
-            PendingResourceOrder { reply, waiting: BTreeSet::new(), answers: BTreeMap::new(), until: now + PATIENCE };
-        let silent = self.core.silent();
+        let until = now + order_timeout(&self.facts.config.shared, resource_order);
+        let waiting = concerned.iter().copied().collect();
+        let pending = PendingResourceOrder { reply, waiting, answers: BTreeMap::new(), until };
+        self.waiting.resource_orders.open.insert(number, pending);
         for node in concerned {
             if node == self.me {
-                pending.answers.insert(node, self.resource_order(now, resource_order));
-            } else if silent & node.bit() != 0 {
-                pending.answers.insert(node, Err("it is silent".to_owned()));
+                self.resource_order(now, resource_order, Ticket { asker: node, number });
             } else {
                 self.send(node, &PeerMessage::ResourceOrder { number, resource_order: resource_order.clone() });
-                pending.waiting.insert(node);
             }
         }
-        self.waiting.resource_orders.open.insert(number, pending);
         self.end_resource_orders(now);
+    }
+
+    /// Gives this node's answer to whoever gave the order.
+    pub(super) fn answer_order(&mut self, now: Nanos, Ticket { asker, number }: Ticket, answer: Answer) {
+        if asker == self.me {
+            self.resource_order_answered(now, asker, number, answer);
+        } else {
+            self.send(asker, &PeerMessage::ResourceOrderAnswer { number, answer });
+        }
     }
 
     /// Another node has answered.
@@ -85,13 +109,15 @@ impl Driver {
 
     /// Answers what is complete, or has waited for long enough.
     pub(super) fn end_resource_orders(&mut self, now: Nanos) {
-        let over = |m: &PendingResourceOrder| m.waiting.is_empty() || m.until <= now;
+        let is_silent = |node: &VoterId| self.core.silent() & node.bit() != 0;
+        let over = |m: &PendingResourceOrder| m.waiting.iter().all(is_silent) || m.until <= now;
         let done: Vec<u64> =
             self.waiting.resource_orders.open.iter().filter(|(_, m)| over(m)).map(|(number, _)| *number).collect();
         for number in done {
             let Some(mut pending) = self.waiting.resource_orders.open.remove(&number) else { continue };
             for node in pending.waiting {
-                pending.answers.insert(node, Err("it gave no answer in time, and may still do it".to_owned()));
+                let late = "it gave no answer in time; it may still be working, or run an earlier version of Baton";
+                pending.answers.insert(node, Err(if is_silent(&node) { "it is silent" } else { late }.to_owned()));
             }
             let said = pending.answers.iter().map(|(node, answer)| {
                 let (Ok(text) | Err(text)) = answer;
@@ -117,34 +143,43 @@ impl Driver {
                 Some(owner) => Ok(vec![owner]),
                 None => Err(format!("group {group} has no owner now, so nothing of it runs; `baton status` says why")),
             },
+            ResourceOrder::Reload { node, .. } => Ok(vec![*node]),
             ResourceOrder::Cleanup { .. } => Ok(configured.nodes.clone()),
         }
     }
 
-    /// Does here what this node can do.
-    pub(super) fn resource_order(&mut self, now: Nanos, resource_order: &ResourceOrder) -> Answer {
-        match resource_order {
-            ResourceOrder::Restart { group, resource } => self.restart_resource(group, resource),
-            ResourceOrder::Cleanup { group, resource } => Ok(self.clean_up(now, group, resource.as_deref())),
+    /// Carries out an order on this node. The executor answers a restart or a reload when it is done.
+    pub(super) fn resource_order(&mut self, now: Nanos, resource_order: &ResourceOrder, ticket: Ticket) {
+        let (group, resource, action) = match resource_order {
+            ResourceOrder::Restart { group, resource } => (group, resource, Action::Restart),
+            ResourceOrder::Reload { group, resource, step, .. } => (group, resource, Action::Reload(*step)),
+            ResourceOrder::Cleanup { group, resource } => {
+                let done = self.clean_up(now, group, resource.as_deref());
+                return self.answer_order(now, ticket, Ok(done));
+            }
+        };
+        match self.may_operate(group, resource, action) {
+            Ok(()) => {
+                self.executor.send(Job::Operate { group: group.clone(), resource: resource.clone(), action, ticket });
+            }
+            Err(why) => self.answer_order(now, ticket, Err(why)),
         }
     }
 
-    fn restart_resource(&self, group: &GroupId, resource: &str) -> Answer {
+    fn may_operate(&self, group: &GroupId, resource: &str, action: Action) -> Result<(), String> {
         let state = self.core.state();
-        if state.groups.get(group).and_then(|g| g.owner) != Some(self.me) {
-            return Err(format!("it does not own {group} any more; give the order again"));
+        let owns = self.owned_epoch(group).is_some();
+        if !self.core.settings().may_run(group) {
+            Err(format!("its configuration does not let {group} run here"))
+        } else if action == Action::Restart && !owns {
+            Err(format!("it does not own {group} any more; give the order again"))
+        } else if owns && !self.core.runs(group) {
+            Err(format!("{group} is being started or stopped here; try again when that is over"))
+        } else if state.unmanaged(group).contains(resource) {
+            Err(format!("{resource} is unmanaged; `baton resource manage {group} {resource}` ends that"))
+        } else {
+            Ok(())
         }
-        if !self.core.runs(group) {
-            return Err(format!("{group} is being started or stopped here; try again when that is over"));
-        }
-        if state.unmanaged(group).contains(resource) {
-            return Err(format!("{resource} is unmanaged; `baton resource manage {group} {resource}` ends that"));
-        }
-        self.executor.send(Job::Restart(group.clone(), resource.to_owned()));
-        let unmanaged = state.unmanaged(group);
-        let unless =
-            if unmanaged.is_empty() { "" } else { ", unless something unmanaged runs on it: see `baton events`" };
-        Ok(format!("restarting {resource}{unless}"))
     }
 
     fn clean_up(&mut self, now: Nanos, group: &GroupId, resource: Option<&str>) -> String {

@@ -167,8 +167,13 @@ impl Group {
             Job::SendFlows { slot, epoch, to, .. } => self.send_flows(slot, epoch, to),
             Job::Announce(_) if self.running.is_some() => self.schedule = Some(Schedule::from(clock::now())),
             // It is about what ran before the last order.
-            Job::Restart(..) | Job::Died(..) if orders < self.inbox.taken => {}
-            Job::Restart(_, resource) => self.restart(&resource).await,
+            Job::Died(..) if orders < self.inbox.taken => {}
+            Job::Operate { resource, action, ticket, .. } => {
+                let answer = if orders < self.inbox.taken { None } else { self.operate(&resource, action).await };
+                let interrupted = || Err("the group was moved or stopped meanwhile; give the order again".to_owned());
+                self.report_run();
+                self.report(Report::Answer(ticket, answer.unwrap_or_else(interrupted)));
+            }
             Job::Died(_, resource, status) => self.died(&resource, &status).await,
             Job::Cleanup(_, resource) => self.clean_up(resource.as_deref()),
             Job::Network(event) => {

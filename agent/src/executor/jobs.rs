@@ -8,6 +8,7 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Index, VoterId},
 };
 use baton_netlink::watch::Event;
+use baton_resources::ReloadStep;
 use baton_telemetry::run::GroupRun;
 
 /// What happened, or is asked for once. What lasts is in [`Wanted`](super::Wanted).
@@ -34,12 +35,39 @@ pub enum Job {
     Died(GroupId, String, String),
     /// Something changed in the network.
     Network(Arc<Event>),
-    /// Stop a resource of a group that runs here, and what requires it, and start them again.
-    Restart(GroupId, String),
+    /// Carry out an operator's order for a resource, and send [`Report::Answer`].
+    Operate {
+        /// The group.
+        group: GroupId,
+        /// The resource.
+        resource: String,
+        /// What to do.
+        action: Action,
+        /// Who waits for the answer.
+        ticket: Ticket,
+    },
     /// Forget what failed of a resource, or of all of the group, and try again at once what could not be stopped.
     Cleanup(GroupId, Option<String>),
     /// End the group's task.
     End,
+}
+
+/// What an operator can order for a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Stop it and what requires it, and start them again.
+    Restart,
+    /// Perform one step of a reload.
+    Reload(ReloadStep),
+}
+
+/// Identifies an operator's order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// The member on which the order was given.
+    pub asker: VoterId,
+    /// The order's number there.
+    pub number: u64,
 }
 
 impl Job {
@@ -49,7 +77,7 @@ impl Job {
             Self::SendFlows { group, .. }
             | Self::Announce(group)
             | Self::LookAround(group)
-            | Self::Restart(group, _)
+            | Self::Operate { group, .. }
             | Self::Cleanup(group, _)
             | Self::Died(group, ..) => Some(group),
             Self::Look | Self::Network(_) | Self::End => None,
@@ -74,6 +102,8 @@ pub enum Report {
     Received(GroupId, Index),
     /// It cannot; what was begun of it is stopped by the core.
     ReceiveFailed(GroupId, Index, String),
+    /// The outcome of [`Job::Operate`].
+    Answer(Ticket, Result<String, String>),
     /// A letter for another agent.
     Message(VoterId, PeerMessage),
     /// Whether a group could be taken over here; the text says why not.

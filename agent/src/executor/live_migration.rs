@@ -140,7 +140,7 @@ impl Group {
         match inbox.unless(Until::Stop, back).await {
             None => {}
             Some(Ok(Health::Running)) => self.look_later(),
-            Some(_) => self.again(at, epoch, "its planned move was given up when it had left").await,
+            Some(_) => drop(self.again(at, epoch, "its planned move was given up when it had left").await),
         }
         self.migration.sent = None;
     }

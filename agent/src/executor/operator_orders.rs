@@ -6,7 +6,7 @@ use futures::future::join_all;
 use tracing::warn;
 
 use super::{
-    Report,
+    Action, Report,
     group::Group,
     inbox::Until,
     stack::{Condition, Policy, Slot},
@@ -14,9 +14,9 @@ use super::{
     wanted::Mode,
 };
 use baton_host::clock;
-use baton_resources::{Health, Operation, common};
+use baton_resources::{Health, Operation, ReloadStep, common};
 use baton_telemetry::{
-    notice::Notice,
+    notice::{Happened, Notice},
     run::{GroupRun, ResourceState, RunState},
 };
 
@@ -95,19 +95,63 @@ impl Group {
         Some(())
     }
 
-    /// Stops a resource and what requires it, and starts them again.
-    pub(super) async fn restart(&mut self, name: &str) {
-        let (Some(epoch), Some(at)) = (self.running, self.stack.slots.iter().position(|slot| slot.name == name)) else {
-            return;
-        };
-        let Some(left_running) = self.left_running(Until::Stop).await else { return };
+    /// Restarts or reloads the resources of a name, of which only HAProxy can have several. `None`: a newer order interrupted it.
+    pub(super) async fn operate(&mut self, name: &str, action: Action) -> Option<Result<String, String>> {
+        let named: Vec<usize> = (0..self.stack.slots.len()).filter(|at| self.stack.slots[*at].name == name).collect();
+        if named.is_empty() {
+            return Some(Err(format!("its configuration has no resource {name}")));
+        }
+        for at in named {
+            let outcome = match action {
+                Action::Restart => self.restart(at).await?,
+                Action::Reload(step) => self.reload(at, step).await?,
+            };
+            if let Err(why) = outcome {
+                return Some(Err(why));
+            }
+        }
+        Some(Ok(match action {
+            Action::Restart => format!("restarted {name}"),
+            Action::Reload(ReloadStep::Validate) => format!("{name} can be reloaded"),
+            Action::Reload(ReloadStep::Apply) => format!("reloaded {name}"),
+        }))
+    }
+
+    async fn reload(&mut self, at: usize, step: ReloadStep) -> Option<Result<(), String>> {
+        let Self { stack, inbox, running, .. } = self;
+        let slot = &mut stack.slots[at];
+        if running.is_none() && !slot.resource.runs_everywhere() && !slot.resource.replicates() {
+            return None;
+        }
+        let work = settle(slot.resource.as_mut(), Operation::Reload, |r| r.reload(step));
+        // A takeover does not wait for a reload.
+        Some(inbox.unless(Until::Order, work).await?.map_err(|error| error.to_string()))
+    }
+
+    async fn restart(&mut self, at: usize) -> Option<Result<(), String>> {
+        const WHY: &str = "an operator asked for it";
+        let (epoch, name) = (self.running?, self.stack.slots[at].name.clone());
+        let resource = &mut self.stack.slots[at].resource;
+        let limit = resource.timeouts().of(Operation::Restart);
+        if let Some(work) = resource.restart_in_place() {
+            let restarted = self.inbox.unless(Until::Stop, work.within(limit, &name, Operation::Restart)).await?;
+            if restarted.is_ok() {
+                self.shared.recorder.notice(Notice::of(Happened::ResourceRestarted, &self.id, WHY).resource(&name));
+            }
+            return Some(restarted.map_err(|error| error.to_string()));
+        }
+        let left_running = self.left_running(Until::Stop).await?;
         let on_it = &self.stack.dependents(&BTreeSet::from([at])) & &left_running;
         if let Some(why) = self.blocked_by_unmanaged(&on_it) {
-            let text = format!("it is not restarted, since what stands on it would end: {why}");
-            return self.shared.recorder.notice(Notice::failed(&self.id, name, Operation::Stop, text));
+            return Some(Err(format!("{name} was not restarted, because another resource requires it: {why}")));
         }
         self.stack.slots[at].resource.restart_at_next_start();
-        self.again(at, epoch, "an operator asked for it").await;
+        let restarted = self.again(at, epoch, WHY).await?;
+        // The group continues without a resource whose failures are ignored.
+        Some(restarted.and_then(|()| match &self.stack.slots[at].condition {
+            Condition::Failed(why) => Err(why.clone()),
+            _ => Ok(()),
+        }))
     }
 
     /// Forgets what failed, and tries again at once what could not be stopped.

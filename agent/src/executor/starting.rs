@@ -113,7 +113,8 @@ impl Group {
         let (failures, threshold) =
             (self.watch.failures.count(at, clock::now(), self.stack.failure_timeout), self.stack.threshold);
         let why = format!("that was failure {failures}, and failure {threshold} moves the group");
-        self.again(at, epoch, &why).await;
+        // A restart that fails gives the group up.
+        drop(self.again(at, epoch, &why).await);
     }
 
     /// Where something has failed while there was no lease, all is looked at as soon as there is one: what that stands on may be the cause.
@@ -124,24 +125,25 @@ impl Group {
         }
     }
 
-    /// Stops a slot and what requires it, and starts them again, for this reason.
-    pub(super) async fn again(&mut self, at: usize, epoch: Epoch, why: &str) {
-        let Some(affected) = self.affected(&BTreeSet::from([at]), Until::Stop).await else { return };
-        let outcome = match self.stop_some(&affected, epoch).await {
-            None => return,
-            Some(Err(reason)) => StartOutcome::GivenUp(reason),
-            Some(Ok(())) => match self.wait_before_restart(at).await {
-                false => return,
-                true => self.bring_up(epoch, StartMode::AtOnce).await,
-            },
+    /// Stops a slot and what requires it, and starts them again, for this reason. `None`: a stop interrupted it.
+    pub(super) async fn again(&mut self, at: usize, epoch: Epoch, why: &str) -> Option<Result<(), String>> {
+        let affected = self.affected(&BTreeSet::from([at]), Until::Stop).await?;
+        let outcome = match self.stop_some(&affected, epoch).await? {
+            Err(reason) => StartOutcome::GivenUp(reason),
+            Ok(()) if self.wait_before_restart(at).await => self.bring_up(epoch, StartMode::AtOnce).await,
+            Ok(()) => StartOutcome::Interrupted,
         };
         match outcome {
-            StartOutcome::Interrupted => {}
-            StartOutcome::GivenUp(reason) => self.give_up(epoch, reason),
+            StartOutcome::Interrupted => None,
+            StartOutcome::GivenUp(reason) => {
+                self.give_up(epoch, reason.clone());
+                Some(Err(reason))
+            }
             StartOutcome::Up => {
                 let notice = Notice::of(Happened::ResourceRestarted, &self.id, why);
                 self.shared.recorder.notice(notice.resource(&self.stack.slots[at].name));
                 self.look_later();
+                Some(Ok(()))
             }
         }
     }

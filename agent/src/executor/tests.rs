@@ -319,3 +319,9 @@ fn a_group_that_waits_before_its_next_attempt_keeps_no_other_from_starting() {
     assert!(matches!(next(&mut reports), Report::Started(id, 1) if id == good));
     assert!(matches!(next(&mut reports), Report::StartFailed(id, 1, _) if id == bad));
 }
+
+/// An operator's order to restart a resource.
+fn restart(resource: &str) -> Job {
+    let ticket = Ticket { asker: baton_cluster::ids::VoterId(1), number: 1 };
+    Job::Operate { group: group(), resource: resource.to_owned(), action: Action::Restart, ticket }
+}

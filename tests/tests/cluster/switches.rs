@@ -127,7 +127,7 @@ fn the_nodes_of_a_group_are_asked_and_answer() -> Result<()> {
             ensure!(said.contains(&format!("{}: nothing stood against it", node.name)), "{said}");
         }
         let said = Baton::command(&scene.lab, machine, &["resource", "restart", GROUP, "vip"])?;
-        ensure!(said.starts_with(&format!("{}: restarting vip", mine.name)), "{said}");
+        ensure!(said.starts_with(&format!("{}: restarted vip", mine.name)), "{said}");
         refused(&scene, machine, &["resource", "restart", GROUP, "vipp"], "did you mean \"vip\"?")?;
     }
     serves(&scene, owner)?;

@@ -45,6 +45,13 @@ impl Core {
         self.transitions.set_veto(group, check, veto);
     }
 
+    /// Sets or removes the warning about a subject, which this node's reports carry to the other members.
+    pub fn on_warning(&mut self, now: Nanos, subject: &str, text: Option<String>) {
+        self.wake = Some(now);
+        self.warnings.remove(subject);
+        self.warnings.extend(text.map(|text| (subject.to_owned(), text)));
+    }
+
     /// What checks that weigh add to this node's score as the group's owner.
     pub fn on_checks(&mut self, now: Nanos, group: &GroupId, weight: i64) {
         self.wake = Some(now);

@@ -2,6 +2,7 @@
 //! taken for the process that had it before.
 
 pub mod account;
+mod context;
 mod launch;
 mod run;
 mod setup;
@@ -20,6 +21,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 pub use account::Account;
+pub use context::own_service;
 pub use launch::{Launch, PATH, launch};
 pub use run::{Finished, run, run_with_input, spawn};
 pub use setup::CgroupEntry;

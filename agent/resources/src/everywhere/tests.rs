@@ -21,7 +21,7 @@ fn service(dir: &Path, required: bool) -> (Everywhere, Notifier) {
     let (common, mut reports) = (common(dir, "web"), None);
     let resource = Everywhere::new(&common, required, &Notifier::new(drop), |notifier| {
         reports = Some(notifier.clone());
-        Box::new(Script::new(&common, kinds::Script { command, environment: Default::default() }))
+        Box::new(Script::new(&common, kinds::Script { command, environment: Default::default(), reload: false }))
     });
     (resource, reports.unwrap())
 }

@@ -47,6 +47,10 @@ pub struct Cfg {
     pub hard_stop_after: Option<String>,
     /// Whether `option idle-close-on-response` stands anywhere.
     pub idle_close_on_response: bool,
+    /// The certificate files, lists and directories that `bind` lines name.
+    pub certificates: Vec<PathBuf>,
+    /// `crt-base` of `global`.
+    crt_base: PathBuf,
 }
 
 /// One `stats socket`.
@@ -109,6 +113,11 @@ impl Cfg {
                 admin: pair("level", "admin"),
                 exposes_listeners: pair("expose-fd", "listeners"),
             }),
+            ("global", ["crt-base", directory, ..]) => self.crt_base = PathBuf::from(directory),
+            (_, ["bind", options @ ..]) => {
+                let named = options.windows(2).filter(|pair| matches!(pair[0], "crt" | "crt-list" | "ca-file"));
+                self.certificates.extend(named.map(|pair| self.crt_base.join(pair[1])));
+            }
             ("global", ["localpeer", peer, ..]) => self.local_peer = Some((*peer).to_owned()),
             ("global", ["hard-stop-after", time, ..]) => self.hard_stop_after = Some((*time).to_owned()),
             ("peers", ["peer" | "server", peer, ..]) => {

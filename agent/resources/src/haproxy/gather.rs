@@ -12,6 +12,8 @@ use super::{
 /// server, or from a name that does not resolve).
 const FORCED_MAINT: u32 = 0x01;
 const FORCED_DRAIN: u32 = 0x08;
+/// The bit of `srv_admin_state` for the keyword `disabled`.
+const CONFIGURED_MAINT: u32 = 0x04;
 /// Bits of `srv_check_state` and `srv_agent_state`.
 const CHECK_CONFIGURED: u32 = 0x02;
 const CHECK_ENABLED: u32 = 0x04;
@@ -38,6 +40,16 @@ pub fn gather(client: &Client) -> Result<(State, Vec<String>), RuntimeError> {
 pub fn servers(client: &Client) -> Result<Vec<Server>, RuntimeError> {
     let table = Rows::parse_blanks(&client.ask("show servers state")?);
     Ok(table.iter().filter_map(|row| server(&row)).collect())
+}
+
+/// The servers that an operator has drained or put into maintenance, without those that the file disables.
+///
+/// # Errors
+/// The runtime API's.
+pub fn out_of_service(client: &Client) -> Result<Vec<Server>, RuntimeError> {
+    let table = Rows::parse_blanks(&client.ask("show servers state")?);
+    let enabled = table.iter().filter(|row| row.number("srv_admin_state").is_some_and(|a| a & CONFIGURED_MAINT == 0));
+    Ok(enabled.filter_map(|row| server(&row)).filter(|server| server.admin != Admin::Ready).collect())
 }
 
 fn server(row: &Row<'_>) -> Option<Server> {

@@ -1,4 +1,4 @@
-//! Brings a HAProxy up: adopts the one that an earlier agent started, or finds the one of a systemd unit, or starts one.
+//! Brings a HAProxy up: adopts the one that runs, whoever started it, or starts one.
 
 use std::{
     fs, io,
@@ -12,11 +12,8 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{Setup, answer::Info, cfg::Cfg, check, look::RELEASE_MIN, runtime::Client};
-use crate::{
-    common::save_state,
-    systemd::{GROUP_ROOTS, find_folder},
-};
+use super::{Setup, answer::Info, cfg::Cfg, check, look::RELEASE_MIN, runtime::Client, unit};
+use crate::common::save_state;
 use baton_config::Managed;
 use baton_host::process::{self, Identity, Process};
 
@@ -40,6 +37,8 @@ pub struct Running {
     pub release: (u32, u32),
     /// What its configuration says.
     pub cfg: Cfg,
+    /// The systemd unit that runs it.
+    pub unit: Option<String>,
 }
 
 impl Running {
@@ -49,9 +48,10 @@ impl Running {
     }
 
     /// The same with the worker that serves since a reload.
-    pub fn with_worker(&self, worker: Process, release: (u32, u32)) -> Self {
-        let (client, cfg, master) = (self.client.clone(), self.cfg.clone(), Arc::clone(&self.master));
-        Self { client, master, worker: Arc::new(worker), release, cfg }
+    pub fn with_worker(&self, setup: &Setup, worker: Process, release: (u32, u32)) -> Self {
+        let (client, master, unit) = (self.client.clone(), Arc::clone(&self.master), self.unit.clone());
+        let cfg = Cfg::read(&setup.config).unwrap_or_else(|_| self.cfg.clone());
+        Self { client, master, worker: Arc::new(worker), release, cfg, unit }
     }
 }
 
@@ -95,39 +95,81 @@ pub fn read(setup: &Setup) -> Result<(Cfg, Client), String> {
     Ok((cfg, Client::new(&socket)))
 }
 
-/// Brings it up, as long as nobody says that it is of no use any more.
+/// Adopts the HAProxy that runs. If there is none and `may_start`, starts one. Gives up when `ending` returns true.
 ///
 /// # Errors
-/// Why it does not run, in words; HAProxy's own when it refuses its configuration.
-pub fn bring_up(setup: &Setup, ending: &dyn Fn() -> bool) -> Result<Running, String> {
+/// Why it does not run; HAProxy's own message if it refuses its configuration.
+pub fn bring_up(setup: &Setup, may_start: bool, ending: &dyn Fn() -> bool) -> Result<Running, String> {
     let (cfg, client) = read(setup)?;
-    let master = match &setup.spec.managed {
-        Managed::Process => match adopt(setup) {
-            Some(master) => master,
-            None => start(setup, &cfg, &client)?,
-        },
-        Managed::Systemd(unit) => unit_master(unit, &GROUP_ROOTS.map(PathBuf::from))?,
+    let (recorded, replaced) = match recorded(setup) {
+        Some((master, false)) => (None, Some(master)),
+        found => (found.map(|(master, _)| master), None),
+    };
+    if let Some(master) = &replaced {
+        // It finishes what it has; both may listen meanwhile (SO_REUSEPORT).
+        warn!(resource = setup.name, pid = master.pid(), "HAProxy runs with another configuration file");
+        stop_softly(setup, master);
+    }
+    let answers =
+        discover(setup, &client).filter(|master| replaced.as_ref().is_none_or(|old| old.pid() != master.pid()));
+    let master = match (answers.or(recorded), &setup.spec.managed) {
+        (Some(master), _) => {
+            info!(resource = setup.name, pid = master.pid(), "adopted the running HAProxy");
+            remember(setup, &master)
+                .map_err(|e| format!("{} cannot be written: {e}", place(setup, "json").display()))?;
+            master
+        }
+        (None, Managed::Systemd(unit)) => unit::main_process(unit)?,
+        (None, Managed::Process) if may_start => start(setup, &cfg)?,
+        (None, Managed::Process) => return Err("HAProxy's systemd unit has not restarted it".to_owned()),
     };
     let (worker, release) = answering(setup, &client, &master, ending)?;
-    let (master, worker) = (Arc::new(master), Arc::new(worker));
-    Ok(Running { client, master, worker, release, cfg })
+    let unit = unit::of(&master);
+    Ok(Running { client, master: Arc::new(master), worker: Arc::new(worker), release, cfg, unit })
 }
 
-/// The HAProxy that an agent before this one started, if it lives still.
-fn adopt(setup: &Setup) -> Option<Process> {
-    let text = fs::read(place(setup, "json")).ok()?;
-    let record: Record = serde_json::from_slice(&text).ok()?;
-    let master = Process::find(&record.master).ok()?;
-    if record.config == setup.config && record.binary == setup.spec.binary {
-        info!(resource = setup.name, pid = master.pid(), "HAProxy runs already, and is adopted");
-        return Some(master);
+/// The master of the HAProxy that answers on the stats socket, or that process itself if it has no master.
+pub fn discover(setup: &Setup, client: &Client) -> Option<Process> {
+    let info = Info::parse(&client.ask("show info").ok()?);
+    let worker = Process::open(info.pid).ok().filter(|worker| !info.stopping && is_haproxy(setup, worker))?;
+    let parent = worker.parent().and_then(Process::open).ok();
+    Some(parent.filter(|parent| parent.name().ok() == worker.name().ok()).unwrap_or(worker))
+}
+
+/// Checks the name, because a HAProxy in another PID namespace reports a number that means something else here.
+pub fn is_haproxy(setup: &Setup, process: &Process) -> bool {
+    let program = setup.spec.binary.file_name().unwrap_or_default().to_string_lossy();
+    process.name().is_ok_and(|name| name.contains("haproxy") || program.starts_with(&name))
+}
+
+/// Another HAProxy that has taken over the stats socket, as `haproxy -sf` does. It is adopted, and the previous one is stopped softly.
+pub fn successor(setup: &Setup, before: &Running) -> Option<Running> {
+    let master = discover(setup, &before.client).filter(|master| master.pid() != before.master.pid())?;
+    let (worker, release) = ask_worker(&before.client, &master).ok()?;
+    info!(resource = setup.name, pid = master.pid(), "adopted a HAProxy that has replaced the previous one");
+    if let Err(error) = remember(setup, &master) {
+        warn!(resource = setup.name, %error, "cannot record the adopted HAProxy");
     }
-    // It finishes what it has; both may listen meanwhile (SO_REUSEPORT).
-    warn!(resource = setup.name, pid = master.pid(), "HAProxy runs with another configuration, and is stopped softly");
-    if let Err(error) = master.signal(Signal::USR1) {
-        warn!(resource = setup.name, %error, "it cannot be stopped");
+    stop_softly(setup, &before.master);
+    Some(Running { unit: unit::of(&master), master: Arc::new(master), ..before.with_worker(setup, worker, release) })
+}
+
+fn stop_softly(setup: &Setup, master: &Process) {
+    if let Err(error) = master.signal(Signal::USR1)
+        && !master.ended()
+    {
+        warn!(resource = setup.name, %error, "cannot stop the previous HAProxy");
     }
-    None
+}
+
+/// The HAProxy that an earlier agent recorded, if it still runs, and whether Baton's settings for it are unchanged.
+fn recorded(setup: &Setup) -> Option<(Process, bool)> {
+    let record: Record = serde_json::from_slice(&fs::read(place(setup, "json")).ok()?).ok()?;
+    let master = Process::find(&record.master).ok().filter(|master| master.ending().is_none())?;
+    let unchanged = record.config == setup.config && record.binary == setup.spec.binary;
+    // The command line of a unit is not Baton's to change.
+    let keep = unchanged || unit::of(&master).is_some();
+    Some((master, keep))
 }
 
 /// Makes a file that root alone reads, or empties it.
@@ -135,15 +177,7 @@ fn emptied(file: &Path) -> io::Result<()> {
     fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file).map(drop)
 }
 
-fn start(setup: &Setup, cfg: &Cfg, client: &Client) -> Result<Process, String> {
-    if let Ok(answer) = client.ask("show info") {
-        let pid = Info::parse(&answer).pid;
-        return Err(format!(
-            "a HAProxy that Baton did not start (process {pid}) answers on {}; stop it, or set `managed = \"systemd\"` \
-             if a unit runs it",
-            client.path().display()
-        ));
-    }
+fn start(setup: &Setup, cfg: &Cfg) -> Result<Process, String> {
     let peer = peer_name(setup, cfg);
     check::check(&setup.spec.binary, &setup.config, peer)?;
     let log = log_file(setup);
@@ -173,19 +207,6 @@ fn start(setup: &Setup, cfg: &Cfg, client: &Client) -> Result<Process, String> {
 fn remember(setup: &Setup, master: &Process) -> io::Result<()> {
     let record = Record { master: master.identity()?, config: setup.config.clone(), binary: setup.spec.binary.clone() };
     save_state(&place(setup, "json"), &record)
-}
-
-/// The process of a unit that systemd started itself.
-fn unit_master(unit: &str, roots: &[PathBuf]) -> Result<Process, String> {
-    let folders = roots.iter().filter_map(|root| find_folder(root, unit));
-    let lists = folders.filter_map(|folder| fs::read_to_string(folder.join("cgroup.procs")).ok());
-    let pids: Vec<u32> = lists.flat_map(|l| l.lines().filter_map(|p| p.parse().ok()).collect::<Vec<_>>()).collect();
-    let inside = |pid: u32| pids.contains(&pid);
-    let processes = pids.iter().filter_map(|pid| Process::open(*pid).ok());
-    processes
-        .into_iter()
-        .find(|p| p.parent().is_ok_and(|parent| !inside(parent)))
-        .ok_or_else(|| format!("{unit} does not run; see `systemctl status {unit}`, and enable it"))
 }
 
 /// Waits until a worker of the master answers.
@@ -255,27 +276,5 @@ pub fn bound_log(log: &Path, bytes_max: u64) {
         && let Err(error) = fs::OpenOptions::new().write(true).open(log).and_then(|f| f.set_len(0))
     {
         warn!(log = %log.display(), %error, "HAProxy's output cannot be emptied");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_master_of_a_unit_is_the_one_whose_parent_is_outside() {
-        let root = tempfile::tempdir().unwrap();
-        // As systemd has an instance of a template.
-        let unit = root.path().join("system.slice/system-haproxy.slice/haproxy@web.service");
-        fs::create_dir_all(&unit).unwrap();
-        let roots = [root.path().join("nowhere"), root.path().to_owned()];
-        assert!(unit_master("haproxy@web.service", &roots).unwrap_err().contains("does not run"));
-        let me = std::process::id();
-        let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
-        fs::write(unit.join("cgroup.procs"), format!("{}\n{me}\n", child.id())).unwrap();
-        let found = unit_master("haproxy@web.service", &roots).unwrap().pid();
-        child.kill().unwrap();
-        child.wait().unwrap();
-        assert_eq!(found, me);
     }
 }

@@ -12,12 +12,16 @@ mod death;
 mod gather;
 mod launch;
 mod look;
+mod outdated;
 mod peers;
+mod phase;
+mod preflight;
 mod reload;
 mod runtime;
 mod setup;
 mod state;
 mod supervisor;
+mod unit;
 
 use std::{
     sync::Arc,
@@ -29,16 +33,17 @@ use tracing::{info, warn};
 use self::{
     launch::Running,
     peers::Peers,
+    phase::Phase,
     runtime::{Client, RuntimeError},
     state::State,
-    supervisor::{Phase, Supervisor},
+    supervisor::Supervisor,
 };
-use super::{Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work};
-use baton_config::DrainMode;
+use super::{Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts, Work};
+use baton_config::{DrainMode, Managed};
 use baton_host::process::Process;
 use baton_kernel::Exits;
 
-pub use self::setup::Setup;
+pub use self::{preflight::problems, setup::Setup};
 
 /// How long the owner waits for the other node to confirm what is under way.
 const TOLD_LIMIT: Duration = Duration::from_secs(2);
@@ -118,6 +123,29 @@ impl Haproxy {
         move |cause| failure(&setup, operation, cause)
     }
 
+    /// Reloads HAProxy in one of the ways of [`reload`].
+    async fn replace_worker(
+        &mut self,
+        operation: Operation,
+        how: fn(&Setup, &Running) -> Result<Running, String>,
+    ) -> Result<(), ResourceError> {
+        let before = self.running().map_err(self.failure(operation))?;
+        let fresh = self.with_running(operation, how).await?;
+        self.leaving();
+        self.leaving.push(Arc::clone(&before.worker));
+        if let Some(supervisor) = &self.supervisor {
+            supervisor.shared.replace(&before, fresh);
+        }
+        Ok(())
+    }
+
+    /// Has HAProxy check its configuration file, whether it runs or not.
+    async fn validate_file(&self, operation: Operation) -> Result<(), ResourceError> {
+        let setup = Arc::clone(&self.setup);
+        let checked = tokio::task::spawn_blocking(move || preflight::validate_file(&setup).map(drop)).await;
+        checked.unwrap_or_else(|e| Err(e.to_string())).map_err(self.failure(operation))
+    }
+
     /// Does something that waits, with a HAProxy that runs, on a thread that may wait.
     fn with_running<T: Send + 'static>(
         &self,
@@ -141,7 +169,10 @@ fn failure(setup: &Setup, operation: Operation, cause: String) -> ResourceError 
         object: setup.config.display().to_string(),
         cause,
         errno: None,
-        remedy: format!("HAProxy's output is in {}", launch::log_file(setup).display()),
+        remedy: match &setup.spec.managed {
+            Managed::Process => format!("HAProxy's output is in {}", launch::log_file(setup).display()),
+            Managed::Systemd(unit) => format!("see `journalctl -u {unit}`"),
+        },
     }
 }
 
@@ -286,7 +317,8 @@ impl Resource for Haproxy {
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
         let failure = self.failure(Operation::Start);
         Work::Done(match self.running() {
-            Ok(running) if !running.master.ended() && !running.worker.ended() => Ok(()),
+            // A worker may have just been replaced. If it has crashed, the supervisor reports that.
+            Ok(running) if !running.master.ended() => Ok(()),
             Ok(_) => Err(failure("HAProxy has just died".to_owned())),
             Err(reason) => Err(failure(reason)),
         })
@@ -295,6 +327,33 @@ impl Resource for Haproxy {
     /// It stays up, for the time when the group comes back.
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::ok(())
+    }
+
+    fn restart_in_place(&mut self) -> Option<Work<'_, ()>> {
+        Some(Work::pending(async {
+            self.validate_file(Operation::Restart).await?;
+            let before = self.running().ok();
+            if let Some(supervisor) = &self.supervisor {
+                supervisor.shared.request_restart();
+            }
+            self.attend().done().await?;
+            match (before, self.running()) {
+                (Some(before), Ok(now)) if before.master.pid() == now.master.pid() => {
+                    Err(self.failure(Operation::Restart)("the same HAProxy is still running".to_owned()))
+                }
+                _ => Ok(()),
+            }
+        }))
+    }
+
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        match (step, self.running().is_ok()) {
+            (ReloadStep::Validate, true) => Work::pending(self.with_running(Operation::Reload, reload::validate)),
+            (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
+            (ReloadStep::Apply, true) => Work::pending(self.replace_worker(Operation::Reload, reload::load_files)),
+            // The new file may be what it needs to start.
+            (ReloadStep::Apply, false) => self.attend(),
+        }
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
@@ -316,17 +375,7 @@ impl Resource for Haproxy {
         if self.setup.spec.drain == DrainMode::Leave {
             return Work::ok(());
         }
-        let before = self.running();
-        let stopping = self.with_running(Operation::Drain, reload::soft_stop);
-        Work::pending(async move {
-            let now = stopping.await?;
-            self.leaving();
-            self.leaving.extend(before.ok().map(|r| Arc::clone(&r.worker)));
-            if let Some(supervisor) = &self.supervisor {
-                supervisor.shared.reloaded(now);
-            }
-            Ok(())
-        })
+        Work::pending(self.replace_worker(Operation::Drain, reload::soft_stop))
     }
 
     fn drained(&mut self, _context: &Context) -> Work<'_, ()> {

@@ -1,4 +1,4 @@
-//! The soft stop: the old worker finishes its connections while a fresh one takes the listeners over and stands by.
+//! The reload: the old worker finishes its connections while a fresh one takes the listeners over.
 
 use std::{
     fs,
@@ -11,8 +11,11 @@ use super::{
     Setup,
     apply::apply,
     check,
-    gather::gather,
+    gather::{gather, out_of_service, servers},
     launch::{Running, START_LIMIT, ask_worker, log_tail, peer_name},
+    outdated,
+    runtime::{Client, RuntimeError},
+    state::{Admin, Server},
 };
 use baton_host::process::Process;
 
@@ -37,21 +40,63 @@ pub fn obstacle(running: &Running) -> Option<String> {
     None
 }
 
-/// Reloads; the state that was set at run time is kept. Gives what runs now; the old worker goes on until it has finished.
+/// Checks that a reload would work, and would load the configured file.
 ///
 /// # Errors
-/// Why it was not done, or how far it came, in words.
-pub fn soft_stop(setup: &Setup, running: &Running) -> Result<Running, String> {
-    if let Some(obstacle) = obstacle(running) {
-        return Err(obstacle);
+/// The obstacle, or HAProxy's own message about the file.
+pub fn validate(setup: &Setup, running: &Running) -> Result<(), String> {
+    obstacle(running).map_or(Ok(()), Err)?;
+    if outdated::loads(&running.master, &setup.config) == Some(false) {
+        return Err("HAProxy was started with another file; correct `config`, or restart HAProxy".to_owned());
     }
-    check::check(&setup.spec.binary, &setup.config, peer_name(setup, &running.cfg))?;
+    check::check(&setup.spec.binary, &setup.config, peer_name(setup, &running.cfg))
+}
+
+/// Reloads after a move. The runtime state is kept, unless that would undo changes to the files.
+///
+/// # Errors
+/// As [`load_files`].
+pub fn soft_stop(setup: &Setup, running: &Running) -> Result<Running, String> {
+    if outdated::changed_file(setup, running).is_some() {
+        return load_files(setup, running);
+    }
+    validate(setup, running)?;
     let (state, _) = gather(&running.client).map_err(|e| e.to_string())?;
-    reload(&running.master)?;
-    let (worker, release) = fresh_worker(setup, running)?;
+    let fresh = replace_worker(setup, running)?;
     apply(&running.client, &state)
         .map_err(|e| format!("the fresh worker has not got all of the old one's state: {e}"))?;
-    Ok(running.with_worker(worker, release))
+    Ok(fresh)
+}
+
+/// Reloads so that the files apply. Of the runtime state, only the servers that an operator took out of service are kept.
+///
+/// # Errors
+/// Why it was not done, or how far it came.
+pub fn load_files(setup: &Setup, running: &Running) -> Result<Running, String> {
+    validate(setup, running)?;
+    let before = out_of_service(&running.client).map_err(|e| e.to_string())?;
+    let fresh = replace_worker(setup, running)?;
+    keep_out_of_service(&running.client, &before)
+        .map_err(|e| format!("HAProxy was reloaded, but drained servers may be back in service: {e}"))?;
+    Ok(fresh)
+}
+
+fn keep_out_of_service(client: &Client, before: &[Server]) -> Result<(), RuntimeError> {
+    let now = servers(client)?;
+    for old in before {
+        if now.iter().any(|new| (&new.backend, &new.name) == (&old.backend, &old.name) && new.admin == Admin::Ready) {
+            client.order(&format!("set server {}/{} state {}", old.backend, old.name, old.admin.word()))?;
+        }
+    }
+    Ok(())
+}
+
+fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
+    // Somebody else may have reloaded HAProxy a moment ago.
+    let old = ask_worker(&running.client, &running.master).map_or(running.worker.pid(), |(worker, _)| worker.pid());
+    reload(&running.master)?;
+    let (worker, release) = fresh_worker(setup, running, old)?;
+    Ok(running.with_worker(setup, worker, release))
 }
 
 fn reload(master: &Process) -> Result<(), String> {
@@ -59,12 +104,14 @@ fn reload(master: &Process) -> Result<(), String> {
 }
 
 /// The worker that serves after the reload.
-fn fresh_worker(setup: &Setup, running: &Running) -> Result<(Process, (u32, u32)), String> {
+fn fresh_worker(setup: &Setup, running: &Running, old: u32) -> Result<(Process, (u32, u32)), String> {
     let deadline = Instant::now() + START_LIMIT;
     let mut again = Instant::now() + TELL_AGAIN;
+    let mut begun = false;
     loop {
+        begun |= reloads(&running.master, old);
         match ask_worker(&running.client, &running.master) {
-            Ok((worker, release)) if worker.pid() != running.worker.pid() => return Ok((worker, release)),
+            Ok((worker, release)) if worker.pid() != old => return Ok((worker, release)),
             _ if running.master.ended() => return Err("HAProxy's master ended while it reloaded".to_owned()),
             _ if Instant::now() > deadline => {
                 let log = log_tail(setup);
@@ -74,11 +121,9 @@ fn fresh_worker(setup: &Setup, running: &Running) -> Result<(Process, (u32, u32)
             }
             _ => {}
         }
-        // A master that has just begun, or has reloaded just now, may lose the signal.
-        if Instant::now() > again {
-            if !reloads(&running.master, running.worker.pid()) {
-                reload(&running.master)?;
-            }
+        // A master that has just begun, or has reloaded just now, may lose the signal. A reload that failed is not repeated.
+        if Instant::now() > again && !begun && !reloads(&running.master, old) {
+            reload(&running.master)?;
             again = Instant::now() + TELL_AGAIN;
         }
         std::thread::sleep(ASK_AGAIN);

@@ -4,16 +4,13 @@
 use std::{
     collections::VecDeque,
     io,
-    os::fd::{AsFd as _, OwnedFd},
-    sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    os::fd::AsFd as _,
+    sync::{Arc, atomic::Ordering::SeqCst},
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
-use rustix::event::{EventfdFlags, eventfd};
+use rustix::process::Signal;
 use tracing::{error, info, warn};
 
 use super::{
@@ -21,12 +18,15 @@ use super::{
     death::{Early, death, is_replaced},
     launch::{self, Running, ask_worker, bound_log, bring_up, log_file},
     look::look,
+    outdated,
+    phase::{Phase, Shared},
+    reload, unit,
 };
 use crate::{Notifier, ResourceEvent, What};
 use baton_cluster::ids::Nanos;
 use baton_config::{Managed, OnFailure};
 use baton_host::clock;
-use baton_host::process::wait;
+use baton_host::process::{Ended, wait};
 use baton_host::realtime;
 use baton_kernel::{Exits, Watch};
 
@@ -45,73 +45,6 @@ const FOLLOW_AGAIN: Duration = Duration::from_millis(5);
 /// HAProxy's output is emptied beyond this.
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
-/// What the supervisor and the resource share.
-#[derive(Debug)]
-pub struct Shared {
-    phase: Mutex<Phase>,
-    changed: Condvar,
-    wake: OwnedFd,
-    end: AtomicBool,
-}
-
-/// In which state it is.
-#[derive(Clone, Debug)]
-pub enum Phase {
-    /// It is being brought up.
-    Coming,
-    /// It runs.
-    Up(Arc<Running>),
-    /// It does not, and why.
-    Down(String),
-}
-
-impl Shared {
-    /// Now.
-    pub fn phase(&self) -> Phase {
-        self.lock().clone()
-    }
-
-    fn set(&self, phase: Phase) {
-        *self.lock() = phase;
-        self.changed.notify_all();
-    }
-
-    /// Names the worker that serves since a reload, unless its master has died meanwhile.
-    pub fn reloaded(&self, now: Running) {
-        let mut phase = self.lock();
-        if matches!(&*phase, Phase::Up(before) if Arc::ptr_eq(&before.master, &now.master)) {
-            *phase = Phase::Up(Arc::new(now));
-            self.wake();
-        }
-    }
-
-    /// Asks for another try at once, if it is down; the budget stays what it is.
-    pub fn again(&self) {
-        let mut phase = self.lock();
-        if matches!(&*phase, Phase::Down(_)) {
-            *phase = Phase::Coming;
-            self.wake();
-        }
-    }
-
-    /// Waits until it runs, or does not.
-    pub fn settled(&self, limit: Duration) -> Phase {
-        let coming = |phase: &mut Phase| matches!(phase, Phase::Coming);
-        let waited = self.changed.wait_timeout_while(self.lock(), limit, coming);
-        waited.unwrap_or_else(PoisonError::into_inner).0.clone()
-    }
-
-    /// Makes the supervisor look at what it shall do.
-    fn wake(&self) {
-        // It can fail only when 2^64 wakes wait.
-        rustix::io::write(&self.wake, &1_u64.to_ne_bytes()).ok();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The handle of the thread. HAProxy lives on when it is dropped.
 #[derive(Debug)]
 pub struct Supervisor {
@@ -126,12 +59,7 @@ impl Supervisor {
     /// # Errors
     /// The kernel's.
     pub fn start(setup: Arc<Setup>, notifier: Notifier, exits: Option<Arc<Exits>>) -> io::Result<Self> {
-        let shared = Arc::new(Shared {
-            phase: Mutex::new(Phase::Coming),
-            changed: Condvar::new(),
-            wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
-            end: AtomicBool::new(false),
-        });
+        let shared = Arc::new(Shared::new()?);
         let mut work = Loop {
             setup,
             notifier,
@@ -141,6 +69,8 @@ impl Supervisor {
             died: false,
             released: false,
             ill: false,
+            unit: None,
+            warning: None,
         };
         let thread = std::thread::Builder::new().name("haproxy".into()).spawn(move || {
             if work.setup.realtime
@@ -177,22 +107,36 @@ struct Loop {
     /// Its last death was reported as one to give the group up for.
     released: bool,
     ill: bool,
+    /// The systemd unit that ran the last HAProxy, and that should restart it.
+    unit: Option<String>,
+    /// The last warning that was reported.
+    warning: Option<String>,
 }
 
 impl Loop {
     fn run(&mut self) {
+        if let Managed::Systemd(name) = &self.setup.spec.managed {
+            unit::start_if_failed(name);
+        }
+        let mut restarted = false;
         while !self.ending() {
-            let pause = match self.bring_up() {
+            let pause = match self.bring_up(restarted) {
                 Ok(running) => {
-                    self.shared.set(Phase::Up(running));
+                    self.unit.clone_from(&running.unit);
+                    self.shared.set(Phase::Up(Arc::clone(&running)));
                     if std::mem::take(&mut self.died) {
                         self.tell(What::Restarted);
                     }
+                    self.load_updated_libraries(&running);
                     self.watch();
+                    restarted = self.shared.take_restart().map(|running| self.stop_for_restart(&running)).is_some();
                     continue;
                 }
                 Err((reason, pause)) => {
                     self.down(reason.clone());
+                    if std::mem::take(&mut restarted) {
+                        (self.died, self.released) = (true, false);
+                    }
                     if self.died && !std::mem::replace(&mut self.released, true) {
                         // It was to be restarted in place, and cannot be.
                         self.tell(What::Died { status: reason, release: true });
@@ -204,10 +148,35 @@ impl Loop {
         }
     }
 
+    /// Ends HAProxy for an operator's restart. Its unit, if it has one, starts it again.
+    fn stop_for_restart(&mut self, running: &Running) {
+        self.unit.clone_from(&running.unit);
+        if let Some(name) = &running.unit {
+            return unit::restart(name);
+        }
+        for process in [&running.master, &running.worker] {
+            // It may have ended just now.
+            drop(process.signal(Signal::TERM));
+            process.end(REST_LIMIT);
+        }
+    }
+
+    /// Reloads a HAProxy of Baton's own whose program or libraries were updated, unless that would also load a changed file.
+    fn load_updated_libraries(&self, running: &Running) {
+        let due = running.unit.is_none() && outdated::uses_deleted_code(&running.master);
+        if due && outdated::changed_file(&self.setup, running).is_none() {
+            info!(resource = self.setup.name, "reloading HAProxy, because its program or a library was updated");
+            match reload::soft_stop(&self.setup, running) {
+                Ok(fresh) => self.shared.replace(running, fresh),
+                Err(error) => warn!(resource = self.setup.name, error, "cannot reload HAProxy"),
+            }
+        }
+    }
+
     /// Brings it up if the budget allows; else why not, and when to try again.
-    fn bring_up(&mut self) -> Result<Arc<Running>, (String, Duration)> {
+    fn bring_up(&mut self, restarted: bool) -> Result<Arc<Running>, (String, Duration)> {
         let by_systemd = matches!(self.setup.spec.managed, Managed::Systemd(_));
-        if self.died && !by_systemd {
+        if self.died && !by_systemd && self.unit.is_none() {
             if let Some(left) = self.budget_spent() {
                 let reason = format!(
                     "HAProxy died, and was started again {} times already within {}; see {}",
@@ -220,12 +189,14 @@ impl Loop {
             self.restarts.push_back(clock::now());
         }
         // A unit takes a moment until it runs again.
-        let patience = if self.died && by_systemd { launch::START_LIMIT } else { Duration::ZERO };
+        let awaits_unit = (self.died || restarted) && (self.unit.take().is_some() || by_systemd);
+        let patience = if awaits_unit { launch::START_LIMIT } else { Duration::ZERO };
         let deadline = Instant::now() + patience;
         loop {
-            match bring_up(&self.setup, &|| self.ending()) {
+            let overdue = Instant::now() >= deadline;
+            match bring_up(&self.setup, overdue, &|| self.ending()) {
                 Ok(running) => return Ok(Arc::new(running)),
-                Err(_) if Instant::now() < deadline && !self.ending() => self.pause(FIND_AGAIN),
+                Err(_) if !overdue && !self.ending() => self.pause(FIND_AGAIN),
                 Err(reason) => return Err((reason, if by_systemd { FIND_AGAIN } else { TRY_AGAIN })),
             }
         }
@@ -265,7 +236,13 @@ impl Loop {
             if ready[3..].contains(&true)
                 && let Some(death) = early.death(&running)
             {
+                if self.is_succeeded(&running) {
+                    continue;
+                }
                 return self.bury(&running, death);
+            }
+            if ready[1] && self.is_succeeded(&running) {
+                continue;
             }
             if ready[1] || (ready[2] && !self.follow(&running)) {
                 let death = death(&running.master, &running.worker, |_| false);
@@ -278,6 +255,15 @@ impl Loop {
         }
     }
 
+    /// Whether a master that is ending has handed over to another HAProxy, which is then watched instead. A crash is never delayed by this.
+    fn is_succeeded(&self, before: &Running) -> bool {
+        matches!(before.master.ending(), Some(Ended::Code(0) | Ended::Unknown)) && self.adopt_successor(before)
+    }
+
+    fn adopt_successor(&self, before: &Running) -> bool {
+        launch::successor(&self.setup, before).map(|next| self.shared.replace(before, next)).is_some()
+    }
+
     /// The worker may be another one since a reload; whether one serves.
     fn follow(&self, before: &Running) -> bool {
         let begin = Instant::now();
@@ -285,8 +271,11 @@ impl Loop {
             if let Ok((worker, release)) = ask_worker(&before.client, &before.master) {
                 if worker.pid() != before.worker.pid() {
                     info!(resource = self.setup.name, pid = worker.pid(), "HAProxy has a fresh worker");
-                    self.shared.reloaded(before.with_worker(worker, release));
+                    self.shared.replace(before, before.with_worker(&self.setup, worker, release));
                 }
+                return true;
+            }
+            if self.adopt_successor(before) {
                 return true;
             }
             let limit = if is_replaced(before) { SUCCESSOR_LIMIT } else { FOLLOW_LIMIT };
@@ -299,13 +288,15 @@ impl Loop {
 
     /// Reports a death at once, then sees to it that nothing of it is left.
     fn bury(&mut self, running: &Running, status: String) {
-        let spent = self.budget_spent().is_some() && self.setup.spec.managed == Managed::Process;
+        let is_own = self.setup.spec.managed == Managed::Process && running.unit.is_none();
+        let spent = self.budget_spent().is_some() && is_own;
         let release = self.setup.spec.on_failure == OnFailure::Move || spent;
         self.down(status.clone());
         self.tell(What::Died { status: status.clone(), release });
         error!(resource = self.setup.name, status, release, "HAProxy has died");
         (self.died, self.released, self.ill) = (true, release, false);
-        if self.setup.spec.managed == Managed::Process {
+        self.unit.clone_from(&running.unit);
+        if is_own {
             for process in [&running.master, &running.worker] {
                 process.end(REST_LIMIT);
             }
@@ -323,6 +314,17 @@ impl Loop {
             }
             Err(error) => vec![format!("{error}; {}", error.remedy())],
         };
+        let warning = outdated::changed_file(&self.setup, running).map(|file| {
+            let (node, group) = (&self.setup.node, &self.setup.group);
+            format!(
+                "{} on {node} has changed since HAProxy loaded it; run `baton resource reload {group} haproxy`",
+                file.display()
+            )
+        });
+        if self.warning != warning {
+            self.warning.clone_from(&warning);
+            self.tell(What::Warning(warning));
+        }
         if missing.is_empty() == self.ill {
             self.ill = !self.ill;
             self.tell(if self.ill { What::Ill(missing.join("; ")) } else { What::Well });

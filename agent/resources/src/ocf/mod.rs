@@ -5,6 +5,7 @@
 #[cfg(rustfmt)]
 mod config;
 
+mod check;
 mod codes;
 mod environment;
 pub mod instances;
@@ -19,6 +20,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
+pub use self::check::check_here;
 use self::{
     codes::{Code, reason},
     environment::{Call, SCRATCH, variables},
@@ -27,14 +29,12 @@ use self::{
     peers::{Memory, Peers},
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
+    Build, Common, Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts,
+    Work,
     program_call::{Answer, Caller},
 };
 use baton_cluster::ids::Epoch;
-use baton_config::{
-    Config, Kind,
-    kinds::{self, OcfRole},
-};
+use baton_config::kinds::{self, OcfRole};
 use baton_host::shown;
 
 /// An operation ends by itself this much before its limit, so that it can say why.
@@ -337,23 +337,6 @@ impl Ocf {
     }
 }
 
-/// Checks the parameters of all agents that this machine may run against what the agents say: mistakes, and doubts, which are
-/// agents that are not to be had here. Runs the agents' `meta-data`, and blocks until they answer.
-pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
-    for group in config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id)) {
-        for resource in &group.resources {
-            let Kind::Ocf(spec) = &resource.kind else { continue };
-            let name = format!("{}/{}", group.id, resource.name);
-            match MetaData::ask(spec) {
-                Ok(meta) => mistakes.extend(parameters::mistakes(spec, &meta).iter().map(|m| format!("{name}: {m}"))),
-                Err(e) => doubts.push(format!("{name}: {} was not checked: {e}", spec.full_name())),
-            }
-        }
-    }
-    (mistakes, doubts)
-}
-
 /// When an operation ends by itself: shortly before it is given up, to say why.
 fn limit(timeout: Duration) -> Instant {
     Instant::now() + timeout.saturating_sub(MARGIN.min(timeout / 10))
@@ -434,6 +417,18 @@ impl Resource for Ocf {
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(self.stop_now())
+    }
+
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        Work::pending(async move {
+            if !self.learn().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
+                return Err(ResourceError::no_reload(&self.label, "its agent has no action `reload`"));
+            }
+            match step {
+                ReloadStep::Validate => Ok(()),
+                ReloadStep::Apply => self.must(Operation::Reload, "reload", limit(self.common.timeouts.start)).await,
+            }
+        })
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {

@@ -48,6 +48,9 @@ pub struct Process {
     pub directory: PathBuf,
     /// The number of the signal that asks it to end.
     pub stop_signal: i32,
+    /// The number of the signal that makes it read its configuration again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reload_signal: Option<i32>,
     /// How long it may take to end before it is killed, ns; none: most of `stop_timeout`.
     pub kill_after_ns: Option<Nanos>,
     /// What says that it is ready.
@@ -85,7 +88,8 @@ impl Keys for Process {
         let directory = t
             .string(m, "directory")
             .map_or_else(|| PathBuf::from("/"), |d| absolute(&d, "directory", "/var/lib/service", m));
-        let stop_signal = t.string(m, "stop_signal").map_or(libc::SIGTERM, |s| signal(&s, m));
+        let stop_signal = t.string(m, "stop_signal").map_or(libc::SIGTERM, |s| signal(&s, "stop_signal", m));
+        let reload_signal = t.string(m, "reload_signal").map(|s| signal(&s, "reload_signal", m));
         let kill_after_ns = kill_after(t, m);
         let ready = ready(t, m);
         let log = t.string(m, "log").map(|l| absolute(&l, "log", "/var/log/service.log", m));
@@ -98,6 +102,7 @@ impl Keys for Process {
             group,
             directory,
             stop_signal,
+            reload_signal,
             kill_after_ns,
             ready,
             log,
@@ -138,7 +143,7 @@ pub(crate) fn account(t: &mut Table<'_, '_>, key: &'static str, example: &str, m
     Some(given.value)
 }
 
-fn signal(given: &At<String>, m: &mut Mistakes<'_>) -> i32 {
+fn signal(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> i32 {
     SIGNALS.iter().find(|(word, _)| *word == given.value).map_or_else(
         || {
             let words = || SIGNALS.iter().map(|(word, _)| *word);
@@ -146,7 +151,7 @@ fn signal(given: &At<String>, m: &mut Mistakes<'_>) -> i32 {
             let known = words().collect::<Vec<_>>().join(", ");
             m.error(
                 &given.span,
-                format!("`stop_signal` cannot be \"{}\"{hint}", given.value),
+                format!("`{key}` cannot be \"{}\"{hint}", given.value),
                 format!("write one of {known}"),
             );
             libc::SIGTERM

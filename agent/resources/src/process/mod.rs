@@ -33,7 +33,7 @@ use self::{
     unit::{Begun, Found, Phase, Refused, Running, Unit},
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, What, Work,
+    Build, Common, Context, Health, Notifier, Operation, ReloadStep, Resource, ResourceError, Timeouts, What, Work,
     program_call::Caller,
 };
 use baton_config::kinds::{self, Ready};
@@ -353,6 +353,19 @@ impl Resource for Process {
         // A start that was given up, and whose step waits for its turn still, begins nothing any more.
         self.unit.stops.fetch_add(1, SeqCst);
         Work::pending(self.end(Operation::Stop))
+    }
+
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        let Some(signal) = self.unit.spec.reload_signal.and_then(Signal::from_named_raw) else {
+            return Work::Done(Err(ResourceError::no_reload(&self.label, "`reload_signal` is not set")));
+        };
+        let sent = match self.unit.known().filter(|running| !running.main.ended()) {
+            Some(running) if step == ReloadStep::Apply => running.main.signal(signal),
+            Some(_) => Ok(()),
+            None => Err(rustix::io::Errno::SRCH.into()),
+        };
+        let (what, remedy) = ("it cannot be signaled", "see `baton group show`");
+        Work::Done(sent.map_err(|e| self.unit.common.refused(Operation::Reload, "its process", what, &e, remedy)))
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {

@@ -35,6 +35,7 @@ impl Lab {
             group: None,
             directory: PathBuf::from("/"),
             stop_signal: libc::SIGTERM,
+            reload_signal: None,
             kill_after_ns: None,
             ready: None,
             log: None,

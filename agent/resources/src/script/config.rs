@@ -13,13 +13,17 @@ pub struct Script {
     pub command: Vec<String>,
     /// What its environment has beside what Baton tells.
     pub environment: BTreeMap<String, String>,
+    /// Whether it implements the action `reload`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reload: bool,
 }
 
 impl Keys for Script {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
         let environment = resources::environment(t, m);
+        let reload = t.boolean(m, "reload").is_some_and(|reload| reload.value);
         let command = resources::command(t, "command", "/usr/local/sbin/service", m)?;
-        Some(Self { command, environment })
+        Some(Self { command, environment, reload })
     }
 
     fn may_run_everywhere(&self) -> bool {

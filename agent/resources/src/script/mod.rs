@@ -10,7 +10,7 @@ mod tests;
 use std::time::Duration;
 
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work,
+    Build, Common, Context, Health, Notifier, Operation, ReloadStep, Resource, ResourceError, Timeouts, Work,
     program_call::{Answer, Caller},
 };
 use baton_cluster::ids::Epoch;
@@ -131,6 +131,17 @@ impl Resource for Script {
                 }
             }
         })
+    }
+
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        match step {
+            // Many scripts exit with 0 for an action that they do not know.
+            _ if !self.spec.reload => {
+                Work::Done(Err(ResourceError::no_reload(&self.label, "`reload = true` is not set")))
+            }
+            ReloadStep::Validate => Work::ok(()),
+            ReloadStep::Apply => Work::pending(self.act(Operation::Reload, "reload")),
+        }
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {

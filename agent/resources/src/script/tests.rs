@@ -26,7 +26,7 @@ fn script(dir: &Path, body: &str) -> Script {
     // Read by the shell, not executed: another test may start a program in this moment, which holds the open file for a while.
     let command = vec!["/bin/sh".to_owned(), path.to_str().unwrap().to_owned(), "web server".to_owned()];
     let environment = [("EXTRA".to_owned(), "more".to_owned())].into();
-    Script::new(&common(dir, "unit"), Spec { command, environment })
+    Script::new(&common(dir, "unit"), Spec { command, environment, reload: true })
 }
 
 fn dir() -> (TempDir, PathBuf) {
@@ -65,7 +65,7 @@ fn what_fails_says_how_it_ended_and_what_it_said() {
         assert!(why.contains("exited with 4"), "{why}");
         let mut missing = Script::new(
             &common(&dir, "gone"),
-            Spec { command: vec!["/nonexistent".into()], environment: Default::default() },
+            Spec { command: vec!["/nonexistent".into()], environment: Default::default(), reload: false },
         );
         let error = done(missing.start(&context(1))).await.unwrap_err();
         assert!(matches!(error, ResourceError::Failed { errno: Some(libc::ENOENT), .. }), "{error}");
@@ -80,6 +80,19 @@ fn what_never_ran_here_is_not_stopped() {
         done(unit.stop(&context(1))).await.unwrap();
         done(unit.start(&context(2))).await.unwrap();
         assert!(done(unit.stop(&context(2))).await.is_err(), "it was started here");
+    });
+}
+
+#[test]
+fn a_reload_runs_the_action_only_if_the_script_declares_it() {
+    let (_keep, dir) = dir();
+    block_on(async {
+        let mut script = script(&dir, "echo $BATON_ACTION >> actions");
+        done(script.reload(ReloadStep::Validate)).await.unwrap();
+        done(script.reload(ReloadStep::Apply)).await.unwrap();
+        script.spec.reload = false;
+        assert!(done(script.reload(ReloadStep::Apply)).await.unwrap_err().to_string().contains("`reload = true`"));
+        assert_eq!(fs::read_to_string(dir.join("actions")).unwrap(), "reload\n");
     });
 }
 

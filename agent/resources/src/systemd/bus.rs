@@ -24,6 +24,7 @@ trait Manager {
     fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
     fn start_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn reload_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
     fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
     #[zbus(signal)]
     fn job_removed(&self, id: u32, job: ObjectPath<'_>, unit: &str, result: &str) -> zbus::Result<()>;
@@ -41,6 +42,8 @@ trait Unit {
     fn unit_file_state(&self) -> zbus::Result<String>;
     #[zbus(property, name = "InvocationID")]
     fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
+    #[zbus(property)]
+    fn can_reload(&self) -> zbus::Result<bool>;
     /// Its number and its path; number 0 where there is none.
     #[zbus(property)]
     fn job(&self) -> zbus::Result<(u32, OwnedObjectPath)>;
@@ -107,6 +110,8 @@ pub struct State {
     pub control_group: String,
     /// Something is ordered of it that has not been done yet. A unit that waits for a dependency is "inactive" until its start begins.
     pub ordered: bool,
+    /// Whether the unit has a way to reload.
+    pub can_reload: bool,
 }
 
 impl State {
@@ -129,6 +134,16 @@ impl State {
         let ordered = if self.ordered { ", and a job waits (`systemctl list-jobs`)" } else { "" };
         format!("{} ({}{ended}){ordered}", self.active, self.sub)
     }
+}
+
+/// What a job does with a unit.
+#[derive(Clone, Copy, Debug)]
+enum JobType {
+    Start,
+    Reload,
+    Stop,
+    /// A stop that does not wait for the units that are ordered after this one.
+    StopNow,
 }
 
 /// The way to systemd.
@@ -165,7 +180,15 @@ impl Bus {
     /// # Errors
     /// [`BusError`].
     pub async fn start(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
-        self.job(unit, true, deadline).await
+        self.job(unit, JobType::Start, deadline).await
+    }
+
+    /// Reloads a unit, and waits until the job has ended.
+    ///
+    /// # Errors
+    /// [`BusError`].
+    pub async fn reload(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
+        self.job(unit, JobType::Reload, deadline).await
     }
 
     /// Stops a unit, and waits until the job has ended. A start under way is cancelled.
@@ -173,10 +196,12 @@ impl Bus {
     /// # Errors
     /// [`BusError`].
     pub async fn stop(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
-        self.job(unit, false, deadline).await
+        // At shutdown every unit has a stop job that waits for Baton, so waiting for that job would deadlock.
+        let at_shutdown = self.state("shutdown.target").await?.ordered;
+        self.job(unit, if at_shutdown { JobType::StopNow } else { JobType::Stop }, deadline).await
     }
 
-    async fn job(&self, unit: &str, start: bool, deadline: Instant) -> Result<(), BusError> {
+    async fn job(&self, unit: &str, job_type: JobType, deadline: Instant) -> Result<(), BusError> {
         let began = Instant::now();
         let (mut removed, job) = self
             .ask(async |connection| {
@@ -184,12 +209,15 @@ impl Bus {
                 manager.subscribe().await.or_else(subscribed_already)?;
                 // Before the job exists: it may end before the answer comes.
                 let removed = manager.receive_job_removed().await?;
-                let job = if start {
-                    // A unit that failed too often is not started otherwise.
-                    drop(manager.reset_failed_unit(unit).await);
-                    manager.start_unit(unit, "replace").await?
-                } else {
-                    manager.stop_unit(unit, "replace").await?
+                let job = match job_type {
+                    JobType::Start => {
+                        // A unit that failed too often is not started otherwise.
+                        drop(manager.reset_failed_unit(unit).await);
+                        manager.start_unit(unit, "replace").await?
+                    }
+                    JobType::Reload => manager.reload_unit(unit, "replace").await?,
+                    JobType::Stop => manager.stop_unit(unit, "replace").await?,
+                    JobType::StopNow => manager.stop_unit(unit, "ignore-dependencies").await?,
                 };
                 Ok((removed, job))
             })
@@ -288,6 +316,7 @@ async fn read_state(connection: &Connection, path: &OwnedObjectPath, name: &str)
         file: unit.unit_file_state().await?,
         invocation: unit.invocation_id().await?,
         ordered: unit.job().await?.0 != 0,
+        can_reload: unit.can_reload().await?,
         ..State::default()
     };
     if name.ends_with(".service") && state.load == "loaded" {

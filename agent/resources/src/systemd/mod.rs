@@ -6,12 +6,13 @@
 mod config;
 
 mod bus;
+mod cgroup;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    fs, io,
-    path::{Path, PathBuf},
+    io,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -23,8 +24,10 @@ use tokio::{
 use tracing::{error, info, warn};
 
 use self::bus::{Bus, BusError, State};
+pub(crate) use self::cgroup::{GROUP_ROOTS, find_folder};
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, What, Work,
+    Build, Common, Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts,
+    What, Work,
     process::{cgroup::members, named},
     program_call::Caller,
 };
@@ -39,10 +42,8 @@ const SYSTEMCTL_PART: u32 = 40;
 const BUS_SHARE: u32 = 8;
 /// Between two attempts to watch a unit again.
 const WATCH_AGAIN: Duration = Duration::from_secs(1);
-/// Where control groups are mounted: version 2, both, version 1 alone.
-pub(crate) const GROUP_ROOTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
-/// How deep slices lie in one another.
-const SLICES_MAX: usize = 8;
+/// The path of `systemctl`.
+pub const SYSTEMCTL: &str = "/usr/bin/systemctl";
 /// Between two looks whether the processes of a unit have ended.
 const EMPTY_AGAIN: Duration = Duration::from_millis(20);
 
@@ -87,7 +88,7 @@ impl Systemd {
     /// Nothing is asked yet. When this is dropped, the unit runs on.
     pub fn new(common: &Common, spec: kinds::Systemd, notifier: &Notifier) -> Self {
         let roots = GROUP_ROOTS.map(PathBuf::from).to_vec();
-        Self::with(common, spec, notifier, None, roots, vec!["/usr/bin/systemctl".to_owned()])
+        Self::with(common, spec, notifier, None, roots, vec![SYSTEMCTL.to_owned()])
     }
 
     fn with(
@@ -342,24 +343,6 @@ impl Shared {
     }
 }
 
-/// The control group of a unit, below the folder where a hierarchy is mounted. It lies in slices: `system.slice`, the one of its template
-/// in that, or one that the unit names.
-pub(crate) fn find_folder(root: &Path, unit: &str) -> Option<PathBuf> {
-    find_below(&root.join("system.slice"), unit, 0).or_else(|| find_below(root, unit, 0))
-}
-
-fn find_below(slice: &Path, name: &str, depth: usize) -> Option<PathBuf> {
-    let here = slice.join(name);
-    if here.is_dir() {
-        return Some(here);
-    }
-    let slices = fs::read_dir(slice)
-        .ok()?
-        .filter_map(Result::ok)
-        .filter(|e| e.file_name().to_string_lossy().ends_with(".slice"));
-    slices.filter(|_| depth < SLICES_MAX).find_map(|entry| find_below(&entry.path(), name, depth + 1))
-}
-
 /// Why a unit cannot be started here, and what to do.
 fn unusable(unit: &str, state: &State) -> Option<(String, String)> {
     match state.load.as_str() {
@@ -398,6 +381,18 @@ impl Resource for Systemd {
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(self.end())
+    }
+
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        Work::pending(async move {
+            let Shared { bus, unit, common, .. } = &*self.shared;
+            let failed = |error| self.shared.failed(Operation::Reload, &error);
+            if !self.shared.state().await.map_err(failed)?.can_reload {
+                return Err(ResourceError::no_reload(&self.label, "its unit has no `ExecReload=`"));
+            }
+            let deadline = Instant::now() + common.timeouts.start * OWN_PART / 100;
+            if step == ReloadStep::Apply { bus.reload(unit, deadline).await.map_err(failed) } else { Ok(()) }
+        })
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {

@@ -1,6 +1,8 @@
 //! The real systemd: booted as process 1 of a container, over its real bus.
 
 use std::{
+    fs,
+    path::Path,
     process::{Child, Command, Stdio},
     time::Instant,
 };

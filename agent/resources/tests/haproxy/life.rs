@@ -227,18 +227,13 @@ fn a_configuration_that_haproxy_refuses_is_reported_in_its_own_words() {
 }
 
 #[test]
-fn a_haproxy_of_somebody_else_is_not_taken_for_ours() {
+fn a_haproxy_that_baton_has_no_record_of_is_adopted() {
     isolated(|lab| {
         let node = up(lab, |_| {});
         let worker = node.worker();
         drop(node);
-        let record = lab.path("run/web-haproxy-lb1.json");
-        let kept = fs::read(&record).unwrap();
-        fs::remove_file(&record).unwrap();
+        fs::remove_file(lab.path("run/web-haproxy-lb1.json")).unwrap();
         let mut node = lab.node("lb1", lab.spec("lb1"));
-        let error = lab.settle(node.haproxy.attend()).unwrap_err().to_string();
-        assert!(error.contains(&format!("a HAProxy that Baton did not start (process {worker})")), "{error}");
-        fs::write(&record, kept).unwrap();
         lab.settle(node.haproxy.attend()).unwrap();
         assert_eq!(node.worker(), worker);
     });

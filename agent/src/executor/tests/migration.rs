@@ -286,7 +286,7 @@ fn run(seed: u64) -> (u32, u32) {
         // What must not bring it back while it may be there.
         if random.random_ratio(1, 2) {
             std::thread::sleep(Duration::from_micros(random.random_range(0..4_000)));
-            pair.send(owner, Job::Restart(group(), GUEST.to_owned()));
+            pair.send(owner, super::restart(GUEST));
             pair.send(owner, Job::Died(group(), GUEST.to_owned(), "it has ended".to_owned()));
         }
         // A conclusion gives it to the target, which waits for the owner's word still.

@@ -347,7 +347,8 @@ fn a_restart_leaves_what_is_unmanaged_its_storage() {
     runs(&mut reports, |run| run.resources[0].failures == 1 && run.resources[2].state == RunState::Running);
     assert_eq!(lock(&machine).asked, ["stop page", "start data", "start page"]);
     // To start it again is no restart.
-    executor.send(Job::Restart(group(), "data".into()));
+    executor.send(super::restart("data"));
+    assert!(matches!(next(&mut reports), Report::Answer(_, Err(why)) if why.contains("was not restarted")));
     executor.send(Job::Cleanup(group(), None));
     runs(&mut reports, |run| run.resources[0].failures == 0);
     end(&executor, 1);

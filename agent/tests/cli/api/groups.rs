@@ -132,7 +132,7 @@ fn resources_are_restarted_left_alone_and_cleaned_up() {
     let servers = Servers::start();
     let (code, said, _) = baton(&servers, "resource restart web data");
     assert_eq!(code, Some(0));
-    assert!(said.starts_with("lb1: restarting data; `baton group show web`"), "{said}");
+    assert!(said.starts_with("lb1: restarted data"), "{said}");
     let (code, _, error) = baton(&servers, "resource restart web daemon");
     assert_eq!(code, Some(3));
     assert!(error.contains("daemon is unmanaged"), "{error}");

@@ -94,7 +94,8 @@ impl Backend for Fake {
                 let message = "lb1: daemon is unmanaged; `baton resource manage web daemon` ends that".into();
                 Err(OrderError { kind: ErrorKind::Refused, message })
             }
-            ResourceOrder::Restart { resource, .. } => Ok(format!("lb1: restarting {resource}")),
+            ResourceOrder::Restart { resource, .. } => Ok(format!("lb1: restarted {resource}")),
+            ResourceOrder::Reload { .. } => Err("it cannot be reloaded".to_owned().into()),
             ResourceOrder::Cleanup { resource, .. } => {
                 Ok(format!("lb1: {} forgotten", resource.as_deref().unwrap_or("all")))
             }
@@ -233,7 +234,7 @@ impl Backend for Fake {
 fn resource(name: &str) -> Resource {
     Resource {
         name: name.into(),
-        kind: Kind::Script(Script { command: vec!["/bin/true".into()], environment: BTreeMap::new() }),
+        kind: Kind::Script(Script { command: vec!["/bin/true".into()], environment: BTreeMap::new(), reload: false }),
         requires: Vec::new(),
         on_failure: OnFailed::Restart,
         start_timeout_ns: 1_000_000_000,

@@ -1,0 +1,40 @@
+//! The surroundings of a process: its age, its network namespace and its systemd service.
+
+use std::{fs, time::Duration};
+
+use super::Process;
+use crate::clock;
+
+/// `USER_HZ` is 100 on every architecture that Baton supports.
+const TICK: Duration = Duration::from_millis(10);
+
+impl Process {
+    /// All processes in the network namespace of the calling thread.
+    pub fn in_own_network() -> impl Iterator<Item = Self> {
+        let own = fs::read_link("/proc/thread-self/ns/net").ok();
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+        pids.filter(move |pid| fs::read_link(format!("/proc/{pid}/ns/net")).ok() == own).flat_map(Self::open)
+    }
+
+    /// The time since the process started.
+    pub fn age(&self) -> Duration {
+        Duration::from_nanos(clock::now()).saturating_sub(TICK.mul_f64(self.started() as f64))
+    }
+
+    /// The systemd service whose control group contains the process.
+    pub fn service(&self) -> Option<String> {
+        service_of(&self.pid().to_string())
+    }
+}
+
+/// The systemd service whose control group contains this process.
+pub fn own_service() -> Option<String> {
+    service_of("self")
+}
+
+fn service_of(process: &str) -> Option<String> {
+    let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
+    let mut names = groups.lines().filter_map(|line| line.rsplit('/').next());
+    names.find(|name| name.ends_with(".service")).map(str::to_owned)
+}

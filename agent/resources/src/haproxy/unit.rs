@@ -1,0 +1,81 @@
+//! The systemd unit that runs a HAProxy.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use tracing::{info, warn};
+
+use crate::systemd::{GROUP_ROOTS, SYSTEMCTL, find_folder};
+use baton_host::process::{self, Process};
+
+/// The time limit of a call to `systemctl`.
+const SYSTEMCTL_LIMIT: Duration = Duration::from_secs(15);
+
+/// The main process of a unit.
+///
+/// # Errors
+/// The unit does not run.
+pub fn main_process(unit: &str) -> Result<Process, String> {
+    main_process_in(unit, &GROUP_ROOTS.map(PathBuf::from))
+}
+
+fn main_process_in(unit: &str, roots: &[PathBuf]) -> Result<Process, String> {
+    let folders = roots.iter().filter_map(|root| find_folder(root, unit));
+    let lists = folders.filter_map(|folder| fs::read_to_string(folder.join("cgroup.procs")).ok());
+    let pids: Vec<u32> = lists.flat_map(|l| l.lines().filter_map(|p| p.parse().ok()).collect::<Vec<_>>()).collect();
+    let processes = pids.iter().filter_map(|pid| Process::open(*pid).ok());
+    let mut roots = processes.filter(|process| process.parent().is_ok_and(|parent| !pids.contains(&parent)));
+    roots.next().ok_or_else(|| format!("{unit} does not run; run `systemctl enable --now {unit}`"))
+}
+
+/// The unit whose main process is `master`. A HAProxy that merely inherited a unit's control group, such as Baton's, has none.
+pub fn of(master: &Process) -> Option<String> {
+    let unit = master.service().filter(|unit| Some(unit) != process::own_service().as_ref())?;
+    main_process(&unit).is_ok_and(|main| main.pid() == master.pid()).then_some(unit)
+}
+
+/// Restarts a unit, and logs a failure.
+pub fn restart(unit: &str) {
+    systemctl("reset-failed", unit);
+    match process::run(Path::new(SYSTEMCTL), &["restart", "--", unit], SYSTEMCTL_LIMIT) {
+        Ok(done) if done.success => info!(unit, "restarted the unit"),
+        Ok(done) => warn!(unit, output = done.output.trim(), "cannot restart the unit"),
+        Err(error) => warn!(unit, %error, "cannot restart the unit"),
+    }
+}
+
+/// Restarts a unit that has failed. At boot, HAProxy cannot bind a VIP until Baton has set `ip_nonlocal_bind`.
+pub fn start_if_failed(unit: &str) {
+    if main_process(unit).is_err() && matches!(systemctl("is-active", unit).trim(), "failed" | "activating") {
+        restart(unit);
+    }
+}
+
+fn systemctl(verb: &str, unit: &str) -> String {
+    process::run(Path::new(SYSTEMCTL), &[verb, "--", unit], SYSTEMCTL_LIMIT).map(|done| done.output).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_master_of_a_unit_is_the_one_whose_parent_is_outside() {
+        let root = tempfile::tempdir().unwrap();
+        // As systemd has an instance of a template.
+        let unit = root.path().join("system.slice/system-haproxy.slice/haproxy@web.service");
+        fs::create_dir_all(&unit).unwrap();
+        let roots = [root.path().join("nowhere"), root.path().to_owned()];
+        assert!(main_process_in("haproxy@web.service", &roots).unwrap_err().contains("does not run"));
+        let me = std::process::id();
+        let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
+        fs::write(unit.join("cgroup.procs"), format!("{}\n{me}\n", child.id())).unwrap();
+        let found = main_process_in("haproxy@web.service", &roots).unwrap().pid();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(found, me);
+    }
+}
