@@ -338,7 +338,9 @@ impl Translation<'_> {
             return;
         }
         self.placed.insert(identity, group.name().to_owned());
-        if kind == "route" && section.text("kind").is_none() {
+        // Without `dev`, the kernel chooses the interface that reaches the gateway.
+        let follows_gateway = path.device.is_none() && section.text("via").is_some_and(|via| !via.starts_with("fe80:"));
+        if kind == "route" && section.text("kind").is_none() && !follows_gateway {
             section
                 .keys
                 .extend(self.devices.value(self.sides, |other| self.devices.of_route(side, other, router, path)));

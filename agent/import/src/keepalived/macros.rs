@@ -80,7 +80,7 @@ pub(super) fn filled(line: &str, text: &str, value: &str) -> String {
 }
 
 /// The lines that `~SEQ(name, from, step, to) text` stands for.
-pub(super) fn sequence(line: &str) -> Option<Vec<String>> {
+pub(super) fn sequence(line: &str) -> Option<impl Iterator<Item = String>> {
     let (head, text) = line.trim_start().strip_prefix("~SEQ(")?.split_once(')')?;
     let mut parts = head.split(',').map(str::trim);
     let name = parts.next()?.trim_start_matches('$');
@@ -95,11 +95,11 @@ pub(super) fn sequence(line: &str) -> Option<Vec<String>> {
     if !(1..=4_096).contains(&count) {
         return None;
     }
-    let line = |n: i64| {
+    let line = move |n: i64| {
         let value = (from + n * step).to_string();
         text.replace(&format!("${{{name}}}"), &value).replace(&format!("${name}"), &value)
     };
-    Some((0..count).map(line).collect())
+    Some((0..count).map(line))
 }
 
 #[cfg(test)]
@@ -131,12 +131,12 @@ mod tests {
     #[test]
     fn a_sequence_repeats_its_line() {
         assert_eq!(
-            sequence("~SEQ(n, 1, 3) 10.0.0.$n"),
+            sequence("~SEQ(n, 1, 3) 10.0.0.$n").map(Vec::from_iter),
             Some(vec![" 10.0.0.1".into(), " 10.0.0.2".into(), " 10.0.0.3".into()])
         );
-        assert_eq!(sequence("~SEQ(n, 4, -2, 1) ${n}x"), Some(vec![" 4x".into(), " 2x".into()]));
+        assert_eq!(sequence("~SEQ(n, 4, -2, 1) ${n}x").map(Vec::from_iter), Some(vec![" 4x".into(), " 2x".into()]));
         for endless in ["~SEQ(n, 1, 0, 3) x", "~SEQ(n, 1, 99999999999) x", "~SEQ(n, -9223372036854775808, 1, 3) x"] {
-            assert_eq!(sequence(endless), None, "{endless}");
+            assert_eq!(sequence(endless).map(Vec::from_iter), None, "{endless}");
         }
     }
 }

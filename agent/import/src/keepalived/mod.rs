@@ -30,6 +30,9 @@ use super::{
 use reader::Original;
 use settings::Settings;
 
+/// As many as a cluster can have VIPs.
+const ENTRIES_MAX: usize = 4096;
+
 /// The file of one machine.
 #[derive(Clone, Debug)]
 pub struct Source {
@@ -76,6 +79,13 @@ fn import_all(originals: &[Original], sources: &[Source], wishes: &Wishes) -> Re
         let settings = settings::read(&original.blocks(machine, &mut trial)?.blocks, &mut trial);
         if !settings.any {
             return Err(original.foreign());
+        }
+        let entries = settings.instances.iter().map(|i| i.addresses.len().max(i.routes.len() + i.rules.len()));
+        if settings.instances.len().max(entries.sum()) > ENTRIES_MAX {
+            let file = source.path.display();
+            return Err(ImportError::Other(format!(
+                "{file} has more than {ENTRIES_MAX} instances, addresses or routes, which is Baton's limit; split the cluster"
+            )));
         }
         spoken_of = spoken_of.max(settings.machines());
     }

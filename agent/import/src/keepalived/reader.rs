@@ -21,6 +21,9 @@ const HOME: &str = "/etc/keepalived/";
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 2_000;
 const LINES_MAX: usize = 500_000;
+/// The limits for macros and sequences: how deeply they nest, and how much text they produce in all.
+const NESTING_MAX: usize = 32;
+const EXPANDED_BYTES_MAX: usize = 2 << 20;
 
 /// A file as it was given.
 #[derive(Debug)]
@@ -49,6 +52,8 @@ struct Reading<'r> {
     /// All machines that lines are marked for, in the file's order.
     machines: Vec<String>,
     files: usize,
+    nesting: usize,
+    expanded_bytes: usize,
     /// The files that are being read, the innermost last.
     inside: Vec<PathBuf>,
 }
@@ -86,6 +91,8 @@ impl Original {
             others: BTreeMap::new(),
             machines: Vec::new(),
             files: 0,
+            nesting: 0,
+            expanded_bytes: 0,
             inside: Vec::new(),
         };
         reading.file(&self.path, &self.text)?;
@@ -131,6 +138,24 @@ impl Reading<'_> {
         Ok(())
     }
 
+    /// Reads a line that a macro or a sequence has produced.
+    fn expanded_line(&mut self, place: Place, line: &str, path: &Path) -> Result<(), ImportError> {
+        self.nesting += 1;
+        self.count_expansion(line.len() + 8, place, path)?;
+        self.line(place, line, path)?;
+        self.nesting -= 1;
+        Ok(())
+    }
+
+    fn count_expansion(&mut self, bytes: usize, place: Place, path: &Path) -> Result<(), ImportError> {
+        self.expanded_bytes += bytes;
+        if self.nesting > NESTING_MAX || self.expanded_bytes > EXPANDED_BYTES_MAX {
+            let at = format!("{}:{}", path.display(), place.line);
+            return Err(ImportError::Other(format!("{at}: its macros and sequences expand to too much text")));
+        }
+        Ok(())
+    }
+
     fn line(&mut self, place: Place, line: &str, path: &Path) -> Result<(), ImportError> {
         let (mark, line) = strip_mark(line);
         if let Some(mark) = mark {
@@ -157,13 +182,15 @@ impl Reading<'_> {
             // Its numbers may be macros; what is behind them has the sequence's own.
             let end = line.find(')').unwrap_or(line.len());
             let head = self.macros.follow(&line[..end]).ok_or_else(endless)?;
-            let repeated = macros::sequence(&format!("{head}{}", &line[end..])).ok_or_else(endless)?;
-            return repeated.iter().try_for_each(|line| self.line(place, line, path));
+            let line = format!("{head}{}", &line[end..]);
+            let mut repeated = macros::sequence(&line).ok_or_else(endless)?;
+            return repeated.try_for_each(|line| self.expanded_line(place, &line, path));
         }
         let mut followed = self.macros.follow(line).ok_or_else(endless)?;
         for (text, value) in self.replacements {
             followed = macros::filled(&followed, text, value);
         }
+        self.count_expansion(followed.len().saturating_sub(line.len()), place, path)?;
         let says_something = |line: &str| lines::tokens(line).iter().any(|token| matches!(token, Token::Word(_)));
         if !says_something(&followed) && says_something(line) {
             self.ledger.note(place, Fate::Taken, "its macro stands for nothing here");
@@ -172,7 +199,7 @@ impl Reading<'_> {
         for line in followed.lines() {
             // A macro of several lines may have some for certain machines, and others that repeat or define.
             if changed && line.trim_start().starts_with(['@', '$', '~']) {
-                self.line(place, line, path)?;
+                self.expanded_line(place, line, path)?;
                 continue;
             }
             if line.trim_start().starts_with("{%") {

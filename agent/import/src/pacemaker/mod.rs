@@ -41,6 +41,9 @@ struct Member {
     capacity: Vec<(String, String)>,
 }
 
+/// As many as a cluster can have VIPs.
+const PRIMITIVES_MAX: usize = 4096;
+
 /// Translates a CIB; `-` is standard input.
 pub fn import(path: &Path, wishes: &Wishes) -> Result<Imported, ImportError> {
     import_text(&source::read(path)?, &path.display().to_string(), wishes)
@@ -54,6 +57,12 @@ pub(crate) fn import_text(text: &str, name: &str, wishes: &Wishes) -> Result<Imp
     let Some(configuration) = document.descendants().find(|node| node.has_tag_name("configuration")) else {
         return Err(ImportError::Other(format!("{name} has no configuration")));
     };
+    let primitives = configuration.descendants().filter(|node| node.has_tag_name("primitive")).count();
+    if primitives > PRIMITIVES_MAX {
+        return Err(ImportError::Other(format!(
+            "{name} has {primitives} primitives, and at most {PRIMITIVES_MAX} can be imported; split the cluster"
+        )));
+    }
     let section = |name| child(configuration, name);
     let properties =
         section("crm_config").map(|config| properties::read(config, &lines, &mut ledger)).unwrap_or_default();
