@@ -22,7 +22,7 @@ pub mod kind {
     pub const SEGMENT: u32 = 1;
     /// A packet of a protocol without connections.
     pub const DATAGRAM: u32 = 2;
-    /// An echo request and the like: every owner can answer it.
+    /// An echo request, a DNS query and the like: every owner can answer it.
     pub const QUERY: u32 = 3;
     /// An ICMP error about a TCP segment.
     pub const SEGMENT_ERROR: u32 = 4;
@@ -45,9 +45,12 @@ pub struct Ends {
 /// The protocols that begin with a source and a destination port, beside TCP and UDP: DCCP, SCTP, UDP-Lite (IANA).
 const WITH_PORTS: [u8; 3] = [33, 132, 136];
 
+/// The UDP ports of DNS and NTP. Any node can answer any request, so a move need not keep these flows.
+const STATELESS_PORTS: [u16; 2] = [53, 123];
+
 /// Reads the flow's ends in place where nothing stands between them, as [`super::vip::quick`] found it; false where it takes more.
 #[inline(always)]
-fn ends(frame: &TcContext, found: &Found, flow: &mut Ends) -> bool {
+pub fn ends(frame: &TcContext, found: &Found, flow: &mut Ends) -> bool {
     if found.network != 14 {
         return false;
     }
@@ -75,7 +78,7 @@ pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
     flow.key.vip = vip_number(found.vip);
     if (found.protocol == TCP || found.protocol == UDP) && found.fragment != LATER && ends(frame, found, flow) {
         flow.key.protocol = found.protocol;
-        return by_ports(found);
+        return by_ports(found, flow);
     }
     if found.ipv6 != 0 {
         // SAFETY: plain words.
@@ -99,7 +102,7 @@ pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
             return kind::QUERY;
         };
         (flow.key.source_port, flow.key.destination_port) = (source, destination);
-        return by_ports(found);
+        return by_ports(found, flow);
     }
     if found.ipv6 == 0 && found.protocol == ICMP {
         return match frame.get::<u8>(found.transport) {
@@ -119,10 +122,11 @@ pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
 }
 
 #[inline(always)]
-fn by_ports(found: &Found) -> u32 {
+fn by_ports(found: &Found, flow: &Ends) -> u32 {
     match (found.protocol == TCP, found.counts != 0) {
         (true, true) => kind::SYN,
         (true, false) => kind::SEGMENT,
+        _ if found.protocol == UDP && STATELESS_PORTS.contains(&u16::from_be(flow.key.destination_port)) => kind::QUERY,
         _ => kind::DATAGRAM,
     }
 }

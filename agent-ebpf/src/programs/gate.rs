@@ -11,13 +11,14 @@ use baton_ebpf::{
 };
 
 use super::{
+    ending::only_ends,
     express::{self, UNDECIDED},
     flow,
     frame::{Frame, TCP, mark},
     maps::{CONTROL, GATE, TENURES},
     origin::only_forwarded,
     policy,
-    vip::{Found, NO_VIP, find},
+    vip::{Found, NO_VIP, WHOLE, find},
 };
 
 /// Which way, and on what kind of device.
@@ -55,7 +56,11 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
     // SAFETY: no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     if gate_role(word) == ROLE_CLOSED || now >= control.lease_end.load() {
-        return held(frame, group, side, &found);
+        return if !ingress && ends_connection(frame, &found) {
+            frame.pass()
+        } else {
+            held(frame, group, side, &found)
+        };
     }
     let owner = gate_role(word) == ROLE_OWNER;
     if !ingress {
@@ -87,6 +92,14 @@ fn leave(frame: &TcContext, group: &GateGroup, side: Side, found: &Found, word: 
         return held(frame, group, side, found);
     }
     frame.pass()
+}
+
+/// Whether a packet is a FIN or RST without data.
+#[inline(always)]
+fn ends_connection(frame: &TcContext, found: &Found) -> bool {
+    found.protocol == TCP
+        && found.fragment == WHOLE
+        && frame.get(found.transport).is_some_and(|tcp| only_ends(&tcp, frame.len().wrapping_sub(found.transport)))
 }
 
 /// Drops and counts, but for what leaves and is another machine's.

@@ -3,11 +3,13 @@
 
 mod backplane;
 mod blank;
+mod ending;
 mod exit;
 mod express;
 mod flow;
 mod frame;
 mod gate;
+mod local;
 mod maps;
 mod neighbour;
 mod origin;

@@ -20,7 +20,7 @@ use super::{
     blank::blank,
     express::remember,
     flow::{self, Ends, classify, fragment_home, home, kind, note, note_fragment, settle, tcp_home},
-    frame::{Frame, is_plain, mark},
+    frame::{Frame, UDP, is_plain, mark},
     gate::record,
     maps::TENURES,
     socket,
@@ -262,7 +262,11 @@ impl Case<'_> {
                 }
             },
             kind::DATAGRAM_ERROR if self.home() == HOME_LOCAL => PASS,
-            kind::DATAGRAM_ERROR | kind::QUERY => TO_PEER,
+            kind::DATAGRAM_ERROR | kind::QUERY => {
+                // The drain lasts while a neighbor still sends its clients' requests here.
+                self.group.new_steered.add(u64::from(self.kind == kind::QUERY && self.found.protocol == UDP));
+                TO_PEER
+            }
             _ => self.later(),
         }
     }

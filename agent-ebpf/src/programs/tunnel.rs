@@ -16,6 +16,7 @@ use baton_ebpf::{
 
 use super::{
     blank::blank,
+    ending::{TcpStart, only_ends},
     frame::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Frame, ICMPV6, TCP, UDP},
     maps::{CONTROL, GATE},
     origin::{note_vip, only_forwarded},
@@ -79,6 +80,23 @@ fn opens_connection(frame: &TcContext) -> bool {
     !load(frame, transport + 13, &mut flags) || flags & (SYN | ACK) == SYN
 }
 
+/// Whether the packet is a FIN or RST without data.
+#[inline(always)]
+fn ends_connection(frame: &TcContext) -> bool {
+    let (mut ip, mut tcp): ([u8; 10], TcpStart) = ([0; 10], [0; 14]);
+    if !load(frame, 0, &mut ip) {
+        return false;
+    }
+    let field = |at: usize| u32::from(u16::from_be_bytes([ip[at], ip[at + 1]]));
+    let (is_tcp, transport, length) = if ethertype(frame) == ETHERTYPE_IPV4 {
+        let header = u32::from(ip[0] & 0x0f) * 4;
+        (ip[9] == TCP && field(6) & 0x3fff == 0, header, field(2).wrapping_sub(header))
+    } else {
+        (ip[6] == TCP, 40, field(4))
+    };
+    is_tcp && load(frame, transport, &mut tcp) && only_ends(&tcp, length)
+}
+
 /// tc ingress. Marks forwarded packets, and drops new connections while a planned move has the VIP
 /// on this node's loopback interface although another node owns it.
 #[classifier]
@@ -119,7 +137,8 @@ pub fn tunnel_egress(ctx: TcContext) -> i32 {
     let role = gate_role(group.word.load());
     // SAFETY: the helper takes no arguments.
     let allowed = role != ROLE_CLOSED && unsafe { bpf_ktime_get_boot_ns() } < control.lease_end.load();
-    if (allowed && (role == ROLE_OWNER || !opens_connection(&ctx))) || only_forwarded(&ctx, &Found { vip, ..NOTHING }) {
+    let passes = if allowed { role == ROLE_OWNER || !opens_connection(&ctx) } else { ends_connection(&ctx) };
+    if passes || only_forwarded(&ctx, &Found { vip, ..NOTHING }) {
         return ctx.pass();
     }
     group.dropped_other.add(1);

@@ -11,10 +11,10 @@ use super::{
     features::Features,
     filters, former_name,
     hooks::{Attacher, Hook},
-    host,
+    host, interfaces,
     object::{
         self, BEAT_EGRESS, BEAT_INGRESS, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, MAC_EGRESS, MAC_INGRESS,
-        ORIGIN_INGRESS, STEER_INGRESS, TUNNEL_EGRESS, TUNNEL_INGRESS,
+        ORIGIN_INGRESS, STEER_INGRESS, STEER_LOCAL, TUNNEL_EGRESS, TUNNEL_INGRESS,
     },
 };
 
@@ -69,6 +69,9 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
         }
         // Before the gate, which may send the packet elsewhere.
         attacher.tc(ORIGIN_INGRESS, front, TcAttachType::Ingress, None)?;
+    }
+    if !config.fronts.is_empty() {
+        attacher.tc(STEER_LOCAL, &interfaces::loopback(), TcAttachType::Egress, None)?;
     }
     // A route may lead over the backplane, and what leaves by it may be forwarded by another machine.
     let links = config.links.iter().map(|link| &link.device).filter(|device| !config.fronts.contains(device));

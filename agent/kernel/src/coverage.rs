@@ -9,6 +9,7 @@ use super::{
     error::KernelError,
     ethernet_address, filters,
     hooks::{Attacher, Hook},
+    interfaces::LOOPBACK,
 };
 
 impl Kernel {
@@ -25,7 +26,10 @@ impl Kernel {
             *known = current(known).unwrap_or_else(|| known.clone());
         }
         config.others = config.others.iter().filter_map(current).collect();
-        let renamed = |hook: &Hook| Some(Hook { device: current(&hook.device)?, ..hook.clone() });
+        let renamed = |hook: &Hook| match hook.device.ifindex {
+            LOOPBACK => Some(hook.clone()),
+            _ => Some(Hook { device: current(&hook.device)?, ..hook.clone() }),
+        };
         let hooks = self.hooks().iter().filter_map(renamed).collect();
 
         let folder = bpffs::version_folder(&bpf.folder);

@@ -14,7 +14,14 @@ use baton_netlink::{
 };
 
 /// The index of the loopback interface in every network namespace.
-const LOOPBACK: u32 = 1;
+pub const LOOPBACK: u32 = 1;
+
+/// The loopback interface of the calling thread's network namespace.
+pub(crate) fn loopback() -> Device {
+    let links = RequestSocket::open().and_then(|mut socket| link::list(&mut socket)).unwrap_or_default();
+    let found = links.iter().find(|link| link.index == LOOPBACK);
+    found.map_or_else(|| Device { ifindex: LOOPBACK, name: "lo".to_owned() }, device)
+}
 
 /// The devices of this machine, by what they are for.
 #[derive(Clone, Debug)]
@@ -82,27 +89,24 @@ impl Interfaces {
             }
         }
     }
+}
 
-    /// Sets what a failover needs below /proc/sys/net, and says so; what cannot be set is warned of.
-    pub fn set_sysctls(&self, config: &Config) {
-        if config.me().is_none_or(|me| me.front.is_empty()) {
-            return;
-        }
-        let fronts = self.fronts.iter().map(|d| (&sysctl::FRONT[..], d));
-        for (requirements, device) in fronts {
-            match sysctl::check(requirements, &device.name) {
-                Ok(findings) => {
-                    for finding in findings {
-                        match finding.apply() {
-                            Ok(()) => info!(was = %finding, "setting changed"),
-                            Err(error) => warn!(%finding, %error, "setting could not be changed"),
-                        }
-                    }
-                }
-                Err(error) => warn!(device = device.name, %error, "settings could not be read"),
+/// Sets the sysctls that a failover needs on the front interfaces, and logs each change. Returns those that cannot be set.
+pub fn enforce_sysctls(config: &Config) -> Vec<String> {
+    let Ok(mut socket) = RequestSocket::open() else { return Vec::new() };
+    let fronts = config.me().into_iter().flat_map(|me| &me.front);
+    // A missing interface is reported as a front that is down.
+    let fronts = fronts.filter_map(|name| link::by_name(&mut socket, name).ok());
+    let mut problems = Vec::new();
+    for front in fronts {
+        for finding in sysctl::check(&sysctl::FRONT, &front.name).unwrap_or_default() {
+            match finding.apply() {
+                Ok(()) => info!(was = %finding, "setting changed"),
+                Err(error) => problems.push(format!("{finding}; {error}")),
             }
         }
     }
+    problems
 }
 
 /// Lists all interfaces except loopback.

@@ -231,7 +231,7 @@ fn remove_leftovers(config: &KernelConfig) -> Result<(), KernelError> {
     }
     let left = present || former;
     let links = config.links.iter().map(|link| &link.device);
-    for device in config.fronts.iter().chain(&config.others).chain(links) {
+    for device in config.fronts.iter().chain(&config.others).chain(links).chain([&interfaces::loopback()]) {
         hooks::remove_filters(device, filters::voter(config));
     }
     if left {

@@ -46,6 +46,9 @@ pub const TUNNEL_EGRESS: &str = "tunnel_egress";
 /// tc ingress of a backplane link, for what a peer steers here.
 pub const STEER_INGRESS: &str = "steer_ingress";
 
+/// tc egress of the loopback interface, for this machine's own connections to a VIP.
+pub const STEER_LOCAL: &str = "steer_local";
+
 /// tc ingress of a front link, for frames to the MAC address of a group.
 pub const MAC_INGRESS: &str = "mac_ingress";
 /// tc egress of a front link, for what leaves by that address.
@@ -55,7 +58,7 @@ pub const MAC_EGRESS: &str = "mac_egress";
 pub(super) const PROCESS_EXIT: &str = "process_exit";
 
 /// The tc programs that every machine has.
-pub(super) const CLASSIFIERS: [&str; 9] = [
+pub(super) const CLASSIFIERS: [&str; 10] = [
     BEAT_INGRESS,
     BEAT_EGRESS,
     GATE_INGRESS,
@@ -63,6 +66,7 @@ pub(super) const CLASSIFIERS: [&str; 9] = [
     GATE_OTHER,
     ORIGIN_INGRESS,
     STEER_INGRESS,
+    STEER_LOCAL,
     TUNNEL_INGRESS,
     TUNNEL_EGRESS,
 ];

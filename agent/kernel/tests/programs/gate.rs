@@ -113,6 +113,31 @@ fn fragment6(source: [u8; 16], destination: [u8; 16]) -> Vec<u8> {
     ipv6(source, destination, 44, &[&header.to_bytes()[..], &[0xff; 32]].concat())
 }
 
+#[test]
+fn a_closed_gate_lets_out_only_the_end_of_a_connection() {
+    const FIN: u8 = 0x01;
+    const RST: u8 = 0x04;
+    let programs = gated();
+    let bare = |flags, sequence| {
+        let mut frame = tcp6(vip6(), address6(0x77), flags);
+        frame[14 + 40 + 7] = sequence;
+        frame
+    };
+    for (what, frame, expected) in [
+        ("FIN", bare(FIN | ACK, 1), TC_NEXT),
+        ("RST of a socket", bare(RST | ACK, 1), TC_NEXT),
+        ("RST for an unknown segment", bare(RST, 1), TC_DROP),
+        ("RST for a SYN", bare(RST | ACK, 0), TC_DROP),
+        ("ACK", bare(ACK, 1), TC_DROP),
+        ("SYN and FIN", bare(SYN | FIN | ACK, 1), TC_DROP),
+        ("FIN with data", tcp(VIP, CLIENT, FIN | ACK), TC_DROP),
+    ] {
+        for program in [GATE_EGRESS, GATE_OTHER] {
+            assert_eq!(programs.run(program, &frame, 1).expect("it runs").action, expected, "{what}");
+        }
+    }
+}
+
 /// What concerns the VIPs at ingress.
 fn to_vip() -> Vec<(&'static str, Vec<u8>)> {
     let client = address6(0x77);

@@ -25,7 +25,7 @@ fn flow(family: Family, port: u16, age_ns: u64) -> Flow {
         Family::V4 => (Ipv4Addr::from(CLIENT).into(), Ipv4Addr::from(VIP).into()),
         _ => (Ipv6Addr::from(client6()).into(), Ipv6Addr::from(vip6()).into()),
     };
-    Flow { source, destination, source_port: port, destination_port: 53, protocol: 17, age_ns }
+    Flow { source, destination, source_port: port, destination_port: 5060, protocol: 17, age_ns }
 }
 
 #[test]
@@ -50,6 +50,18 @@ fn an_owner_that_steers_nothing_passes_all_and_notes_what_it_will_have_to_know()
         assert_eq!(node.front(&udp(family, 3)), Pass);
         assert_eq!(node.front(&udp(family, 4)), ToPeer);
         assert_eq!(node.front(&gre(family)), Pass);
+    }
+}
+
+#[test]
+fn dns_queries_are_no_flows_to_keep() {
+    for family in FAMILIES {
+        let mut node = Node::new(OWNER);
+        assert_eq!([node.front(&dns(family, 3)), node.front(&dns(family, 3))], [Pass, Pass]);
+        assert!(node.0.recent_flows(SLOT).expect("read").is_empty());
+        node.take(DRAIN);
+        assert_eq!(node.front(&dns(family, 3)), ToPeer);
+        assert_eq!(node.counters().new_steered, 1);
     }
 }
 

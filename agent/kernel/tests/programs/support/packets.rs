@@ -99,8 +99,13 @@ pub fn to_vip(family: Family, client: u16, flags: u8) -> Vec<u8> {
     tcp(family, Way::ToVip, client, flags)
 }
 
-/// A UDP datagram to the VIP's port 53.
+/// A UDP datagram to the VIP's port 5060.
 pub fn udp(family: Family, client: u16) -> Vec<u8> {
+    framed(family, &ip(family, Way::ToVip, UDP, &datagram(Way::ToVip, client, 5060)))
+}
+
+/// A UDP datagram to the VIP's DNS port.
+pub fn dns(family: Family, client: u16) -> Vec<u8> {
     framed(family, &ip(family, Way::ToVip, UDP, &datagram(Way::ToVip, client, 53)))
 }
 
@@ -130,7 +135,7 @@ pub fn segment_error(family: Family, client: u16) -> Vec<u8> {
 
 /// The same about a UDP datagram.
 pub fn datagram_error(family: Family, client: u16) -> Vec<u8> {
-    too_big(family, &ip(family, Way::FromVip, UDP, &datagram(Way::FromVip, client, 53)))
+    too_big(family, &ip(family, Way::FromVip, UDP, &datagram(Way::FromVip, client, 5060)))
 }
 
 /// The same about an echo reply.
@@ -141,7 +146,7 @@ pub fn echo_error(family: Family) -> Vec<u8> {
 
 /// A fragment of a UDP datagram: the first one has the ports, `later` ones have not.
 pub fn fragment(family: Family, client: u16, id: u16, later: bool) -> Vec<u8> {
-    let payload = if later { vec![0xff; 24] } else { datagram(Way::ToVip, client, 53) };
+    let payload = if later { vec![0xff; 24] } else { datagram(Way::ToVip, client, 5060) };
     let bits: u16 = if later { 2 << 3 } else { 0 };
     if family == Family::V4 {
         let mut packet = ip(family, Way::ToVip, UDP, &payload);

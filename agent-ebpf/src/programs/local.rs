@@ -1,0 +1,68 @@
+//! Packets that this machine's own programs send to a VIP that it has. They pass through the loopback interface.
+//!
+//! During a planned move both nodes have the VIP, so a local client's connection may end on the other node.
+
+use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, macros::classifier, programs::TcContext};
+use baton_ebpf::layout::{ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer, gate_role};
+
+use super::{
+    blank::blank,
+    flow::{Ends, ends},
+    frame::{Frame, TCP},
+    maps::{CONTROL, GATE},
+    socket,
+    steer::send,
+    vip::{Address, NO_VIP, WHOLE, find, mapped, vip},
+};
+
+/// Whether an address is in 127.0.0.0/8 or is ::1.
+#[inline(always)]
+fn is_loopback(address: &Address) -> bool {
+    let last = u32::from_be(address[3]);
+    address[0] | address[1] == 0 && if address[2] == mapped([0; 4])[2] { last >> 24 == 127 } else { address[2] == 0 }
+}
+
+/// tc egress of the loopback interface.
+#[classifier]
+pub fn steer_local(ctx: TcContext) -> i32 {
+    let Some(control) = CONTROL.get(0) else {
+        return ctx.pass();
+    };
+    let found = find(&ctx, control, true);
+    if found.vip == NO_VIP || found.protocol != TCP || found.fragment != WHOLE {
+        return ctx.pass();
+    }
+    let Some(group) = GATE.get(found.slot()) else {
+        return ctx.pass();
+    };
+    let word = group.word.load();
+    let (role, peer, opens) = (gate_role(word), gate_peer(word), found.counts != 0);
+    // SAFETY: the helper takes no arguments.
+    let now = unsafe { bpf_ktime_get_boot_ns() };
+    let leased = now < control.lease_end.load();
+    if opens && role != ROLE_CLOSED && !leased {
+        // Another node may own the VIP by now.
+        return ctx.drop();
+    }
+    if (role == ROLE_OWNER && peer == 0) || (opens && role != ROLE_DRAIN) {
+        return ctx.pass();
+    }
+    // SAFETY: the type consists of plain integers.
+    let mut flow: Ends = unsafe { blank() };
+    // The other node could not reply to a VIP or to a loopback address.
+    if !ends(&ctx, &found, &mut flow) || is_loopback(&flow.key.source) || vip(control, &flow.key.source) != NO_VIP {
+        return ctx.pass();
+    }
+    if socket::lookup(&ctx, &found, &flow, !opens) != socket::NONE {
+        return ctx.pass();
+    }
+    if role != ROLE_CLOSED
+        && leased
+        && let Some(action) = send(&ctx, control, peer, false, now)
+    {
+        group.steered.add(1);
+        return action;
+    }
+    // The kernel would reset a connection that is alive on the other node. The client sends the segment again.
+    if opens || role == ROLE_OWNER { ctx.pass() } else { ctx.drop() }
+}
