@@ -27,7 +27,7 @@ use baton_cluster::{
 };
 use baton_config::{Config, Shared};
 use baton_host::causes::causes;
-use baton_netlink::sockets::Sockets;
+use baton_netlink::{conntrack, sockets::Sockets};
 use baton_resources::ocf::peers::Peers;
 use baton_telemetry::{history::History, metrics::Snapshot};
 
@@ -47,6 +47,7 @@ pub struct Handle {
     pub(super) restarts: mpsc::UnboundedSender<Wanted>,
     pub(super) trials: Arc<Trials>,
     pub(super) kept_off: baton_resources::fencing::device::KeptOff,
+    pub(super) routers: Arc<crate::forwarded_flows::Sampler>,
     pub(super) health: Arc<crate::local_health::LocalHealth>,
 }
 
@@ -59,7 +60,7 @@ impl Handle {
     }
 
     /// Asks the driver; waits for ever if it has ended, since the process is about to.
-    async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
+    pub(super) async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
         let (reply, answer) = oneshot::channel();
         if self.driver.send(Input::Request(request(reply))).is_ok()
             && let Ok(answer) = answer.await
@@ -100,9 +101,18 @@ impl Handle {
         }
     }
 
+    /// The answer to a move to the present owner, which succeeds and does nothing.
+    async fn already_there(&self, order: &Order) -> Option<String> {
+        let Order::Move { group, to, .. } = order else { return None };
+        let planned = timeout(ANSWER_TIME, self.ask(|reply| Request::Plan(order.clone(), reply))).await;
+        let name = self.config.shared.name_of(*to);
+        matches!(planned, Ok(Err(OrderRefused::AlreadyThere(..)))).then(|| format!("{group} is already on {name}"))
+    }
+
     /// What an order would do. What passes by itself gets time to: a lease that has lapsed for a stall, an agent that has just started and
     /// cannot steer yet.
     async fn ask_plan(&self, order: Order) -> Result<Plan, OrderError> {
+        self.routers.refresh().await;
         let deadline = Instant::now() + PASSING_TIME;
         loop {
             let order = order.clone();
@@ -202,19 +212,27 @@ impl Backend for Handle {
             Order::Voter { voter, on: false } => format!("{} is to vote no more", self.config.shared.name_of(*voter)),
             Order::Switch { what, on } => self.switching(what, *on),
         };
+        if let Some(text) = self.already_there(&order).await {
+            return Ok(text);
+        }
         if let Order::Move { force: false, .. } = &order {
-            let plan = self.ask_plan(order.clone()).await?;
-            if let Some(why) = &plan.breaks {
-                let open = connections(&plan);
-                if open != Some(0) {
-                    let text = will_break(open, why.why);
-                    let message = format!("{text}; give the order with --force to move it all the same");
-                    return Err(OrderError { kind: ErrorKind::Refused, message });
-                }
-            }
+            refuse_breaking(&self.ask_plan(order.clone()).await?, "")?;
         }
         self.settled(timeout(ANSWER_TIME, self.ask(|reply| Request::Order(order, reply))).await).await?;
         Ok(text)
+    }
+
+    async fn check_leaving(&self, node: VoterId, group: Option<GroupId>) -> Result<(), OrderError> {
+        self.routers.refresh().await;
+        let deadline = Instant::now() + PASSING_TIME;
+        loop {
+            let asked = self.ask(|reply| Request::PlanLeaving(node, group.clone(), reply));
+            let plans = timeout(ANSWER_TIME, asked).await.map_err(|_late| late())?;
+            if plans.iter().all(|(_, plan)| plan.breaks.is_some_and(|why| why.lasts)) || Instant::now() >= deadline {
+                return plans.iter().try_for_each(|(group, plan)| refuse_breaking(plan, &format!("{group}: ")));
+            }
+            sleep(PASSING_LOOK).await;
+        }
     }
 
     async fn ask_log(&self, group: GroupId, ask: Ask) -> Result<String, OrderError> {
@@ -296,11 +314,17 @@ impl Backend for Handle {
     }
 
     async fn plan(&self, order: Order) -> Result<String, OrderError> {
+        if let Some(text) = self.already_there(&order).await {
+            return Ok(text);
+        }
         let plan = self.ask_plan(order.clone()).await?;
         let Order::Move { group, to, .. } = order else { return Ok("nothing stands against it".to_owned()) };
         let to = self.config.shared.name_of(to);
         let open = connections(&plan);
+        let stops_first = self.config.shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
         let outlook = match &plan.breaks {
+            None if stops_first => will_break(open, "its resources are stopped before they start there"),
+            None if plan.forwards => "conntrackd carries the forwarded connections over".to_owned(),
             None => format!("{} go on where they are until they end", counted(open)),
             Some(why) => will_break(open, why.why),
         };
@@ -310,8 +334,20 @@ impl Backend for Handle {
 
 /// How many connections to the group's VIPs are open, if it is served on this machine and they can be counted.
 fn connections(plan: &Plan) -> Option<usize> {
-    let vips = plan.here.as_ref()?;
-    Sockets::open().and_then(|mut sockets| sockets.alive(vips)).ok()
+    let vips = plan.here.as_ref().filter(|_| !plan.forwards)?;
+    let local = Sockets::open().and_then(|mut sockets| sockets.alive(vips)).ok()?;
+    Some(local + conntrack::translated(vips).unwrap_or(0))
+}
+
+/// The precondition of every order that moves a group: no connection breaks.
+fn refuse_breaking(plan: &Plan, subject: &str) -> Result<(), OrderError> {
+    let Some(obstacle) = plan.breaks else { return Ok(()) };
+    let open = connections(plan);
+    if open == Some(0) {
+        return Ok(());
+    }
+    let message = format!("{subject}{}; add --force to move the group anyway", will_break(open, obstacle.why));
+    Err(OrderError { kind: ErrorKind::Refused, message })
 }
 
 fn counted(open: Option<usize>) -> String {

@@ -334,6 +334,8 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             lease_log: driver::LeaseLog::default(),
             runs: BTreeMap::new(),
             reachability,
+            own_addresses: driver::OwnAddresses::default(),
+            routers: Vec::new(),
             failing_checks: Default::default(),
             checks: driver::Checks::new(),
             flapping: BTreeMap::new(),

@@ -8,6 +8,9 @@
 //! It also resets what a group leaves here that another node has taken over: those connections can never go on, and a socket that is
 //! left would answer for its client's next connection from the same port, once the group is back.
 
+mod detour;
+mod local_clients;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -23,12 +26,14 @@ use baton_ebpf::steering::FLOW_AGE_NS;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
+use self::local_clients::LocalClients;
 use super::inputs::Input;
 use baton_cluster::{
     command::GateRole,
     entry::DrainSummary,
     ids::{Epoch, GroupId, MILLISECOND, Nanos},
 };
+use baton_config::Config;
 use baton_host::clock;
 use baton_kernel::Kernel;
 use baton_netlink::{NetlinkError, conntrack, sockets::Sockets};
@@ -75,6 +80,7 @@ enum Task {
     Begin(Drain),
     End(GroupId),
     Lost(Lost),
+    Role(GroupId, BTreeSet<IpAddr>, GateRole),
 }
 
 /// The handle of the thread, which ends with it.
@@ -86,10 +92,11 @@ impl Drains {
     ///
     /// # Errors
     /// A thread that cannot be started.
-    pub fn start(kernel: Arc<Kernel>, reports: UnboundedSender<Input>) -> io::Result<Self> {
+    pub fn start(config: &Config, kernel: Arc<Kernel>, reports: UnboundedSender<Input>) -> io::Result<Self> {
+        let local_clients = LocalClients::new(config);
         let (sender, tasks) = mpsc::channel();
         let thread = std::thread::Builder::new().name("drains".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || Watcher { kernel, reports, drains: BTreeMap::new() }.run(&tasks))?;
+        thread.spawn(move || Watcher { kernel, reports, drains: BTreeMap::new(), local_clients }.run(&tasks))?;
         Ok(Self(sender))
     }
 
@@ -102,6 +109,11 @@ impl Drains {
     /// Resets the connections of a group that was lost, unless it is back by then.
     pub fn lost(&self, lost: Lost) {
         self.0.send(Task::Lost(lost)).ok();
+    }
+
+    /// The gate of a group has a new role.
+    pub fn role_changed(&self, group: GroupId, vips: BTreeSet<IpAddr>, role: GateRole) {
+        self.0.send(Task::Role(group, vips, role)).ok();
     }
 
     /// The group drains here no more.
@@ -149,6 +161,7 @@ struct Watcher {
     kernel: Arc<Kernel>,
     reports: UnboundedSender<Input>,
     drains: BTreeMap<GroupId, Watched>,
+    local_clients: LocalClients,
 }
 
 impl Watcher {
@@ -156,12 +169,16 @@ impl Watcher {
         let mut sockets = None;
         let mut schedule = CheckSchedule::default();
         loop {
-            let task = schedule.next(tasks, !self.drains.is_empty());
+            let task = schedule.next(tasks, !self.drains.is_empty() || self.local_clients.is_busy());
             match task {
                 Ok(Task::Begin(drain)) => self.begin(drain, &mut sockets),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
                 Ok(Task::Lost(lost)) => self.clear(&lost, &mut sockets),
-                Err(RecvTimeoutError::Timeout) => self.look(&mut sockets),
+                Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
+                Err(RecvTimeoutError::Timeout) => {
+                    self.look(&mut sockets);
+                    self.local_clients.check();
+                }
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }

@@ -32,6 +32,7 @@ mod lease_log;
 mod members;
 mod newest_start;
 mod node_attributes;
+mod own_addresses;
 mod pace;
 mod pair;
 mod parts;
@@ -53,6 +54,7 @@ pub use config_drift::ConfigDrift;
 pub use lease_log::LeaseLog;
 pub use newest_start::Starts;
 pub use node_attributes::{AttributeReply, AttributeWrites};
+pub use own_addresses::OwnAddresses;
 pub use pair::{ConfirmRefused, Pair, PairReport};
 pub use parts::{Backplane, Gate, Lifecycle, Observed, OwnerChanges, Raft, Waiting};
 pub use reachability::Reachability;
@@ -117,6 +119,7 @@ impl Driver {
         let timer = Timer::new()?;
         // Interfaces may have appeared between attaching the programs and subscribing to changes.
         self.gate.watch.interfaces_changed();
+        self.observed.own_addresses.changed = true;
         // An input that waits for the core to see the newest heartbeats.
         let mut waiting = None;
         let (mut pace, mut busy_since) = (pace::Pace::default(), clock::now());
@@ -160,6 +163,7 @@ impl Driver {
             self.follow_members();
             self.end_resource_orders(now);
             self.check_reachability(now);
+            self.follow_own_addresses(now);
             self.end_run_queries(now);
             if let Some(input) = waiting.take() {
                 self.take_all(input);
@@ -303,6 +307,7 @@ impl Driver {
             }
             Input::Network(event) => {
                 let interfaces_changed = self.gate.network.changes_interfaces(&event);
+                self.observed.own_addresses.changed |= self.gate.network.changes_own_addresses(&event);
                 self.backplane.steering.note(&event);
                 self.observed.reachability.look_again(now, &event);
                 for (device, up) in self.gate.network.note(&event) {
@@ -326,6 +331,7 @@ impl Driver {
                 }
             }
             Input::Resource(event) => self.resource_says(now, event),
+            Input::Routers(routers) => self.observed.routers = routers,
             Input::Checked(verdict) => self.checked(now, verdict),
             Input::Neighbours(news) => self.neighbours_say(now, news),
             Input::Remembered(index, reply) => self.remembered(index, reply),
@@ -339,6 +345,8 @@ impl Driver {
         match request {
             Request::Order(order, reply) => drop(reply.send(self.core.on_order(now, order))),
             Request::Plan(order, reply) => drop(reply.send(self.plan(now, &order))),
+            Request::PlanLeaving(node, group, reply) => drop(reply.send(self.plan_leaving(node, group.as_ref()))),
+            Request::TakeNoGroups => self.core.take_no_groups(now),
             Request::ResourceOrder(resource_order, reply) => self.begin_resource_order(now, &resource_order, reply),
             Request::Ask(group, ask, reply) => self.ask(now, group, ask, reply),
             Request::Vouch(node, forced, reply) => drop(reply.send(self.vouched(now, node, forced))),

@@ -30,6 +30,7 @@ use baton_kernel::{Flow, KernelError};
 use baton_resources::vip::Vip;
 use baton_telemetry::recorder::Recorder;
 
+mod addresses;
 mod failures;
 mod following;
 mod group;
@@ -124,7 +125,9 @@ impl Executor {
                 warn!(%error, "the executor runs without realtime priority");
             }
             let (starts, sends) = (Semaphore::new(starts_at_once), Semaphore::new(MIGRATIONS_AT_ONCE));
-            let shared = Rc::new(Shared { reports, recorder, handovers, flows, leased, addresses, starts, sends });
+            let resets = Semaphore::new(2);
+            let shared =
+                Rc::new(Shared { reports, recorder, handovers, flows, leased, addresses, starts, resets, sends });
             let local = LocalSet::new();
             let tasks: Vec<_> = tasks
                 .into_iter()

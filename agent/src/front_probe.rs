@@ -87,7 +87,7 @@ impl Plan {
         let routes = config.shared.groups.values().flat_map(|group| &group.routes).filter(|route| route.prefix == 0);
         for route in routes {
             if let Some(interface) = route.device.get(&me).and_then(|name| interfaces.get_mut(name)) {
-                interface.gateways.extend(route.via);
+                interface.gateways.extend(route.gateway(me));
             }
         }
         Self { interfaces, targets: config.shared.pair_fencing.probe_targets.clone(), round }

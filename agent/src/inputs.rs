@@ -21,7 +21,7 @@ use baton_cluster::{
     core::OrderRefused,
     entry::{Attribute, DrainSummary, Entry},
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
-    message::Order,
+    message::{Order, Routing},
     state::State,
     storage_questions::{Ask, AskRefused},
 };
@@ -77,6 +77,8 @@ pub enum Input {
     Neighbours(News),
     /// The log has what an OCF agent wants remembered, as this entry.
     Remembered(Index, AttributeReply),
+    /// The groups for which this node forwards stateful flows.
+    Routers(Vec<(GroupId, Routing)>),
     /// The keeper of the agent before this one has ended.
     KeeperGone,
     /// Something about the other one of two machines is done.
@@ -90,6 +92,8 @@ pub enum Input {
 pub struct Plan {
     /// Why open connections would break; `None`: they go on.
     pub breaks: Option<Obstacle>,
+    /// Whether the connections that break are forwarded ones, which have no socket here.
+    pub forwards: bool,
     /// The group's VIPs, if it is served on this machine, so that its connections can be counted here.
     pub here: Option<BTreeSet<IpAddr>>,
 }
@@ -101,6 +105,10 @@ pub enum Request {
     Order(Order, oneshot::Sender<Result<(), OrderRefused>>),
     /// What an order would do; nothing is done.
     Plan(Order, oneshot::Sender<Result<Plan, OrderRefused>>),
+    /// What would happen to the connections of each group that left a node; only to those of one group, if given.
+    PlanLeaving(VoterId, Option<GroupId>, oneshot::Sender<Vec<(GroupId, Plan)>>),
+    /// The agent is about to stop, and must not be given groups any more.
+    TakeNoGroups,
     /// Something of the nodes of a group.
     ResourceOrder(ResourceOrder, oneshot::Sender<Answer>),
     /// An operator vouches for it that the other one of two machines is off; and perhaps gives up what that may have written alone.

@@ -11,6 +11,7 @@ mod executor;
 mod fence_devices;
 mod fence_permission;
 mod first_packet;
+mod forwarded_flows;
 mod front_probe;
 mod front_traffic;
 mod gate_watch;
@@ -33,6 +34,7 @@ pub mod restart;
 mod sd_notify;
 mod serve;
 mod settings;
+mod shutdown_drain;
 mod slots;
 mod stacks;
 mod status;
@@ -62,7 +64,7 @@ use self::{
 };
 pub use self::{
     executor::{Pace, pace},
-    preflight::preflight,
+    preflight::{is_unchanged, preflight},
 };
 use baton_backplane::pulse::PulseShared;
 use baton_config::Config;
@@ -77,7 +79,6 @@ use baton_resources::{
         watchdog::Watchdog,
     },
     ocf::tools,
-    vip,
 };
 use baton_telemetry::{history::History, log, recorder::Recorder};
 
@@ -102,10 +103,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     // A start that found no network counts for nothing: one of an old copy of the folder could be counted up to the newest.
     let incarnation = incarnation::advance(&config.this.data_dir)?;
     info!(node = %config.this.name, id = %config.this.id, incarnation, "starting");
-    interfaces.set_sysctls(&config);
-    for doubt in vip::check_here(&config) {
-        warn!("{doubt}");
-    }
+    let health = Arc::new(LocalHealth::default());
+    health.check_network(&config);
     let mut vip_history = VipHistory::read(&config.this.data_dir);
     let aside = vip_history.clear(&config);
     if let Err(error) = tools::install(&config.this.run_dir, program.path()) {
@@ -150,19 +149,28 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let (tables, peers, digest) = (kernel.tables(), kernel.tables(), config.digest as u32);
     let same_configuration = move |node| peers.peer_view(node).digest == digest;
     let watchdog = Watchdog::new(&config, move || tables.lease_end() > clock::now(), same_configuration);
-    let health = Arc::new(LocalHealth::default());
     let power_on = PowerOn::new(Arc::clone(&config), switch.clone(), heartbeats, Arc::clone(&health), sender.clone());
     let (restarts, restart_requests) = mpsc::unbounded_channel();
     let trials = Arc::new(Trials::new(&config));
     let devices = fence_devices::follow(Arc::clone(&config), switch.clone(), Arc::clone(&trials), sender.clone());
+    let routers = forwarded_flows::Sampler::new(Arc::clone(&config), sender.clone());
+    let sampling = Arc::clone(&routers).follow();
     let follower = async {
-        tokio::join!(packets, checks, devices, power_on.run());
+        tokio::join!(packets, checks, devices, power_on.run(), sampling);
     };
     let kept_off = switch.kept_off.clone();
-    let handle =
-        Handle { config: Arc::clone(&config), history, driver: sender.clone(), restarts, trials, health, kept_off };
-    let drains =
-        Drains::start(Arc::clone(&kernel), sender.clone()).context("cannot start the thread that watches drains")?;
+    let handle = Handle {
+        config: Arc::clone(&config),
+        history,
+        driver: sender.clone(),
+        restarts,
+        trials,
+        health,
+        kept_off,
+        routers,
+    };
+    let drains = Drains::start(&config, Arc::clone(&kernel), sender.clone())
+        .context("cannot start the thread that watches drains")?;
     let withheld_vips = WithheldVips::new(vip_history, aside);
     let parts = Parts {
         facts,

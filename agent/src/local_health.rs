@@ -1,17 +1,22 @@
 //! Problems of this machine that do not stop the agent: an optional listener that cannot be
-//! opened, or a data directory that is nearly full. They are logged once and shown in the status.
+//! opened, a data directory that is nearly full, or network settings that do not fit the VIPs.
+//! They are logged once and shown in the status.
 
 use std::{
     collections::BTreeMap,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use tracing::{info, warn};
 
-/// The interval between checks of the free space.
-const SPACE_INTERVAL: Duration = Duration::from_secs(2);
+use baton_config::Config;
+
+/// The interval between checks.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The number of misplaced VIPs that a warning names.
+const NAMED_MAX: usize = 3;
 /// The Raft log allocates 4 MiB at a time, and a snapshot or a restart needs some more.
 const BYTES_NEEDED: u64 = 10 << 20;
 const INODES_NEEDED: u64 = 16;
@@ -32,20 +37,32 @@ impl LocalHealth {
         problems.extend(problem.map(|problem| (subject, problem)));
     }
 
+    /// Restores the sysctls that the VIPs need, and checks that each VIP fits its interface.
+    pub fn check_network(&self, config: &Config) {
+        let joined = |problems: Vec<String>| (!problems.is_empty()).then(|| problems.join("; "));
+        self.set("sysctls", joined(baton_kernel::interfaces::enforce_sysctls(config)));
+        self.set(
+            "VIP interfaces",
+            joined(baton_resources::vip::check_here(config).into_iter().take(NAMED_MAX).collect()),
+        );
+    }
+
     /// All current problems.
     pub fn warnings(&self) -> Vec<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 }
 
-/// Checks the free space in the data directory until the agent exits.
-pub async fn monitor_free_space(health: Arc<LocalHealth>, data_dir: PathBuf) {
+/// Checks the data directory and the network settings until the agent exits.
+pub async fn monitor(health: Arc<LocalHealth>, config: Arc<Config>) {
     loop {
-        let dir = data_dir.clone();
-        if let Ok(problem) = tokio::task::spawn_blocking(move || space_problem(&dir)).await {
-            health.set("data directory", problem);
-        }
-        tokio::time::sleep(SPACE_INTERVAL).await;
+        let (health, config) = (Arc::clone(&health), Arc::clone(&config));
+        let check = move || {
+            health.set("data directory", space_problem(&config.this.data_dir));
+            health.check_network(&config);
+        };
+        drop(tokio::task::spawn_blocking(check).await);
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 

@@ -3,5 +3,9 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    baton_cli::main(baton_cli::Agent { run: baton::run, preflight: baton::preflight })
+    baton_cli::main(baton_cli::Agent {
+        run: baton::run,
+        preflight: baton::preflight,
+        is_unchanged: baton::is_unchanged,
+    })
 }

@@ -97,8 +97,8 @@ pub struct Claimed {
 pub enum News {
     /// Somebody else claims a VIP that is served here.
     Claimed(Claimed),
-    /// The answer to a machine that asked.
-    Heard(VoterId, Heard),
+    /// The answer to a machine that asked, and whether it wants echo requests sent first.
+    Heard(VoterId, Heard, bool),
 }
 
 /// The handle of the thread, which ends with it.
@@ -409,10 +409,10 @@ impl FrontListener {
             }
             let answered = asked.answers.values().all(|macs| !macs.is_empty());
             if asked.times == ASK_TIMES || asked.times > 0 && answered {
-                let Question { group, epoch, number, .. } = asked.question.clone();
+                let Question { group, epoch, number, ping, .. } = asked.question.clone();
                 let macs = |macs: &BTreeSet<Mac>| macs.iter().map(|mac| mac.0).collect();
                 let found = asked.answers.iter().map(|(ip, heard)| (*ip, macs(heard))).collect();
-                self.say(News::Heard(asked.from, Heard { group, epoch, number, found }));
+                self.say(News::Heard(asked.from, Heard { group, epoch, number, found, pinged: Vec::new() }, ping));
                 return false;
             }
             for (at, frame) in &asked.frames {

@@ -10,7 +10,7 @@ use baton_cluster::ids::GroupId;
 use baton_config::Config;
 use baton_kernel::Device;
 use baton_netlink::{
-    address::{Present, host_prefix},
+    address::{Present, host_prefix, share_network},
     link::{Link, Mac},
     watch::{Event, Watch},
 };
@@ -156,6 +156,20 @@ impl Network {
         self.present.range((index, ip, 0)..=(index, ip, u8::MAX)).next().is_some()
     }
 
+    /// Whether an interface has an address of the node's own in a VIP's network.
+    pub fn has_own_address(&self, device: &str, vip: IpAddr) -> bool {
+        let Some(link) = self.find(device) else { return false };
+        let lowest = IpAddr::from([0; 4]);
+        let on_link = self.present.range((link.index, lowest, 0)..(link.index + 1, lowest, 0));
+        let mut own = on_link.filter(|(_, ip, prefix)| *prefix < host_prefix(*ip) && !self.vips.contains_key(ip));
+        own.any(|(_, ip, prefix)| share_network(*ip, vip, *prefix))
+    }
+
+    /// Whether an event may have changed the result of [`Self::has_own_address`].
+    pub fn changes_own_addresses(&self, event: &Event) -> bool {
+        matches!(event, Event::Address(address) | Event::AddressGone(address) if !self.vips.contains_key(&address.ip))
+    }
+
     /// Whether a change is news to the resources. Of addresses only those on a front are, and not a VIP that the agent itself has added or
     /// removed, as its group is `served` here or not: a thousand of them would flood the resources.
     pub fn is_news(&self, event: &Event, served: impl Fn(&GroupId) -> bool) -> bool {
@@ -165,7 +179,7 @@ impl Network {
         };
         match event {
             Event::Address(found) => {
-                let whole = !found.unusable && found.prefix == host_prefix(found.ip);
+                let whole = !found.unusable && (found.deprecated || found.prefix == host_prefix(found.ip));
                 on_front(found) && !(whole && self.vips.get(&found.ip).is_some_and(served))
             }
             Event::AddressGone(gone) => on_front(gone) && self.vips.get(&gone.ip).is_none_or(served),

@@ -28,6 +28,7 @@ const HANDOVERS_MAX: usize = 512;
 /// One letter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "most messages are the core's, and a box would allocate for each")]
 pub enum PeerMessage {
     /// Of core to core.
     Core(Message),
@@ -108,6 +109,9 @@ pub struct Question {
     pub epoch: Epoch,
     /// The asker's number of it.
     pub number: u64,
+    /// Whether to send echo requests as well.
+    #[serde(default)]
+    pub ping: bool,
     /// Some of its VIPs.
     pub addresses: Vec<IpAddr>,
 }
@@ -123,6 +127,9 @@ pub struct Heard {
     pub number: u64,
     /// The Ethernet addresses that claimed each VIP; those that the receiver's front does not have are missing.
     pub found: Vec<(IpAddr, Vec<[u8; 6]>)>,
+    /// The VIPs that were pinged, and whether each answered.
+    #[serde(default)]
+    pub pinged: Vec<(IpAddr, bool)>,
 }
 
 /// What arrived and somebody waits for: the executor's thread, for the driver's.

@@ -29,6 +29,9 @@ pub(super) struct Identity {
     data_dir: PathBuf,
     run_dir: PathBuf,
     bpffs: PathBuf,
+    /// The digest of the shared configuration, which a reload may change.
+    #[serde(default)]
+    digest: Option<u64>,
 }
 
 impl Identity {
@@ -42,6 +45,7 @@ impl Identity {
             data_dir: config.this.data_dir.clone(),
             run_dir: config.this.run_dir.clone(),
             bpffs: config.this.bpffs.clone(),
+            digest: Some(config.digest),
         }
     }
 
@@ -88,11 +92,19 @@ pub fn preflight(config: &Config, depth: Preflight) -> Vec<String> {
         Err(error) => errors.push(format!("{error:#}")),
     }
     if depth == Preflight::Reload {
-        // An agent of an earlier version passes no identity.
-        let running = std::env::var(RUNNING_AGENT).ok().and_then(|text| serde_json::from_str::<Identity>(&text).ok());
-        errors.extend(running.iter().flat_map(|running| running.changes(&Identity::of(config))));
+        errors.extend(running_agent().iter().flat_map(|running| running.changes(&Identity::of(config))));
     }
     errors
+}
+
+/// Whether a reload leaves the shared configuration as it is. An upgrade from a version that does not say so is assumed to.
+pub fn is_unchanged(config: &Config) -> bool {
+    running_agent().and_then(|running| running.digest).is_none_or(|digest| digest == config.digest)
+}
+
+/// An agent of an earlier version passes no identity.
+fn running_agent() -> Option<Identity> {
+    serde_json::from_str(&std::env::var(RUNNING_AGENT).ok()?).ok()
 }
 
 /// The checks that need the agent's privileges.

@@ -16,6 +16,13 @@ use std::{
 
 use tracing::warn;
 
+/// Reports that the start has succeeded.
+pub(super) fn ready() {
+    if let Some(Err(error)) = env::var_os("NOTIFY_SOCKET").map(|address| tell(&address, "READY=1")) {
+        warn!(%error, "cannot report the start to the service manager");
+    }
+}
+
 /// Asks for the time that an orderly stop may take: systemd would kill an agent that waits for its resources after
 /// `TimeoutStopSec=`, and they would run on while another node starts them.
 pub(super) fn stopping(within: Duration) {

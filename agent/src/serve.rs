@@ -14,7 +14,7 @@ use super::{
     local_health,
     notify::{self, Notifications},
     restart::{self, Restarter, Wanted},
-    sd_notify,
+    sd_notify, shutdown_drain,
 };
 use baton_api::{control::Control, http::Http};
 use baton_host::causes::causes;
@@ -23,6 +23,9 @@ use baton_host::causes::causes;
 const STOP_WITHIN: Duration = Duration::from_nanos(LOG_WITHIN);
 /// How long the core thread may take to end after that.
 const END_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long the agent waits for the core's first answer before it reports that it has started.
+const READY_WITHIN: Duration = Duration::from_millis(500);
 
 /// How often, and after which pauses, a reload is tried that came before the agent could have carried it out.
 const EARLY_TRIES: u32 = 10;
@@ -51,7 +54,7 @@ pub(super) fn serve(
     let (config, history, driver) = (&Arc::clone(&handle.config), handle.history.clone(), handle.driver.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
-        tokio::spawn(local_health::monitor_free_space(Arc::clone(&handle.health), config.this.data_dir.clone()));
+        tokio::spawn(local_health::monitor(Arc::clone(&handle.health), Arc::clone(config)));
         tokio::spawn(follower);
         let notifications = Notifications::start(Arc::clone(config), history, driver.clone());
         let mut control = Control::bind(&config.socket())?;
@@ -61,11 +64,17 @@ pub(super) fn serve(
         tokio::spawn(control.serve(Arc::clone(&handle)));
         tokio::spawn(alerts::follow(Arc::clone(&handle)));
         if let Some(address) = config.this.metrics {
-            tokio::spawn(serve_http(address, handle));
+            tokio::spawn(serve_http(address, Arc::clone(&handle)));
         }
         use tokio::signal::unix::{SignalKind, signal};
         let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let mut hang_up = signal(SignalKind::hangup())?;
+        let handle_for_readiness = Arc::clone(&handle);
+        tokio::spawn(async move {
+            // A core that fails at once ends the process first. One that waits for the other members is running.
+            drop(tokio::time::timeout(READY_WITHIN, handle_for_readiness.ask(Request::Status)).await);
+            sd_notify::ready();
+        });
         // One that came earlier may be about a configuration that is newer than the one that was read.
         let mut early = if early_reload::came() { EARLY_TRIES } else { 0 };
         loop {
@@ -97,7 +106,15 @@ pub(super) fn serve(
         let (done, is_done) = oneshot::channel();
         let within = super::settings::stop_timeout(config);
         let limit = Duration::from_nanos(within);
-        sd_notify::stopping(limit + notify::stop_limit(config) + 2 * END_WITHIN);
+        let drain_limit = Duration::from_nanos(config.this.shutdown_drain_timeout_ns);
+        sd_notify::stopping(drain_limit + limit + notify::stop_limit(config) + 2 * END_WITHIN);
+        // A second signal skips the drain.
+        tokio::select! {
+            ended = &mut end => return outcome(ended, Next::End),
+            () = shutdown_drain::run(&handle) => {}
+            _ = term.recv() => {}
+            _ = int.recv() => {}
+        }
         if driver.send(Input::Request(Request::Stop { done, within })).is_ok() {
             // An error means that the driver has ended: then its end says how.
             drop(tokio::time::timeout(limit + END_WITHIN, is_done).await);

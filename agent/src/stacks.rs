@@ -132,6 +132,8 @@ fn stack(
     Ok(Stack {
         slots,
         addresses,
+        vips: group.vips.iter().map(|vip| vip.address).filter(|_| gated.is_some()).collect(),
+        announce_interval: group.announce_interval_ns,
         knowledge,
         replicas: replicas(config, group),
         fences,
@@ -200,7 +202,7 @@ pub(super) fn addresses(
                 AddressScope::Link => Scope::Link,
                 AddressScope::Host => Scope::Host,
             };
-            Some(VipSpec { label: vip.label.clone(), scope, ..VipSpec::host(vip.address, device) })
+            Some(VipSpec { prefix: vip.prefix, label: vip.label.clone(), scope, ..VipSpec::host(vip.address, device) })
         })
         .collect();
     let count = specs.len();
@@ -222,7 +224,7 @@ pub(super) fn addresses(
 fn paths(group: &Group, node: VoterId) -> PathSpecs {
     let route = |route: &config::Route| {
         let made = Route {
-            gateway: route.via,
+            gateway: route.gateway(node),
             source: route.source,
             metric: route.metric,
             table: route.table,
@@ -235,7 +237,7 @@ fn paths(group: &Group, node: VoterId) -> PathSpecs {
             onlink: route.onlink,
             ..Route::to(route.to, route.prefix)
         };
-        (made, route.device.get(&node).map(|device| Arc::from(device.as_str())))
+        (made, route.device.get(&node).filter(|_| !route.any_device).map(|device| Arc::from(device.as_str())))
     };
     let rule = |rule: &config::Rule| Rule {
         ipv6: rule.from.or(rule.to).is_some_and(|(ip, _)| ip.is_ipv6()),

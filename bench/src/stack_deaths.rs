@@ -31,6 +31,7 @@ pub fn processes(count: u32) -> Result<Vec<Nanos>> {
         group: None,
         directory: "/".into(),
         stop_signal: libc::SIGKILL,
+        reload_signal: None,
         kill_after_ns: None,
         ready: None,
         log: None,

@@ -21,10 +21,6 @@ use crate::{
 
 /// The unit, as the repository ships it.
 pub const UNIT: &str = include_str!("../../config/baton.service");
-/// The drop-in for groups with resources.
-pub const RESOURCES: &str = include_str!("../../config/baton.service.d/resources.conf");
-/// Where it is installed.
-pub const RESOURCES_FILE: &str = "/etc/systemd/system/baton.service.d/resources.conf";
 
 /// A package that installs the agent.
 #[derive(Clone, Debug)]

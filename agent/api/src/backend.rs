@@ -45,6 +45,13 @@ pub trait Backend: Send + Sync + 'static {
     /// Says what an order would do, or why it would be refused; does nothing.
     fn plan(&self, order: Order) -> impl Future<Output = Result<String, OrderError>> + Send;
 
+    /// Refuses if connections would break when a node gives up one group, or all of them.
+    fn check_leaving(
+        &self,
+        node: VoterId,
+        group: Option<GroupId>,
+    ) -> impl Future<Output = Result<(), OrderError>> + Send;
+
     /// Restarts this agent while a keeper beats on for at most `within` ns; with `exit` the process ends instead, to be started by
     /// others. The text says that it begins.
     fn restart(&self, within: Nanos, exit: bool) -> impl Future<Output = Result<String, OrderError>> + Send;

@@ -298,6 +298,16 @@ async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
 
 /// Hands on whatever changes something; the text says what happens next.
 async fn carry_out<B: Backend>(backend: &B, request: Request) -> Result<String, OrderError> {
+    match &request {
+        Request::Standby { node, on: true, force: false } => {
+            backend.check_leaving(voter_named(backend, node)?, None).await?;
+        }
+        Request::Ban { group, node, force: false, .. } => {
+            let (group, node) = group_and_voter(backend, group, node)?;
+            backend.check_leaving(node, Some(group)).await?;
+        }
+        _ => {}
+    }
     match request {
         Request::Restart { within_ns, exit } => backend.restart(within_ns.min(RESTART_MAX), exit).await,
         Request::Move { group, node, force, dry_run } => {
@@ -308,7 +318,9 @@ async fn carry_out<B: Backend>(backend: &B, request: Request) -> Result<String, 
         Request::Ban { .. } | Request::Lend { .. } | Request::Clear { .. } | Request::Cluster { .. } => {
             backend.order(Order::Standing(standing(backend, request)?)).await
         }
-        Request::Standby { node, on } => backend.order(Order::Standby { node: voter_named(backend, &node)?, on }).await,
+        Request::Standby { node, on, .. } => {
+            backend.order(Order::Standby { node: voter_named(backend, &node)?, on }).await
+        }
         Request::Voter { voter, on } => backend.order(Order::Voter { voter: voter_named(backend, &voter)?, on }).await,
         Request::Off { group, node } => {
             let (group, node) = group_and_voter(backend, &group, &node)?;

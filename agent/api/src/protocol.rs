@@ -62,6 +62,9 @@ pub enum Request {
         /// For how long, ns; `None`: until it is cleared.
         #[serde(default)]
         for_ns: Option<Nanos>,
+        /// Also if open connections break.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Let a group that is about to be moved go back to its present owner after this time. Answer: [`Response::Done`].
     Lend {
@@ -86,6 +89,9 @@ pub enum Request {
         node: String,
         /// On, or off again.
         on: bool,
+        /// Also if open connections break.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Let a machine of the configuration vote, or no longer. Answer: [`Response::Done`] when the order was accepted.
     Voter {

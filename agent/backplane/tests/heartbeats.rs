@@ -382,7 +382,7 @@ fn one_device_may_be_front_and_backplane_and_what_is_gone_is_not_first() {
     let first = |kernel: &Kernel| kernel.hooks().iter().map(Hook::is_first).collect::<Vec<_>>();
     node.namespace.run(move || {
         let kernel = kernel::attach(&config).expect("it attaches");
-        assert_eq!(first(&kernel), [Some(true); 6]);
+        assert_eq!(first(&kernel), [Some(true); 7]);
         kernel.unpin_all().expect("everything goes");
         // What is gone from the device is first no more.
         let kernel = kernel::attach(&stranger).expect("it attaches");

@@ -30,6 +30,10 @@ pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit
         let mut errors = leftovers::find(&config);
         errors.extend((agent.preflight)(&config, Preflight::Reload));
         errors.extend(check::errors(&config).0);
+        // What the running agent lacks as well must not prevent an upgrade.
+        if !(agent.is_unchanged)(&config) {
+            errors.extend(baton_resources::requirements::missing(&config));
+        }
         return if errors.is_empty() { Ok(Exit::Done) } else { Err(Failure::Wrong(errors.join("\n"))) };
     }
     log::set_up();

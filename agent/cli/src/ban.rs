@@ -25,6 +25,9 @@ pub(super) struct Args {
     /// End it by itself after this time, such as 2h [default: it lasts until `baton clear`]
     #[arg(long = "for", value_name = "TIME", value_parser = time)]
     lasts: Option<Nanos>,
+    /// Move the group even if open connections break
+    #[arg(long)]
+    force: bool,
 }
 
 /// Arguments of `baton clear`.
@@ -36,9 +39,9 @@ pub(super) struct ClearArgs {
 
 /// Gives the order, and says where the group is now.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let Args { group, node, lasts } = args;
+    let Args { group, node, lasts, force } = args;
     let given = clock::today();
-    client.order(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *lasts })?;
+    client.order(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *lasts, force: *force })?;
     // An earlier ban may be there still, with another end.
     let logged = |until: Option<u64>| match (lasts, until) {
         (None, None) => true,

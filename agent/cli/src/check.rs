@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Write as _},
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
@@ -11,7 +12,9 @@ use super::{
     leftovers,
 };
 use baton_config::{self as config, Config};
-use baton_resources::{drbd, fencing::device::metadata, libvirt, ocf, programs, vip};
+use baton_host::process::own_service;
+use baton_netlink::{RequestSocket, address};
+use baton_resources::{drbd, fencing::device::metadata, libvirt, ocf, requirements, vip};
 
 /// Arguments of `baton check`.
 #[derive(Debug, clap::Args)]
@@ -31,15 +34,21 @@ pub(super) fn run(args: &Args, agent: Agent) -> Result<Exit, Failure> {
         eprint!("{}", warnings.render(colour()));
     }
     let config = &loaded.config;
-    if !here(&args.file, config) {
+    if !report_resources(&args.file, config) {
         return Ok(Exit::Usage);
     }
     for text in leftovers::find(config) {
         eprintln!("{}: {text}", args.file.display());
     }
-    // These are warnings, because the file may be checked for another machine or before the network is up.
-    for text in (agent.preflight)(config, Preflight::Unprivileged) {
-        eprintln!("{}: warning: {text}", args.file.display());
+    let mut problems = (agent.preflight)(config, Preflight::Unprivileged);
+    problems.extend(missing(config));
+    let is_fatal = !problems.is_empty() && is_authoritative(config);
+    for text in &problems {
+        eprintln!("{}: {}: {text}", args.file.display(), if is_fatal { "error" } else { "warning" });
+    }
+    if is_fatal {
+        eprintln!("{}: fix these mistakes before you start or reload Baton on this machine", args.file.display());
+        return Ok(Exit::Usage);
     }
     let (lease, tolerance) = (config.shared.timing.lease_ns, config.shared.pair_fencing.stall_tolerance_ns);
     if config.shared.two_nodes && config.shared.timing != baton_cluster::timing::Timing::DEFAULT && lease < tolerance {
@@ -64,11 +73,33 @@ pub(super) fn run(args: &Args, agent: Agent) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Checks what the configuration names on this machine, and says what is wrong with it; whether nothing is.
-pub(super) fn here(file: &Path, config: &Config) -> bool {
+/// Whether this process sees what the agent will see: it runs as root on the member for which it checks the file.
+fn is_authoritative(config: &Config) -> bool {
+    let own = RequestSocket::open().and_then(|mut socket| address::list(&mut socket, 0)).unwrap_or_default();
+    let has = |ip: IpAddr| own.iter().any(|found| found.ip == ip);
+    let is_member = config.me().is_some_and(|me| me.links.iter().any(|link| has(link.address)))
+        || rustix::system::uname().nodename().to_string_lossy().split('.').next() == Some(&*config.this.name);
+    // The unit of earlier versions runs this command before the agent, which must start even if a script is missing.
+    is_member && rustix::process::geteuid().is_root() && own_service().is_none_or(|unit| unit != "baton.service")
+}
+
+/// Prints everything that this machine lacks for a configuration.
+pub(super) fn here(file: &Path, config: &Config) {
+    report_resources(file, config);
+    for text in missing(config) {
+        eprintln!("{}: warning: {text}", file.display());
+    }
+}
+
+fn missing(config: &Config) -> impl Iterator<Item = String> {
+    requirements::missing(config).into_iter().map(|text| format!("on this machine, {text}"))
+}
+
+/// Prints the errors and warnings about the resources' settings. Returns whether there is no error.
+fn report_resources(file: &Path, config: &Config) -> bool {
     let (errors, mut warnings) = errors(config);
     warnings.extend(libvirt::check_here(config));
-    warnings.extend(programs::check_here(config));
+    warnings.extend(requirements::watchdog_warnings(config));
     warnings.extend(vip::check_here(config));
     for text in warnings.iter().chain(&errors) {
         eprintln!("{}: {text}", file.display());

@@ -27,6 +27,7 @@ mod plan;
 mod report;
 mod resource;
 mod restart;
+mod shutdown_order;
 mod standby;
 mod status;
 mod supervise;
@@ -52,6 +53,8 @@ pub struct Agent {
     pub run: fn(Config) -> anyhow::Result<()>,
     /// Returns everything that would prevent the agent from starting on this machine.
     pub preflight: fn(&Config, Preflight) -> Vec<String>,
+    /// Whether the agent that runs this check has the same shared configuration, so that a reload changes no group.
+    pub is_unchanged: fn(&Config) -> bool,
 }
 
 /// How thoroughly [`Agent::preflight`] checks.
@@ -121,6 +124,9 @@ enum Command {
     /// Run a program that ends with whoever started this
     #[command(hide = true)]
     Supervise(supervise::Args),
+    /// Make systemd stop the agent first at shutdown
+    #[command(hide = true)]
+    ShutdownOrder(shutdown_order::Args),
     /// Show where groups would be, and what would be done for it; changes nothing
     Plan(plan::Args),
     /// Examine this machine, and propose an interval and a lease (exit code 2 if it is not fit)
@@ -192,6 +198,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
         Command::DrbdFencePeer => Ok(Exit::Error),
         Command::Keeper => keeper::run(),
         Command::Supervise(args) => supervise::run(args),
+        Command::ShutdownOrder(args) => shutdown_order::run(args),
         Command::Plan(args) => plan::run(args, cli.socket.as_deref()),
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),

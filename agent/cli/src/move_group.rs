@@ -56,9 +56,11 @@ const LOOK: Duration = Duration::from_millis(50);
 /// move.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let Args { group, node, no_wait, no_drain, dry_run, force, within, lasts } = args;
-    let before = last_move(&mut client, group)?.map_or(0, |m| m.began_ns);
+    let present = client.status()?.groups.into_iter().find(|g| g.name == *group);
+    let is_there = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
+    let before = present.and_then(|g| g.last_move).map_or(0, |m| m.began_ns);
     let request = |dry_run| Request::Move { group: group.clone(), node: node.clone(), force: *force, dry_run };
-    if let Some(for_ns) = lasts.filter(|_| !dry_run) {
+    if let Some(for_ns) = lasts.filter(|_| !dry_run && !is_there) {
         // What would be refused shall not leave a date behind.
         client.order(&request(true))?;
         client.order(&Request::Lend { group: group.clone(), for_ns })?;
@@ -76,7 +78,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         )?;
     }
     let message = ordered?;
-    if *no_wait || *dry_run {
+    if *no_wait || *dry_run || is_there {
         writeln!(io::stdout().lock(), "{message}")?;
         return Ok(Exit::Done);
     }
@@ -152,11 +154,6 @@ fn obstacle(client: &mut Client, dry: &Request, node: &str, given_up: Option<&st
     }
 }
 
-fn last_move(client: &mut Client, group: &str) -> Result<Option<MoveStatus>, Failure> {
-    let status = client.status()?;
-    Ok(status.groups.into_iter().find(|g| g.name == group).and_then(|g| g.last_move))
-}
-
 /// One line a stage.
 fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
@@ -186,7 +183,11 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
                 )?;
             }
             None if m.steers => writeln!(out, "the old owner did not say what became of its open connections")?,
-            None => writeln!(out, "moved within {}; what was open on the old owner broke", show(m.moved_ns))?,
+            None => writeln!(
+                out,
+                "moved within {}, without a drain: any connections to services on the old owner were reset",
+                show(m.moved_ns)
+            )?,
         },
         MoveStage::Abandoned => {}
     }

@@ -18,7 +18,7 @@ pub(super) struct Args {
 /// Gives the order and waits until it is in the log. Groups come back only if they are configured to.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let node = &args.node;
-    client.order(&Request::Standby { node: node.clone(), on: false })?;
+    client.order(&Request::Standby { node: node.clone(), on: false, force: false })?;
     client.wait(LOGGED_WITHIN, &format!("{node} is still on standby"), |s| {
         s.voters.iter().any(|v| v.name == *node && !v.standby)
     })?;

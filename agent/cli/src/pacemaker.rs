@@ -173,7 +173,7 @@ fn resource(asked: &Resource, cluster: &mut impl Asked) -> ToolResult {
         let group = group_of(instance).unwrap_or(instance).to_owned();
         let node = asked.node.as_deref().unwrap_or(&peers.here);
         let (node, _) = peers.node(node).ok_or_else(|| (NO_SUCH, format!("no node is called {node}")))?;
-        cluster.order(&Request::Ban { group, node: node.to_owned(), for_ns: None })?;
+        cluster.order(&Request::Ban { group, node: node.to_owned(), for_ns: None, force: true })?;
         return Ok(String::new());
     }
     if !asked.locate {

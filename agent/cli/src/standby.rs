@@ -22,6 +22,9 @@ pub(super) struct Args {
     /// Return when the node owns nothing, without waiting for the open connections there to end
     #[arg(long)]
     no_drain: bool,
+    /// Move the groups even if open connections break
+    #[arg(long)]
+    force: bool,
 }
 
 /// How long giving everything away may take.
@@ -31,8 +34,8 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(25 * 60 * 60);
 
 /// Gives the order and waits until the node owns nothing, and serves no open connection. Ctrl-C ends the waiting, not the standby.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let Args { node, no_wait, no_drain } = args;
-    let message = client.order(&Request::Standby { node: node.clone(), on: true })?;
+    let Args { node, no_wait, no_drain, force } = args;
+    let message = client.order(&Request::Standby { node: node.clone(), on: true, force: *force })?;
     let mut out = io::stdout().lock();
     if *no_wait {
         writeln!(out, "{message}")?;

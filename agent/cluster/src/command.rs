@@ -16,6 +16,7 @@ use super::{
 
 /// A command of the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a step has few commands, and a box would allocate on the failover path")]
 pub enum Command {
     /// Set the floor for a peer (a full fence follows; the shell then takes a fresh view and steps again).
     SetFloor {

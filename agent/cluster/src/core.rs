@@ -75,6 +75,8 @@ pub struct Core {
     pairing: Pairing,
     raft: RaftView,
     leaving_since: Option<Nanos>,
+    /// Whether the agent drains its groups before it stops.
+    takes_no_groups: bool,
     /// Whether it comes back at once: the groups are kept then.
     restarting: bool,
     halted: bool,
@@ -111,6 +113,7 @@ impl Core {
             pairing: Pairing::default(),
             raft: RaftView::default(),
             leaving_since: None,
+            takes_no_groups: false,
             restarting: false,
             halted: false,
             now,
@@ -212,6 +215,12 @@ impl Core {
         steers(owner, to) && steers(to, owner)
     }
 
+    /// Whether the group's owner forwards stateful flows for it, and what a move would do to them.
+    pub fn routing(&self, group: &GroupId) -> Option<crate::message::Routing> {
+        let report = self.reports.get(&self.state.groups.get(group)?.owner?)?;
+        report.routers.iter().find(|(id, _)| id == group).map(|(_, routing)| *routing)
+    }
+
     /// A release that goes into the log on this machine, or an entry of another kind: if this machine leads and can name the next
     /// owner now, the release names it (rule 6). Else it is as it was, and an assignment follows once it is applied.
     pub fn complete(&mut self, now: Nanos, entry: Entry) -> Entry {
@@ -290,7 +299,7 @@ impl Core {
         }
         self.asking.step(&situation, |id, epoch| self.transitions.may_use(id, epoch), &mut out);
         self.notices.step(&situation, &self.transitions, &mut out);
-        let report = reporting::own(&situation, &self.promises, &self.transitions, leaving);
+        let report = reporting::own(&situation, &self.promises, &self.transitions, leaving || self.takes_no_groups);
         let never_fences_early = situation.pair().is_some() && !self.pairing.may_be_early();
         let report = Report { never_fences_early, warnings: self.warnings.values().cloned().collect(), ..report };
         let report = self.reporter.step(&situation, report, &mut out);

@@ -75,6 +75,9 @@ pub struct Report {
     /// The peers to which the sender can steer packets.
     #[serde(default)]
     pub steers: u16,
+    /// The groups for which the sender forwards stateful flows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routers: Vec<(GroupId, Routing)>,
     /// Of the groups that others come after, those whose resources run on the sender.
     #[serde(default)]
     pub running: Vec<GroupId>,
@@ -126,6 +129,18 @@ pub enum Veto {
     NotPrimary,
     /// The check fails.
     Failed,
+}
+
+/// What happens to the connections of a router's group when it moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Routing {
+    /// They go on, because conntrackd copies their state.
+    Replicated,
+    /// The forwarded ones go on, but others end on the router itself.
+    AlsoServes,
+    /// They may break.
+    NotReplicated,
 }
 
 fn is_nobody(mask: &u16) -> bool {

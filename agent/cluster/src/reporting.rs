@@ -81,6 +81,7 @@ pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &
         unready: if is_node { transitions.unready(situation) } else { Vec::new() },
         vetoes: transitions.vetoes(situation),
         steers: situation.view.steers,
+        routers: situation.view.routers.clone(),
         running: awaited(situation, transitions),
         protocol: Protocol::OWN,
         checks: if is_node { transitions.checks() } else { Vec::new() },

@@ -27,6 +27,8 @@ pub struct View {
     pub spared: Vec<GroupId>,
     /// The peers to which packets can be steered over the backplane now: bits as of [`VoterId::bit`].
     pub steers: u16,
+    /// The groups for which this node forwards stateful flows. They move without a drain.
+    pub routers: Vec<(GroupId, crate::message::Routing)>,
     /// Whether this machine's configuration digest differs from that of a majority of the voters that are heard.
     pub configuration_differs: bool,
     /// Whether this node withholds every VIP that not all nodes have had in the same group.

@@ -200,6 +200,9 @@ fn read_key(key_file: &At<String>, file: &Path, m: &mut Mistakes<'_>) -> Option<
 /// A restarted agent goes on feeding the watchdog well within the least of these; drivers count whole seconds.
 const WATCHDOG: (Nanos, Nanos) = (5_000 * MILLISECOND, 300_000 * MILLISECOND);
 const WATCHDOG_TIMEOUT: Nanos = 10_000 * MILLISECOND;
+/// The bounds and the default of `shutdown_drain_timeout`.
+const SHUTDOWN_DRAIN: (Nanos, Nanos) = (0, 3_600_000 * MILLISECOND);
+const SHUTDOWN_DRAIN_TIMEOUT: Nanos = 15_000 * MILLISECOND;
 
 /// The checked `[this]`, without who this machine is.
 pub(super) struct ThisPart {
@@ -213,6 +216,7 @@ pub(super) struct ThisPart {
     pub starts_at_once: usize,
     pub watchdog: PathBuf,
     pub watchdog_timeout_ns: Nanos,
+    pub shutdown_drain_timeout_ns: Nanos,
     pub alerts: Vec<Alert>,
 }
 
@@ -249,6 +253,11 @@ pub(super) fn check_this(raw: &RawThis, m: &mut Mistakes<'_>) -> ThisPart {
             .as_ref()
             .and_then(|given| check_duration(given, "watchdog_timeout", WATCHDOG, m))
             .unwrap_or(WATCHDOG_TIMEOUT),
+        shutdown_drain_timeout_ns: raw
+            .shutdown_drain_timeout
+            .as_ref()
+            .and_then(|given| check_duration(given, "shutdown_drain_timeout", SHUTDOWN_DRAIN, m))
+            .unwrap_or(SHUTDOWN_DRAIN_TIMEOUT),
         alerts: raw.alerts.clone(),
     }
 }

@@ -12,6 +12,10 @@ use miette::{Diagnostic, GraphicalReportHandler, LabeledSpan, NamedSource, Sever
 
 /// More mistakes than this are counted, not shown.
 const SHOWN_MAX: usize = 100;
+/// No warning is recorded beyond this number of entries, and no error beyond twice as many.
+const KEPT_MAX: usize = 1000;
+/// A longer message is shortened, and a file with a longer line is not quoted.
+const TEXT_BYTES_MAX: usize = 2000;
 
 /// One mistake (or, in a list of warnings, one doubt).
 #[derive(Clone, Debug)]
@@ -74,6 +78,9 @@ impl ConfigError {
 
     /// A report for people, with the lines of the file; colours only if asked for.
     pub fn render(&self, colour: bool) -> String {
+        if self.source.inner().lines().any(|line| line.len() > TEXT_BYTES_MAX) {
+            return format!("{self:#}\n");
+        }
         let theme = if colour { miette::GraphicalTheme::unicode() } else { miette::GraphicalTheme::none() };
         let mut out = String::new();
         let handler = GraphicalReportHandler::new_themed(theme).with_width(110).with_links(false).with_context_lines(1);
@@ -134,13 +141,15 @@ pub(super) struct Mistakes<'t> {
     advised: HashSet<(Range<usize>, String, bool)>,
     /// The lines in the list.
     blamed: BTreeSet<usize>,
+    /// Whether an error was not recorded because the list was full.
+    overflowed: bool,
 }
 
 impl<'t> Mistakes<'t> {
     /// None yet.
     pub(super) fn new(text: &'t str) -> Self {
         let lines = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at + 1).collect();
-        Self { text, list: Vec::new(), lines, advised: HashSet::new(), blamed: BTreeSet::new() }
+        Self { text, list: Vec::new(), lines, advised: HashSet::new(), blamed: BTreeSet::new(), overflowed: false }
     }
 
     /// An error at a place.
@@ -164,6 +173,10 @@ impl<'t> Mistakes<'t> {
     }
 
     fn push(&mut self, span: Option<Range<usize>>, message: String, help: String, warning: bool) {
+        if self.list.len() >= KEPT_MAX && (warning || self.overflowed) {
+            return;
+        }
+        self.overflowed |= self.list.len() >= 2 * KEPT_MAX;
         // A span may end past the text when the parser blames the end of the file.
         let span = span.map(|s| s.start.min(self.text.len())..s.end.min(self.text.len()));
         // A section that stands for several groups is checked for each: the same advice for the same place is given once.
@@ -174,7 +187,7 @@ impl<'t> Mistakes<'t> {
         }
         let line = span.as_ref().map_or(0, |s| self.line_of(s.start));
         self.blamed.insert(line);
-        let (message, help) = (shown::plain(&message), shown::plain(&help));
+        let (message, help) = (shown::plain(&shortened(message)), shown::plain(&shortened(help)));
         self.list.push(Mistake { message, help, span, line, warning });
     }
 
@@ -190,7 +203,7 @@ impl<'t> Mistakes<'t> {
 
     /// Whether any of them is more than a warning.
     pub(super) fn any_error(&self) -> bool {
-        self.list.iter().any(|m| !m.warning)
+        self.overflowed || self.list.iter().any(|m| !m.warning)
     }
 
     /// The lines that are blamed already.
@@ -223,9 +236,21 @@ impl<'t> Mistakes<'t> {
     }
 
     /// The list.
-    pub(super) fn into_list(self) -> Vec<Mistake> {
+    pub(super) fn into_list(mut self) -> Vec<Mistake> {
+        let (message, help) = ("there are too many mistakes to count".to_owned(), "fix the first ones".to_owned());
+        self.list.extend(self.overflowed.then_some(Mistake { message, help, span: None, line: 0, warning: false }));
         self.list
     }
+}
+
+/// Keeps the beginning and the end of a text that quotes a huge value.
+fn shortened(text: String) -> String {
+    const KEPT_CHARACTERS: usize = 100;
+    if text.len() <= TEXT_BYTES_MAX {
+        return text;
+    }
+    let end = text.char_indices().rev().nth(KEPT_CHARACTERS).map_or(0, |(at, _)| at);
+    format!("{}…{}", text.chars().take(KEPT_CHARACTERS).collect::<String>(), &text[end..])
 }
 
 /// ` (did you mean "x"?)` when a known name is close to the given one, else nothing.
@@ -321,13 +346,15 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_mistakes_are_found_at_once() {
-        let text = "x = 1\n".repeat(100_000);
+    fn the_report_of_a_huge_file_is_short() {
+        let text = "x".repeat(600_000);
         let mut m = Mistakes::new(&text);
-        let start = std::time::Instant::now();
+        m.warning(&(0..1), text.clone(), "shorten it");
+        (0..100_000).for_each(|n| m.warning(&(n * 6..n * 6 + 1), "no", "maybe"));
+        assert!(!m.any_error());
         (0..100_000).for_each(|n| m.error(&(n * 6..n * 6 + 1), "no", "yes"));
-        assert_eq!((m.count(), m.lines().len()), (100_000, 100_000));
-        // Each looked at all before it, and at all of the text: minutes.
-        assert!(start.elapsed() < std::time::Duration::from_secs(20), "{:?}", start.elapsed());
+        assert!(m.any_error() && m.count() < 3 * KEPT_MAX);
+        let shown = ConfigError::new(Path::new("x.toml"), &text, m.into_list()).render(false);
+        assert!(shown.len() < 10_000, "{} bytes", shown.len());
     }
 }

@@ -13,7 +13,7 @@ use super::{
     exclusive, fence,
     fronts::Fronts,
     haproxy,
-    model::{DRAIN_TIMEOUT, FAILURE_TIMEOUT, Group, MIGRATION_THRESHOLD, OnConflict, Vip, Voter},
+    model::{ANNOUNCE_INTERVAL, DRAIN_TIMEOUT, FAILURE_TIMEOUT, Group, MIGRATION_THRESHOLD, OnConflict, Vip, Voter},
     notify,
     raw::{RawByNode, RawGroup, RawVip, SCORE_MAX},
     reader::At,
@@ -33,6 +33,8 @@ pub const GROUPS_MAX: usize = 256;
 pub const VIPS_MAX: usize = 4096;
 /// How long a drain may last: below a second the neighbours may not have learned of the new owner.
 const DRAIN: (Nanos, Nanos) = (1_000 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
+/// The bounds of `announce_interval`, where 0 means never.
+const ANNOUNCE: (Nanos, Nanos) = (0, 24 * 3_600_000 * MILLISECOND);
 /// How long a better node may have to wait for the group.
 const FAILBACK: (Nanos, Nanos) = (MILLISECOND, 24 * 3_600_000 * MILLISECOND);
 /// How long a failure may be remembered.
@@ -149,6 +151,11 @@ fn check_group(
             .as_ref()
             .and_then(|d| check_duration(d, "drain_timeout", DRAIN, m))
             .unwrap_or(DRAIN_TIMEOUT),
+        announce_interval_ns: r
+            .announce_interval
+            .as_ref()
+            .and_then(|d| check_duration(d, "announce_interval", ANNOUNCE, m))
+            .unwrap_or(ANNOUNCE_INTERVAL),
         vips,
         // They are checked against the rest of the group.
         routes: Vec::new(),
@@ -265,7 +272,7 @@ fn check_vip(
     Some(Vip { address, prefix, device, label, scope })
 }
 
-fn is_link_local(address: IpAddr) -> bool {
+pub(super) fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 

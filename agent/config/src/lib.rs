@@ -235,6 +235,7 @@ fn check_with(
         starts_at_once: this.starts_at_once,
         watchdog: this.watchdog,
         watchdog_timeout_ns: this.watchdog_timeout_ns,
+        shutdown_drain_timeout_ns: this.shutdown_drain_timeout_ns,
         alerts: this.alerts,
     };
     let texts = mistakes.iter().map(|w| format!("{}: {}", w.message, w.help)).collect();

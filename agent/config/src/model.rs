@@ -96,6 +96,8 @@ pub struct This {
     pub watchdog: PathBuf,
     /// After how long without being fed it does, ns.
     pub watchdog_timeout_ns: Nanos,
+    /// How long an orderly stop waits for open connections to end, in nanoseconds.
+    pub shutdown_drain_timeout_ns: Nanos,
     /// Whom it tells when something needs a person.
     pub alerts: Vec<Alert>,
 }
@@ -169,6 +171,9 @@ pub struct Group {
     /// earlier versions know none.
     #[serde(skip_serializing_if = "is_default_drain")]
     pub drain_timeout_ns: Nanos,
+    /// The interval at which the owner announces the VIPs again, in nanoseconds; 0 for never.
+    #[serde(skip_serializing_if = "is_default_announce")]
+    pub announce_interval_ns: Nanos,
     /// Its virtual addresses, in the file's order.
     pub vips: Vec<Vip>,
     /// The routes that go with it, in the file's order. Not in the digest of a file that has none: earlier versions know none.
@@ -253,6 +258,13 @@ pub const DRAIN_TIMEOUT: Nanos = 300_000 * MILLISECOND;
 pub const MIGRATION_THRESHOLD: u32 = 3;
 /// After how long a failure is forgotten, unless the group says otherwise: ten minutes.
 pub const FAILURE_TIMEOUT: Nanos = 600_000 * MILLISECOND;
+
+/// The default of `announce_interval`.
+pub const ANNOUNCE_INTERVAL: Nanos = 30_000 * MILLISECOND;
+
+fn is_default_announce(nanos: &Nanos) -> bool {
+    *nanos == ANNOUNCE_INTERVAL
+}
 
 fn is_default_failback(nanos: &Nanos) -> bool {
     *nanos == FAILBACK_AFTER

@@ -7,11 +7,16 @@ use toml::{
 
 use super::{
     diagnostic::Mistakes,
+    groups::GROUPS_MAX,
     reader::{At, Table},
 };
 
 /// What stands for a group's name.
 const NAME: &str = "{name}";
+/// The limit for one section, repeated for all its names.
+const EXPANDED_BYTES_MAX: usize = 1 << 20;
+/// What quotes, brackets and separators add to a value.
+const ENTRY_BYTES: usize = 8;
 
 /// Reads a section once, or once for each of its `names`, as if it stood there so often with a `name`. All that comes of it keeps
 /// its place in the file.
@@ -28,6 +33,13 @@ pub(super) fn each<T>(
     if names.value.is_empty() {
         m.error(&given.span, "`names` is empty, so the section describes no group", "name the groups, or remove it");
     }
+    let longest = names.value.iter().map(|name| name.value.len()).max().unwrap_or(0);
+    let bytes = size(section.inner(), longest).saturating_mul(names.value.len());
+    if names.value.len() > GROUPS_MAX || bytes > EXPANDED_BYTES_MAX {
+        let help = format!("a cluster has at most {GROUPS_MAX} groups; use fewer names, or a shorter section");
+        m.error(&given.span, "the section is too large when it is repeated for each name", help);
+        return Vec::new();
+    }
     let one = |name: &At<String>| {
         let mut entries = section.inner().clone();
         entries.remove("names");
@@ -37,6 +49,22 @@ pub(super) fn each<T>(
         read(section.with(&entries), m)
     };
     names.value.iter().map(one).collect()
+}
+
+/// About how many bytes of text a table stands for when each `{name}` becomes `name_bytes` long.
+fn size(entries: &DeTable<'_>, name_bytes: usize) -> usize {
+    let sections = entries.iter().filter(|(key, _)| key.get_ref() != "names");
+    sections.map(|(key, value)| key.get_ref().len() + size_of_value(value, name_bytes)).sum()
+}
+
+fn size_of_value(value: &Spanned<DeValue<'_>>, name_bytes: usize) -> usize {
+    ENTRY_BYTES
+        + match value.get_ref() {
+            DeValue::String(text) => text.len() + text.matches(NAME).count() * name_bytes,
+            DeValue::Array(items) => items.iter().map(|item| size_of_value(item, name_bytes)).sum(),
+            DeValue::Table(entries) => size(entries, name_bytes),
+            _ => 0,
+        }
 }
 
 fn fill_in(entries: &mut DeTable<'_>, name: &str) {

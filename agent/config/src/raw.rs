@@ -57,6 +57,7 @@ pub(super) struct RawThis {
     pub starts_at_once: Option<At<i64>>,
     pub watchdog: Option<At<String>>,
     pub watchdog_timeout: Option<At<String>>,
+    pub shutdown_drain_timeout: Option<At<String>>,
     pub alerts: Vec<Alert>,
 }
 
@@ -86,6 +87,7 @@ pub(super) struct RawGroup {
     pub stickiness: Option<At<i64>>,
     pub failback: Option<At<bool>>,
     pub drain_timeout: Option<At<String>>,
+    pub announce_interval: Option<At<String>>,
     pub vips: Vec<RawVip>,
     pub routes: Vec<RawRoute>,
     pub rules: Vec<RawRule>,
@@ -201,6 +203,7 @@ impl RawThis {
             starts_at_once: t.integer(m, "starts_at_once", 1, 256),
             watchdog: t.string(m, "watchdog"),
             watchdog_timeout: t.string(m, "watchdog_timeout"),
+            shutdown_drain_timeout: t.string(m, "shutdown_drain_timeout"),
             alerts: t.tables(m, "alert", "this.alert").into_iter().filter_map(|t| alert::read(t, m)).collect(),
         };
         t.finish(m);
@@ -251,6 +254,7 @@ impl RawGroup {
             stickiness: t.integer(m, "stickiness", 0, SCORE_MAX),
             failback: t.boolean(m, "failback"),
             drain_timeout: t.string(m, "drain_timeout"),
+            announce_interval: t.string(m, "announce_interval"),
             vips: t.tables(m, "vip", "group.vip").into_iter().map(|t| RawVip::read(t, m)).collect(),
             routes: t.tables(m, "route", "group.route").into_iter().map(|t| RawRoute::read(t, m)).collect(),
             rules: t.tables(m, "rule", "group.rule").into_iter().map(|t| RawRule::read(t, m)).collect(),
@@ -346,7 +350,7 @@ impl RawByNode {
         t.any("device").and_then(|v| Self::read(&v, "device", ["eth0", "ens3"], m))
     }
 
-    fn read(v: &Value<'_, '_>, key: &str, examples: [&str; 2], m: &mut Mistakes<'_>) -> Option<Self> {
+    pub fn read(v: &Value<'_, '_>, key: &str, examples: [&str; 2], m: &mut Mistakes<'_>) -> Option<Self> {
         match v.value {
             DeValue::String(s) => Some(Self::Everywhere(v.with(s.to_string()))),
             DeValue::Table(entries) => {

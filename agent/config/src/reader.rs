@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
-use super::diagnostic::{Mistakes, did_you_mean};
+use super::diagnostic::Mistakes;
 
 /// A value and its place in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,7 +181,7 @@ impl<'t, 'i> Table<'t, 'i> {
         for (key, _) in self.entries.iter().filter(|_| !self.lenient) {
             let given = key.get_ref().as_ref();
             if !self.asked.contains(&given) {
-                let hint = did_you_mean(given, self.asked.iter().copied());
+                let hint = m.hint(given, self.asked.iter().copied());
                 let known = self.asked.join(", ");
                 m.error(
                     &key.span(),

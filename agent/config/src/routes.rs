@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{
     diagnostic::Mistakes,
-    groups::check_devices,
+    groups::{check_devices, is_link_local, node_named},
     haproxy::choice,
     model::{Group, Voter},
     raw::{RawByNode, RawGroup},
@@ -61,8 +61,14 @@ pub struct Route {
     pub prefix: u8,
     /// The next hop.
     pub via: Option<IpAddr>,
+    /// The next hop of each node, if they differ.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub via_by_node: BTreeMap<VoterId, IpAddr>,
     /// The device by which packets leave, for each node; empty where they do not.
     pub device: BTreeMap<VoterId, String>,
+    /// Whether the kernel chooses the interface that reaches the next hop. `device` is then only the node's single front, as the digest of released versions has it.
+    #[serde(skip)]
+    pub any_device: bool,
     /// The address that the owner speaks by, unless a program chooses: one of the group's.
     pub source: Option<IpAddr>,
     /// The smaller, the better; `None`: the kernel's default.
@@ -73,6 +79,13 @@ pub struct Route {
     pub kind: RouteKind,
     /// Whether `via` is a neighbour though no route says so.
     pub onlink: bool,
+}
+
+impl Route {
+    /// The next hop on a node.
+    pub fn gateway(&self, node: VoterId) -> Option<IpAddr> {
+        self.via.or_else(|| self.via_by_node.get(&node).copied())
+    }
 }
 
 /// What becomes of packets that a route matches.
@@ -112,7 +125,7 @@ pub struct Rule {
 pub(super) struct RawRoute {
     span: Range<usize>,
     to: Option<At<String>>,
-    via: Option<At<String>>,
+    via: Option<RawByNode>,
     device: Option<RawByNode>,
     source: Option<At<String>>,
     metric: Option<At<i64>>,
@@ -138,7 +151,7 @@ impl RawRoute {
         let raw = Self {
             span: t.span().clone(),
             to: t.required(m, "to", "write where it leads: `to = \"10.0.0.0/8\"`, or `to = \"default\"`"),
-            via: t.string(m, "via"),
+            via: t.any("via").and_then(|v| RawByNode::read(&v, "via", ["192.0.2.1", "192.0.2.2"], m)),
             device: RawByNode::device(&mut t, m),
             source: t.string(m, "source"),
             metric: t.integer(m, "metric", 1, i64::from(u32::MAX)),
@@ -214,7 +227,8 @@ fn check_route(
         ],
         m,
     );
-    let via = r.via.as_ref().and_then(|via| address(via, "via", m).map(|ip| (ip, via)));
+    let gateways = gateways(r.via.as_ref(), group, voters, m);
+    let via = gateways.first().map(|(_, ip, given)| (*ip, *given));
     let source = r.source.as_ref().and_then(|source| address(source, "source", m).map(|ip| (ip, source)));
     let to = r.to.as_ref()?;
     let (destination, prefix) = if to.value == "default" {
@@ -223,7 +237,12 @@ fn check_route(
     } else {
         network(to, "to", m)?
     };
-    for (ip, given) in via.iter().chain(&source).filter(|(ip, _)| ip.is_ipv4() != destination.is_ipv4()) {
+    for (ip, given) in gateways
+        .iter()
+        .map(|(_, ip, given)| (*ip, *given))
+        .chain(source)
+        .filter(|(ip, _)| ip.is_ipv4() != destination.is_ipv4())
+    {
         let message = format!("{ip} and the route's destination are of different address families");
         m.error(&given.span, message, "write one route for IPv4 and one for IPv6");
     }
@@ -233,7 +252,14 @@ fn check_route(
         let help = "name one of its VIPs, or leave `source` out: then the node speaks by its own address";
         m.error(&given.span, format!("{ip} is no address of this group"), help);
     }
-    let device = if kind == RouteKind::Unicast {
+    let onlink = r.onlink.as_ref().is_some_and(|o| o.value);
+    // A link-local gateway means nothing without an interface.
+    let link_local = gateways.iter().any(|(_, ip, _)| is_link_local(*ip));
+    let any_device = kind == RouteKind::Unicast && r.device.is_none() && via.is_some() && !onlink && !link_local;
+    let device = if any_device {
+        let nodes = group.nodes.iter().filter_map(|node| voters.get(node)).filter(|node| node.front.len() == 1);
+        nodes.map(|node| (node.id, node.front.concat())).collect()
+    } else if kind == RouteKind::Unicast {
         check_devices(r.device.as_ref(), &r.span, "route", &group.nodes, voters, m)
     } else {
         if r.device.is_some() || via.is_some() {
@@ -251,14 +277,42 @@ fn check_route(
     Some(Route {
         to: destination,
         prefix,
-        via: via.map(|(ip, _)| ip),
+        via: gateways.iter().find(|(node, ..)| node.is_none()).map(|(_, ip, _)| *ip),
+        via_by_node: gateways.iter().filter_map(|(node, ip, _)| Some(((*node)?, *ip))).collect(),
         device,
+        any_device,
         source: source.map(|(ip, _)| ip),
         metric,
         table,
         kind,
-        onlink: r.onlink.as_ref().is_some_and(|o| o.value),
+        onlink,
     })
+}
+
+/// The gateways in `via`, each with its node; `None` stands for all nodes.
+fn gateways<'r>(
+    via: Option<&'r RawByNode>,
+    group: &Group,
+    voters: &BTreeMap<VoterId, Voter>,
+    m: &mut Mistakes<'_>,
+) -> Vec<(Option<VoterId>, IpAddr, &'r At<String>)> {
+    match via {
+        None => Vec::new(),
+        Some(RawByNode::Everywhere(given)) => {
+            address(given, "via", m).map(|ip| (None, ip, given)).into_iter().collect()
+        }
+        Some(RawByNode::PerNode(span, table)) => {
+            let nodes = group.nodes.iter().filter_map(|node| voters.get(node));
+            for node in nodes.filter(|node| !table.iter().any(|(name, _)| *name.value == *node.name)) {
+                let help = format!("add `{} = \"…\"` to `via`", node.name);
+                m.error(span, format!("the route has no gateway on node \"{}\"", node.name), help);
+            }
+            let gateway = |(name, given): &'r (At<String>, At<String>)| {
+                Some((Some(node_named(name, voters, m)?.id), address(given, "via", m)?, given))
+            };
+            table.iter().filter_map(gateway).collect()
+        }
+    }
 }
 
 fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_>) -> Option<Rule> {

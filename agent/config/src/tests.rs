@@ -292,7 +292,7 @@ fn an_alert_goes_one_way_and_knows_its_kinds() {
     for (alert, words) in [
         ("pause = \"5m\"", "goes to nobody"),
         ("url = \"http://am\"\ncommand = [\"/bin/x\"]", "both a `url` and a `command`"),
-        ("url = \"https://am\"", "speaks no TLS"),
+        ("url = \"https://am\"", "do not support TLS"),
         ("url = \"am:9093\"", "no address for HTTP"),
         ("url = \"http://am\"\non = [\"failovers\"]", "no alerts for \"failovers\" (did you mean \"failover\"?)"),
     ] {

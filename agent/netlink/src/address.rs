@@ -93,6 +93,16 @@ pub fn share_network(a: IpAddr, b: IpAddr, prefix: u8) -> bool {
     width == other && prefix > 0 && a & mask == b & mask
 }
 
+/// Applies a function to the host bits of an address. It gets them and their mask.
+pub fn map_host_bits(ip: IpAddr, prefix: u8, change: impl FnOnce(u128, u128) -> u128) -> IpAddr {
+    let mask = u128::MAX.checked_shr(128 - u32::from(host_prefix(ip).saturating_sub(prefix))).unwrap_or(0);
+    let changed = |bits: u128| bits & !mask | change(bits & mask, mask) & mask;
+    match ip {
+        IpAddr::V4(ip) => IpAddr::V4((changed(ip.to_bits().into()) as u32).into()),
+        IpAddr::V6(ip) => IpAddr::V6(changed(ip.to_bits()).into()),
+    }
+}
+
 impl Address {
     /// An address with the defaults of a VIP: valid everywhere, no route of its prefix, usable as a source.
     pub fn vip(ip: IpAddr, prefix: u8, device: &str, index: u32) -> Self {

@@ -47,42 +47,71 @@ impl Emitable for All {
     }
 }
 
-/// How many open TCP connections to one of these addresses are translated to another one. None where the kernel does not tell
-/// (CONFIG_NF_CT_NETLINK): their packets alone tell of them then.
+/// An open TCP connection, or a flow of another protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Connection {
+    /// The source and destination of the client's packets as they arrive.
+    pub original: (IpAddr, IpAddr),
+    /// The source and destination of the server's packets as they arrive.
+    pub reply: (IpAddr, IpAddr),
+    /// Whether it is a TCP connection.
+    pub is_tcp: bool,
+}
+
+impl Connection {
+    /// The address to which a TCP connection was opened, if it is translated to another one.
+    pub fn translated_address(&self) -> Option<IpAddr> {
+        (self.is_tcp && self.original.1 != self.reply.0).then_some(self.original.1)
+    }
+}
+
+/// How many open TCP connections to one of these addresses are translated to another one.
 ///
 /// # Errors
-/// The errors of [`RequestSocket::dump`]: how many there are is not known then.
+/// As [`each`].
 pub fn translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
-    if fs::read_to_string(COUNT).map_or(true, |count| count.trim() == "0") {
-        return Ok(0);
-    }
     let mut count = 0;
+    each(|flow| count += usize::from(flow.translated_address().is_some_and(|vip| addresses.contains(&vip))))?;
+    Ok(count)
+}
+
+/// Calls `see` with each tracked connection. There are none if the kernel lacks CONFIG_NF_CT_NETLINK.
+///
+/// # Errors
+/// The errors of [`RequestSocket::dump`].
+pub fn each(mut see: impl FnMut(&Connection)) -> Result<(), NetlinkError> {
+    if fs::read_to_string(COUNT).map_or(true, |count| count.trim() == "0") {
+        return Ok(());
+    }
     // A list that changed while it was read is as good as any: the caller looks again.
     let read = RequestSocket::open_netfilter()?.dump_each(GET, &All, |_, payload| {
-        count += usize::from(to(payload).is_some_and(|vip| addresses.contains(&vip)));
+        parse(payload).iter().for_each(&mut see);
     });
     match read {
         Err(error) if matches!(error.errno(), Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::PERM)) => {
             tracing::debug!(%error, "connections into containers and guests cannot be counted");
-            Ok(0)
+            Ok(())
         }
-        read => read.map(|_| count),
+        read => read.map(drop),
     }
 }
 
-/// The address to which a translated connection was opened; none of what is no open connection of TCP.
-fn to(payload: &[u8]) -> Option<IpAddr> {
+/// Parses an entry of the table. Returns `None` for a TCP connection that has ended.
+fn parse(payload: &[u8]) -> Option<Connection> {
     let of = |bytes, wanted| find(bytes, 0, wanted);
     let opened = find(payload, HEADER.len(), CTA_TUPLE_ORIG)?;
     let answered = find(payload, HEADER.len(), CTA_TUPLE_REPLY)?;
-    let state = of(of(find(payload, HEADER.len(), CTA_PROTOINFO)?, CTA_PROTOINFO_TCP)?, CTA_PROTOINFO_TCP_STATE)?;
-    let protocol = of(of(opened, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)?;
+    let is_tcp = of(of(opened, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)? == [IPPROTO_TCP];
+    let state = || of(of(find(payload, HEADER.len(), CTA_PROTOINFO)?, CTA_PROTOINFO_TCP)?, CTA_PROTOINFO_TCP_STATE);
+    if is_tcp && !ALIVE.contains(state()?.first()?) {
+        return None;
+    }
     let address = |tuple, which| {
         let addresses = of(tuple, CTA_TUPLE_IP)?;
         ip(of(addresses, which).or_else(|| of(addresses, which + 2))?)
     };
-    let (vip, end) = (address(opened, CTA_IP_DST)?, address(answered, CTA_IP_SRC)?);
-    (protocol == [IPPROTO_TCP] && ALIVE.contains(state.first()?) && vip != end).then_some(vip)
+    let ends = |tuple| Some((address(tuple, CTA_IP_SRC)?, address(tuple, CTA_IP_DST)?));
+    Some(Connection { original: ends(opened)?, reply: ends(answered)?, is_tcp })
 }
 
 fn find(bytes: &[u8], header: usize, wanted: u16) -> Option<&[u8]> {
@@ -94,6 +123,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn to(payload: &[u8]) -> Option<IpAddr> {
+        parse(payload)?.translated_address()
+    }
 
     fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();

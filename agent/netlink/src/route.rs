@@ -9,13 +9,14 @@ use netlink_packet_route::{
 };
 use rustix::io::Errno;
 
-use super::{batch::Batch, error::NetlinkError, socket::RequestSocket};
+use super::{batch::Batch, error::NetlinkError, socket::RequestSocket, wire};
 
 pub(super) const RTM_NEWROUTE: u16 = 24;
 pub(super) const RTM_DELROUTE: u16 = 25;
 const RTM_GETROUTE: u16 = 26;
 /// The length of `struct rtmsg`, and `RTA_GATEWAY` (linux/rtnetlink.h).
 const HEADER_LEN: usize = 12;
+const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 /// RT_TABLE_MAIN.
 pub const TABLE_MAIN: u32 = 254;
@@ -23,6 +24,9 @@ pub const TABLE_MAIN: u32 = 254;
 pub const TABLE_LOCAL: u32 = 255;
 /// IP6_RT_PRIO_USER: what the kernel gives an IPv6 route without a metric; said explicitly, so that a delete matches.
 const METRIC_IPV6_DEFAULT: u32 = 1024;
+
+/// The metric of a group's IPv6 route that has none. With an equal metric, the kernel would balance between it and the node's own route.
+const METRIC_IPV6_GROUP: u32 = 1;
 
 /// The origin that routes of groups carry (rtm_protocol): free in linux/rtnetlink.h, so that a delete never meets a route of
 /// somebody else. Routing daemons leave routes of unknown origin alone.
@@ -138,29 +142,49 @@ impl Route {
     }
 
     /// The requests that put a group's route in place, whatever form of it is there: away with the old, and in with the new.
-    /// One that is somebody else's stays, and refuses the new one (EEXIST).
     pub fn push_place(&self, batch: &mut Batch, tag: usize) {
         self.push_remove(batch, tag);
         self.push_restore(batch, tag);
     }
 
-    /// The request that adds a group's route unless one is there.
+    /// The request that adds a group's route unless it is there (EEXIST). The node's own route to the same destination stays, behind it.
     pub fn push_restore(&self, batch: &mut Batch, tag: usize) {
-        batch.push(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, &self.of_a_group(), tag);
+        // IPv4 prepends to routes of the same metric. IPv6 would merge with them.
+        let flags = if self.destination.is_ipv4() { NLM_F_CREATE } else { NLM_F_CREATE | NLM_F_EXCL };
+        batch.push(RTM_NEWROUTE, flags, &self.of_a_group(METRIC_IPV6_GROUP), tag);
     }
 
-    /// The request that removes a group's route, with whatever preferred source it has.
+    /// The requests that remove a group's route, with whatever preferred source it has.
     pub fn push_remove(&self, batch: &mut Batch, tag: usize) {
-        let mut message = Self { source: None, ..self.clone() }.of_a_group();
-        message.header.scope = ANY_SCOPE;
-        batch.push(RTM_DELROUTE, 0, &message, tag);
+        // Earlier versions used the kernel's default metric.
+        let earlier = (self.destination.is_ipv6() && self.metric.is_none()).then_some(METRIC_IPV6_DEFAULT);
+        for metric in [METRIC_IPV6_GROUP].into_iter().chain(earlier) {
+            let mut message = Self { source: None, ..self.clone() }.of_a_group(metric);
+            message.header.scope = ANY_SCOPE;
+            batch.push(RTM_DELROUTE, 0, &message, tag);
+        }
     }
 
-    fn of_a_group(&self) -> RouteMessage {
-        let metric = self.metric.or(self.destination.is_ipv6().then_some(METRIC_IPV6_DEFAULT));
+    fn of_a_group(&self, default_ipv6_metric: u32) -> RouteMessage {
+        let metric = self.metric.or(self.destination.is_ipv6().then_some(default_ipv6_metric));
         let mut message = Self { metric, ..self.clone() }.message();
         message.header.protocol = RouteProtocol::Other(ORIGIN);
         message
+    }
+
+    /// Adds or removes the route as a group's. It is no error if it is there already, or is not there.
+    ///
+    /// # Errors
+    /// [`NetlinkError::Refused`], or a transport error.
+    pub fn set_for_group(&self, socket: &mut RequestSocket, present: bool) -> Result<(), NetlinkError> {
+        let mut batch = Batch::new();
+        if present {
+            self.push_restore(&mut batch, 0);
+            single(socket, &mut batch, "add", &[Errno::EXIST], || self.describe())
+        } else {
+            self.push_remove(&mut batch, 0);
+            single(socket, &mut batch, "delete", &[Errno::SRCH, Errno::NOENT, Errno::NODEV], || self.describe())
+        }
     }
 
     /// Add the route; one that is there already is success.
@@ -214,14 +238,29 @@ pub(super) fn single(
     failure.map_or(Ok(()), Err)
 }
 
-/// The router that the kernel would use to reach `destination` through an interface. Returns `None`
-/// if the destination is on-link or has no route there. No packet is sent.
-pub fn gateway(socket: &mut RequestSocket, destination: IpAddr, index: u32) -> Option<IpAddr> {
+/// How the kernel would reach a destination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NextHop {
+    /// The outgoing interface. It is loopback for the machine's own addresses.
+    pub index: u32,
+    /// The router, unless the destination is on-link.
+    pub gateway: Option<IpAddr>,
+}
+
+/// Looks up a destination, optionally through one interface. Returns `None` if it has no route. No packet is sent.
+pub fn next_hop(socket: &mut RequestSocket, destination: IpAddr, index: Option<u32>) -> Option<NextHop> {
     let mut request = RouteMessage::default();
     request.header.address_family = if destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     request.header.destination_prefix_length = super::address::host_prefix(destination);
-    request.attributes = vec![RouteAttribute::Destination(destination.into()), RouteAttribute::Oif(index)];
+    request.attributes.push(RouteAttribute::Destination(destination.into()));
+    request.attributes.extend(index.map(RouteAttribute::Oif));
     let (_, reply) = socket.get(RTM_GETROUTE, &request, "a route").ok()?;
-    let (_, value) = super::wire::attributes(&reply, HEADER_LEN).find(|(kind, _)| *kind == RTA_GATEWAY)?;
-    <[u8; 4]>::try_from(value).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
+    let attribute = |wanted| wire::attributes(&reply, HEADER_LEN).find(|(kind, _)| *kind == wanted).map(|(_, v)| v);
+    Some(NextHop { index: wire::u32_at(attribute(RTA_OIF)?, 0)?, gateway: attribute(RTA_GATEWAY).and_then(wire::ip) })
+}
+
+/// The router that the kernel would use to reach `destination` through an interface. Returns `None`
+/// if the destination is on-link or has no route there.
+pub fn gateway(socket: &mut RequestSocket, destination: IpAddr, index: u32) -> Option<IpAddr> {
+    next_hop(socket, destination, Some(index))?.gateway
 }

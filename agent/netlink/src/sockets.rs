@@ -1,8 +1,11 @@
-//! TCP sockets by their local address: counting the flows that are here, and resetting those that are left.
+//! TCP sockets by their addresses: counting the flows that are here, and resetting those that are left.
 //!
 //! By sock_diag(7), linux/inet_diag.h; the sockets of the calling thread's network namespace alone.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use netlink_packet_core::{Emitable, NLM_F_ACK};
 use rustix::io::Errno;
@@ -20,12 +23,24 @@ const ID_LEN: usize = 48;
 const REQUEST_LEN: usize = 8 + ID_LEN;
 /// Bits are `1 << state` (net/tcp_states.h): all but TIME_WAIT (6), CLOSE (7) and LISTEN (10), in which nobody waits for data.
 const ALIVE: u32 = 0x1fff & !(1 << 6 | 1 << 7 | 1 << 10 | 1);
+/// TCP_ESTABLISHED.
+const ESTABLISHED: u8 = 1;
 /// How many sockets are reset at a time.
 const RESET_MAX: usize = 512;
 
 /// The sockets of one network namespace. One thread uses it at a time.
 #[derive(Debug)]
 pub struct Sockets(RequestSocket);
+
+/// A socket as the kernel lists it. IPv4-mapped addresses are given as IPv4.
+#[derive(Clone, Copy, Debug)]
+struct Listed {
+    family: u8,
+    state: u8,
+    id: [u8; ID_LEN],
+    local: SocketAddr,
+    remote: SocketAddr,
+}
 
 /// A request of sock_diag(7).
 struct Request([u8; REQUEST_LEN]);
@@ -66,8 +81,55 @@ impl Sockets {
     /// The transport errors of [`RequestSocket::dump`].
     pub fn alive(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
         let mut count = 0;
-        self.each(addresses, |_, _| count += 1)?;
+        self.each(|socket| count += usize::from(addresses.contains(&socket.local.ip())))?;
         Ok(count)
+    }
+
+    /// Those of the addresses that are the local address of a connection.
+    ///
+    /// # Errors
+    /// As [`Self::alive`].
+    pub fn in_use(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, NetlinkError> {
+        let mut found = BTreeSet::new();
+        self.each(|socket| found.extend(addresses.get(&socket.local.ip())))?;
+        Ok(found)
+    }
+
+    /// Those of the addresses that are the remote address of a connection.
+    ///
+    /// # Errors
+    /// As [`Self::alive`].
+    pub fn connected_to(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, NetlinkError> {
+        let mut found = BTreeSet::new();
+        self.each(|socket| found.extend(addresses.get(&socket.remote.ip())))?;
+        Ok(found)
+    }
+
+    /// Resets the established connections to these addresses whose other end is not on this machine, unless `still`
+    /// returns false. Returns their number.
+    ///
+    /// # Errors
+    /// As [`Self::reset`].
+    pub fn reset_without_server(
+        &mut self,
+        addresses: &BTreeSet<IpAddr>,
+        still: impl FnOnce() -> bool,
+    ) -> Result<usize, NetlinkError> {
+        let mut clients = Vec::new();
+        self.each(|socket| {
+            let is_client = addresses.contains(&socket.remote.ip()) && !addresses.contains(&socket.local.ip());
+            clients.extend((is_client && socket.state == ESTABLISHED).then_some(socket));
+        })?;
+        if clients.is_empty() {
+            return Ok(0);
+        }
+        // A second listing, because the first may have missed the server of a connection that was opened meanwhile.
+        let mut served = BTreeSet::new();
+        self.each(|socket| {
+            served.extend(addresses.contains(&socket.local.ip()).then_some((socket.remote, socket.local)))
+        })?;
+        clients.retain(|client| !served.contains(&(client.local, client.remote)));
+        if clients.is_empty() || !still() { Ok(0) } else { self.destroy(&clients) }
     }
 
     /// Reset the connections that have one of these as their local address: their clients are told at once. Returns how many.
@@ -88,14 +150,15 @@ impl Sockets {
         still: impl FnOnce() -> bool,
     ) -> Result<usize, NetlinkError> {
         let mut found = Vec::new();
-        self.each(addresses, |family, id| found.push((family, id.to_vec())))?;
-        if found.is_empty() || !still() {
-            return Ok(0);
-        }
+        self.each(|socket| found.extend(addresses.contains(&socket.local.ip()).then_some(socket)))?;
+        if found.is_empty() || !still() { Ok(0) } else { self.destroy(&found) }
+    }
+
+    fn destroy(&mut self, found: &[Listed]) -> Result<usize, NetlinkError> {
         let mut reset = 0;
         for some in found.chunks(RESET_MAX) {
             let mut batch = Batch::new();
-            for (family, id) in some {
+            for Listed { family, id, .. } in some {
                 batch.push(SOCK_DESTROY, NLM_F_ACK, &Request::new(*family, 0, id), 0);
             }
             reset += some.len();
@@ -118,34 +181,32 @@ impl Sockets {
         Ok(reset)
     }
 
-    /// Calls `see` with the family and the identity (inet_diag_sockid) of each live socket on one of the addresses.
-    fn each(&mut self, addresses: &BTreeSet<IpAddr>, mut see: impl FnMut(u8, &[u8])) -> Result<(), NetlinkError> {
-        let plain: BTreeSet<IpAddr> = addresses.iter().map(IpAddr::to_canonical).collect();
+    /// Calls `see` with each live socket.
+    fn each(&mut self, mut see: impl FnMut(Listed)) -> Result<(), NetlinkError> {
         for family in [AF_INET, AF_INET6] {
             // A list that changed while it was read is as good as any: the caller looks again.
             self.0.dump_each(SOCK_DIAG_BY_FAMILY, &Request::new(family, ALIVE, &[]), |_, payload| {
-                if let Some((id, local)) = identity(payload)
-                    && plain.contains(&local)
-                {
-                    see(family, id);
-                }
+                parse(payload).into_iter().for_each(&mut see);
             })?;
         }
         Ok(())
     }
 }
 
-/// The identity of a socket in an inet_diag_msg, and its local address (IPv4-mapped ones as IPv4).
-fn identity(payload: &[u8]) -> Option<(&[u8], IpAddr)> {
-    let family = *payload.first()?;
-    let id = payload.get(4..4 + ID_LEN)?;
-    let source: [u8; 16] = id.get(4..20)?.try_into().ok()?;
-    let local = match family {
-        AF_INET => IpAddr::from([source[0], source[1], source[2], source[3]]),
-        AF_INET6 => IpAddr::from(source),
-        _ => return None,
+/// Parses an inet_diag_msg.
+fn parse(payload: &[u8]) -> Option<Listed> {
+    let (family, state) = (*payload.first()?, *payload.get(1)?);
+    let id: [u8; ID_LEN] = payload.get(4..4 + ID_LEN)?.try_into().ok()?;
+    let end = |port: usize, at: usize| {
+        let bytes: [u8; 16] = id.get(at..at + 16)?.try_into().ok()?;
+        let address = match family {
+            AF_INET => IpAddr::from([bytes[0], bytes[1], bytes[2], bytes[3]]),
+            AF_INET6 => IpAddr::from(bytes).to_canonical(),
+            _ => return None,
+        };
+        Some(SocketAddr::new(address, u16::from_be_bytes([id[port], id[port + 1]])))
     };
-    Some((id, local.to_canonical()))
+    Some(Listed { family, state, id, local: end(0, 4)?, remote: end(2, 20)? })
 }
 
 #[cfg(test)]
@@ -168,6 +229,8 @@ mod tests {
         let _accepted: Vec<_> = (0..3).map(|_| listener.accept().unwrap()).collect();
         assert_eq!(sockets.alive(&here).unwrap(), 3, "the listener is no connection");
         assert_eq!(sockets.alive(&["127.83.17.8".parse().unwrap()].into()).unwrap(), 0);
+        assert_eq!(sockets.connected_to(&here).unwrap(), here);
+        assert_eq!(sockets.reset_without_server(&here, || true).unwrap(), 0);
         assert_eq!(sockets.reset(&here).unwrap(), 3);
         for client in &mut clients {
             let error = client.read(&mut [0; 1]).unwrap_err();
@@ -178,6 +241,6 @@ mod tests {
 
     #[test]
     fn short_answers_are_no_sockets() {
-        assert!((0..52).all(|length| identity(&vec![2; length]).is_none()));
+        assert!((0..52).all(|length| parse(&vec![2; length]).is_none()));
     }
 }

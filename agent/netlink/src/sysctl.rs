@@ -25,30 +25,24 @@ pub struct Requirement {
     /// Path below /proc/sys/net, with DEVICE for the device's name.
     path: &'static str,
     scope: Scope,
-    /// The values that will do; the first is the one that [`Finding::apply`] writes.
+    /// The acceptable values, in the order in which [`Finding::apply`] tries them.
     allowed: &'static [i64],
     why: &'static str,
 }
 
 /// What a front device needs.
-pub const FRONT: [Requirement; 8] = [
+pub const FRONT: [Requirement; 7] = [
     Requirement {
         path: "ipv4/conf/DEVICE/arp_ignore",
         scope: Scope::LargerOfAllAndDevice,
-        allowed: &[1],
-        why: "with 0 this node answers ARP for a VIP that stands on its loopback while a move drains, with 2 and more for none at all",
+        allowed: &[1, 3],
+        why: "with 0 this node answers ARP for a VIP on its loopback interface while a move drains, and with 2 or 8 for no VIP",
     },
     Requirement {
         path: "ipv4/conf/DEVICE/arp_announce",
         scope: Scope::LargerOfAllAndDevice,
         allowed: &[2],
         why: "otherwise this node's own ARP requests may carry a VIP that it gave up, and take it back from its owner",
-    },
-    Requirement {
-        path: "ipv4/conf/DEVICE/proxy_arp",
-        scope: Scope::LargerOfAllAndDevice,
-        allowed: &[0],
-        why: "otherwise this node answers ARP for VIPs that stand on other nodes",
     },
     Requirement {
         path: "ipv4/conf/DEVICE/promote_secondaries",
@@ -123,15 +117,16 @@ impl Finding {
     /// # Errors
     /// [`NetlinkError::Refused`] when /proc/sys is not writable, [`NetlinkError::Invalid`] when `conf/all` outweighs it.
     pub fn apply(&self) -> Result<(), NetlinkError> {
-        let value = self.requirement.allowed.first().copied().unwrap_or(0);
-        write(&self.path(), value)?;
-        match check_one(self.requirement, &self.device)? {
-            None => Ok(()),
-            Some(_) => Err(NetlinkError::Invalid {
-                object: format!("setting net.{}", dotted(&self.path())),
-                why: "the value of conf.all outweighs that of the device; set it there too",
-            }),
+        for value in self.requirement.allowed {
+            write(&self.path(), *value)?;
+            if check_one(self.requirement, &self.device)?.is_none() {
+                return Ok(());
+            }
         }
+        Err(NetlinkError::Invalid {
+            object: format!("setting net.{}", dotted(&self.path())),
+            why: "the value of conf.all outweighs that of the device; set it there too",
+        })
     }
 }
 
@@ -251,6 +246,6 @@ mod tests {
     fn a_finding_says_what_and_why() {
         let finding = Finding { requirement: &FRONT[0], device: "eth0".into(), have: 0 };
         let text = finding.to_string();
-        assert!(text.starts_with("net.ipv4.conf.eth0.arp_ignore counts as 0 and should be 1: with 0"), "{text}");
+        assert!(text.starts_with("net.ipv4.conf.eth0.arp_ignore counts as 0 and should be 1 or 3: with 0"), "{text}");
     }
 }

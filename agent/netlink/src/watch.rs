@@ -55,7 +55,7 @@ pub enum Event {
     Address(Present),
     /// An address was removed.
     AddressGone(Present),
-    /// A rule was removed, or a route that may be a group's.
+    /// A rule was removed, or a route that may be a group's or lead to a connected network.
     PathGone,
     /// The queue overflowed, the differences were reported before this. What came and went unseen was not: whoever depends
     /// on something checks it now.
@@ -320,18 +320,22 @@ fn key(address: &Present) -> (u32, IpAddr, u8) {
     (address.index, address.ip, address.prefix)
 }
 
-/// The filter that passes of the changes of routes only the removal of those that have a group's origin.
-fn few_routes() -> [libc::sock_filter; 7] {
-    /// Where nlmsg_type stands (linux/netlink.h), and rtm_protocol (linux/rtnetlink.h).
+/// Of the changes of routes, passes only the removal of a group's route, or of a unicast route that the kernel made for a connected network.
+fn few_routes() -> [libc::sock_filter; 10] {
+    /// The offsets of nlmsg_type (linux/netlink.h), rtm_protocol and rtm_type (linux/rtnetlink.h).
     const KIND: u32 = 4;
     const PROTOCOL: u32 = 16 + 5;
+    const TYPE: u32 = 16 + 7;
     let kind = |kind: u16| u32::from(kind.to_be());
     [
         step(LOAD_TWO_BYTES, 0, 0, KIND),
-        step(IF_EQUAL, 4, 0, kind(RTM_NEWROUTE)),
-        step(IF_EQUAL, 0, 2, kind(RTM_DELROUTE)),
+        step(IF_EQUAL, 7, 0, kind(RTM_NEWROUTE)),
+        step(IF_EQUAL, 0, 5, kind(RTM_DELROUTE)),
         step(LOAD_BYTE, 0, 0, PROTOCOL),
-        step(IF_EQUAL, 0, 1, u32::from(ORIGIN)),
+        step(IF_EQUAL, 3, 0, u32::from(ORIGIN)),
+        step(IF_EQUAL, 0, 3, u32::from(libc::RTPROT_KERNEL)),
+        step(LOAD_BYTE, 0, 0, TYPE),
+        step(IF_EQUAL, 0, 1, u32::from(libc::RTN_UNICAST)),
         step(RETURN, 0, 0, u32::MAX),
         step(RETURN, 0, 0, 0),
     ]

@@ -132,6 +132,10 @@ pub struct Observed {
     pub runs: BTreeMap<GroupId, GroupRun>,
     /// Whether clients reach the VIPs that are served here, and who else claims them.
     pub reachability: Reachability,
+    /// The node's own addresses in the VIPs' networks.
+    pub own_addresses: super::OwnAddresses,
+    /// The groups for which this node forwards stateful flows.
+    pub routers: Vec<(GroupId, baton_cluster::message::Routing)>,
     /// The health checks that fail on this node, by group and name.
     pub failing_checks: BTreeSet<(GroupId, String)>,
     /// The checks that weigh and do not hold here.

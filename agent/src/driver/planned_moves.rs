@@ -15,7 +15,7 @@ use baton_cluster::{
     core::OrderRefused,
     entry::Entry,
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
-    message::Order,
+    message::{Order, Routing},
 };
 use baton_host::clock;
 use baton_telemetry::mark::Mark;
@@ -23,23 +23,55 @@ use baton_telemetry::mark::Mark;
 /// How long the old owner has for telling which flows without connections it goes on serving. Until then it gets new ones as well.
 const FLOWS_WITHIN: Nanos = 1_000 * MILLISECOND;
 
+const NOT_REPLICATED: &str =
+    "the owner forwards them with NAT or connection tracking, and no conntrackd copies that state to the other node";
+const ALSO_SERVES: &str = "the group of a router moves in one step, which ends connections to services on its owner";
+
 impl Driver {
     /// What an order would do.
     pub(super) fn plan(&self, now: Nanos, order: &Order) -> Result<Plan, OrderRefused> {
         self.core.check_order(now, order)?;
         let Order::Move { group, to, .. } = order else { return Ok(Plan::default()) };
+        Ok(self.plan_move(group, *to))
+    }
+
+    /// The groups of a node whose connections would break wherever they went.
+    pub(super) fn plan_leaving(&self, node: VoterId, only: Option<&GroupId>) -> Vec<(GroupId, Plan)> {
+        let (state, silent) = (self.core.state(), self.core.silent());
+        let is_target = |to: &&VoterId| {
+            **to != node && silent & to.bit() == 0 && state.voters.get(to).is_some_and(|voter| !voter.standby)
+        };
+        let groups = self.facts.config.shared.groups.values().filter(|group| only.is_none_or(|only| *only == group.id));
+        let owned = groups.filter(|group| state.groups.get(&group.id).is_some_and(|g| g.owner == Some(node)));
+        let best = |group: &baton_config::Group| {
+            let plans = group.nodes.iter().filter(is_target).map(|to| self.plan_move(&group.id, *to));
+            Some((group.id.clone(), plans.min_by_key(|plan| plan.breaks.is_some())?))
+        };
+        owned.filter_map(best).filter(|(_, plan)| plan.breaks.is_some()).collect()
+    }
+
+    fn plan_move(&self, group: &GroupId, to: VoterId) -> Plan {
         let owner = self.core.state().groups.get(group).and_then(|g| g.owner);
-        let peer = if owner == Some(self.me) { Some(*to) } else { owner };
-        let breaks = (!self.core.would_steer(group, *to)).then(|| {
-            let here = peer.and_then(|peer| self.backplane.steering.obstacle(peer, self.gate.kernel.answers()));
-            // An agent that has just started has not told the others yet, and has not heard them.
-            here.unwrap_or(Obstacle {
-                why: "one of the two nodes cannot steer packets to the other (its log says why)",
-                lasts: false,
-            })
-        });
+        let peer = if owner == Some(self.me) { Some(to) } else { owner };
+        // This node's own report may not reflect the latest sample yet.
+        let own = self.observed.routers.iter().find(|(id, _)| id == group).map(|(_, routing)| *routing);
+        let routing = if owner == Some(self.me) { own } else { self.core.routing(group) };
+        let breaks = match routing {
+            Some(Routing::Replicated) => None,
+            Some(Routing::NotReplicated) => Some(Obstacle { why: NOT_REPLICATED, lasts: true }),
+            Some(Routing::AlsoServes) => Some(Obstacle { why: ALSO_SERVES, lasts: true }),
+            None => (!self.core.would_steer(group, to)).then(|| {
+                let here = peer.and_then(|peer| self.backplane.steering.obstacle(peer, self.gate.kernel.answers()));
+                // An agent that has just started has not told the others yet, and has not heard them.
+                here.unwrap_or(Obstacle {
+                    why: "one of the two nodes cannot steer packets to the other (its log says why)",
+                    lasts: false,
+                })
+            }),
+        };
         let vips = self.facts.config.shared.groups.get(group).map(|g| g.vips.iter().map(|vip| vip.address).collect());
-        Ok(Plan { breaks, here: vips.filter(|_| owner == Some(self.me)) })
+        let forwards = routing.is_some_and(|routing| routing != Routing::AlsoServes);
+        Plan { breaks, forwards, here: vips.filter(|_| owner == Some(self.me)) }
     }
 
     pub(super) fn receive_message(&mut self, now: Nanos, from: VoterId, message: PeerMessage) {
@@ -115,6 +147,10 @@ impl Driver {
     /// A group's gate was set: the flight recorder hears of it, and the new owner of flows that it cannot know.
     pub(super) fn gate_is_set(&mut self, group: GroupId, epoch: Epoch, role: GateRole, slot: u32) {
         let now = clock::now();
+        if let Some(configured) = self.facts.config.shared.groups.get(&group) {
+            let vips = configured.vips.iter().map(|vip| vip.address).collect();
+            self.moves.drains.role_changed(group.clone(), vips, role);
+        }
         match role {
             GateRole::Owner { .. } => {
                 let configured = self.facts.config.shared.groups.get(&group);

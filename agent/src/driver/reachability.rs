@@ -5,10 +5,11 @@
 //! node is not who answers, or not alone, that is told, the VIPs are announced again, and the question is repeated until it is so.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     io,
     net::IpAddr,
     sync::Arc,
+    time::Duration,
 };
 
 use tokio::sync::mpsc::UnboundedSender;
@@ -24,16 +25,23 @@ use crate::{
 };
 use baton_api::status::{ClaimStatus, SeenStatus};
 use baton_cluster::{
+    command::GateRole,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
     protocol::Protocol,
 };
 use baton_config::{Config, Group};
 use baton_kernel::Tables;
 use baton_netlink::{address::host_prefix, link::Mac, watch::Event};
+use baton_resources::check::ping::ping;
 use baton_telemetry::mark::Mark;
 
 /// After a start, so that the announcement has arrived everywhere.
 const FIRST: Nanos = 20 * MILLISECOND;
+/// Between the first question and the first one with echo requests.
+const FIRST_PING: Nanos = 3_000 * MILLISECOND;
+/// How often an echo request is sent, and how long each waits for the reply.
+const PINGS: u32 = 3;
+const PING_WITHIN: Duration = Duration::from_millis(300);
 /// Within this a machine that was asked answers; then another one is asked.
 const ANSWER_WITHIN: Nanos = 2_000 * MILLISECOND;
 /// Between two questions while all is well, or while there is nobody to ask.
@@ -60,6 +68,8 @@ pub struct Reachability {
     logged_at: BTreeMap<IpAddr, (Nanos, Mac)>,
     /// How often VIPs of a group were claimed by others.
     conflicts: BTreeMap<GroupId, u64>,
+    /// Which VIPs each machine has had an echo reply from. Silence means nothing for the others, because a firewall may drop echo requests.
+    answered_pings: BTreeSet<(VoterId, IpAddr)>,
     /// The number of the last question.
     last: u64,
 }
@@ -112,7 +122,15 @@ impl Reachability {
         }
         let neighbours = Neighbours::start(places, tables, reports)?;
         let (checks, claims, conflicts) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ok(Self { neighbours, checks, claims, logged_at: BTreeMap::new(), conflicts, last: 0 })
+        Ok(Self {
+            neighbours,
+            checks,
+            claims,
+            logged_at: BTreeMap::new(),
+            conflicts,
+            answered_pings: BTreeSet::new(),
+            last: 0,
+        })
     }
 
     /// A group runs here in an epoch.
@@ -189,8 +207,10 @@ impl Driver {
             let Some(check) = self.observed.reachability.checks.get_mut(&group) else { continue };
             (check.open, check.asked) = (witness.map(|_| number), witness);
             check.next = now + if witness.is_some() { ANSWER_WITHIN } else { NOBODY };
+            // The first question belongs to the failover's record, where an echo request would pass for a client's first packet.
+            let ping = check.found.is_some();
             if let Some(witness) = witness {
-                self.send(witness, &PeerMessage::WhoHas(Question { group, epoch, number, addresses }));
+                self.send(witness, &PeerMessage::WhoHas(Question { group, epoch, number, ping, addresses }));
             }
         }
     }
@@ -213,8 +233,16 @@ impl Driver {
 
     /// Another machine has asked on its front.
     pub(super) fn heard(&mut self, now: Nanos, by: VoterId, heard: Heard) {
-        let Heard { group, epoch, number, found } = heard;
-        let wrong: Vec<String> = found.iter().filter_map(|(ip, macs)| self.is_wrong(&group, *ip, macs)).collect();
+        let Heard { group, epoch, number, found, pinged } = heard;
+        let mut wrong: Vec<String> = found.iter().filter_map(|(ip, macs)| self.is_wrong(&group, *ip, macs)).collect();
+        let answered_before = &mut self.observed.reachability.answered_pings;
+        for (address, answered) in pinged {
+            if answered {
+                answered_before.insert((by, address));
+            } else if wrong.is_empty() && answered_before.contains(&(by, address)) {
+                wrong.push(format!("{address} no longer answers echo requests; check the owner's routes and firewall"));
+            }
+        }
         let Some(check) = self.observed.reachability.checks.get_mut(&group).filter(|check| check.open == Some(number))
         else {
             return;
@@ -229,7 +257,7 @@ impl Driver {
         let was_wrong = check.found.as_ref().is_some_and(|found| !found.wrong.is_empty());
         let first = check.found.is_none();
         if wrong.is_empty() {
-            (check.next, check.logged_at, check.ill) = (now + WELL, None, 0);
+            (check.next, check.logged_at, check.ill) = (now + if first { FIRST_PING } else { WELL }, None, 0);
             if was_wrong {
                 info!(%group, epoch, by = %name, "the VIPs are answered for by this node again");
                 // Whoever could not hear of it meanwhile may still follow another machine.
@@ -281,9 +309,21 @@ impl Driver {
     /// Something was heard on a front.
     pub(super) fn neighbours_say(&mut self, now: Nanos, news: News) {
         match news {
-            News::Heard(to, heard) => self.send(to, &PeerMessage::Heard(heard)),
+            News::Heard(to, heard, true) if self.is_remote(&heard.group) => {
+                let sender = self.sender.clone();
+                tokio::spawn(async move {
+                    let pinged = ping_all(heard.found.iter().map(|(address, _)| *address)).await;
+                    drop(sender.send(Input::Neighbours(News::Heard(to, Heard { pinged, ..heard }, false))));
+                });
+            }
+            News::Heard(to, heard, _) => self.send(to, &PeerMessage::Heard(heard)),
             News::Claimed(claimed) => self.claimed(now, claimed),
         }
+    }
+
+    /// Whether packets to a group's VIPs leave this machine. During a planned move, they are on its loopback interface.
+    fn is_remote(&self, group: &GroupId) -> bool {
+        self.gate.slots.of(group).is_none_or(|slot| self.gate.kernel.tables().gate_state(slot).1 == GateRole::Closed)
     }
 
     /// Somebody else claims a VIP that is served here.
@@ -323,4 +363,17 @@ impl Driver {
     pub(super) fn ask_the_front(&self, from: VoterId, question: Question) {
         self.observed.reachability.neighbours.ask(from, question, ASK_EVERY);
     }
+}
+
+/// Pings the addresses concurrently, and returns whether each has answered. Those that this machine cannot send to are left out.
+async fn ping_all(addresses: impl Iterator<Item = IpAddr>) -> Vec<(IpAddr, bool)> {
+    let answers = async |address: IpAddr| {
+        for _ in 0..PINGS {
+            if let Ok(sent) = tokio::time::timeout(PING_WITHIN, ping(address, None)).await {
+                return sent.ok().map(|()| (address, true));
+            }
+        }
+        Some((address, false))
+    };
+    futures::future::join_all(addresses.map(answers)).await.into_iter().flatten().collect()
 }

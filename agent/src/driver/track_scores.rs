@@ -33,6 +33,11 @@ impl Driver {
                 self.observed.checks.insert(check.clone(), why);
             }
         }
+        self.update_score(now, group);
+    }
+
+    /// Tells the core what the failing checks of a group take from this node's score.
+    pub(super) fn update_score(&mut self, now: Nanos, group: &GroupId) {
         let Some(configured) = self.facts.config.shared.groups.get(group) else { return };
         let lost: i64 = self.failed_checks(configured).iter().map(|check| check.weight).sum();
         self.core.on_checks(now, group, -lost);
@@ -80,6 +85,6 @@ impl Driver {
             let why = self.observed.checks.get(&(group.id.clone(), track.name.clone()))?.clone();
             Some(CheckStatus { name: track.name.clone(), weight: track.weight, why })
         };
-        group.tracks.iter().filter_map(failed).collect()
+        group.tracks.iter().filter_map(failed).chain(self.observed.own_addresses.failed_check(&group.id)).collect()
     }
 }

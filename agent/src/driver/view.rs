@@ -36,6 +36,7 @@ impl Driver {
             front_up: self.gate.network.fronts_up(),
             spared: self.gate.network.spared(&self.facts.config),
             steers: self.backplane.steers,
+            routers: self.observed.routers.clone(),
             disk_hangs: self.raft.quorum.disk_hangs(),
             withholds_disputed_vips: self.gate.withheld_vips.covers_disputed(),
             cannot_fence: self.raft.power.unusable.load(Relaxed),

@@ -11,17 +11,16 @@ use super::{
     jobs::Job,
     live_migration::Migration,
     monitoring::Watch,
-    stack::{Condition, Policy, Slot, Stack},
+    stack::{Condition, Policy, Stack},
     storage::Replicas,
     time_limits::{Direction, each, ordered, settle, stop, unblock},
     wanted::Mode,
 };
 use crate::{inputs::Input, peer_message::HandoverInbox};
 use baton_cluster::ids::{Epoch, GroupId, MILLISECOND, Nanos};
-use baton_config::ADDRESSES;
 use baton_host::clock;
 use baton_netlink::{announce::Schedule, watch::Event};
-use baton_resources::{Context, Health, Operation, ResourceError, Work};
+use baton_resources::{Context, Health, Operation, ResourceError};
 use baton_telemetry::{
     mark::Mark,
     notice::{Happened, Notice},
@@ -44,6 +43,8 @@ pub(super) struct Shared {
     pub addresses: AddressSource,
     /// How many groups that must not run twice may be starting at once.
     pub starts: Semaphore,
+    /// How many may list the sockets at once, each on a thread of its own.
+    pub resets: Semaphore,
     /// How many may send at once what runs of them.
     pub sends: Semaphore,
 }
@@ -61,6 +62,8 @@ pub(super) struct Group {
     /// What operators have switched.
     pub mode: Mode,
     pub schedule: Option<Schedule>,
+    /// When the addresses were last announced.
+    pub announced_at: Nanos,
     /// What is known of its replicas on other nodes.
     pub replicas: Replicas,
     pub stop: StopState,
@@ -109,6 +112,7 @@ impl Group {
             adopted: false,
             mode: Mode::default(),
             schedule: None,
+            announced_at: 0,
             replicas: Replicas::default(),
             stop: StopState::default(),
             watch,
@@ -239,6 +243,9 @@ impl Group {
             spared.iter().for_each(|at| self.stack.slots[*at].condition = Condition::Stuck(why.clone()));
         }
         self.report_progress();
+        if epoch != 0 && self.stop.again.is_none() && slots.contains(&self.stack.slots.len().saturating_sub(1)) {
+            self.reset_connections().await;
+        }
         let Some(failed) = self.stop_slots(&slots, epoch, Until::End).await else { return };
         if self.stop.blocked.is_none() {
             // Told once, and not again at each attempt.
@@ -312,45 +319,9 @@ impl Group {
         }
     }
 
-    /// Has the group serve all its VIPs but these.
-    pub(super) async fn withhold(&mut self, vips: &BTreeSet<IpAddr>) {
-        // Also while what runs of it is with the target of a planned move: they are served here still.
-        let epoch = self.running.or(self.migration.sent.map(|(_, epoch)| epoch));
-        let context = epoch.map(|epoch| self.context(epoch));
-        let Self { id, stack: Stack { slots, addresses, .. }, shared, reported, .. } = self;
-        let renewed = renew(id, slots.iter_mut().enumerate(), addresses, &shared.addresses, vips, context.as_ref());
-        match renewed.await {
-            // This is tried again.
-            None => return,
-            Some(Ok(())) => reported.withheld = Some(vips.clone()),
-            Some(Err((at, error))) => {
-                reported.withheld = Some(vips.clone());
-                self.record_failure(at, &error);
-            }
-        }
-        self.schedule = epoch.map(|_| Schedule::from(clock::now()));
-    }
-
     async fn network(&mut self, event: &Event) {
         for error in each(self.stack.slots.iter_mut(), Operation::Monitor, |r| r.on_network(event)).await {
             warn!(group = %self.id, %error, "the group could not follow a change of the network");
-        }
-    }
-
-    async fn repeat_announcement(&mut self) {
-        let Some(schedule) = &mut self.schedule else { return };
-        if !schedule.claim(clock::now()) {
-            return;
-        }
-        if schedule.due().is_none() {
-            self.schedule = None;
-        }
-        // The gate would drop the frames, which the kernel reports as a full queue. All is announced again when the lease is back.
-        if !(self.shared.leased)() {
-            return;
-        }
-        for error in each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await {
-            warn!(group = %self.id, %error, "the group could not be announced");
         }
     }
 
@@ -372,26 +343,4 @@ impl Group {
         // The driver ends first only at a stop.
         drop(self.shared.reports.send(Input::Executor(report)));
     }
-}
-
-/// Makes the addresses of a group anew, without some VIPs, and puts them into the slot that has them; with a context they stand at once.
-/// `None`: they could not be made.
-pub(super) async fn renew<'s>(
-    id: &GroupId,
-    mut slots: impl Iterator<Item = (usize, &'s mut Slot)>,
-    addresses: &mut usize,
-    source: &AddressSource,
-    withheld: &BTreeSet<IpAddr>,
-    context: Option<&Context>,
-) -> Option<Result<(), (usize, ResourceError)>> {
-    let Some((at, slot)) = slots.find(|(_, slot)| slot.kind == ADDRESSES) else { return Some(Ok(())) };
-    let (vip, count) = source(id, withheld)
-        .inspect_err(
-            |error| error!(group = %id, error, "VIPs that are new to the group stay held; this is tried again"),
-        )
-        .ok()?;
-    (slot.resource, *addresses) = (Box::new(vip), count);
-    let started =
-        settle(slot.resource.as_mut(), Operation::Start, |r| context.map_or_else(|| Work::ok(()), |c| r.start(c)));
-    Some(started.await.map_err(|error| (at, error)))
 }

@@ -87,6 +87,7 @@ impl Job {
 
 /// What the executor has done.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it travels inside `Input`, which is as large anyway")]
 pub enum Report {
     /// The group runs.
     Started(GroupId, Epoch),

@@ -6,7 +6,8 @@ use std::{rc::Rc, sync::Arc};
 use tracing::warn;
 
 use super::{
-    group::{Group, renew},
+    addresses::renew,
+    group::Group,
     inbox::{Arrival, Until},
     jobs::Job,
     planned_move::PendingHandover,

@@ -1,6 +1,6 @@
 //! What one group consists of, and in which order its parts start: each once what it requires runs. They stop the other way round.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use baton_cluster::ids::{Nanos, VoterId};
 use baton_resources::Resource;
@@ -13,6 +13,10 @@ pub struct Stack {
     pub slots: Vec<Slot>,
     /// How many addresses they carry, for the flight recorder.
     pub addresses: usize,
+    /// The VIPs whose connections are reset when the group stops. Empty without a gate, where the addresses must go first.
+    pub vips: BTreeSet<IpAddr>,
+    /// The interval at which the owner announces the addresses again; 0 for never.
+    pub announce_interval: Nanos,
     /// Whether a resource needs to know what the owner's knows before a planned move.
     pub knowledge: bool,
     /// The other nodes that have a replica of its storage.

@@ -178,7 +178,7 @@ fn what_would_never_do_anything_is_warned_of() {
         (content.replace("failback = false", "failback = true"), "group \"web\" never goes back"),
         (content.replace("failback = false", "failback_delay = \"60s\""), "`failback` is not set"),
         (content.clone() + track, "the checks that weigh never move group \"web\""),
-        (content.clone() + track, "up of web calls /nonexistent/check, which cannot be found"),
+        (content.clone() + track, "web/up: the program /nonexistent/check cannot be found"),
     ] {
         fs::write(&file, changed).unwrap();
         let out = baton(&["check", file.to_str().unwrap()]);
@@ -257,5 +257,32 @@ fn wrong_usage_is_code_2_and_help_is_code_0() {
     assert_eq!(help.status.code(), Some(0));
     for word in ["agent", "status", "events", "move", "standby", "online", "check", "keygen", "Exit codes"] {
         assert!(text(&help.stdout).contains(word), "{word}");
+    }
+}
+
+#[test]
+fn oversized_input_is_refused_briefly() {
+    let many = |count: usize, line: &dyn Fn(usize) -> String| (0..count).map(line).collect::<String>();
+    let ip = |n: usize| format!("172.16.{}.{}", n >> 8, n & 255);
+    let instance = |body: &str| format!("vrrp_instance v {{\ninterface eth0\nvirtual_ipaddress {{\n{body}\n}}\n}}\n");
+    let names = many(256, &|n| format!("\"g{n}\","));
+    let routes = many(10_000, &|n| format!("[[group.route]]\nto = \"{}\"\n", ip(n)));
+    let primitives = many(5_000, &|n| format!("<primitive id=\"r{n}\" class=\"systemd\" type=\"u\"/>"));
+    let (check, keepalived, pacemaker) = (&["check"][..], &["import", "keepalived"][..], &["import", "pacemaker"][..]);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("input");
+    for (command, text) in [
+        (check, many(50_000, &|n| format!("k{n} = 1\n"))),
+        (check, format!("{} = 1\n", "x".repeat(1_000_000))),
+        (check, format!("[[group]]\nnames = [{names}]\n{routes}")),
+        (keepalived, instance("~SEQ(a,4096) ~SEQ(b,4096) ~SEQ(c,4096) # none")),
+        (keepalived, instance(&"~SEQ(a,1) ".repeat(5_000))),
+        (keepalived, instance(&many(5_000, &|n| ip(n) + "\n"))),
+        (pacemaker, format!("<cib><configuration><resources>{primitives}</resources></configuration></cib>")),
+    ] {
+        fs::write(&file, &text).unwrap();
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_baton")).args(command).arg(&file).output().unwrap();
+        let (code, bytes) = (output.status.code(), output.stdout.len() + output.stderr.len());
+        assert!(matches!(code, Some(1 | 2)) && bytes < 100_000, "{}: {code:?}, {bytes} bytes", &text[..60]);
     }
 }

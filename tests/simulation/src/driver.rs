@@ -396,6 +396,7 @@ fn view_of(machine: &mut Machine, agent: &mut Agent, now: Instant) -> Option<Vie
     kernel.control.log_index = log_index;
     kernel.control.applied = agent.core.state().applied;
     Some(View {
+        routers: Vec::new(),
         now: machine.clock.local(now),
         gained: machine.clock.gained(now, agent.core.hold_ns()),
         peers: kernel.view(),

@@ -8,7 +8,7 @@ use baton_lab::{
     baton::{Baton, GROUP},
     booted::Booted,
     lock::Exclusive,
-    managed::{Managed, RESOURCES, RESOURCES_FILE},
+    managed::Managed,
     process::Proc,
     scene::Scene,
     topology::{Lab, Spec},
@@ -70,7 +70,6 @@ impl Hosts {
         let lab = Lab::new(Spec::usual("libvirt"))?;
         let disk = migrates.then(|| serve(&lab, folder.path())).transpose()?;
         let agents = Managed::new(usual().placed_by(&format!("fence = [\"{fence}\"]")).with_resources(&resource))
-            .with_file(RESOURCES_FILE, RESOURCES)
             .with_file("/etc/libvirt/qemu.conf", QEMU)
             .with_enabled("libvirtd-tcp.socket")
             .with_enabled("libvirtd")

@@ -5,6 +5,7 @@
 
 mod calm;
 mod deaths;
+mod endings;
 mod everywhere;
 mod flows;
 mod haproxy;
@@ -13,6 +14,8 @@ mod interrupted;
 mod keepalive;
 mod nat;
 mod pair;
+mod reloads;
+mod router;
 mod stale;
 mod transfers;
 mod unit;

@@ -4,6 +4,7 @@
 mod example;
 mod mariadb;
 mod nfs;
+mod patroni;
 mod postgresql;
 mod redis;
 mod site;

@@ -8,7 +8,7 @@ use baton_lab::{
     booted::Booted,
     disk::{Disk, Reservation},
     gates,
-    managed::{Managed, RESOURCES, RESOURCES_FILE},
+    managed::Managed,
     records,
     scene::Scene,
     topology::{Machine, Spec},
@@ -50,9 +50,7 @@ impl Site {
         let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
         let agents = Baton::new(profile, gates::INSPECT);
         let plugged = disk.map(|(disk, path)| disk.plugged_as(path)).unwrap_or_default();
-        let agents = Managed::new(example::agents(file, agents)?)
-            .with_file(RESOURCES_FILE, RESOURCES)
-            .with_file(LATER_FILE, LATER);
+        let agents = Managed::new(example::agents(file, agents)?).with_file(LATER_FILE, LATER);
         let agents = install(agents.with_additions(&plugged));
         let scene = Scene::new(spec, Box::new(agents), PROBED_NS)?;
         let reservation = disk.map(|(disk, path)| disk.reserve(&scene.lab, path)).transpose()?;

@@ -40,6 +40,7 @@ const SLOW: &[Suite] = &[
     Suite { tests: "guests::a_node_whose_agent_stands_still", paths: &["agent/resources/src/fencing/watchdog"] },
     Suite { tests: "guests::an_export_of_nfs", paths: &["agent/resources/src/filesystem"] },
     Suite { tests: "guests::", paths: &["agent-ebpf", "agent/kernel", "tests/src/vm"] },
+    Suite { tests: "services::patroni::", paths: &["agent/resources/src/check", "agent/cluster/src/transition"] },
     Suite {
         tests: "services::",
         paths: &["agent/resources/src/process", "agent/resources/src/ocf", "agent/resources/src/filesystem", "config"],
@@ -80,12 +81,14 @@ const GENERAL: &[&str] = &[
     "cluster::roles::",
     "cluster::sandbox::",
     "cluster::standing_orders::",
+    "cluster::subnets::",
     "cluster::switches::",
     "cluster::unit::",
     "cluster::voters::",
     "cluster::watched::",
     "moves::haproxy::",
     "moves::keepalive::",
+    "moves::router::",
     "moves::stale::",
     "moves::transfers::",
 ];

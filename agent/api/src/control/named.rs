@@ -13,7 +13,7 @@ pub(super) fn standing<B: Backend>(backend: &B, request: Request) -> Result<Stan
     // To the next whole second: never shorter than asked for.
     let date = |for_ns: Nanos| clock::today().saturating_add(for_ns.div_ceil(1_000_000_000));
     match request {
-        Request::Ban { group, node, for_ns } => {
+        Request::Ban { group, node, for_ns, .. } => {
             let (group, node) = group_and_voter(backend, &group, &node)?;
             Ok(StandingOrder::Ban { group, node, until: for_ns.map(date) })
         }

@@ -91,7 +91,7 @@ fn pgsql_writes_scores_below_zero_and_names_in_lower_case() {
     fake.says("crm_attribute -l forever -N lb2 -n web@pg-data-status -G -q", "STREAMING|SYNC\n");
     assert!(fake.call("crm_attribute -l reboot -N lb2 -n web@pg-data-status -G -q").is_err(), "another lifetime");
     fake.says("crm_resource -B -r web@pg -N lb2 -Q", "");
-    let ban = Request::Ban { group: "web".into(), node: "lb2".into(), for_ns: None };
+    let ban = Request::Ban { group: "web".into(), node: "lb2".into(), for_ns: None, force: true };
     assert_eq!(fake.orders.last(), Some(&ban));
 }
 

@@ -7,6 +7,12 @@ use crate::ids::{MILLISECOND, Nanos};
 const LEAVING_PATIENCE: Nanos = 1_000 * MILLISECOND;
 
 impl Core {
+    /// The agent is about to stop. It keeps its groups for now, but is no candidate for any.
+    pub fn take_no_groups(&mut self, now: Nanos) {
+        self.wake = Some(now);
+        self.takes_no_groups = true;
+    }
+
     /// The agent is to stop in an orderly way: give up every group and the leadership. Cannot be taken back.
     pub fn begin_shutdown(&mut self, now: Nanos) {
         self.wake = Some(now);

@@ -54,7 +54,7 @@ pub(crate) fn check(situation: &Situation<'_>, order: &Order) -> Result<(), Orde
             }
             match state.owner {
                 None => return Err(OrderRefused::NoOwner(group.clone())),
-                Some(owner) if owner == *to => {
+                Some(owner) if owner == *to && state.movement.is_none() => {
                     return Err(OrderRefused::AlreadyThere(group.clone(), *to));
                 }
                 Some(_) => {}

@@ -162,7 +162,8 @@ impl Local {
         let want = owned.filter(|_| kept);
         let movement = group.and_then(|g| g.movement);
         let stops_first = situation.settings.stops_first(id).is_some();
-        self.divert(situation, want, movement, !stops_first);
+        let is_router = situation.view.routers.iter().any(|(group, _)| group == id);
+        self.divert(situation, want, movement, !stops_first && !is_router);
 
         if let Stage::Draining { over, .. } = &mut self.stage
             && (shutting_down || situation.state.ends(id))

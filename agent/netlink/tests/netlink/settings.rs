@@ -28,10 +28,16 @@ fn what_is_wrong_is_found_and_set() {
 #[test]
 fn a_larger_value_for_all_devices_is_told() {
     lab::run(|_| {
-        lab::write_sysctl("ipv4/conf/all/proxy_arp", "1");
-        let found = sysctl::check(&FRONT, "front").unwrap();
-        let proxy = found.iter().find(|f| f.path().ends_with("proxy_arp")).expect("found");
-        assert!(proxy.apply().unwrap_err().to_string().contains("conf.all outweighs"));
+        let arp_ignore = |all| {
+            lab::write_sysctl("ipv4/conf/all/arp_ignore", all);
+            lab::write_sysctl("ipv4/conf/front/arp_ignore", "0");
+            let found = sysctl::check(&FRONT, "front").unwrap();
+            found.iter().find(|f| f.path().ends_with("arp_ignore")).expect("found").apply()
+        };
+        assert!(arp_ignore("8").unwrap_err().to_string().contains("conf.all outweighs"));
+        // A hardened machine has 2, which the interface's 3 outweighs.
+        arp_ignore("2").unwrap();
+        assert_eq!(sysctl::read("ipv4/conf/front/arp_ignore").unwrap(), 3);
     });
 }
 

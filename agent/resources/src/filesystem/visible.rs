@@ -16,7 +16,7 @@ pub(super) fn to_all(folder: &Path) -> Result<(), Failure> {
         Failure::new(
             folder.display().to_string(),
             "nobody but the agent would see the filesystem, since it has a mount namespace of its own",
-            "under systemd install config/baton.service.d/resources.conf",
+            "remove PrivateTmp=, ProtectSystem= and similar settings from baton.service (see `systemctl cat baton`)",
         )
     })
 }

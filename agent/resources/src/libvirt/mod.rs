@@ -20,7 +20,7 @@ mod shutdown;
 mod standby;
 #[cfg(test)]
 mod tests;
-mod virsh;
+pub(crate) mod virsh;
 mod watch;
 
 use std::{io, sync::Arc, time::Duration};

@@ -7,7 +7,7 @@ use baton_config::kinds::{Guest, Libvirt};
 use baton_host::process::run;
 
 /// Where Debian, Fedora and others have it.
-const VIRSH: &str = "/usr/bin/virsh";
+pub(crate) const VIRSH: &str = "/usr/bin/virsh";
 /// Calls it with the words of its answers untranslated.
 const ENV: &str = "/usr/bin/env";
 /// Why a guest stands still for good, in the words of `virsh domstate --reason`.

@@ -6,7 +6,7 @@
 mod config;
 
 mod active;
-mod tools;
+pub(crate) mod tools;
 
 use std::{sync::Arc, time::Duration};
 

@@ -14,7 +14,7 @@ use baton_config::kinds::{Lvm, Mark};
 use baton_host::process::{Finished, run};
 
 /// One program does it all; `vgchange` and the like are links to it.
-const LVM: &str = "/sbin/lvm";
+pub(crate) const LVM: &str = "/sbin/lvm";
 /// Takes a device out of the kernel's mapper; LVM's package needs it.
 const DMSETUP: &str = "/sbin/dmsetup";
 /// What is asked of a volume group and each of its volumes (`lvs -o help`).

@@ -13,7 +13,7 @@ mod config;
 mod container;
 #[cfg(test)]
 mod tests;
-mod tools;
+pub(crate) mod tools;
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -7,7 +7,7 @@ use baton_config::kinds::{self, Place};
 use baton_host::process::run;
 
 /// Where Debian, Fedora and others have the programs.
-const FOLDER: &str = "/usr/bin";
+pub(crate) const FOLDER: &str = "/usr/bin";
 /// How long `lxc-info` may take: it asks the container's monitor.
 const INFO_LIMIT: Duration = Duration::from_secs(10);
 

@@ -11,6 +11,10 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
         for resource in &group.resources {
             let Kind::Ocf(spec) = &resource.kind else { continue };
             let name = format!("{}/{}", group.id, resource.name);
+            // `requirements` reports an agent that is not installed.
+            if !spec.path().exists() {
+                continue;
+            }
             match MetaData::ask(spec) {
                 Ok(meta) => mistakes.extend(parameters::mistakes(spec, &meta).iter().map(|m| format!("{name}: {m}"))),
                 Err(e) => doubts.push(format!("{name}: {} was not checked: {e}", spec.full_name())),

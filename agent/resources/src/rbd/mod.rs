@@ -11,7 +11,7 @@ mod explain;
 mod key;
 mod nbd;
 mod sysfs;
-mod tool;
+pub(crate) mod tool;
 
 use std::{
     fs::{self, File},

@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::{
     Tally, VipSpec,
+    subnets::Subnets,
     turns::{INLINE_IPV4_MAX, INLINE_IPV6_MAX, Progress, Rest},
 };
 use baton_cluster::ids::Nanos;
@@ -28,6 +29,7 @@ use baton_netlink::{
 pub(super) struct Front {
     pub(super) device: Arc<str>,
     pub(super) specs: Vec<VipSpec>,
+    pub(super) subnets: Subnets,
     /// None while the device does not exist.
     pub(super) ready: Option<Ready>,
     /// The numbers of the devices that may carry addresses, because the gate is on them; `None` for any.
@@ -78,9 +80,17 @@ pub(super) enum Repair {
 }
 
 impl Front {
-    pub(super) fn new(device: Arc<str>, mut specs: Vec<VipSpec>) -> Self {
+    pub(super) fn new(resource: &str, device: Arc<str>, mut specs: Vec<VipSpec>) -> Self {
         specs.sort_by_key(|spec| spec.ip.is_ipv6());
-        Self { device, specs, ready: None, gated: None, rest: None, inspected: false }
+        Self {
+            subnets: Subnets::new(resource, &specs),
+            device,
+            specs,
+            ready: None,
+            gated: None,
+            rest: None,
+            inspected: false,
+        }
     }
 
     /// From now on only devices of these numbers may carry addresses: a device that is made again has no gate.
@@ -118,6 +128,7 @@ impl Front {
         let announcer = Announcer::new(&link, &ips)?;
         let v6: Vec<_> = ips.iter().filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None }).collect();
         let membership = Membership::join(&self.device, link.index, &v6)?;
+        self.subnets.attach(link.index, requests)?;
         self.ready = Some(Ready { link, set, announcer, _membership: membership });
         Ok(())
     }
@@ -127,6 +138,7 @@ impl Front {
         self.ready = None;
         self.rest = None;
         self.inspected = false;
+        self.subnets.detach();
     }
 
     /// Whether turns are needed to finish ([`Self::turn`]).
@@ -267,7 +279,8 @@ impl Front {
         };
         self.inspected = true;
         let positions: BTreeMap<IpAddr, usize> = self.specs.iter().map(|spec| spec.ip).zip(0..).collect();
-        let misfits: Vec<_> = present.into_iter().filter(is_misfit).collect();
+        let misfits: Vec<_> =
+            present.into_iter().filter(|found| !self.subnets.is_twin(found) && is_misfit(found)).collect();
         let misfits: Vec<_> =
             misfits.into_iter().filter_map(|found| Some((*positions.get(&found.ip)?, found))).collect();
         let Some((_, first)) = misfits.first() else { return };
@@ -312,6 +325,11 @@ impl Front {
         if let Some(ready) = &self.ready {
             tally.announced(ready.announcer.send());
         }
+    }
+
+    /// Whether one of the VIPs is there otherwise than the agent has added it.
+    pub(super) fn is_misfit(&self, found: &Present) -> bool {
+        is_misfit(found) && !self.subnets.is_twin(found)
     }
 
     /// How many IPv4 addresses there are: they come first.
@@ -365,7 +383,8 @@ impl Front {
             return Ok(Repair::Nothing);
         };
         let present = address::list(requests, ready.link.index)?;
-        let (misfits, there): (Vec<_>, Vec<_>) = present.iter().partition(|found| is_misfit(found));
+        let (misfits, there): (Vec<_>, Vec<_>) =
+            present.iter().filter(|found| !self.subnets.is_twin(found)).partition(|found| is_misfit(found));
         let has = |found: &[&Present], ip: IpAddr| found.binary_search_by_key(&ip, |found| found.ip).is_ok();
         let complete = self.specs.iter().all(|spec| has(&there, spec.ip) && !has(&misfits, spec.ip));
         Ok(if complete { Repair::Nothing } else { Repair::All })
@@ -374,7 +393,7 @@ impl Front {
     /// An address was added to a device: is it one of ours, or the node's own?
     pub(super) fn address_added(&self, found: &Present, requests: &mut RequestSocket) -> Result<Repair, NetlinkError> {
         Ok(match self.position(found.index, found.ip) {
-            Some(position) if is_misfit(found) => Repair::Misfit(position),
+            Some(position) if self.is_misfit(found) => Repair::Misfit(position),
             Some(_) => Repair::Present,
             None if found.ip.is_ipv4() && self.is_before(found, requests)? => Repair::Behind,
             None => Repair::Nothing,
@@ -407,6 +426,6 @@ impl Front {
 }
 
 /// Whether an address is there otherwise than the agent adds it.
-pub(super) fn is_misfit(found: &Present) -> bool {
+fn is_misfit(found: &Present) -> bool {
     found.unusable || found.prefix != address::host_prefix(found.ip)
 }

@@ -7,13 +7,14 @@
 //!
 //! On the device each has the prefix length /32 or /128, whatever the configuration says of its network. With a shorter one the VIP could be
 //! the first address of its network there: the kernel would make the node's own address "secondary" to it, add no route to the network,
-//! and nobody could be answered.
+//! and nobody could be answered. [`subnets`] supplies what the prefix length would, where the node lacks it.
 
 mod check;
 mod front;
 mod loopback;
 mod network;
 mod routes;
+mod subnets;
 mod turns;
 
 use std::{
@@ -24,11 +25,12 @@ use std::{
 };
 
 pub use check::{check_here, taken};
-use front::{Front, Stamps, is_misfit};
+use front::{Front, Stamps};
 use loopback::Loopback;
 pub use routes::PathSpecs;
 use routes::Paths;
 use rustix::io::Errno;
+use subnets::Use;
 pub use turns::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
 
 use super::{Context, Health, Milestone, Operation, Resource, ResourceError, Timeouts, Work};
@@ -49,6 +51,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 pub struct VipSpec {
     /// The address.
     pub ip: IpAddr,
+    /// The prefix length of its network.
+    pub prefix: u8,
     /// The front device.
     pub device: Arc<str>,
     /// IPv4 label.
@@ -62,7 +66,14 @@ pub struct VipSpec {
 impl VipSpec {
     /// An address on a device, with the recommended settings.
     pub fn host(ip: IpAddr, device: &str) -> Self {
-        Self { ip, device: Arc::from(device), label: None, scope: Scope::Universe, preferred: false }
+        Self {
+            ip,
+            prefix: address::host_prefix(ip),
+            device: Arc::from(device),
+            label: None,
+            scope: Scope::Universe,
+            preferred: false,
+        }
     }
 }
 
@@ -97,7 +108,7 @@ impl Vip {
                 None => by_device.push((Arc::clone(&spec.device), vec![spec])),
             }
         }
-        let mut fronts: Vec<_> = by_device.into_iter().map(|(device, specs)| Front::new(device, specs)).collect();
+        let mut fronts: Vec<_> = by_device.into_iter().map(|(device, specs)| Front::new(name, device, specs)).collect();
         for front in &mut fronts {
             match front.prepare(&mut requests) {
                 Ok(()) => {}
@@ -166,6 +177,7 @@ impl Vip {
     /// Routes and rules before anybody is told of the addresses: the first answer needs them. A route whose source is an address of
     /// the group needs that first.
     fn place_paths(&mut self, tally: &mut Tally) {
+        self.connect(Use::Owner, tally);
         let sources = self.paths.sources();
         for front in self.fronts.iter_mut().filter(|_| !sources.is_empty()) {
             front.place(&sources, &mut self.requests);
@@ -173,10 +185,18 @@ impl Vip {
         self.paths.own(&mut self.requests, tally);
     }
 
+    /// Puts in place what the VIPs' networks need on this node. A gateway of the group's routes may be in one of them.
+    fn connect(&mut self, usage: Use, tally: &mut Tally) {
+        for front in &mut self.fronts {
+            front.subnets.apply(usage, &mut self.requests, tally);
+        }
+    }
+
     fn stop_now(&mut self) -> Result<(), ResourceError> {
         self.started = false;
         let mut tally = Tally::default();
         self.paths.remove(&mut self.requests, &mut tally);
+        self.connect(Use::Stopped, &mut tally);
         for front in &mut self.fronts {
             front.take_down(false, &mut self.requests, &mut tally);
         }
@@ -189,6 +209,7 @@ impl Vip {
     fn receive_now(&mut self) -> Result<(), ResourceError> {
         let mut tally = Tally::default();
         self.loopback.add(&mut self.requests, &mut tally);
+        self.connect(Use::Moving, &mut tally);
         self.paths.beside(&mut self.requests, &mut tally);
         tally.into_result(&self.name, Operation::Receive)
     }
@@ -202,6 +223,9 @@ impl Vip {
         for front in &mut self.fronts {
             front.take_down(self.loopback.unfinished(), &mut self.requests, &mut tally);
         }
+        self.connect(Use::Moving, &mut tally);
+        // The kernel removes all routes of an interface with its last address.
+        self.paths.restore_beside(&mut self.requests, &mut tally);
         self.at_rest = true;
         tally.into_result(&self.name, Operation::Drain)
     }
@@ -252,10 +276,11 @@ impl Vip {
             let present = address::list(&mut self.requests, ready.link.index)
                 .map_err(|error| network(&self.name, operation, vec![error]))?;
             // Of several with one address the one that fits comes last, and counts.
-            let found: BTreeMap<IpAddr, &Present> = present.iter().map(|found| (found.ip, found)).collect();
+            let present = present.iter().filter(|found| !front.subnets.is_twin(found));
+            let found: BTreeMap<IpAddr, &Present> = present.map(|found| (found.ip, found)).collect();
             for spec in &front.specs {
                 match found.get(&spec.ip) {
-                    Some(found) if !is_misfit(found) => there += 1,
+                    Some(found) if !front.is_misfit(found) => there += 1,
                     Some(found) => {
                         misfits += 1;
                         let how = if found.unusable { "is tentative or a duplicate" } else { "stands for its network" };

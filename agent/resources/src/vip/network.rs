@@ -6,6 +6,7 @@ use tracing::warn;
 use super::{
     Operation, ResourceError, Tally, Vip,
     front::{Repair, Stamps},
+    subnets::Use,
 };
 use baton_netlink::{NetlinkError, watch::Event};
 
@@ -18,6 +19,9 @@ impl Vip {
     }
 
     fn restore_missing(&mut self, tally: &mut Tally) {
+        for front in &mut self.fronts {
+            front.subnets.check_routes(&mut self.requests, tally);
+        }
         if !self.started {
             return;
         }
@@ -42,14 +46,17 @@ impl Vip {
             Event::LinkGone(_) | Event::Address(_) | Event::AddressGone(_) | Event::PathGone => false,
         };
         for at in 0..self.fronts.len() {
+            // First, so that the node's own address is no longer secondary to a VIP.
+            self.fronts[at].subnets.network_changed(event, &mut self.requests, &mut tally);
             match self.repair_for(at, event) {
                 Ok(repair) => paths |= self.mend(at, repair, &mut tally),
                 Err(error) => tally.fail(error),
             }
         }
         if paths && self.started {
+            self.connect(Use::Owner, &mut tally);
             self.paths.own(&mut self.requests, &mut tally);
-        } else if matches!(event, Event::PathGone | Event::Address(_)) {
+        } else if matches!(event, Event::PathGone | Event::Address(_) | Event::AddressGone(_)) {
             // A gateway can be reached again once the node has its own address back.
             self.restore_missing(&mut tally);
         }

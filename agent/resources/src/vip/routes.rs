@@ -45,6 +45,8 @@ pub(super) struct Paths {
     beside: Batch,
     /// What is missing for the owner.
     restore: Batch,
+    /// What is missing for the other side of a planned move.
+    restore_beside: Batch,
     remove: Batch,
     /// Whether some may be there: not known at first.
     perhaps: bool,
@@ -55,7 +57,8 @@ impl Paths {
         let batch = Batch::new;
         let (own, beside, restore, remove) = (batch(), batch(), batch(), batch());
         let devices = BTreeMap::new();
-        let mut paths = Self { specs, devices, gated: None, own, beside, restore, remove, perhaps: true };
+        let mut paths =
+            Self { specs, devices, gated: None, own, beside, restore, restore_beside: batch(), remove, perhaps: true };
         paths.prepare(requests)?;
         Ok(paths)
     }
@@ -86,6 +89,7 @@ impl Paths {
         }
         let batch = Batch::new;
         (self.own, self.beside, self.restore, self.remove) = (batch(), batch(), batch(), batch());
+        self.restore_beside = batch();
         // What stands on another is added after it and removed before it.
         let routes = self.specs.routes.len();
         for (at, rule) in self.specs.rules.iter().enumerate() {
@@ -99,7 +103,9 @@ impl Paths {
         for (at, route) in ready {
             route.push_place(&mut self.own, at);
             route.push_restore(&mut self.restore, at);
-            Route { source: None, ..route }.push_place(&mut self.beside, at);
+            let route = Route { source: None, ..route };
+            route.push_place(&mut self.beside, at);
+            route.push_restore(&mut self.restore_beside, at);
         }
         for (at, rule) in self.specs.rules.iter().enumerate() {
             for batch in [&mut self.own, &mut self.beside, &mut self.restore] {
@@ -129,6 +135,11 @@ impl Paths {
     pub(super) fn beside(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
         self.perhaps |= !self.beside.is_empty();
         tally.take(run(requests, &mut self.beside, &self.specs, "add", refused));
+    }
+
+    /// Adds the routes of [`Self::beside`] that have gone missing.
+    pub(super) fn restore_beside(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
+        tally.take(run(requests, &mut self.restore_beside, &self.specs, "add", |_, errno| errno == Errno::EXIST));
     }
 
     /// Adds what has gone missing on the owner. Returns how many that were.
@@ -186,7 +197,7 @@ fn is_gone(errno: Errno) -> bool {
     matches!(errno, Errno::SRCH | Errno::NOENT | Errno::NODEV | Errno::NETUNREACH | Errno::ADDRNOTAVAIL)
 }
 
-/// When all is put in place: the old form may not be there, and a rule may be there already. A route that is there is another's.
+/// When all is put in place: the old form may not be there, and a rule may be there already. An IPv6 route that is there is another's.
 fn refused(is_rule: bool, errno: Errno) -> bool {
     errno == Errno::SRCH || is_rule && errno == Errno::EXIST
 }

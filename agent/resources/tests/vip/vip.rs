@@ -379,10 +379,12 @@ fn routes_and_rules_go_with_the_addresses() {
         assert_eq!(tables_of(&tables()), before);
         // One that somebody else has set up is neither taken over nor removed.
         lab::ip("route add default via 192.0.2.2 table 100");
-        let refused = done(vip.start(&context())).unwrap_err().to_string();
-        assert!(refused.contains("route to 0.0.0.0/0 via 192.0.2.2") && refused.contains("there already"), "{refused}");
+        let own = lab::ip("route show table 100");
+        done(vip.start(&context())).unwrap();
+        let both = lab::ip("route show table 100");
+        assert!(is_whole() && both.contains(&own) && !both.starts_with(&own), "{both}");
         done(vip.stop(&context())).unwrap();
-        assert!(lab::ip("route show table 100").contains("default via 192.0.2.2"));
+        assert_eq!(lab::ip("route show table 100"), own);
     });
 }
 

@@ -102,6 +102,10 @@ impl Backend for Fake {
         }
     }
 
+    async fn check_leaving(&self, _node: VoterId, _group: Option<GroupId>) -> Result<(), OrderError> {
+        Ok(())
+    }
+
     async fn keep_off(&self, node: VoterId) -> Result<String, OrderError> {
         Ok(format!("{node} stays off"))
     }
@@ -303,6 +307,7 @@ fn shared() -> Shared {
         virtual_mac: None,
         fronts: baton_config::Fronts::All,
         drain_timeout_ns: 300_000_000_000,
+        announce_interval_ns: 0,
         haproxies: Vec::new(),
         fence: Vec::new(),
         resources: vec![

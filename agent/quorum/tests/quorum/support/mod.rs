@@ -214,6 +214,12 @@ impl Cluster {
     }
 
     pub fn wipe(&self, id: u8) {
+        // The stopped voter's writer may still be preparing its next segment.
+        let lock = std::fs::File::open(self.data_dir(id).join("quorum/lock")).expect("opened");
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(2);
+        while lock.try_lock().is_err() && std::time::Instant::now() < deadline {
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
         std::fs::remove_dir_all(self.data_dir(id)).expect("wiped");
     }
 

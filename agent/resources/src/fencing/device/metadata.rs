@@ -122,6 +122,19 @@ impl Agent {
     }
 }
 
+/// The fence agents and secret files that this node lacks.
+pub fn missing(config: &Config) -> Vec<String> {
+    let is_node = config.me().is_some_and(|me| !me.front.is_empty());
+    let mut found = Vec::new();
+    for device in config.shared.fence_devices.iter().filter(|_| is_node) {
+        let causes = [find(&device.agent).err(), read_secrets(device).err()].into_iter().flatten();
+        found.extend(causes.map(|cause| {
+            format!("the fence device {}: {}: it will fail on this machine; {}", device.name, cause.what, cause.remedy)
+        }));
+    }
+    found
+}
+
 /// Holds the fence devices that this machine may use against their agents' metadata: what is wrong, and what is in doubt.
 pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
     let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
@@ -133,16 +146,7 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
             let meta = asked.as_ref().ok().and_then(|(agent, _)| agent.as_ref().ok()).map(|agent| &agent.meta);
             mistakes.extend(refuse_fabric(device, meta));
         }
-        let (agent, program) = match asked {
-            Ok(asked) => asked,
-            Err(cause) => {
-                doubt(format!("{}: it will fail on this machine; {}", cause.what, cause.remedy));
-                continue;
-            }
-        };
-        if let Err(cause) = read_secrets(device) {
-            doubt(format!("{}: it will fail on this machine; {}", cause.what, cause.remedy));
-        }
+        let Ok((agent, program)) = asked else { continue };
         match agent {
             Ok(agent) => {
                 let (wrong, told) = agent.judge(device);

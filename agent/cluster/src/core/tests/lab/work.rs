@@ -61,6 +61,7 @@ impl Lab {
     fn view(&self, id: VoterId) -> View {
         let host = &self.hosts[&id];
         View {
+            routers: Vec::new(),
             now: self.now,
             gained: 0,
             disk_hangs: false,

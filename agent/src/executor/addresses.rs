@@ -1,0 +1,94 @@
+//! What the executor does with a group's addresses besides starting and stopping them.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use tracing::{error, info, warn};
+
+use super::{
+    AddressSource,
+    group::Group,
+    stack::{Slot, Stack},
+    time_limits::{each, settle},
+};
+use baton_cluster::ids::GroupId;
+use baton_config::ADDRESSES;
+use baton_host::clock;
+use baton_netlink::{announce::Schedule, sockets::Sockets};
+use baton_resources::{Context, Operation, ResourceError, Work};
+
+impl Group {
+    /// Has the group serve all its VIPs but these.
+    pub(super) async fn withhold(&mut self, vips: &BTreeSet<IpAddr>) {
+        // Also while what runs of it is with the target of a planned move: they are served here still.
+        let epoch = self.running.or(self.migration.sent.map(|(_, epoch)| epoch));
+        let context = epoch.map(|epoch| self.context(epoch));
+        let Self { id, stack: Stack { slots, addresses, .. }, shared, reported, .. } = self;
+        let renewed = renew(id, slots.iter_mut().enumerate(), addresses, &shared.addresses, vips, context.as_ref());
+        match renewed.await {
+            // This is tried again.
+            None => return,
+            Some(Ok(())) => reported.withheld = Some(vips.clone()),
+            Some(Err((at, error))) => {
+                reported.withheld = Some(vips.clone());
+                self.record_failure(at, &error);
+            }
+        }
+        self.schedule = epoch.map(|_| Schedule::from(clock::now()));
+    }
+
+    /// Announces the addresses on the schedule of a takeover, and then periodically for neighbors that missed it.
+    pub(super) async fn repeat_announcement(&mut self) {
+        let (now, interval) = (clock::now(), self.stack.announce_interval);
+        let due = match &mut self.schedule {
+            Some(schedule) => schedule.claim(now),
+            None => self.running.is_some() && interval > 0 && now >= self.announced_at + interval,
+        };
+        if !due {
+            return;
+        }
+        self.announced_at = now;
+        self.schedule.take_if(|schedule| schedule.due().is_none());
+        // The gate would drop the frames, which the kernel reports as a full queue. All is announced again when the lease is back.
+        if !(self.shared.leased)() {
+            return;
+        }
+        for error in each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await {
+            warn!(group = %self.id, %error, "the group could not be announced");
+        }
+    }
+
+    /// Resets the TCP connections of the VIPs. Once the addresses are removed, the kernel can no longer tell the clients.
+    pub(super) async fn reset_connections(&self) {
+        if self.stack.vips.is_empty() {
+            return;
+        }
+        let (_turn, vips) = (self.shared.resets.acquire().await, self.stack.vips.clone());
+        match tokio::task::spawn_blocking(move || Sockets::open()?.reset(&vips)).await {
+            Ok(Ok(0)) | Err(_) => {}
+            Ok(Ok(connections)) => info!(group = %self.id, connections, "reset the open connections"),
+            Ok(Err(error)) => warn!(group = %self.id, %error, "cannot reset the open connections"),
+        }
+    }
+}
+
+/// Makes the addresses of a group anew, without some VIPs, and puts them into the slot that has them; with a context they stand at once.
+/// `None`: they could not be made.
+pub(super) async fn renew<'s>(
+    id: &GroupId,
+    mut slots: impl Iterator<Item = (usize, &'s mut Slot)>,
+    addresses: &mut usize,
+    source: &AddressSource,
+    withheld: &BTreeSet<IpAddr>,
+    context: Option<&Context>,
+) -> Option<Result<(), (usize, ResourceError)>> {
+    let Some((at, slot)) = slots.find(|(_, slot)| slot.kind == ADDRESSES) else { return Some(Ok(())) };
+    let (vip, count) = source(id, withheld)
+        .inspect_err(
+            |error| error!(group = %id, error, "VIPs that are new to the group stay held; this is tried again"),
+        )
+        .ok()?;
+    (slot.resource, *addresses) = (Box::new(vip), count);
+    let started =
+        settle(slot.resource.as_mut(), Operation::Start, |r| context.map_or_else(|| Work::ok(()), |c| r.start(c)));
+    Some(started.await.map_err(|error| (at, error)))
+}

@@ -1,0 +1,179 @@
+//! Finds the groups whose owner is a router with connection state: address translation, or a stateful firewall.
+//!
+//! Only packets to a VIP can be steered, so during a drain each node would see one direction of such a flow, and
+//! neither could forward it. These groups move in one step, as at a failover, which conntrackd can carry flows through.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::{Mutex, mpsc::UnboundedSender};
+
+use crate::inputs::Input;
+use baton_cluster::{ids::GroupId, message::Routing};
+use baton_config::{Config, Group};
+use baton_host::process::Process;
+use baton_kernel::interfaces::LOOPBACK;
+use baton_netlink::{
+    NetlinkError, RequestSocket,
+    conntrack::{self, Connection},
+    link,
+    route::next_hop,
+    sockets::Sockets,
+    sysctl,
+};
+
+/// The shortest interval between samples of the connection tracking table.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// What each entry of the table adds to the interval, so that sampling takes a small share of the time.
+const INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
+/// How long a group still counts as a router after its last forwarded flow was seen.
+const REMEMBERED: Duration = Duration::from_secs(60);
+/// The number of addresses whose route is looked up for one sample.
+const LOOKUPS_MAX: usize = 4096;
+
+/// Samples the table, and reports each change to the driver.
+pub struct Sampler {
+    config: Arc<Config>,
+    driver: UnboundedSender<Input>,
+    state: Mutex<Sampled>,
+}
+
+#[derive(Default)]
+struct Sampled {
+    /// When a forwarded flow of each group was last seen.
+    seen: BTreeMap<GroupId, Instant>,
+    reported: Vec<(GroupId, Routing)>,
+}
+
+impl Sampler {
+    pub fn new(config: Arc<Config>, driver: UnboundedSender<Input>) -> Arc<Self> {
+        Arc::new(Self { config, driver, state: Mutex::default() })
+    }
+
+    /// Samples periodically until the agent exits.
+    pub async fn follow(self: Arc<Self>) {
+        while self.config.me().is_some_and(|me| !me.front.is_empty()) {
+            self.refresh().await;
+            let entries = sysctl::read("netfilter/nf_conntrack_count").ok().and_then(|count| u32::try_from(count).ok());
+            tokio::time::sleep(INTERVAL + INTERVAL_PER_ENTRY * entries.unwrap_or(0)).await;
+        }
+    }
+
+    /// Takes a sample now.
+    pub async fn refresh(&self) {
+        let mut state = self.state.lock().await;
+        if !forwards() && state.seen.is_empty() {
+            return;
+        }
+        let (config, mut seen) = (Arc::clone(&self.config), state.seen.clone());
+        let Ok((routers, seen)) = tokio::task::spawn_blocking(move || (sample(&config, &mut seen), seen)).await else {
+            return;
+        };
+        if routers != state.reported {
+            drop(self.driver.send(Input::Routers(routers.clone())));
+        }
+        *state = Sampled { seen, reported: routers };
+    }
+}
+
+fn forwards() -> bool {
+    ["ipv4/ip_forward", "ipv6/conf/all/forwarding"].iter().any(|path| sysctl::read(path).is_ok_and(|value| value != 0))
+}
+
+fn sample(config: &Config, seen: &mut BTreeMap<GroupId, Instant>) -> Vec<(GroupId, Routing)> {
+    seen.retain(|_, at| at.elapsed() < REMEMBERED);
+    let is_due = |group: &&Group| seen.get(&group.id).is_none_or(|at| at.elapsed() > REMEMBERED / 2);
+    let groups = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
+    let due: Vec<&Group> = groups.filter(|group| !group.vips.is_empty()).filter(is_due).collect();
+    let found = routers(config, &due).unwrap_or_default();
+    seen.extend(found.into_iter().map(|group| (group, Instant::now())));
+    if seen.is_empty() {
+        return Vec::new();
+    }
+    let replicated = Process::in_own_network().any(|process| process.name().is_ok_and(|name| name == "conntrackd"));
+    let vips = |id: &GroupId| config.shared.groups.get(id).into_iter().flat_map(|g| &g.vips).map(|vip| vip.address);
+    let all = seen.keys().flat_map(vips).collect();
+    let serving = Sockets::open().and_then(|mut sockets| sockets.in_use(&all)).unwrap_or_default();
+    let routing = |id: &GroupId| match (replicated, vips(id).any(|vip| serving.contains(&vip))) {
+        (false, _) => Routing::NotReplicated,
+        (true, true) => Routing::AlsoServes,
+        (true, false) => Routing::Replicated,
+    };
+    seen.keys().map(|id| (id.clone(), routing(id))).collect()
+}
+
+/// Those of the groups that a tracked flow depends on.
+fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkError> {
+    if groups.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut socket = RequestSocket::open()?;
+    let fronts = config.me().into_iter().flat_map(|me| &me.front);
+    let names: HashMap<u32, &String> =
+        fronts.filter_map(|name| Some((link::by_name(&mut socket, name).ok()?.index, name))).collect();
+    let vips: BTreeSet<IpAddr> = config.shared.groups.values().flat_map(|g| &g.vips).map(|vip| vip.address).collect();
+    let mut known = HashMap::new();
+    let mut interface = |address: IpAddr| {
+        if vips.contains(&address) {
+            return Some(LOOPBACK);
+        }
+        if known.len() >= LOOKUPS_MAX {
+            return known.get(&address).copied().flatten();
+        }
+        *known.entry(address).or_insert_with(|| next_hop(&mut socket, address, None).map(|hop| hop.index))
+    };
+    let mut entrances = BTreeSet::new();
+    conntrack::each(|flow| entrances.extend(unsteered(flow, &mut interface, |index| names.contains_key(&index))))?;
+    let entrances: Vec<&String> = entrances.iter().filter_map(|index| names.get(index).copied()).collect();
+    let enters = |group: &&&Group| {
+        group.vips.iter().filter_map(|vip| vip.device.get(&config.this.id)).any(|front| entrances.contains(&front))
+    };
+    Ok(groups.iter().filter(enters).map(|group| group.id.clone()).collect())
+}
+
+/// The interfaces on which packets of a stateful flow arrive that are not addressed to this node.
+fn unsteered(
+    flow: &Connection,
+    interface: &mut impl FnMut(IpAddr) -> Option<u32>,
+    is_front: impl Fn(u32) -> bool,
+) -> Vec<u32> {
+    let (Some(client), Some(server)) = (interface(flow.original.0), interface(flow.reply.0)) else { return Vec::new() };
+    let is_translated = flow.original != (flow.reply.1, flow.reply.0);
+    let crosses = client != server && is_front(client) && is_front(server);
+    if client == LOOPBACK || server == LOOPBACK || !(is_translated || crosses) {
+        return Vec::new();
+    }
+    let directions = [(client, flow.original.1), (server, flow.reply.1)].into_iter();
+    directions.filter(|(_, to)| interface(*to) != Some(LOOPBACK)).map(|(arrives_on, _)| arrives_on).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The host of 10.0.0.N is behind interface N. Interfaces 2 and 3 are fronts.
+    fn entrances(original: [u8; 2], reply: [u8; 2]) -> Vec<u32> {
+        let ends = |[from, to]: [u8; 2]| (IpAddr::from([10, 0, 0, from]), IpAddr::from([10, 0, 0, to]));
+        let flow = Connection { original: ends(original), reply: ends(reply), is_tcp: true };
+        let mut interface = |ip: IpAddr| ip.to_string().rsplit('.').next()?.parse().ok();
+        unsteered(&flow, &mut interface, |index| index == 2 || index == 3)
+    }
+
+    #[test]
+    fn flows_through_a_router_arrive_without_a_vip() {
+        assert_eq!(entrances([3, 2], [2, 1]), [3], "source NAT");
+        assert_eq!(entrances([2, 1], [3, 2]), [3], "the replies of a port forwarding");
+        assert_eq!(entrances([3, 2], [2, 3]), [3, 2], "a stateful firewall");
+    }
+
+    #[test]
+    fn flows_of_local_services_and_containers_need_no_front() {
+        assert_eq!(entrances([2, 1], [1, 2]), [0; 0], "a local socket");
+        assert_eq!(entrances([2, 1], [9, 2]), [9], "a published port");
+        assert_eq!(entrances([9, 2], [2, 1]), [9], "a container's outgoing connection");
+    }
+}

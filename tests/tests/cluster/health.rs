@@ -1,0 +1,51 @@
+//! Health checks fail over at once, and the node recovers by itself.
+
+use anyhow::{Result, ensure};
+use baton_lab::{
+    baton::{Baton, GROUP},
+    lock::Exclusive,
+    wait,
+};
+
+use super::{LIMIT, scene, serves, usual};
+
+/// The lab has one file system, so the interface `sick` stands for a node's own condition.
+const CHECK: &str = r#"
+[[group.resource]]
+name = "alive"
+kind = "check"
+command = ["/bin/sh", "-c", "! grep -q sick /proc/net/dev"]
+interval = "100ms"
+fall = 2
+rise = 2
+"#;
+
+fn fails_over_and_recovers(scope: &str) -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene =
+        scene(&format!("health-{scope}"), usual().with_resources(&format!("{CHECK}scope = \"{scope}\"\n")))?;
+    let owner = scene.steady(LIMIT)?;
+    let node = scene.lab.nodes[owner].clone();
+    node.ns.ip("link add name sick type bridge\n")?;
+    serves(&scene, 1 - owner)?;
+    let events = Baton::command(&scene.lab, &node, &["events"])?;
+    ensure!(!events.contains("runs again"), "the check was restarted in place:\n{events}");
+    ensure!(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_err());
+
+    // No `group cleanup` is needed.
+    node.ns.ip("link delete sick\n")?;
+    wait::until(LIMIT, "the node to be eligible", || {
+        Ok(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_ok())
+    })?;
+    serves(&scene, owner)
+}
+
+#[test]
+fn a_failed_check_of_the_group_fails_over_and_recovers() -> Result<()> {
+    fails_over_and_recovers("group")
+}
+
+#[test]
+fn a_failed_check_of_the_node_fails_over_and_recovers() -> Result<()> {
+    fails_over_and_recovers("node")
+}

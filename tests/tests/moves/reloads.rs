@@ -1,0 +1,78 @@
+//! Daily work with HAProxy: adopting one that runs, applying a new file, and restarting it.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use baton_lab::{
+    baton::{Baton, GROUP},
+    load::{
+        line::Line,
+        proxy,
+        stage::{Proxied, Stage, at_vips},
+    },
+    lock::Exclusive,
+    topology::Spec,
+    wait,
+};
+
+use super::{LIMIT, agents, desk, with_haproxy};
+
+fn warnings(stage: &Stage) -> Result<String> {
+    Ok(Baton::status(&stage.lab, desk(stage)?)?.context("the agent does not answer")?["warnings"].to_string())
+}
+
+#[test]
+fn a_running_haproxy_is_adopted_without_an_interruption() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut stage = Stage::new(Spec::usual("haproxy-adopted"), Box::new(agents()), Proxied::ByStage)?;
+    let owner = stage.steady(LIMIT)?;
+    let workers = |stage: &Stage| stage.lab.nodes.iter().map(|node| proxy::worker(&stage.lab, node)).collect();
+    let before: Result<Vec<_>> = workers(&stage);
+    let takeovers = stage.system.takeovers(&stage.lab)?;
+
+    let files = stage.lab.nodes.iter().map(|node| format!("{} = {:?}", node.name, proxy::file(&stage.lab, node)));
+    let section = format!("[[group.haproxy]]\nconfig = {{ {} }}\n", files.collect::<Vec<_>>().join(", "));
+    Baton::edit(&stage.lab, |_, text| format!("{text}{section}"))?;
+    for member in stage.lab.voters() {
+        wait::until(LIMIT, "the reload", || Ok(Baton::command(&stage.lab, member, &["restart"]).is_ok()))?;
+    }
+    ensure!(stage.steady(LIMIT)? == owner && stage.system.takeovers(&stage.lab)? == takeovers);
+    ensure!(workers(&stage)? == before?, "HAProxy was replaced");
+    ensure!(Line::open(&stage.client()?, at_vips(proxy::PORT)[0])?.ask()?.by == owner);
+    Ok(())
+}
+
+#[test]
+fn a_reload_applies_a_valid_file_and_a_restart_restarts() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut stage = with_haproxy("haproxy-reload")?;
+    let owner = stage.steady(LIMIT)?;
+    let (lab, client) = (&stage.lab, stage.client()?);
+    let order = |verb| Baton::command(lab, desk(&stage)?, &["resource", verb, GROUP, "haproxy"]);
+    let workers = || lab.nodes.iter().map(|node| proxy::worker(lab, node)).collect::<Result<Vec<_>>>();
+    let edit = |node: usize, from: &str, to: &str| -> Result<()> {
+        let file = proxy::file(lab, &lab.nodes[node]);
+        Ok(fs::write(&file, fs::read_to_string(&file)?.replace(from, to))?)
+    };
+    let (first, new_port) = (workers()?, at_vips(81)[0]);
+
+    for node in 0..2 {
+        edit(node, "  default_backend", &format!("  bind {new_port}\n  default_backend"))?;
+    }
+    edit(owner, "mode http", "mode htttp")?;
+    let refusal = order("reload").err().context("an invalid file was reloaded")?;
+    ensure!(format!("{refusal:#}").contains("htttp") && workers()? == first, "{refusal:#}");
+    wait::until(LIMIT, "the warning about the changed file", || Ok(warnings(&stage)?.contains("resource reload")))?;
+
+    edit(owner, "mode htttp", "mode http")?;
+    order("reload")?;
+    let second = workers()?;
+    ensure!(second.iter().all(|worker| !first.contains(worker)));
+    ensure!(Line::open(&client, new_port)?.ask()?.by == owner);
+    wait::until(LIMIT, "the warning to end", || Ok(!warnings(&stage)?.contains("resource reload")))?;
+
+    order("restart")?;
+    ensure!(workers()?[owner] != second[owner]);
+    ensure!(Line::open(&client, new_port)?.ask()?.by == owner);
+    Ok(())
+}
