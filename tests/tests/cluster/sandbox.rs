@@ -1,13 +1,13 @@
-//! Resources under the shipped unit: the drop-in for them is asked for where it is missing, and is enough where it is there.
+//! Resources under the shipped unit: they see the whole machine, and at shutdown they stop before what they need.
 
-use std::{fs::File, process::Command, thread, time::Duration};
+use std::{fs::File, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     booted::Booted,
     lock::Exclusive,
-    managed::{Managed, RESOURCES, RESOURCES_FILE},
+    managed::Managed,
     scene::Scene,
     topology::{Machine, Spec},
     wait,
@@ -79,7 +79,7 @@ fn runs(booted: &Booted) -> Result<(String, String)> {
 }
 
 #[test]
-fn a_stack_runs_under_the_unit_with_its_drop_in() -> Result<()> {
+fn a_stack_runs_under_the_shipped_unit() -> Result<()> {
     let _one = Exclusive::take()?;
     let disks = Disks::new(&["lb1", "lb2"])?;
     let agents = usual().placed_by("fence = [\"local\"]\n").with_resources(STACK);
@@ -91,21 +91,6 @@ fn a_stack_runs_under_the_unit_with_its_drop_in() -> Result<()> {
     let nodes: Vec<(Machine, Booted)> =
         scene.lab.nodes.iter().map(|m| Ok((m.clone(), Booted::of(&scene.lab, m)?))).collect::<Result<_>>()?;
 
-    // In the unit's sandbox nobody would see the mount: no node is ready, and says what is missing.
-    wait::until(LIMIT, "the nodes to ask for the drop-in", || {
-        thread::sleep(Duration::from_millis(100));
-        Ok(nodes.iter().all(|(_, booted)| booted.journal("baton").contains("baton.service.d/resources.conf")))
-    })
-    .with_context(|| scene.system.logs())?;
-    for (_, booted) in &nodes {
-        booted.write(RESOURCES_FILE, 0o644, RESOURCES)?;
-        booted.run(&["systemctl", "daemon-reload"])?;
-        booted.run(&["systemctl", "restart", "baton"])?;
-    }
-    // One of them has tried.
-    wait::until(LIMIT, "the failures to be forgotten", || {
-        Ok(Baton::command(&scene.lab, &nodes[0].0, &["group", "cleanup", GROUP]).is_ok())
-    })?;
     let owner = scene.steady(LIMIT)?;
     let (machine, booted) = &nodes[owner];
     ensure!(booted.run(&["findmnt", "--noheadings", "--output=FSTYPE", "/srv/data"])?.trim() == "ext4");
@@ -134,4 +119,43 @@ fn a_stack_runs_under_the_unit_with_its_drop_in() -> Result<()> {
         || Ok(scene.probe.steady_owner(SERVED).map(usize::from) == Some(owner)),
     )?;
     Ok(())
+}
+
+/// A script that needs a daemon outside of the group and stops a unit by itself, below two units of the group.
+const LAYERS: &str = r#"
+[[group.resource]]
+name = "export"
+kind = "script"
+command = ["/bin/sh", "/etc/export.sh"]
+[[group.resource]]
+name = "db"
+kind = "systemd"
+unit = "layer@db.service"
+[[group.resource]]
+name = "app"
+kind = "systemd"
+unit = "layer@app.service"
+"#;
+const EXPORT: &str = "case $1 in\nstart) systemctl start layer@helper; touch /tmp/exported;;\nmonitor) [ -e /tmp/exported ] || exit 7;;\n\
+    stop) systemctl stop layer@helper; [ ! -e /tmp/exported ] || echo export >>/var/log/order; rm -f /tmp/exported;;\nesac\n";
+const LAYER: &str = "[Service]\nExecStart=/bin/sleep infinity\nExecStop=/bin/sh -c '[ %i != app ] || sleep 1; echo %i >>/var/log/order'\n";
+/// The first half of a reboot, after which the machine can still be inspected.
+const DOWN: &str = "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n";
+
+#[test]
+fn at_shutdown_the_groups_stop_first_and_in_order() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let agents = Managed::new(usual().with_resources(LAYERS))
+        .with_file("/etc/export.sh", EXPORT)
+        .with_file("/etc/systemd/system/layer@.service", LAYER)
+        .with_file("/etc/systemd/system/down.target", DOWN)
+        .with_enabled("layer@daemon");
+    let mut scene = Scene::new(Spec::usual("unit-shutdown"), Box::new(agents), MILLISECOND)?;
+    let owner = scene.steady(LIMIT)?;
+    let booted = Booted::of(&scene.lab, &scene.lab.nodes[owner])?;
+    booted.run(&["test", "-e", "/tmp/exported"]).context("the script has a /tmp of its own")?;
+    booted.run(&["systemctl", "start", "--job-mode=replace-irreversibly", "down.target"])?;
+    let order = booted.run(&["cat", "/var/log/order"])?;
+    ensure!(order == "app\ndb\nhelper\nexport\ndaemon\n", "{order}\n{}", booted.journal("baton"));
+    scene.served_by_another(owner, SERVED, LIMIT).map(drop)
 }

@@ -70,6 +70,13 @@ fn a_stop_gives_the_groups_away_and_a_start_takes_none() -> Result<()> {
 
     thread::sleep(Duration::from_millis(100));
     let (from, epoch) = (clock::now(), scene.system.takeovers(&scene.lab)?);
+    let file = "/etc/baton/baton.toml";
+    let valid = booted.run(&["cat", file])?;
+    booted.write(file, 0o644, valid.replace("front0", "front9"))?;
+    ensure!(booted.run(&["baton", "check", file]).is_err(), "`check` accepts an interface that does not exist");
+    ensure!(booted.run(&["systemctl", "start", "baton"]).is_err(), "the start of an agent that cannot run succeeds");
+    booted.run(&["systemctl", "stop", "baton"])?;
+    booted.write(file, 0o644, valid)?;
     booted.run(&["systemctl", "start", "baton"])?;
     let now = scene.steady(LIMIT)?;
     ensure!(scene.lab.nodes[now].name != machine.name && scene.system.takeovers(&scene.lab)? == epoch);
