@@ -63,7 +63,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The group {{ $labels.group }} is blocked on {{ $labels.instance }}"
-          description: "A resource of it cannot be stopped, so nothing of the group runs anywhere, and it is started elsewhere only once that node has stopped it or is fenced. `baton group show {{ $labels.group }}` there says why; docs/troubleshooting.md says what to do."
+          description: "A resource of it cannot be stopped, so nothing of the group runs anywhere, and it is started elsewhere only once that node has stopped it or is fenced. `baton group show {{ $labels.group }}` there says why; docs/troubleshooting/messages.md says what to do."
 
       - alert: BatonFenceDeviceUnusable
         expr: baton_fence_device_usable == 0

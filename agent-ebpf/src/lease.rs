@@ -1,4 +1,4 @@
-//! The quorum lease: which instant a majority's acknowledgements reach (docs/safety.md, rule 1).
+//! The quorum lease: which instant a majority's acknowledgements reach (docs/internals/safety.md, rule 1).
 //!
 //! S is the newest stamp such that so many other voters of the electorate acknowledged a beat stamped at or after it that, with this
 //! voter, which counts without asking, they are a majority. The lease ends at S plus its length, on the sender's clock.

@@ -1,4 +1,4 @@
-//! The permission of one of two machines to fence the other (docs/safety.md, rule 12): a file that no boot outlives, nor a sleep.
+//! The permission of one of two machines to fence the other (docs/internals/safety.md, rule 12): a file that no boot outlives, nor a sleep.
 //!
 //! It says that this machine has been a part of the pair since it booted. One that was fenced, and comes back, has none: what it does not
 //! know of the log it must learn from the other.

@@ -1,4 +1,4 @@
-//! The agent: assembles the parts (docs/architecture.md), runs them, and takes them down in order.
+//! The agent: assembles the parts (docs/internals/architecture.md), runs them, and takes them down in order.
 
 mod alerts;
 mod backend;

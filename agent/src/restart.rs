@@ -1,4 +1,4 @@
-//! The planned restart (docs/safety.md, rule 10): which program comes next, what its keeper is told, and who asks for it.
+//! The planned restart (docs/internals/safety.md, rule 10): which program comes next, what its keeper is told, and who asks for it.
 
 use std::{
     env,

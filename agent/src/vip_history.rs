@@ -2,7 +2,7 @@
 //!
 //! A VIP that is not this machine's any more leaves its devices before the gate forgets it: it would answer there, and nothing would hold
 //! it. One that has gone from a group to another is held: a node with the old file serves it still, or may come to, while this machine owns
-//! the other group (docs/safety.md).
+//! the other group (docs/internals/safety.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

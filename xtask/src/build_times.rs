@@ -20,7 +20,7 @@ const CHANGED: &str = "agent/netlink/src/route.rs";
 
 /// The longest structs of the driver and of a group's task.
 const STRUCTS: [(&str, &str); 2] = [("agent/src/driver.rs", "Driver"), ("agent/src/executor/group.rs", "Group")];
-/// How the two paths through the code begin in docs/architecture.md.
+/// How the two paths through the code begin in docs/internals/architecture.md.
 const PATHS: [&str; 2] =
     ["From a heartbeat that stays away to the takeover", "From `baton move` to the end of the last connection"];
 
@@ -64,7 +64,7 @@ pub fn verb() -> Result<()> {
     for (file, name) in STRUCTS {
         println!("fields of {name}: {}", fields(&read(file)?, name));
     }
-    let architecture = read("docs/architecture.md")?;
+    let architecture = read("docs/internals/architecture.md")?;
     for path in PATHS {
         println!("files {}: {}", path.to_lowercase(), files_of_path(&architecture, path));
     }

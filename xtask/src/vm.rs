@@ -14,7 +14,7 @@ use crate::{
 #[derive(clap::Args)]
 pub struct Arguments {
     /// What to run, and its options: kernels, steer, failover, takeovers, drbd, postgresql, storage, containers, guests or nfs
-    /// (docs/contributing/vm.md); `--help` behind one of these explains it
+    /// (docs/internals/vm.md); `--help` behind one of these explains it
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }

@@ -74,7 +74,7 @@ fn sender(frame: &TcContext, peer: u8) -> u32 {
     origin
 }
 
-/// Whether the peer's host was heard of within the time that a lease takes to run out (docs/safety.md, rule 2).
+/// Whether the peer's host was heard of within the time that a lease takes to run out (docs/internals/safety.md, rule 2).
 #[inline(always)]
 fn is_alive(control: &Control, peer: &Peer, now: u64) -> bool {
     let lease = control.lease_ns.load();

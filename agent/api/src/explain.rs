@@ -1,6 +1,6 @@
 //! Why a group is where it is, or why it is nowhere, and what to do about it: `baton explain`.
 //!
-//! The reasons are those of the plan that the leader would make of the same state (docs/placement.md).
+//! The reasons are those of the plan that the leader would make of the same state (docs/concepts/placement.md).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The command line: one file a subcommand. docs/cli.md has the same words.
+//! The command line: one file a subcommand. docs/reference/cli-usage.md has the same words.
 
 mod agent;
 mod ban;

@@ -130,7 +130,7 @@ pub enum Command {
     Halt(String),
 }
 
-/// By whom a machine's lease counts (docs/safety.md, rules 1 and 9).
+/// By whom a machine's lease counts (docs/internals/safety.md, rules 1 and 9).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Electorate {
     /// The voters, this machine included: bits as of [`VoterId::bit`]. Without any there is no lease.
@@ -147,7 +147,7 @@ impl Electorate {
     }
 }
 
-/// What the gate does with a group's packets (docs/safety.md). Every role but `Closed` needs a valid lease at every packet.
+/// What the gate does with a group's packets (docs/internals/safety.md). Every role but `Closed` needs a valid lease at every packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GateRole {
     /// Nothing passes.

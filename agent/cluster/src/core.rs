@@ -1,4 +1,4 @@
-//! The core of one machine: events and views go in, commands come out (docs/safety.md has the rules by number).
+//! The core of one machine: events and views go in, commands come out (docs/internals/safety.md has the rules by number).
 //!
 //! Level-triggered: [`Core::step`] derives everything anew from the state, the view and the reports, so a missed event only
 //! delays. The shell steps it after each message, applied entry, order and report of the executor, at

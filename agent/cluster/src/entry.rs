@@ -1,4 +1,4 @@
-//! The entries of the replicated log. Each that changes who serves or may write is a compare-and-set (docs/safety.md,
+//! The entries of the replicated log. Each that changes who serves or may write is a compare-and-set (docs/internals/safety.md,
 //! rules 4 to 7, 9 and 11).
 
 use serde::{Deserialize, Serialize};

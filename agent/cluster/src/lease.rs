@@ -1,4 +1,4 @@
-//! The arithmetic of the hold: how long a voter waits before it may promise (docs/safety.md, rules 2 and 5).
+//! The arithmetic of the hold: how long a voter waits before it may promise (docs/internals/safety.md, rules 2 and 5).
 
 use super::{ids::Nanos, mutations::Mutations, timing::Timing};
 
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_hold_outlasts_the_slowest_holder() {
-        // The lease on a clock that NTP slows as much as it can (docs/safety.md, rule 2), in parts of a million; and 500 ppm for
+        // The lease on a clock that NTP slows as much as it can (docs/internals/safety.md, rule 2), in parts of a million; and 500 ppm for
         // what the hardware of the two machines may differ by.
         const SLOWEST: u128 = 1_000_000 - 100_000 - 500 - 500 - 125_000;
         for lease in [4, 16, 50, 1000] {

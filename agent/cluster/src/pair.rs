@@ -1,4 +1,4 @@
-//! A cluster of two machines: when one of them fences the other, and goes on alone (docs/safety.md, rule 12).
+//! A cluster of two machines: when one of them fences the other, and goes on alone (docs/internals/safety.md, rule 12).
 //!
 //! ```text
 //!  pair ── the other is missed ──► waits ──► fences ── verified ──► takes the seat ── elected, `alone` applied ──► alone

@@ -1,4 +1,4 @@
-//! A voter's floors and promises (docs/safety.md, rules 1, 3 and 5).
+//! A voter's floors and promises (docs/internals/safety.md, rules 1, 3 and 5).
 //!
 //! The floor goes up first; then the shell takes a fresh view; only a view that shows the infinite floor may start the
 //! arithmetic of the hold, because only its R is sure to be the last one.

@@ -1,4 +1,4 @@
-//! The leader's rounds: when it asks for promises about a node, and what it concludes (docs/safety.md, rules 3 and 4).
+//! The leader's rounds: when it asks for promises about a node, and what it concludes (docs/internals/safety.md, rules 3 and 4).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Timeouts that exclude the time in which this machine was stalled (docs/safety.md, rule 2).
+//! Timeouts that exclude the time in which this machine was stalled (docs/internals/safety.md, rule 2).
 //!
 //! A stalled machine observes nothing, so a stall is no evidence that a peer has failed. Each stall
 //! extends a running timeout by its own length. It never restarts the timeout: a machine that

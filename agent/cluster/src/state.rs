@@ -1,6 +1,6 @@
 //! The replicated state: voters, groups, owners. Every replica applies the same entries and gets the same result.
 //!
-//! [`State::apply`] is a compare-and-set (docs/safety.md, rules 4 to 7, 9 and 11): an entry whose premises no longer hold is
+//! [`State::apply`] is a compare-and-set (docs/internals/safety.md, rules 4 to 7, 9 and 11): an entry whose premises no longer hold is
 //! refused and changes nothing but [`State::applied`]. The state is also the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};

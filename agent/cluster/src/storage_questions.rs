@@ -1,4 +1,4 @@
-//! What a storage resource, or a helper of its driver, asks of the log on the owner of its group, and waits for (docs/safety.md,
+//! What a storage resource, or a helper of its driver, asks of the log on the owner of its group, and waits for (docs/internals/safety.md,
 //! rule 11).
 //!
 //! The answer comes from an entry that was proposed after the question, never from the state here, which may lag behind the log.

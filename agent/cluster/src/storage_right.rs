@@ -1,4 +1,4 @@
-//! What a node may do with the storage that others could reach, for a fence that has to know at every moment (docs/safety.md, rule 11).
+//! What a node may do with the storage that others could reach, for a fence that has to know at every moment (docs/internals/safety.md, rule 11).
 
 /// It is as the log and the groups' own stages say; whether the node holds a lease is apart from that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

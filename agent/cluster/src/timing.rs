@@ -1,4 +1,4 @@
-//! The time constants of the lease, and the arithmetic between them (docs/safety.md, rules 1 to 3).
+//! The time constants of the lease, and the arithmetic between them (docs/internals/safety.md, rules 1 to 3).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! This node's own groups: gate, start, stop, release, planned moves (docs/safety.md, rules 5 to 8).
+//! This node's own groups: gate, start, stop, release, planned moves (docs/internals/safety.md, rules 5 to 8).
 //!
 //! ```text
 //!   Unknown ─Stop(0)─► Stopping ─stopped─► Stopped ─owner: gate opens, Start─► Starting ─started─► Running

@@ -1,4 +1,4 @@
-//! The leader's part in changes of voters and lease: from the old through both to the new (docs/safety.md, rule 9).
+//! The leader's part in changes of voters and lease: from the old through both to the new (docs/internals/safety.md, rule 9).
 //!
 //! The lease follows the configuration once all voters have the same one. Voters come and go by an operator's order.
 
@@ -171,7 +171,7 @@ fn check_vacating(situation: &Situation<'_>, voter: VoterId, [a, b]: [VoterId; 2
         if report.pairs_with & other.bit() == 0 {
             return refuse(format!(
                 "and voter {node} has no fence device for voter {other}, or a group that is fenced by the watchdog; see \
-                 docs/two-machines.md, add a voter first, or use `baton voter replace`"
+                 docs/how-to/two-node-cluster.md, add a voter first, or use `baton voter replace`"
             ));
         }
     }

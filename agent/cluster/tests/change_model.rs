@@ -1,4 +1,4 @@
-//! A model of how voters and lease change while a node serves (docs/safety.md, rule 9), explored to the end (docs/contributing/model.md).
+//! A model of how voters and lease change while a node serves (docs/internals/safety.md, rule 9), explored to the end (docs/internals/model.md).
 //!
 //! `lease_model` has fixed voters and takes rules 1 to 8 apart. Here those are whole steps, and the log also changes who counts: a
 //! fourth machine comes, the arbiter goes, the two nodes become a pair (rule 12), or the lease gets another length.

@@ -30,7 +30,8 @@ pub(super) fn check(
             let message = format!(
                 "{drbd} is on several nodes, and group \"{group}\" does not say what keeps a dead owner from writing"
             );
-            let help = "write `fence = [\"drbd\"]` at the group; docs/resources/drbd.md says what DRBD needs for it";
+            let help =
+                "write `fence = [\"drbd\"]` at the group; docs/reference/resources/drbd.md says what DRBD needs for it";
             m.error(&resource.span, message, help);
         } else if let Some((resource, deed)) = storage(resources) {
             let (message, help) = unfenced(resource, &deed, group);

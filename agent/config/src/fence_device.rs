@@ -175,7 +175,7 @@ pub(super) fn check_groups(
             let message = format!("group \"{}\" is to be fenced by a device, and none switches {name} off", group.id);
             let help = format!(
                 "add a section [[fence_device]] with `nodes = [\"{name}\"]` and its `agent`, such as \"fence_ipmilan\"; \
-                 docs/fencing.md has examples"
+                 docs/how-to/fencing.md has examples"
             );
             m.error(&given.span, message, help);
         }

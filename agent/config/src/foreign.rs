@@ -5,10 +5,14 @@ const PROGRAMS: [(&[&str], &str, &str); 5] = [
     (
         &["vrrp_instance ", "vrrp_script ", "virtual_ipaddress", "global_defs"],
         "keepalived",
-        "`baton import keepalived FILE` translates it; docs/from-keepalived.md says how",
+        "`baton import keepalived FILE` translates it; docs/how-to/migrate-from-keepalived.md says how",
     ),
     (&["totem {", "quorum {", "nodelist {"], "Corosync", "name Baton's own file, usually /etc/baton/baton.toml"),
-    (&["<cib ", "<?xml"], "Pacemaker", "`baton import pacemaker FILE` translates it; docs/from-pacemaker.md says how"),
+    (
+        &["<cib ", "<?xml"],
+        "Pacemaker",
+        "`baton import pacemaker FILE` translates it; docs/how-to/migrate-from-pacemaker.md says how",
+    ),
     (
         &["frontend ", "backend ", "defaults", "listen "],
         "HAProxy",

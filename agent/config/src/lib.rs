@@ -1,4 +1,4 @@
-//! The configuration: one TOML file for all machines of a cluster, plus who this machine is (docs/configuration.md).
+//! The configuration: one TOML file for all machines of a cluster, plus who this machine is (docs/reference/configuration.md).
 //!
 //! [`load`] reads it, and refuses it with *all* its mistakes at once, each with its line and what would be right.
 

@@ -1,4 +1,4 @@
-//! The validated configuration: what the agent runs on. Every rule of docs/configuration.md holds for a [`Config`].
+//! The validated configuration: what the agent runs on. Every rule of docs/reference/configuration.md holds for a [`Config`].
 
 mod services;
 

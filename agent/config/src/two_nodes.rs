@@ -53,7 +53,7 @@ pub(super) fn check_devices(
         let name = &voter.name;
         let message = format!("`two_nodes` is set, and no fence device switches {name} off");
         let help = format!(
-            "add a [[fence_device]] with `nodes = [\"{name}\"]` (docs/fencing.md), or instead of `two_nodes` {ARBITER}"
+            "add a [[fence_device]] with `nodes = [\"{name}\"]` (docs/how-to/fencing.md), or instead of `two_nodes` {ARBITER}"
         );
         m.error(&two.span, message, help);
     }

@@ -20,7 +20,8 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
 
 fn judge(helper: &str, exists: impl Fn(&Path) -> bool) -> Finding {
     let (thing, path) = ("DRBD's helper", Path::new(helper));
-    let next = "docs/resources/drbd.md, \"DRBD's configuration\", has three commands that have it ask Baton itself";
+    let next =
+        "docs/reference/resources/drbd.md, \"DRBD's configuration\", has three commands that have it ask Baton itself";
     if path.file_name().is_none_or(|name| name != OURS) {
         let cause =
             format!("after a node's death DRBD asks by way of {helper} and a shell, and the next owner waits for both");

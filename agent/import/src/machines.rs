@@ -39,7 +39,7 @@ pub(crate) fn voters(nodes: &[Node], wishes: &Wishes, alone: bool, questions: &m
         if known && voters.is_empty() {
             voter = voter.remark(
                 "The heartbeats take the network that they took before. Better is one of their own, without the clients: \
-                 docs/configuration.md.",
+                 docs/reference/configuration.md.",
             );
         }
         let front: Vec<String> = if node.front.is_empty() { vec![TODO.to_owned()] } else { node.front.clone() };

@@ -145,13 +145,13 @@ impl Draft {
     pub fn text(&self, me: &str, invitees: &[Invitee]) -> String {
         let (cluster, profile, me) = (quoted(&self.cluster), quoted(&self.profile), quoted(me));
         let two = if self.is_pair() {
-            "# Two machines without an arbiter: docs/two-machines.md.\ntwo_nodes = true\n"
+            "# Two machines without an arbiter: docs/how-to/two-node-cluster.md.\ntwo_nodes = true\n"
         } else {
             ""
         };
         let port = self.port.map_or_else(String::new, |port| format!("port = {port}\n"));
         let mut text = format!(
-            "# Written by `baton cluster init`. Every key: docs/configuration.md. `baton check FILE` finds all mistakes.\n\
+            "# Written by `baton cluster init`. Every key: docs/reference/configuration.md. `baton check FILE` finds all mistakes.\n\
              #\n# This file is the same on all machines but for [this]; the agents say so when it is not.\n\n\
              [cluster]\nname = {cluster}\n\
              # Beside this file, the same on all machines, mode 0600.\nkey_file = \"cluster.key\"\n\
@@ -181,7 +181,9 @@ impl Draft {
             }
         }
         if !self.fences.is_empty() {
-            text.push_str("\n# What switches a machine off, when the other has to be certain: docs/fencing.md.\n");
+            text.push_str(
+                "\n# What switches a machine off, when the other has to be certain: docs/how-to/fencing.md.\n",
+            );
             text.extend(self.fences.iter().map(Fence::section));
         }
         for (group, vips) in self.groups() {

@@ -5,7 +5,7 @@
 //! channel the other machine says which devices and addresses it has, and gets the cluster's key and configuration.
 //!
 //! [`invitees`] decides who is who, [`host`] serves, [`guest`] asks; [`draft`] writes a configuration out of options, [`files`] puts
-//! whole files in their places. docs/security.md says what this protects against.
+//! whole files in their places. docs/concepts/security.md says what this protects against.
 
 pub mod channel;
 pub mod devices;

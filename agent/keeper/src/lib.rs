@@ -1,4 +1,4 @@
-//! The keeper: a small process that beats on for an agent that restarts, with what the gates hold (docs/safety.md, rule 10).
+//! The keeper: a small process that beats on for an agent that restarts, with what the gates hold (docs/internals/safety.md, rule 10).
 //!
 //! ```text
 //! agent ──spawn──► keeper: prepares, says "ready"

@@ -1,4 +1,4 @@
-//! A start that goes on with what the gates do (docs/safety.md, rule 10), and the tables for the keeper that beats meanwhile.
+//! A start that goes on with what the gates do (docs/internals/safety.md, rule 10), and the tables for the keeper that beats meanwhile.
 
 use std::path::Path;
 

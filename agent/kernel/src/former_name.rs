@@ -10,7 +10,7 @@ use aya::programs::{SchedClassifier, TcAttachType, links::PinnedLink};
 use super::{Device, KernelConfig, bpffs, device, error::KernelError, hooks::LINK_PREFIX, object};
 
 /// Removes the programs of this very voter under other names; returns whether there were any. Their gates would hold the VIPs for ever,
-/// and they would go on acknowledging by their own floors what this agent promises not to (docs/safety.md, rule 3).
+/// and they would go on acknowledging by their own floors what this agent promises not to (docs/internals/safety.md, rule 3).
 ///
 /// Only what is on this agent's own devices can do either. Agents of other clusters may share those, and agents in other network
 /// namespaces the file system.

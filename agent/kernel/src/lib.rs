@@ -364,7 +364,7 @@ impl Kernel {
         self.exits.clone()
     }
 
-    /// From now on the own lease counts by these voters (docs/safety.md, rule 9). Takes some milliseconds where it counted by others
+    /// From now on the own lease counts by these voters (docs/internals/safety.md, rule 9). Takes some milliseconds where it counted by others
     /// before: no program may go on by those when this returns.
     pub fn set_electorate(&self, electorate: Electorate) {
         if self.tables.set_electorate(electorate) {

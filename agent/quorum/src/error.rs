@@ -22,7 +22,7 @@ pub enum QuorumError {
     #[error(
         "voter {peer} knows this machine as voter {me}, incarnation {incarnation}, but the data folder here is empty: \
          its disk was wiped or replaced, and with it what this voter promised. Bring the folder back, or let this \
-         machine join under a new voter number (docs/troubleshooting.md, \"A disk was wiped\")"
+         machine join under a new voter number (docs/troubleshooting/messages.md, \"A disk was wiped\")"
     )]
     Forgotten {
         /// This voter.
@@ -47,7 +47,7 @@ pub enum QuorumError {
     #[error(
         "voter {peer} knows this machine as voter {me}, incarnation {incarnation}, and this start is incarnation {own}: the data \
          folder here is an old copy, or another machine uses the number. Let this machine join under a new voter number, with a \
-         new folder (docs/troubleshooting.md, \"A disk was wiped\")"
+         new folder (docs/troubleshooting/messages.md, \"A disk was wiped\")"
     )]
     OldCopy {
         /// This voter.

@@ -30,7 +30,7 @@ pub enum IncarnationError {
     },
     /// It was found out that it is no folder to start from.
     #[error(
-        "{} says {text}: let this machine join under a new voter number, with a new data folder (docs/troubleshooting.md, \"A disk was wiped\")",
+        "{} says {text}: let this machine join under a new voter number, with a new data folder (docs/troubleshooting/messages.md, \"A disk was wiped\")",
         path.display()
     )]
     Outlived {

@@ -1,4 +1,4 @@
-//! One of two machines whose own log is of no use learns it anew from the one that is alone (docs/safety.md, rule 12).
+//! One of two machines whose own log is of no use learns it anew from the one that is alone (docs/internals/safety.md, rule 12).
 //!
 //! Of three voters one that has forgotten what it promised may not vote again. Here it has no vote that counts before both are a pair again,
 //! and there is no other number under which it could come back.

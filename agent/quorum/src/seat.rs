@@ -1,4 +1,4 @@
-//! The third seat of a cluster of two machines (docs/safety.md, rule 12): a voter of raft that is no machine.
+//! The third seat of a cluster of two machines (docs/internals/safety.md, rule 12): a voter of raft that is no machine.
 //!
 //! Whoever is alone by the end of its own log, or has fenced the other, answers for it, and only to itself. For everybody else it cannot be
 //! reached. So an entry needs both machines while they are a pair, and one while that is alone.

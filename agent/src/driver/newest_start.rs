@@ -1,5 +1,5 @@
 //! Whether this start is the newest of its voter. An old copy of a data folder, or a second machine with the same number, must not go on:
-//! it might promise against what its other self has acknowledged (docs/safety.md, rule 5).
+//! it might promise against what its other self has acknowledged (docs/internals/safety.md, rule 5).
 
 use super::Driver;
 use crate::inputs::Input;
@@ -36,7 +36,7 @@ impl Driver {
             self.raft.starts_known.outlived = true;
             self.lifecycle.broken = Some(format!(
                 "the log knows another start of voter {} under the same incarnation, {own}: the data folder here is an old copy, or another \
-                 machine uses the number. Let this machine join under a new voter number, with a new folder (docs/troubleshooting.md, \"A disk \
+                 machine uses the number. Let this machine join under a new voter number, with a new folder (docs/troubleshooting/messages.md, \"A disk \
                  was wiped\")",
                 self.me
             ));

@@ -1,4 +1,4 @@
-//! The driver's part of a cluster of two machines (docs/safety.md, rule 12): the other's power, the third seat, the permission to fence,
+//! The driver's part of a cluster of two machines (docs/internals/safety.md, rule 12): the other's power, the third seat, the permission to fence,
 //! and who answers on the fronts for what the other owns.
 
 use std::{io, sync::atomic::Ordering::Relaxed, time::Duration};

@@ -1,4 +1,4 @@
-//! The driver's part of a planned restart (docs/safety.md, rule 10): whether it may be, and how a start takes over from a keeper.
+//! The driver's part of a planned restart (docs/internals/safety.md, rule 10): whether it may be, and how a start takes over from a keeper.
 
 use std::sync::atomic::Ordering::Release;
 

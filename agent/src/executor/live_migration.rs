@@ -1,5 +1,5 @@
 //! What a planned move takes along as it runs: its owner sends it before the change of owner, and the target goes on with it when it owns
-//! the group by that very move (docs/safety.md, rule 11).
+//! the group by that very move (docs/internals/safety.md, rule 11).
 
 use std::{rc::Rc, sync::Arc};
 

@@ -272,7 +272,7 @@ fn what_is_wrong_with_the_options_is_said_before_anybody_is_invited() {
 #[test]
 fn the_commands_of_the_documentation_are_understood() {
     let (_dir, [_, new, ..]) = machines();
-    for page in ["README.md", "docs/quick-start.md", "docs/operations.md"] {
+    for page in ["README.md", "docs/getting-started/quick-start.md", "docs/operations/overview.md"] {
         let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)).unwrap();
         let line = page.lines().find_map(|line| line.strip_prefix("baton cluster init ")).expect("an example");
         // On this machine, which has none of the addresses, and without anybody who would join.

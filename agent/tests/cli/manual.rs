@@ -77,7 +77,7 @@ fn words(command: &str) -> Vec<&str> {
 #[test]
 fn every_command_is_understood() {
     let pages = pages();
-    let of_users = pages.iter().filter(|(path, _)| !path.components().any(|part| part.as_os_str() == "contributing"));
+    let of_users = pages.iter().filter(|(path, _)| !path.components().any(|part| part.as_os_str() == "internals"));
     let mut commands = BTreeSet::new();
     for (code, line) in of_users.flat_map(|(_, page)| lines(page)) {
         let pieces: Vec<&str> =

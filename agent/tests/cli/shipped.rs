@@ -94,7 +94,7 @@ fn promtool_accepts_the_alerts() {
 fn alerts_dashboard_and_reference_name_only_metrics_that_exist() {
     let known = metric_names();
     assert!(known.len() > 30, "{known:?}");
-    for name in ["alerts.yml", "grafana.json", "../docs/metrics.md"] {
+    for name in ["alerts.yml", "grafana.json", "../docs/reference/metrics.md"] {
         for metric in named_in(&shipped(name)) {
             let family = ["_bucket", "_sum", "_count"].iter().any(|s| known.contains(&format!("{metric}{s}")));
             assert!(known.contains(&metric) || family, "{name} names {metric}");
@@ -104,10 +104,10 @@ fn alerts_dashboard_and_reference_name_only_metrics_that_exist() {
 
 #[test]
 fn the_reference_describes_every_metric() {
-    let reference = named_in(&shipped("../docs/metrics.md"));
+    let reference = named_in(&shipped("../docs/reference/metrics.md"));
     for metric in metric_names() {
         let family = ["_bucket", "_sum", "_count"].iter().find_map(|s| metric.strip_suffix(s)).unwrap_or(&metric);
-        assert!(reference.contains(family), "docs/metrics.md lacks {family}");
+        assert!(reference.contains(family), "docs/reference/metrics.md lacks {family}");
     }
 }
 
@@ -119,10 +119,11 @@ fn the_dashboard_is_json_with_panels() {
 
 #[test]
 fn the_configuration_reference_names_every_key_of_the_example() {
-    let reference = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md")).unwrap();
+    let reference =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md")).unwrap();
     for line in shipped("lb-pair.toml").lines().filter(|l| !l.starts_with('#')) {
         if let Some((key, _)) = line.split_once(" = ") {
-            assert!(reference.contains(&format!("`{key}`")), "docs/configuration.md lacks `{key}`");
+            assert!(reference.contains(&format!("`{key}`")), "docs/reference/configuration.md lacks `{key}`");
         }
     }
 }

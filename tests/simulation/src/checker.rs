@@ -1,4 +1,4 @@
-//! What must hold at every step (docs/safety.md), asked in true time, which no machine knows.
+//! What must hold at every step (docs/internals/safety.md), asked in true time, which no machine knows.
 //!
 //! Two gates: whether a machine serves changes in its favour only when a gate opens or a lease grows, and both are events;
 //! leases end by the clock alone. So asking at exactly these events, with the exact end of every other lease, finds

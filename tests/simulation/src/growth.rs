@@ -1,4 +1,4 @@
-//! A third machine for two (docs/safety.md, rule 12): at some moment it boots, the agents of the two start again with a configuration that
+//! A third machine for two (docs/internals/safety.md, rule 12): at some moment it boots, the agents of the two start again with a configuration that
 //! names it, and an operator has it vote. In half of these worlds it then goes and comes in turns, as long as there are faults.
 
 use baton_cluster::{

@@ -13,7 +13,7 @@
 //! is infinite, and nothing changes any more, all within [`RECOVERY_MAX_NS`].
 //!
 //! A machine that stalls as a whole keeps its clock running, as CLOCK_BOOTTIME does in a suspend. A virtual machine whose clock
-//! stands still while it is paused may keep its lease after it resumes; docs/safety.md says so, and this is not simulated.
+//! stands still while it is paused may keep its lease after it resumes; docs/internals/safety.md says so, and this is not simulated.
 
 mod carry;
 mod checker;

@@ -1,4 +1,4 @@
-//! A cluster of two machines (docs/safety.md, rule 12): the devices that switch their power, the question on the front, and the permission
+//! A cluster of two machines (docs/internals/safety.md, rule 12): the devices that switch their power, the question on the front, and the permission
 //! that no boot outlives.
 //!
 //! A device may fail, answer late, or give no answer and act all the same, long after.

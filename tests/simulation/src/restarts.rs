@@ -1,4 +1,4 @@
-//! Planned restarts (docs/safety.md, rule 10): the agent ends and leaves a keeper, which beats on with what the gates hold; the
+//! Planned restarts (docs/internals/safety.md, rule 10): the agent ends and leaves a keeper, which beats on with what the gates hold; the
 //! next agent adopts the gates, or finds that the keeper's time is over.
 //!
 //! They come from a source of chance of their own, in one world of three.

@@ -1,4 +1,4 @@
-//! Storage that two nodes can reach, and writers that outlive their lease (docs/safety.md, rule 11).
+//! Storage that two nodes can reach, and writers that outlive their lease (docs/internals/safety.md, rule 11).
 //!
 //! In one world of four, group g0 has storage, of one of four kinds ([`Kind`]). What writes is not the agent: it goes on
 //! when the agent is dead, paused or does not know that it lost the group, and ends with its machine, or when the executor has

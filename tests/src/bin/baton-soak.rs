@@ -1,4 +1,4 @@
-//! Runs the soak test (docs/contributing/soak.md).
+//! Runs the soak test (docs/internals/soak.md).
 
 use std::{thread, time::Duration};
 

@@ -25,7 +25,7 @@ impl Topology {
         }
     }
 
-    /// The longest that a client may go unserved at the default timing (docs/contributing/soak.md).
+    /// The longest that a client may go unserved at the default timing (docs/internals/soak.md).
     pub const fn bound(self) -> Duration {
         match self {
             Self::Three | Self::Five => Duration::from_secs(3),

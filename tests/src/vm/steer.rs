@@ -202,7 +202,7 @@ pub fn run(kernel: &Kernel, guest: &Path, gate: &Path) -> Result<()> {
     let standing = client.connect()?;
     let late = client.half_open(1)?.pop().context("a connection")?;
 
-    // The move (docs/architecture.md).
+    // The move (docs/internals/architecture.md).
     b.vip("add", "lo")?;
     b.order("vip")?;
     b.order("role 1 receive")?;

@@ -13,7 +13,7 @@ use baton_lab::{
 
 use super::{LIMIT, SERVED, scene, serves};
 
-const QUICK_START: &str = include_str!("../../../docs/quick-start.md");
+const QUICK_START: &str = include_str!("../../../docs/getting-started/quick-start.md");
 
 #[test]
 fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {

@@ -87,7 +87,7 @@ fn a_machine_with_another_key_or_of_another_cluster_is_refused_and_told() -> Res
         fs::remove_dir_all(&data)?;
         fs::rename(&kept, &data)?;
         Baton::edit_one(&scene.lab, standby, &wrong, right)?;
-        // The programs of the other cluster are on its devices still, as docs/troubleshooting.md says: a reboot takes them away.
+        // The programs of the other cluster are on its devices still, as docs/troubleshooting/messages.md says: a reboot takes them away.
         let pins = Baton::bpffs(&scene.lab, standby).join("baton");
         fs::remove_dir_all(pins)?;
         scene.system.start(&scene.lab)?;

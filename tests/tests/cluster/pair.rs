@@ -1,4 +1,4 @@
-//! Two machines without an arbiter: whoever is left switches the other's power off, and goes on alone (docs/safety.md, rule 12).
+//! Two machines without an arbiter: whoever is left switches the other's power off, and goes on alone (docs/internals/safety.md, rule 12).
 
 use std::{fs, thread, time::Duration};
 
@@ -172,7 +172,7 @@ fn a_machine_whose_disk_was_replaced_learns_the_log_from_the_other() -> Result<(
     Ok(())
 }
 
-/// docs/two-machines.md, "From two machines to three".
+/// docs/how-to/two-node-cluster.md, "From two machines to three".
 #[test]
 fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> Result<()> {
     let _one = Exclusive::take()?;
@@ -245,7 +245,7 @@ fn replace_owner(scene: &mut Scene, owner: usize) -> Result<()> {
     alone(scene, 1 - owner)
 }
 
-/// docs/two-machines.md, "From three machines to two".
+/// docs/how-to/two-node-cluster.md, "From three machines to two".
 #[test]
 fn the_third_machine_goes_while_two_serve_and_from_then_on_they_fence() -> Result<()> {
     let _one = Exclusive::take()?;

@@ -1,4 +1,4 @@
-//! When a pair fences, and what an operator controls (docs/two-machines.md).
+//! When a pair fences, and what an operator controls (docs/how-to/two-node-cluster.md).
 
 use std::{fs, thread, time::Duration};
 

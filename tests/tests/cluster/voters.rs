@@ -106,7 +106,7 @@ fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
     Ok(())
 }
 
-/// docs/troubleshooting.md, "A disk was wiped".
+/// docs/troubleshooting/messages.md, "A disk was wiped".
 #[test]
 fn a_machine_whose_disk_was_wiped_comes_back_under_a_new_number() -> Result<()> {
     let _one = Exclusive::take()?;

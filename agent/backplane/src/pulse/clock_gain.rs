@@ -1,4 +1,4 @@
-//! What CLOCK_BOOTTIME has gained on the hardware's own count: a hold must not end early because NTP hurries the clock (docs/safety.md,
+//! What CLOCK_BOOTTIME has gained on the hardware's own count: a hold must not end early because NTP hurries the clock (docs/internals/safety.md,
 //! rule 2).
 
 use baton_cluster::ids::Nanos;

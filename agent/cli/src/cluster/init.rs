@@ -223,7 +223,7 @@ fn drafted(args: &Args, file: &Path) -> Result<Invitation, Failure> {
     if draft.is_pair() && draft.fences.is_empty() {
         return Err(Failure::Wrong(
             "two machines alone cannot tell a dead one from a broken cable. Name a third one that only votes, any Linux, also a small one in a \
-             cloud:\n  --arbiter arb=10.0.0.3\nor say how each can switch the other's power off (docs/two-machines.md):\n  --fence \
+             cloud:\n  --arbiter arb=10.0.0.3\nor say how each can switch the other's power off (docs/how-to/two-node-cluster.md):\n  --fence \
              lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password --fence lb2=…"
                 .to_owned(),
         ));

@@ -1,4 +1,4 @@
-//! What the shell reports of the other one of two machines (docs/safety.md, rule 12).
+//! What the shell reports of the other one of two machines (docs/internals/safety.md, rule 12).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the shell tells the core about the storage of groups, and asks of it (docs/safety.md, rule 11).
+//! What the shell tells the core about the storage of groups, and asks of it (docs/internals/safety.md, rule 11).
 
 use super::Core;
 use crate::{

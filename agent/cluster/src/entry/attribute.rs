@@ -1,4 +1,4 @@
-//! What OCF agents have the cluster remember about its nodes, as Pacemaker does for them (docs/resources/ocf.md).
+//! What OCF agents have the cluster remember about its nodes, as Pacemaker does for them (docs/reference/resources/ocf.md).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Entries about the third seat of a cluster of two machines (docs/safety.md, rule 12).
+//! Entries about the third seat of a cluster of two machines (docs/internals/safety.md, rule 12).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The entries about the storage of a group: who may write to it, and whose replica lacks writes (docs/safety.md, rule 11).
+//! The entries about the storage of a group: who may write to it, and whose replica lacks writes (docs/internals/safety.md, rule 11).
 
 use serde::{Deserialize, Serialize};
 

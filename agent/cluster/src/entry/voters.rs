@@ -1,4 +1,4 @@
-//! The entries that change who votes on leases, and how long a lease lasts (docs/safety.md, rule 9).
+//! The entries that change who votes on leases, and how long a lease lasts (docs/internals/safety.md, rule 9).
 
 use serde::{Deserialize, Serialize};
 

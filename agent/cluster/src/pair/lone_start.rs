@@ -1,4 +1,4 @@
-//! The start of a node whose log says that it is alone (docs/safety.md, rule 12).
+//! The start of a node whose log says that it is alone (docs/internals/safety.md, rule 12).
 //!
 //! An operator may have declared this node lost and let the other one continue. So the node neither
 //! stands for election nor commits its start before it has checked that no other machine serves.

@@ -1,4 +1,4 @@
-//! When a node of a pair fences the other (docs/two-machines.md).
+//! When a node of a pair fences the other (docs/how-to/two-node-cluster.md).
 //!
 //! A fence device carries out a request even if its sender has lost power meanwhile. Two living
 //! nodes must therefore never fence within one `fence_delay` of each other, or both end up off.

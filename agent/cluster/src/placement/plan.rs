@@ -1,4 +1,4 @@
-//! The plan: where each group shall be and why, and the steps to there in the order in which they may be taken (docs/placement.md).
+//! The plan: where each group shall be and why, and the steps to there in the order in which they may be taken (docs/concepts/placement.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The end of a round about a node: who promised, and which groups go where (docs/safety.md, rule 4).
+//! The end of a round about a node: who promised, and which groups go where (docs/internals/safety.md, rule 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 

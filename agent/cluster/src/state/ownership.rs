@@ -1,4 +1,4 @@
-//! Entries about one group: release, assignment, and the steps of a planned move (docs/safety.md, rules 6 and 7).
+//! Entries about one group: release, assignment, and the steps of a planned move (docs/internals/safety.md, rules 6 and 7).
 
 use super::{Effect, GroupState, Movement, State};
 use crate::{

@@ -1,4 +1,4 @@
-//! Who answers for the third seat of a cluster of two machines (docs/safety.md, rule 12).
+//! Who answers for the third seat of a cluster of two machines (docs/internals/safety.md, rule 12).
 
 use std::collections::BTreeMap;
 

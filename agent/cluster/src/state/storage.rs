@@ -1,4 +1,4 @@
-//! Entries about the storage of groups: who may still write to it, by which names, and whose replica lacks writes (docs/safety.md,
+//! Entries about the storage of groups: who may still write to it, by which names, and whose replica lacks writes (docs/internals/safety.md,
 //! rule 11).
 //!
 //! They give nobody a group. They say when its owner may start, and to whom it must not be given.

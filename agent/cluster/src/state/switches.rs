@@ -1,4 +1,4 @@
-//! What operators have switched: maintenance, stopped groups, unmanaged resources (docs/safety.md, "Switches").
+//! What operators have switched: maintenance, stopped groups, unmanaged resources (docs/internals/safety.md, "Switches").
 //!
 //! A switch only ever takes rights away: of whoever gives groups to nodes, never of the rules that close a gate.
 

@@ -1,5 +1,5 @@
 //! Changes of the lease's voters, and of its length: from the old ones through both to the new, one voter or one length at a time
-//! (docs/safety.md, rule 9).
+//! (docs/internals/safety.md, rule 9).
 
 use serde::{Deserialize, Serialize};
 

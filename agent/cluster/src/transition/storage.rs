@@ -1,4 +1,4 @@
-//! The right to start a group's storage (docs/safety.md, rule 11): the owner waits until whoever may still write is fenced, and a
+//! The right to start a group's storage (docs/internals/safety.md, rule 11): the owner waits until whoever may still write is fenced, and a
 //! node that lost a group says when it has stopped it.
 
 use super::{Local, Plan, Stage, Transitions};

@@ -1,4 +1,4 @@
-//! A model of the quorum lease, explored to the end within its bounds (docs/contributing/model.md).
+//! A model of the quorum lease, explored to the end within its bounds (docs/internals/model.md).
 //!
 //! With all rules no state has two nodes that serve; with any single rule left out there is one, within the same bounds.
 

@@ -66,7 +66,7 @@ impl Model for LostNode {
         if s.stages[LOST] == Stage::Off {
             actions.extend((!s.alone[SURVIVOR]).then_some(Action::Confirm));
             actions.extend((!s.kept_off).then_some(Action::AutomaticPowerOn));
-            // The probe cannot see a node that does not serve yet. docs/safety.md states this limit.
+            // The probe cannot see a node that does not serve yet. docs/internals/safety.md states this limit.
             actions.extend((s.stages[SURVIVOR] == Stage::Serving).then_some(Action::ManualPowerOn));
         } else {
             actions.push(Action::PowerOffLost);

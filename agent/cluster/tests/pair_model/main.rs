@@ -1,5 +1,5 @@
-//! A model of rule 12 (docs/safety.md): two machines that switch each other off, explored to the end within its bounds
-//! (docs/contributing/model.md).
+//! A model of rule 12 (docs/internals/safety.md): two machines that switch each other off, explored to the end within its bounds
+//! (docs/internals/model.md).
 //!
 //! With all parts of the rule one serves at most, nothing committed is lost, and whoever is alone has the group. Without any one of them one of
 //! these is broken.

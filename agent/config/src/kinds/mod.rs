@@ -6,7 +6,7 @@
 //! 1. Make the folder. `config.rs` has a type for the keys, which implements [`Keys`]; `mod.rs` has the resource, and implements
 //!    `Resource` for it and `Build` for the keys. `script` is the smallest to begin with.
 //! 2. Add its line to [`kinds!`](crate::kinds) below, and its module to `agent/resources/src/lib.rs`.
-//! 3. Write `docs/resources/WORD.md`; a test reads the examples in it.
+//! 3. Write `docs/reference/resources/WORD.md`; a test reads the examples in it.
 //!
 //! Whatever is left out of this, the compiler or that test names.
 

@@ -82,7 +82,7 @@ pub enum Fence {
 }
 
 impl Fence {
-    /// Whether the next owner waits for it before it starts anything (docs/safety.md, rule 11).
+    /// Whether the next owner waits for it before it starts anything (docs/internals/safety.md, rule 11).
     pub const fn is_awaited(self) -> bool {
         match self {
             Self::Local | Self::Unsafe => false,

@@ -85,7 +85,9 @@ pub(super) fn translate(sides: &[Side], wishes: &Wishes, mut ledger: Ledger) -> 
         .with("name", wishes.cluster.as_deref().unwrap_or("baton"))
         .remark("`baton cluster init` makes the key and hands it to the other machines; `baton keygen cluster.key` makes one by hand.")
         .with("key_file", "cluster.key");
-    t.draft.comments.insert(0, "Translated by `baton import keepalived`. Every key: docs/configuration.md.".to_owned());
+    t.draft
+        .comments
+        .insert(0, "Translated by `baton import keepalived`. Every key: docs/reference/configuration.md.".to_owned());
     Imported { toml: t.draft.text(), secret: false, ledger: t.ledger, questions: t.questions }
 }
 

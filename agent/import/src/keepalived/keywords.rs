@@ -9,10 +9,10 @@ const MAIL: &str = "no mails: Prometheus alerts by config/alerts.yml";
 const VRRP: &str = "there are no advertisements: heartbeats are signed, and go over the backplane";
 const ANNOUNCED: &str = "the new owner announces itself, and another machine looks who answers";
 const REALTIME: &str = "`realtime` of [this], on by default";
-const IPVS: &str = "balances by IPVS: HAProxy does that ([[group.haproxy]], docs/haproxy.md), or go on with keepalived for it alone, without \
+const IPVS: &str = "balances by IPVS: HAProxy does that ([[group.haproxy]], docs/how-to/haproxy.md), or go on with keepalived for it alone, without \
                     `vrrp_instance`";
 const DOWN: &str = "it is called when a server is down: where it stopped keepalived so that the addresses moved, add a [[group.resource]] \
-                    of `kind = \"check\"` with `tcp` (docs/resources/check.md)";
+                    of `kind = \"check\"` with `tcp` (docs/reference/resources/check.md)";
 const OWN: &str = "stands on the machine whoever is the owner: set it up with the system's own network configuration";
 const FIFO: &str = "`baton events --follow` prints every change, and a [[group.notify]] calls a program for it";
 const TOOLS: &str = "`baton status`, `baton events` and Prometheus show what goes on";

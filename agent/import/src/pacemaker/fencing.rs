@@ -63,7 +63,7 @@ pub(super) fn devices(
         let p = &of_glue(p, ledger);
         if !p.agent.starts_with("fence_") || ["fence_watchdog", "fence_kdump"].contains(&p.agent.as_str()) {
             let text = format!(
-                "{} is no fence agent that switches power: `fence_ipmilan` and others do (docs/fencing.md)",
+                "{} is no fence agent that switches power: `fence_ipmilan` and others do (docs/how-to/fencing.md)",
                 p.agent
             );
             ledger.note(p.place, Fate::Left, text);

@@ -134,7 +134,9 @@ pub(super) fn translate(
     if alone {
         draft.cluster = std::mem::take(&mut draft.cluster).with("two_nodes", true);
     }
-    draft.comments.push("Translated by `baton import pacemaker`. Every key: docs/configuration.md.".to_owned());
+    draft
+        .comments
+        .push("Translated by `baton import pacemaker`. Every key: docs/reference/configuration.md.".to_owned());
     let plain = |p: &&Primitive| p.class != "stonith";
     let secret = |p: &Primitive| p.parameters.iter().any(|(name, _)| is_telling(name));
     let secret = units.iter().flat_map(|unit| &unit.primitives).filter(plain).any(secret);

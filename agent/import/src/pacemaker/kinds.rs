@@ -186,7 +186,10 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
             if parameters.is_empty() { section } else { section.with("parameters", Value::Table(parameters)) }
         }
         _ => {
-            let text = format!("{} has no counterpart: run it by a `script` (docs/resources/script.md)", p.full_name());
+            let text = format!(
+                "{} has no counterpart: run it by a `script` (docs/reference/resources/script.md)",
+                p.full_name()
+            );
             ledger.note(p.place, Fate::Left, text);
             return Made::Nothing;
         }

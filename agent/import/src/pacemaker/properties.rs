@@ -12,7 +12,7 @@ use super::{
 };
 
 const MAJORITY: &str = "a majority decides, always";
-const FENCES: &str = "`fence` of a [[group]] says what keeps a dead owner from its storage (docs/fencing.md)";
+const FENCES: &str = "`fence` of a [[group]] says what keeps a dead owner from its storage (docs/how-to/fencing.md)";
 const TIMING: &str = "`profile` of [cluster] sets the timing";
 const OWN: &str = "written by the cluster itself";
 

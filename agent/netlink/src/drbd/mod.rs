@@ -233,7 +233,7 @@ fn find(socket: &mut RequestSocket) -> Result<Family, DrbdError> {
 mod tests {
     use super::*;
 
-    /// The kernels that the tests run on have none; in guests they have ([`docs/contributing/vm.md`]).
+    /// The kernels that the tests run on have none; in guests they have ([`docs/internals/vm.md`]).
     #[test]
     fn a_kernel_without_it_is_told() {
         if let Err(error) = Drbd::open() {

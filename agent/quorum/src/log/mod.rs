@@ -64,7 +64,7 @@ pub enum LogError {
     #[error(
         "the log {} is damaged at byte {offset}: {what}. This voter may have forgotten what it acknowledged, so it must \
          not vote again under its number. To rejoin: stop the agent, move the data folder away, check the disk, and let \
-         this machine join under a new voter number (docs/troubleshooting.md, \"A disk was wiped\")", path.display()
+         this machine join under a new voter number (docs/troubleshooting/messages.md, \"A disk was wiped\")", path.display()
     )]
     Damaged {
         /// The segment.

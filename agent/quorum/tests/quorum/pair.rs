@@ -1,4 +1,4 @@
-//! Two machines without an arbiter: an entry needs both, or the one that has fenced the other (docs/safety.md, rule 12).
+//! Two machines without an arbiter: an entry needs both, or the one that has fenced the other (docs/internals/safety.md, rule 12).
 
 use std::time::Duration;
 

@@ -60,7 +60,7 @@ impl Cut {
             }
             Ok((Some(Fencing::DontCare | Fencing::ResourceOnly), _)) => failed(
                 "a primary that loses its peer writes on".to_owned(),
-                "set `fencing resource-and-stonith` on all nodes, and `drbdadm adjust`; docs/resources/drbd.md",
+                "set `fencing resource-and-stonith` on all nodes, and `drbdadm adjust`; docs/reference/resources/drbd.md",
             ),
             Ok((_, Some(resource))) if resource.peers.values().any(|p| p.connection != Connection::StandAlone) => {
                 failed(format!("its connection did not end: {resource}"), "it is tried again")

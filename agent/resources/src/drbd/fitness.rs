@@ -53,7 +53,7 @@ pub(super) fn unfit(side: &Side, resource: Option<&Resource>, split: Option<Spli
         Disk::Inconsistent => unfit(
             "its data is inconsistent, a mixture of old and new",
             format!(
-                "connect it to a peer that is up to date; a new pair needs its first synchronisation (see docs/resources/drbd.md); `drbdadm status {name}`"
+                "connect it to a peer that is up to date; a new pair needs its first synchronisation (see docs/reference/resources/drbd.md); `drbdadm status {name}`"
             ),
         ),
         Disk::Outdated => unfit(

@@ -252,7 +252,7 @@ impl Drbd {
 fn remedy(error: &DrbdError, name: &str) -> String {
     match error.code() {
         Some(error::NOT_FENCED) => {
-            "see why `baton drbd-fence-peer` said no: the agent's log; docs/resources/drbd.md".to_owned()
+            "see why `baton drbd-fence-peer` said no: the agent's log; docs/reference/resources/drbd.md".to_owned()
         }
         Some(error::IN_USE) => format!(
             "unmount it, and end who has it open: `fuser -v /dev/drbd*`, `lsblk`; {name} stays primary until then"

@@ -1,4 +1,4 @@
-//! Fences: what keeps a node that lost a group from writing to its storage. One file a kind, behind one trait (docs/fencing.md).
+//! Fences: what keeps a node that lost a group from writing to its storage. One file a kind, behind one trait (docs/how-to/fencing.md).
 //!
 //! The new owner's executor calls them before it starts anything of the group, and tells the core what they have verified.
 

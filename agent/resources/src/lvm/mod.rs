@@ -184,7 +184,7 @@ impl Lvm {
     }
 
     /// Marks the volume group as this machine's. It may be taken from the other nodes of the group: whoever starts it has the right
-    /// to its storage, and they have not (docs/safety.md). From anybody else it is not taken.
+    /// to its storage, and they have not (docs/internals/safety.md). From anybody else it is not taken.
     async fn take(&self, report: &Report, until: Instant) -> Result<(), ResourceError> {
         let me = self.common.node.as_str();
         let owners: Vec<String> = report.owners(self.spec.mark).into_iter().map(str::to_owned).collect();

@@ -204,7 +204,7 @@ impl Process {
                     ));
                 }
                 Err(Refused::Failed(object, e)) => {
-                    let remedy = "see `command`, `user`, `directory`, `log`, `memory` and `pids` in the configuration; docs/resources/process.md has more";
+                    let remedy = "see `command`, `user`, `directory`, `log`, `memory` and `pids` in the configuration; docs/reference/resources/process.md has more";
                     return Err(self.unit.common.refused(
                         Operation::Start,
                         object,

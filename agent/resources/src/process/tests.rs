@@ -327,7 +327,7 @@ fn what_cannot_be_started_is_named() {
             change(&mut spec);
             let mut process = lab.process(spec);
             let error = done(process.start(&context(1))).await.unwrap_err().to_string();
-            assert!(error.contains(words) && error.contains("docs/resources/process.md"), "{error}");
+            assert!(error.contains(words) && error.contains("docs/reference/resources/process.md"), "{error}");
             done(process.stop(&context(1))).await.unwrap();
         }
     });

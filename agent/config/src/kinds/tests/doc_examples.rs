@@ -22,7 +22,7 @@ fn example(page: &str) -> Config {
 
 #[test]
 fn the_page_of_filesystems_is_right() {
-    let config = example(include_str!("../../../../../docs/resources/filesystem.md"));
+    let config = example(include_str!("../../../../../docs/reference/resources/filesystem.md"));
     let group = &config.shared.groups[&GroupId::new("files")];
     assert_eq!(group.fence, [Fence::Local]);
     let [Kind::Filesystem(data), Kind::Filesystem(pictures)] = [&group.resources[0].kind, &group.resources[1].kind]
@@ -38,7 +38,7 @@ fn the_page_of_filesystems_is_right() {
 
 #[test]
 fn the_page_of_ocf_agents_is_right() {
-    let config = example(include_str!("../../../../../docs/resources/ocf.md"));
+    let config = example(include_str!("../../../../../docs/reference/resources/ocf.md"));
     let group = &config.shared.groups[&GroupId::new("net")];
     let [Kind::Ocf(address), Kind::Ocf(state)] = [&group.resources[0].kind, &group.resources[1].kind] else {
         panic!("{group:?}")
@@ -52,7 +52,7 @@ fn the_page_of_ocf_agents_is_right() {
 
 #[test]
 fn the_page_of_images_is_right() {
-    let config = example(include_str!("../../../../../docs/resources/rbd.md"));
+    let config = example(include_str!("../../../../../docs/reference/resources/rbd.md"));
     let group = &config.shared.groups[&GroupId::new("db")];
     let [Kind::Rbd(image), Kind::Filesystem(data)] = [&group.resources[0].kind, &group.resources[1].kind] else {
         panic!("{group:?}")
@@ -62,8 +62,11 @@ fn the_page_of_images_is_right() {
     assert_eq!((image.monitors[2].to_string().as_str(), image.force), ("192.0.2.13:6789", true));
     assert_eq!(image.link(), Path::new(&data.device));
     assert_eq!(image.driver, Driver::Kernel);
-    let page =
-        include_str!("../../../../../docs/resources/rbd.md").replacen("image =", "driver = \"rbd-nbd\"\nimage =", 1);
+    let page = include_str!("../../../../../docs/reference/resources/rbd.md").replacen(
+        "image =",
+        "driver = \"rbd-nbd\"\nimage =",
+        1,
+    );
     let config = example(&page);
     let Kind::Rbd(image) = &config.shared.groups[&GroupId::new("db")].resources[0].kind else { panic!("{page}") };
     assert_eq!(image.driver, Driver::Nbd);
@@ -71,7 +74,7 @@ fn the_page_of_images_is_right() {
 
 #[test]
 fn the_page_of_volumes_is_right() {
-    let config = example(include_str!("../../../../../docs/resources/lvm.md"));
+    let config = example(include_str!("../../../../../docs/reference/resources/lvm.md"));
     let group = &config.shared.groups[&GroupId::new("store")];
     let Kind::Lvm(volumes) = &group.resources[1].kind else { panic!("{group:?}") };
     let expected = Lvm {
@@ -101,7 +104,7 @@ fn the_example_of_postgresql_on_drbd_is_right() {
 
 #[test]
 fn the_page_of_guests_is_right() {
-    let page = include_str!("../../../../../docs/resources/libvirt.md");
+    let page = include_str!("../../../../../docs/reference/resources/libvirt.md");
     let config = example(page);
     let group = &config.shared.groups[&GroupId::new("web1")];
     let mut expected = Libvirt {
@@ -168,7 +171,7 @@ fn the_example_of_containers_on_images_of_ceph_is_right() {
 
 #[test]
 fn the_page_of_drbd_is_right() {
-    let config = example(include_str!("../../../../../docs/resources/drbd.md"));
+    let config = example(include_str!("../../../../../docs/reference/resources/drbd.md"));
     let group = &config.shared.groups[&GroupId::new("db")];
     let [Kind::Drbd(disk), Kind::Filesystem(data)] = [&group.resources[0].kind, &group.resources[1].kind] else {
         panic!("{group:?}")

@@ -1,5 +1,5 @@
 //! `fence = ["watchdog"]`: the machine's own watchdog resets a node that lost the group and has not stopped it. The others wait until that
-//! must have happened (docs/safety.md, rule 11).
+//! must have happened (docs/internals/safety.md, rule 11).
 //!
 //! Before anything of such a group starts, [`Guard`] has the watchdog armed and the log told of its time. It is fed only while the node may
 //! write: it holds its lease and owns what it has started, or all of it is stopped.
