@@ -16,6 +16,8 @@ use crate::{
     setup,
 };
 
+/// The version that all crates of the workspace share.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The C library that the program is linked for (RHEL 8's; Debian 11 has 2.31). The packages depend on it.
 const GLIBC: (u32, u32) = (2, 28);
 /// What `cargo install` takes for any release of these.
@@ -54,11 +56,29 @@ impl Arch {
             Self::Arm => "aarch64-unknown-linux-gnu",
         }
     }
+
+    /// The conventional file name of a .deb for this architecture.
+    fn deb_name(self, revision: &str) -> String {
+        let arch = match self {
+            Self::X86 => "amd64",
+            Self::Arm => "arm64",
+        };
+        format!("baton_{VERSION}-{revision}_{arch}.deb")
+    }
+
+    /// The conventional file name of an .rpm for this architecture.
+    fn rpm_name(self, revision: &str) -> String {
+        let arch = match self {
+            Self::X86 => "x86_64",
+            Self::Arm => "aarch64",
+        };
+        format!("baton-{VERSION}-{revision}.{arch}.rpm")
+    }
 }
 
-/// The verb.
+/// Builds the packages, and tests them on request.
 pub fn verb(arguments: &Arguments) -> Result<()> {
-    let target = arguments.arch.target();
+    let (arch, target) = (arguments.arch, arguments.arch.target());
     ensure!(
         !arguments.test || arguments.arch == Arch::default(),
         "packages for other processors cannot be tested here"
@@ -76,9 +96,9 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     run(&mut reference)?;
 
     fs::create_dir_all(folder()).with_context(|| format!("cannot make {}", folder().display()))?;
-    let first = [deb(target, "1")?, rpm(target, "1")?];
+    let first = [deb(arch, "1")?, rpm(arch, "1")?];
     println!("{}\n{}", first[0].display(), first[1].display());
-    if arguments.test { test(&first, &[deb(target, "2")?, rpm(target, "2")?]) } else { Ok(()) }
+    if arguments.test { test(&first, &[deb(arch, "2")?, rpm(arch, "2")?]) } else { Ok(()) }
 }
 
 fn folder() -> PathBuf {
@@ -132,9 +152,10 @@ fn newest_glibc(program: &[u8]) -> Option<(u32, u32)> {
 }
 
 /// Makes the .deb; `revision` tells packages of one version apart.
-fn deb(target: &str, revision: &str) -> Result<PathBuf> {
+fn deb(arch: Arch, revision: &str) -> Result<PathBuf> {
+    let target = arch.target();
     install(CARGO_DEB)?;
-    let file = folder().join(format!("baton-{revision}.deb"));
+    let file = folder().join(arch.deb_name(revision));
     let mut deb = cargo();
     // Cargo has stripped what a debugger needs; the names of functions stay, for backtraces.
     deb.args(["deb", "--no-build", "--no-strip", "--package", "baton", "--target", target, "--deb-revision", revision]);
@@ -143,9 +164,10 @@ fn deb(target: &str, revision: &str) -> Result<PathBuf> {
 }
 
 /// Makes the .rpm in the same way.
-fn rpm(target: &str, revision: &str) -> Result<PathBuf> {
+fn rpm(arch: Arch, revision: &str) -> Result<PathBuf> {
+    let target = arch.target();
     install(CARGO_GENERATE_RPM)?;
-    let file = folder().join(format!("baton-{revision}.rpm"));
+    let file = folder().join(arch.rpm_name(revision));
     let mut rpm = cargo();
     // RHEL 8's rpm reads what gzip has compressed, whatever its age.
     rpm.args(["generate-rpm", "--package", "agent", "--target", target, "--payload-compress", "gzip"]);
@@ -185,7 +207,15 @@ fn test(first: &[PathBuf], next: &[PathBuf]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::newest_glibc;
+    use super::{Arch, VERSION, newest_glibc};
+
+    #[test]
+    fn packages_are_named_by_version_and_architecture() {
+        assert_eq!(Arch::X86.deb_name("1"), format!("baton_{VERSION}-1_amd64.deb"));
+        assert_eq!(Arch::Arm.deb_name("2"), format!("baton_{VERSION}-2_arm64.deb"));
+        assert_eq!(Arch::X86.rpm_name("1"), format!("baton-{VERSION}-1.x86_64.rpm"));
+        assert_eq!(Arch::Arm.rpm_name("1"), format!("baton-{VERSION}-1.aarch64.rpm"));
+    }
 
     #[test]
     fn the_newest_version_counts_by_its_numbers() {

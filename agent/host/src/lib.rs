@@ -9,3 +9,4 @@ pub mod realtime;
 pub mod secrets;
 pub mod shown;
 pub mod trusted;
+pub mod version;
