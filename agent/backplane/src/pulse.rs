@@ -177,7 +177,10 @@ pub struct PulseConfig {
 #[derive(Debug, Error)]
 pub enum PulseError {
     /// A heartbeat socket.
-    #[error("cannot open the heartbeat socket on {address}: is the address on this machine and the port free?")]
+    #[error(
+        "cannot open the heartbeat socket on {address}; check that the address is assigned to this machine \
+             and the port is free"
+    )]
     Bind {
         /// The link's local address.
         address: SocketAddr,
@@ -186,7 +189,7 @@ pub enum PulseError {
         source: io::Error,
     },
     /// Timer or thread.
-    #[error("cannot start the pulse thread")]
+    #[error("cannot start the heartbeat thread")]
     Start(#[source] io::Error),
     /// Realtime priority.
     #[error(transparent)]
@@ -227,7 +230,7 @@ impl Pulse {
             })
             .map_err(PulseError::Start)?;
         let pulse = Self { shared, wake, thread: Some(thread) };
-        priority.recv().map_err(|_| PulseError::Start(io::Error::other("the thread ended")))??;
+        priority.recv().map_err(|_| PulseError::Start(io::Error::other("the thread exited")))??;
         Ok(pulse)
     }
 

@@ -39,7 +39,7 @@ impl Responder {
             if *link >= LINKS_MAX {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidInput,
-                    format!("backplane link {link} is beyond the {LINKS_MAX} that there can be"),
+                    format!("backplane link {link} exceeds the limit of {LINKS_MAX} links"),
                 ));
             }
             let socket = socket.try_clone()?;
@@ -67,12 +67,12 @@ impl Drop for Responder {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Release);
         if let Err(error) = rustix::io::write(&self.wake, &1u64.to_ne_bytes()) {
-            tracing::warn!(%error, "the responder cannot be woken");
+            tracing::warn!(%error, "cannot wake the heartbeat responder thread");
         }
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the responder had panicked");
+            tracing::error!("heartbeat responder thread panicked");
         }
     }
 }
@@ -94,7 +94,7 @@ fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &AtomicBool, wake: &Owne
         match poll(&mut waited, None) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => {
-                tracing::error!(%error, "the responder cannot wait for heartbeats and ends");
+                tracing::error!(%error, "heartbeat responder thread cannot poll its sockets; exiting");
                 return;
             }
         }

@@ -459,7 +459,7 @@ fn what_is_no_ethernet_device_is_refused_by_name() {
     config.fronts[0].ifindex = 4_000;
     let error =
         pair.one.namespace.run(move || kernel::attach(&config).err()).expect("a device that is not there is refused");
-    assert!(error.to_string().contains("device lo cannot be looked at"), "{error}");
+    assert!(error.to_string().contains("cannot query interface lo"), "{error}");
 }
 
 #[test]

@@ -292,10 +292,10 @@ impl Hindrance {
     /// In words, of a target; `None` where its status says more.
     pub fn text(self, target: &str) -> Option<String> {
         Some(match self {
-            Self::Restart => format!("the agent of {target}, or of the owner, started again meanwhile"),
-            Self::Silent => format!("{target} was not heard any more"),
-            Self::FrontDown => format!("the front link of {target} went down"),
-            Self::Late => "one of the two nodes took too long".to_owned(),
+            Self::Restart => format!("the agent on {target} or on the owner restarted during the move"),
+            Self::Silent => format!("{target} became unreachable"),
+            Self::FrontDown => format!("a VIP interface on {target} went down"),
+            Self::Late => "one of the two nodes timed out".to_owned(),
             Self::Unfit | Self::Unsaid => return None,
         })
     }

@@ -15,6 +15,7 @@ mod leader_duties;
 pub mod lease;
 pub mod message;
 pub mod mutations;
+pub mod names;
 mod notices;
 mod orders;
 pub mod pair;

@@ -249,7 +249,9 @@ impl Pairing {
         if self.lone_start == LoneStart::Contested && situation.heard(pair.other) && other_leads {
             // The next start has no permission, so it asks the other node and then learns its log.
             out.push(Command::Pair(PairCommand::Permit(false)));
-            out.push(Command::Halt("the other node has continued alone; the agent must restart to rejoin it".into()));
+            out.push(Command::Halt(
+                "the other node continued without this one; the agent must restart to rejoin the cluster".into(),
+            ));
             return true;
         }
         self.lone_start = if self.missed_since.is_some() { self.lone_start.next(&self.seen) } else { LoneStart::Clear };

@@ -7,53 +7,54 @@ use super::ids::{GroupId, VoterId};
 pub enum Refusal {
     /// A list of voters that is too short, names one twice, or names a number outside 1 to 8.
     #[error(
-        "the voters would be too few or without a node, or one is named twice or has a number outside 1 to 8; correct the \
-         configuration"
+        "invalid member list (too few members, no node, a duplicate, or an ID outside 1 to 8); correct \
+                 the configuration"
     )]
     VotersInvalid,
     /// Without the voter too few would be left.
     #[error(
-        "without voter {0} there would be fewer than three voters, or no node; add one first, or use `baton voter replace`"
+        "removing {} would leave fewer than three members, or no node; add a member first, or use `baton \
+                 member replace`", .0.name()
     )]
     TooFewVoters(VoterId),
     /// The cluster has other voters than a list of groups came with: only entries of their own change them.
-    #[error("the cluster has other voters or roles by now; the leader looks again")]
+    #[error("the cluster's members or their roles have changed; the leader will retry")]
     VotersDiffer,
     /// The same of the lease; or one of no length was to become the cluster's.
-    #[error("the cluster has another lease by now; the leader looks again")]
+    #[error("the cluster's lease duration has changed; the leader will retry")]
     LeaseDiffers,
     /// Another change of voters or lease came first, or there is none to be settled.
-    #[error("the voters or the lease have changed since; the leader looks again")]
+    #[error("the members or the lease duration changed in the meantime; the leader will retry")]
     OtherChange,
     /// Not every owner counts by the last change yet.
-    #[error("the last change of voters or lease is not settled yet; the leader tries again")]
+    #[error("the previous change to the members or the lease duration is still in progress; the leader will retry")]
     ChangeOpen,
     /// The voter that shall be removed has something to do.
     #[error(
-        "voter {0} owns or moves a group, or may still write to its storage; move that off first: `baton standby` \
-             there; for storage see `baton fence`"
+        "{} owns or is moving a group, or may still write to a group's storage; run `baton standby` on \
+                 it first (for storage, see `baton fence`)", .0.name()
     )]
     StillNeeded(VoterId),
     /// No such voter.
-    #[error("voter {0} is not in the cluster; look at the configured voters")]
+    #[error("{} is not in the cluster; check the [[voter]] sections of the configuration", .0.name())]
     UnknownVoter(VoterId),
     /// No such group.
-    #[error("group {0} is not in the cluster; look at the configured groups")]
+    #[error("group {0} is not in the cluster; check the [[group]] sections of the configuration")]
     UnknownGroup(GroupId),
     /// An arbiter, where a node is needed.
-    #[error("voter {0} is an arbiter and owns nothing; name a node")]
+    #[error("{} is an arbiter and cannot run groups; specify a node", .0.name())]
     NotANode(VoterId),
     /// The voter has restarted since, or has not yet begun.
-    #[error("voter {0} is on record with another incarnation; it acts again after its barrier")]
+    #[error("the cluster state records a different start of the agent on {}; the agent must rejoin first", .0.name())]
     StaleIncarnation(VoterId),
     /// A conclusion about the node came first.
-    #[error("another conclusion about node {0} came first; the leader looks again")]
+    #[error("another failover decision about {} was made first; the leader will retry", .0.name())]
     OtherRound(VoterId),
     /// A promise that is the node's own or is named twice.
-    #[error("voter {0} cannot promise here: it is the node itself or is named twice; the leader asks again")]
+    #[error("the failover vote of {} is a duplicate or concerns itself; the leader will retry", .0.name())]
     PromiseNotCounted(VoterId),
     /// Too few promises.
-    #[error("{promised} promises about node {node} of {needed} needed; the leader asks again")]
+    #[error("the failover of {} has {promised} of {needed} required votes; the leader will retry", .node.name())]
     NoMajority {
         /// The node.
         node: VoterId,
@@ -63,46 +64,59 @@ pub enum Refusal {
         needed: usize,
     },
     /// The conclusion does not name exactly the groups that the node owns or moves.
-    #[error("the groups of node {0} changed meanwhile; the leader looks again")]
+    #[error("the groups on {} changed in the meantime; the leader will retry", .0.name())]
     OtherGroups(VoterId),
     /// The group's epoch changed.
-    #[error("group {0} has another epoch by now; whoever proposed this looks again")]
+    #[error("the ownership of group {0} changed in the meantime (new epoch); the request will be reevaluated")]
     OtherEpoch(GroupId),
     /// The group's owner is not the one that the entry presumes.
-    #[error("group {0} has another owner by now; whoever proposed this looks again")]
+    #[error("the owner of group {0} changed in the meantime; the request will be reevaluated")]
     OtherOwner(GroupId),
     /// The group's movement is not the one that the entry presumes.
-    #[error("group {0} has another planned move, or none, by now; whoever proposed this looks again")]
+    #[error("the move of group {0} ended or was replaced in the meantime; the request will be reevaluated")]
     OtherMovement(GroupId),
     /// Flows of an earlier move still drain on another node, or drain no more.
-    #[error("flows of the last planned move of group {0} still drain on another node, or do no more; try again later")]
+    #[error(
+        "connections from the last move of group {0} are still draining on another node, or the drain has \
+             just ended; try again later"
+    )]
     Draining(GroupId),
     /// An operator's switch stands against it.
-    #[error("group {0} is stopped or in maintenance, or the node is; an operator ends that")]
+    #[error(
+        "group {0} is stopped, or the group or its node is in maintenance; start the group or end \
+             maintenance first"
+    )]
     StoppedOrInMaintenance(GroupId),
     /// The node's replica of the storage lacks writes, or lacks them since another entry than the one that was named.
-    #[error("the replica of group {0}'s storage on node {1} lacks writes; it has to catch up with its owner's first")]
+    #[error(
+        "the storage replica of group {} on {} is outdated; it must catch up with the owner's replica first",
+        .0,
+        .1.name()
+    )]
     Outdated(GroupId, VoterId),
     /// Somebody else may write to the storage, or nobody is known to need a fence.
     #[error(
-        "the storage of group {0} waits for a fence, or for another than this one; whoever proposed this looks again"
+        "the storage of group {0} is waiting for fencing, or for a different node to be fenced; the \
+                 request will be reevaluated"
     )]
     OtherWriter(GroupId),
     /// A claim that is too long, or too many.
-    #[error("a client of group {0}'s storage has too long a name, or the group has too many; name fewer resources")]
+    #[error("the storage of group {0} has too many clients, or a client name is too long; configure fewer resources")]
     ClaimTooLarge(GroupId),
     /// An attribute that is too long, or too many.
     #[error(
-        "the attribute has too long a name or value, or there are too many; have agents delete what they do not need"
+        "the attribute name or value is too long, or there are too many attributes; resource agents \
+                 should delete unused attributes"
     )]
     AttributeTooLarge,
     /// Of two machines another is alone, or none, or the one that was fenced has started again.
     #[error(
-        "the other machine has started again since it was fenced, or who is alone has changed; whoever proposed this looks again"
+        "the other node restarted after it was fenced, or the surviving node has changed; the request \
+                 will be reevaluated"
     )]
     OtherSeat,
     /// The target has not said that it can receive.
-    #[error("the target of the planned move of group {0} is not ready; the owner waits for it")]
+    #[error("the target node for the move of group {0} is not ready; the owner is waiting for it")]
     NotReady(GroupId),
 }
 

@@ -141,28 +141,31 @@ impl GroupSettings {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderRefused {
     /// No such group.
-    #[error("there is no group {0}; `baton status` lists the groups")]
+    #[error("unknown group {0}; run `baton status` to list the groups")]
     UnknownGroup(GroupId),
     /// No such node, or an arbiter.
-    #[error("voter {0} is not a node of this cluster; `baton status` lists the nodes")]
+    #[error(
+        "{} cannot run groups because it is an arbiter or is not a member; run `baton status` to list the nodes",
+        .0.name()
+    )]
     NotANode(VoterId),
     /// It is there already.
-    #[error("group {0} is on node {1} already; nothing to do")]
+    #[error("group {} is already on {}; nothing to do", .0, .1.name())]
     AlreadyThere(GroupId, VoterId),
     /// The group has no owner, so there is nothing to move.
-    #[error("group {0} has no owner now; `baton status` says what it waits for")]
+    #[error("group {0} has no owner; run `baton status` to see why")]
     NoOwner(GroupId),
     /// A planned move is under way.
-    #[error("group {0} is being moved already; try again when that is over")]
+    #[error("group {0} is already being moved; try again when the move is complete")]
     Moving(GroupId),
     /// Flows of an earlier move are still served by a third node.
     #[error(
-        "flows of the last move of group {0} still drain on node {1}; wait until they have ended, move it to node {1}, or give the \
-         order with --force: then they break"
+        "connections from the last move of group {} are still draining on {}; wait for the drain to \
+                 finish, move the group back to that node, or use --force to break the connections", .0, .1.name()
     )]
     Draining(GroupId, VoterId),
     /// The target cannot take it.
-    #[error("node {node} cannot take group {group}: {reason}; mend that, or name another node")]
+    #[error("{} is not eligible for group {group}: {reason}; fix this or choose another node", .node.name())]
     NotFit {
         /// The group.
         group: GroupId,
@@ -177,7 +180,8 @@ pub enum OrderRefused {
     },
     /// It would break what binds groups to one another or to their node.
     #[error(
-        "group {group} cannot be moved to node {node}: {reason}; `baton plan FILE --move {group} NODE` shows what would work"
+        "cannot move group {group} to {}: {reason}; run `baton plan FILE --move {group} NODE` to check \
+                 other nodes", .node.name()
     )]
     Bound {
         /// The group.
@@ -188,7 +192,7 @@ pub enum OrderRefused {
         reason: String,
     },
     /// A switch stands against it.
-    #[error("group {group} stays where it is: {why}; {}", ended(*.why))]
+    #[error("cannot move group {group}: {why}; {}", ended(*.why))]
     StoppedOrInMaintenance {
         /// The group.
         group: GroupId,
@@ -197,19 +201,30 @@ pub enum OrderRefused {
     },
     /// A machine that is said not to run, and beats.
     #[error(
-        "node {0} is alive: its heartbeats arrive; it gives up by itself what it has lost, and nobody needs to vouch for it"
+        "{} is still sending heartbeats; it releases lost groups automatically, so there is no fence to \
+                 confirm", .0.name()
     )]
     Alive(VoterId),
     /// Nobody waits for that.
-    #[error("group {0} does not wait for a fence of node {1}; `baton group show {0}` says what it waits for")]
+    #[error(
+        "group {group} is not waiting for {} to be fenced; run `baton group show {group}` to see its state",
+        .1.name(),
+        group = .0
+    )]
     NotAwaited(GroupId, VoterId),
     /// The log knows of no writes that are missing there.
-    #[error("the replica of group {0}'s storage on node {1} is not known to lack writes; there is nothing to accept")]
+    #[error(
+        "the storage replica of group {} on {} is not marked as outdated; there is nothing to accept",
+        .0,
+        .1.name()
+    )]
     NotOutdated(GroupId, VoterId),
     /// What is missing there is on the owner.
     #[error(
-        "group {group} is owned by node {owner}, which has the writes that node {node} lacks: connect their replicas, and it gets them; they can be \
-         given up only while nobody owns the group"
+        "group {group} is owned by {}, which has the writes that {} is missing; connect the replicas to \
+         resynchronize them. Writes can be discarded only while the group has no owner",
+        .owner.name(),
+        .node.name()
     )]
     HasWrites {
         /// The group.
@@ -220,53 +235,53 @@ pub enum OrderRefused {
         node: VoterId,
     },
     /// A group that follows another is where that one is.
-    #[error("group {0} is always with group {1}: ban that one, and both leave")]
+    #[error("group {0} is colocated with group {1}; ban {1} to move both groups")]
     Follows(GroupId, GroupId),
     /// An agent of an earlier version could not read the order in the log.
     #[error(
-        "not every voter has said that its program knows this order: start the agents that are down, and upgrade those of an earlier \
-         version"
+        "not all members are known to support this command; start the agents that are down and upgrade \
+                 older agents"
     )]
     NotKnown,
     /// Not in the configuration.
     #[error(
-        "voter {0} is not in this machine's configuration; add it there, on all machines, and restart the agents one by one"
+        "{} is not in this machine's configuration; add it on all members, then run `baton reload` on \
+                 one member at a time", .0.name()
     )]
     UnknownVoter(VoterId),
     /// Nothing to do.
-    #[error("voter {0} votes already; nothing to do")]
+    #[error("{} is already a voting member; nothing to do", .0.name())]
     VotesAlready(VoterId),
     /// Nothing to remove.
-    #[error("voter {0} does not vote; `baton voter list` shows who does")]
+    #[error("{} is not a voting member; run `baton member list` to list the members", .0.name())]
     NotAVoter(VoterId),
     /// A program that could not read the log any more.
     #[error(
-        "voter {0} does not say that its program knows changes of the voters; upgrade it, or if it has just started, try again in a moment"
+        "{} has not reported that it supports membership changes; upgrade it, or try again shortly if it \
+                 has just started", .0.name()
     )]
     OldProgram(VoterId),
     /// It cannot be admitted now.
-    #[error("voter {0} cannot be admitted: {1}")]
+    #[error("cannot add {}: {}", .0.name(), .1)]
     Admission(VoterId, String),
     /// It cannot be removed now; the text says why.
     #[error("{0}")]
     Removal(String),
     /// Nobody leads.
-    #[error(
-        "the cluster has no leader now, so no order can be carried out; try again in a moment, and see `baton status`"
-    )]
+    #[error("the cluster has no leader and cannot accept commands; try again shortly, and check `baton status`")]
     NoLeader,
     /// Too many orders wait.
-    #[error("{0} orders wait already; try again when they are done")]
+    #[error("{0} commands are already queued; try again when they are complete")]
     Busy(usize),
 }
 
 /// How a switch is switched off.
 const fn ended(why: StayReason) -> &'static str {
     match why {
-        StayReason::Stopped => "`baton group start` ends that",
-        StayReason::Halted => "`baton cluster start` ends that",
+        StayReason::Stopped => "run `baton group start` first",
+        StayReason::Halted => "run `baton cluster start` first",
         StayReason::Cluster | StayReason::Group | StayReason::Owner(_) => {
-            "`baton maintenance off` (with --node or --group, as it was switched on) ends that"
+            "run `baton maintenance off` first (with the same --node or --group that enabled it)"
         }
     }
 }

@@ -241,16 +241,19 @@ impl<'a> Situation<'a> {
         let me = self.me();
         if self.state.newest_incarnation(me).is_some_and(|i| i > self.incarnation()) {
             return Some(format!(
-                "the log knows a later start of voter {me} than this one: another machine uses its number, or its state \
-                 directory is an old copy; give each machine its own number and directory"
+                "the cluster has recorded a later start of member ID {me}, so another machine uses the \
+                         same ID or this data directory is an old copy; give each machine its own ID and data \
+                         directory"
             ));
         }
         // What is replayed from before the own barrier may be long over.
         let other = self.started() && self.state.voters.get(&me).is_some_and(|s| s.role != self.settings.role);
         other.then(|| {
             format!(
-                "this machine, voter {me}, has another role in the cluster than in its configuration; correct the configuration, or \
-                 remove the voter (`baton voter remove`) and let the machine join under a new number"
+                "the configured role of {} differs from its role in the cluster; correct the \
+                         configuration, or remove the member (`baton member remove`) and add it again with a new \
+                         ID",
+                me.name()
             )
         })
     }

@@ -40,22 +40,25 @@ pub enum Ask {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AskRefused {
     /// The group is another node's, or is being stopped for one.
-    #[error("this node does not own group {0}, or does not run it in its present epoch; leave its storage alone")]
+    #[error(
+        "this node does not own group {0} or is not running it in the current epoch, and must not modify its \
+             storage"
+    )]
     NotHere(GroupId),
     /// The log does not list the group, so a voter may have a version that cannot read the entry.
     #[error(
-        "the log does not list group {0} among those whose storage needs a fence; name its `fence` in the configuration, and see that \
-         all voters run with that and are heard"
+        "the cluster state does not list group {0} as requiring storage fencing; set its `fence` in the \
+                 configuration, and check that all members are reachable and use that configuration"
     )]
     NotListed(GroupId),
     /// The entry was refused.
-    #[error("the log refuses it")]
+    #[error("the cluster rejected the request")]
     Refused(#[source] Refusal),
     /// Nobody could put it into the log.
-    #[error("no majority has answered in {} s; ask again", PATIENCE / 1_000 / MILLISECOND)]
+    #[error("no quorum responded within {} s; try again", PATIENCE / 1_000 / MILLISECOND)]
     Late,
     /// Too many wait.
-    #[error("{WAITING_MAX} questions wait already; ask again")]
+    #[error("{WAITING_MAX} requests are already queued; try again")]
     Busy,
 }
 

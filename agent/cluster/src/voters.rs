@@ -134,14 +134,17 @@ pub(super) fn check(situation: &Situation<'_>, voter: VoterId, on: bool) -> Resu
     match (on, situation.state.voters.contains_key(&voter)) {
         (true, true) if joins == Some(voter) => Err(OrderRefused::Admission(
             voter,
-            "it is, and votes as soon as it acknowledges all nodes that serve; see `baton status` there".to_owned(),
+            "it has already been added, and will vote once it acknowledges all active nodes; run `baton \
+                     status` on it"
+                .to_owned(),
         )),
         (true, true) => Err(OrderRefused::VotesAlready(voter)),
         (false, false) => Err(OrderRefused::NotAVoter(voter)),
         // It may never come to vote, and a change at a time is all there can be.
         (_, _) if joins.is_some_and(|other| other != voter) => Err(OrderRefused::Removal(format!(
-            "voter {} was admitted and does not acknowledge all nodes that serve yet; wait, or `baton voter remove` it first",
-            joins.unwrap_or(voter)
+            "{} was added but does not acknowledge all active nodes yet; wait, or remove it first with \
+                     `baton member remove`",
+            joins.unwrap_or(voter).name()
         ))),
         (false, true) => {
             if let Some(pair) = situation.state.pair_without(voter) {
@@ -152,7 +155,9 @@ pub(super) fn check(situation: &Situation<'_>, voter: VoterId, on: bool) -> Resu
                 return Ok(());
             }
             Err(OrderRefused::Removal(format!(
-                "without voter {voter} the living voters would be no majority; start those that are down, or add one first"
+                "removing {} would leave the cluster without quorum; start the members that are down, or \
+                         add a member first",
+                voter.name()
             )))
         }
         (true, false) => check_admission(situation, voter),
@@ -162,16 +167,18 @@ pub(super) fn check(situation: &Situation<'_>, voter: VoterId, on: bool) -> Resu
 /// Whether two nodes can do without the third voter: from then on only a fence lets one of them go on without the other.
 fn check_vacating(situation: &Situation<'_>, voter: VoterId, [a, b]: [VoterId; 2]) -> Result<(), OrderRefused> {
     let refuse = |why: String| {
-        Err(OrderRefused::Removal(format!("without voter {voter} there would be fewer than three voters, {why}")))
+        Err(OrderRefused::Removal(format!("removing {} would leave fewer than three members, {why}", voter.name())))
     };
     for (node, other) in [(a, b), (b, a)] {
         let Some(report) = situation.report(node).filter(|r| r.ready && situation.heard(node)) else {
-            return refuse(format!("and voter {node} is down; start it, or use `baton voter replace`"));
+            return refuse(format!("and {} is down; start it, or use `baton member replace`", node.name()));
         };
         if report.pairs_with & other.bit() == 0 {
             return refuse(format!(
-                "and voter {node} has no fence device for voter {other}, or a group that is fenced by the watchdog; see \
-                 docs/how-to/two-node-cluster.md, add a voter first, or use `baton voter replace`"
+                "and {} has no fence device for {} or has a group that uses watchdog fencing; add a \
+                         member first, use `baton member replace`, or see docs/how-to/two-node-cluster.md",
+                node.name(),
+                other.name()
             ));
         }
     }
@@ -200,15 +207,18 @@ fn check_admission(situation: &Situation<'_>, voter: VoterId) -> Result<(), Orde
     }
     let report = if voter == situation.me() { None } else { situation.reports.get(&voter) };
     match report {
-        _ if situation.view.configuration_differs => {
-            refuse("this machine's configuration differs from most others'; give all the same one")
+        _ if situation.view.configuration_differs => refuse(
+            "this machine's configuration differs from the majority's; use the same configuration on all \
+                     members",
+        ),
+        _ if !situation.heard(voter) => refuse("it is unreachable; start its agent and check the agent log"),
+        None => refuse("it has not sent a status report yet; try again shortly on another member"),
+        Some(r) if r.protocol < Protocol::RELEASED => refuse("it runs an older version of Baton; upgrade it"),
+        Some(r) if !r.same_configuration => {
+            refuse("its configuration differs from the other members'; use the same configuration on all members")
         }
-        _ if !situation.heard(voter) => refuse("its heartbeats do not arrive; start its agent, and look at its log"),
-        None => refuse("it has not reported yet; try again in a moment, on another voter"),
-        Some(r) if r.protocol < Protocol::RELEASED => refuse("its program is of an earlier version; upgrade it"),
-        Some(r) if !r.same_configuration => refuse("its configuration differs from the others'; give all the same one"),
         Some(r) if r.applied + BEHIND_MAX < situation.state.applied => {
-            refuse("it has not caught up with the log yet; try again in a moment")
+            refuse("it has not caught up with the Raft log yet; try again shortly")
         }
         Some(_) => Ok(()),
     }

@@ -6,6 +6,7 @@ pub mod files;
 pub mod process;
 pub mod rcu;
 pub mod realtime;
+pub mod repeats;
 pub mod secrets;
 pub mod shown;
 pub mod trusted;

@@ -26,8 +26,8 @@ const RETURNED_FROM_BYTES: libc::c_int = 512 << 10;
 pub enum RealtimeError {
     /// The scheduler refused.
     #[error(
-        "cannot run thread {thread} with SCHED_FIFO priority {priority}: give the service CAP_SYS_NICE \
-         (LimitRTPRIO= in the unit), or set `realtime = false` and accept false failovers under load"
+        "cannot run thread {thread} with SCHED_FIFO priority {priority}; grant the service CAP_SYS_NICE \
+                 (LimitRTPRIO= in the unit), or set `realtime = false` and accept false failovers under load"
     )]
     Scheduler {
         /// The thread's name.
@@ -40,7 +40,8 @@ pub enum RealtimeError {
     },
     /// Memory could not be locked.
     #[error(
-        "cannot lock the agent's memory (mlockall): give the service LimitMEMLOCK=infinity, or set `realtime = false`"
+        "cannot lock the agent's memory (mlockall); set LimitMEMLOCK=infinity in the unit, or set \
+                 `realtime = false`"
     )]
     Lock(#[source] io::Error),
 }

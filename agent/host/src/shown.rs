@@ -65,7 +65,7 @@ pub fn without_quotes(text: &str) -> String {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once(OPEN) {
         out.push_str(before);
-        out.push_str("(see the log there)");
+        out.push_str("(see the agent log on that node)");
         rest = after.split_once(CLOSE).map_or("", |(_, after)| after);
     }
     out + rest
@@ -94,8 +94,8 @@ mod tests {
     fn what_programs_said_can_be_left_out() {
         let text = format!("exited with 1: {}; see it", quoted("a “quoted” word"));
         assert_eq!(text, "exited with 1: “a \"quoted\" word”; see it");
-        assert_eq!(without_quotes(&text), "exited with 1: (see the log there); see it");
-        assert_eq!(without_quotes("x “cut o"), "x (see the log there)");
+        assert_eq!(without_quotes(&text), "exited with 1: (see the agent log on that node); see it");
+        assert_eq!(without_quotes("x “cut o"), "x (see the agent log on that node)");
         assert_eq!(without_quotes("nothing said"), "nothing said");
     }
 }

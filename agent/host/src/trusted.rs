@@ -46,7 +46,10 @@ pub fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<File> {
         let stat = fstat(&found)?;
         if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
             if !is_trusted(&stat) {
-                return Err(refused(&name, &format!("is a link of user {}, and may lead anywhere", stat.st_uid)));
+                return Err(refused(
+                    &name,
+                    &format!("is a symbolic link owned by user {} and cannot be trusted", stat.st_uid),
+                ));
             }
             links += 1;
             if links > LINKS_MAX {
@@ -75,7 +78,7 @@ fn open_last(folder: &OwnedFd, name: &OsString, flags: OFlags, mode: Mode) -> io
     // A second name of a file elsewhere, where others may give names.
     let open_to_others = !is_trusted(&place) || place.st_mode & 0o022 != 0;
     if FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile && stat.st_nlink > 1 && open_to_others {
-        return Err(refused(name, "has several names (hard links), and may be any file"));
+        return Err(refused(name, "has multiple hard links and cannot be trusted"));
     }
     // Whoever gets it expects to wait.
     fcntl_setfl(&file, flags & OFlags::APPEND)?;

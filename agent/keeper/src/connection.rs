@@ -38,7 +38,7 @@ impl KeeperConnection {
         match greet(&stream) {
             Ok(hello) => Some(Self { hello, stream, extended: None.into() }),
             Err(error) => {
-                warn!(%error, "a keeper is there that does not say who it is");
+                warn!(%error, "restart helper did not identify itself");
                 None
             }
         }
@@ -80,7 +80,7 @@ impl KeeperConnection {
     pub fn end(mut self) {
         // Should it not hear, it sees the maps' new incarnation.
         if let Err(error) = writeln!(self.stream, "{END}") {
-            warn!(%error, "the keeper was not told to end");
+            warn!(%error, "cannot ask the restart helper to exit");
         }
     }
 }

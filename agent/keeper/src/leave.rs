@@ -21,13 +21,13 @@ const BEATING_WITHIN: Duration = Duration::from_millis(500);
 #[derive(Debug, Error)]
 pub enum LeaveError {
     /// It cannot be run, or ended.
-    #[error("the keeper cannot be started")]
+    #[error("cannot start the restart helper")]
     Io(#[from] io::Error),
     /// The orders cannot be written down.
-    #[error("the keeper's orders cannot be written down")]
+    #[error("cannot encode the restart helper's settings")]
     Orders(#[from] serde_json::Error),
     /// It did not say what it should.
-    #[error("the keeper did not say \"{awaited}\" within {} ms; the agent's log says more", within.as_millis())]
+    #[error("the restart helper did not report \"{awaited}\" within {} ms; see the agent log", within.as_millis())]
     Silent {
         /// The word.
         awaited: &'static str,

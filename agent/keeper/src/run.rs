@@ -41,14 +41,15 @@ pub fn run() -> anyhow::Result<()> {
     log::set_up();
     // The signals of the agent's session are not for it.
     if let Err(error) = rustix::process::setsid() {
-        warn!(%error, "the keeper stays in the agent's session");
+        warn!(%error, "restart helper cannot detach from the agent's session");
     }
     let mut input = io::stdin().lock().take(ORDERS_MAX);
-    let orders: Orders = serde_json::from_str(&line(&mut input)?).context("the orders cannot be understood")?;
+    let orders: Orders =
+        serde_json::from_str(&line(&mut input)?).context("cannot parse the restart helper's settings")?;
     let hello = Hello { pid: std::process::id(), ..orders.hello.clone() };
     let tables = Arc::new(kernel::pinned(&orders.bpffs, &orders.cluster, &orders.node)?);
     let published = || tables.control().incarnation.load();
-    ensure!(published() == hello.incarnation, "the maps are of incarnation {}", published());
+    ensure!(published() == hello.incarnation, "the BPF maps belong to incarnation {}", published());
     let door = Listener::open(&orders.socket)?;
     let config = PulseConfig {
         me: orders.me,
@@ -65,7 +66,8 @@ pub fn run() -> anyhow::Result<()> {
         realtime::lock_memory()?;
     }
     say(READY)?;
-    let last: Last = serde_json::from_str(&line(&mut input)?).context("the agent did not go")?;
+    let last: Last =
+        serde_json::from_str(&line(&mut input)?).context("the agent did not hand over its heartbeat state")?;
 
     let shared = Arc::new(PulseShared::default());
     shared.sequence.store(last.sequence, Relaxed);
@@ -80,26 +82,26 @@ pub fn run() -> anyhow::Result<()> {
     let why = loop {
         shared.token.fetch_add(1, Relaxed);
         if published() != hello.incarnation {
-            break "another incarnation beats";
+            break "a new agent is sending heartbeats";
         }
         let now = clock::now();
         let until = began.max(door.extended_at).saturating_add(orders.within);
         if now >= until {
-            break "its time is over and no agent has come up";
+            break "timed out waiting for the new agent";
         }
         if door.wait(LOOK.min(orders.interval).min(until - now), &hello) {
-            break "the agent is back";
+            break "the new agent is running";
         }
     };
     drop(pulse);
-    info!(why, "the keeper ends");
+    info!(reason = why, "restart helper exiting");
     Ok(())
 }
 
 fn line(input: &mut impl io::BufRead) -> anyhow::Result<String> {
     let mut line = String::new();
-    if input.read_line(&mut line).context("standard input cannot be read")? == 0 {
-        bail!("the agent has gone");
+    if input.read_line(&mut line).context("cannot read standard input")? == 0 {
+        bail!("the agent exited");
     }
     Ok(line)
 }

@@ -41,7 +41,7 @@ pub fn adopt(
     // Before the object is loaded, which would make what is missing.
     let pinned = object::pinned_tables(&folder, false).map_err(|error| {
         let layout = bpffs::names(&node).unwrap_or_default().join(", ");
-        KernelError::NotAdopted(format!("the pinned maps ({layout}) are of another layout: {error}"))
+        KernelError::NotAdopted(format!("the pinned BPF maps ({layout}) have an incompatible layout: {error}"))
     })?;
     pinned.made_by(config, incarnation).map_err(KernelError::NotAdopted)?;
     drop(pinned);
@@ -51,7 +51,7 @@ pub fn adopt(
     let mut maps = GateMaps::take(&mut ebpf)?;
     if !maps.holds_macs(&config.macs)? {
         // Neighbours remember the one of before until another node announces.
-        return Err(KernelError::NotAdopted("the groups have other MAC addresses now".into()));
+        return Err(KernelError::NotAdopted("the groups' MAC addresses changed".into()));
     }
     tables.refuse_all();
     tables.set_others(config);
@@ -92,22 +92,27 @@ impl Tables {
         fresh.configure(config);
         let (found, wanted) = (self.control(), fresh.control());
         let same = [
-            ("the cluster's name", found.cluster.load() == wanted.cluster.load()),
-            ("this voter's number", found.me.load() == wanted.me.load()),
-            ("the key", shares_a_key(found, wanted)),
+            ("the cluster name", found.cluster.load() == wanted.cluster.load()),
+            ("this member's ID", found.me.load() == wanted.me.load()),
+            ("the cluster key", shares_a_key(found, wanted)),
             ("the port", found.port.load() == wanted.port.load()),
             (
-                "the backplane's devices",
+                "the backplane interfaces",
                 found.link_ifindex.iter().zip(&wanted.link_ifindex).all(|(a, b)| a.load() == b.load()),
             ),
-            ("the fronts", (0..).zip(&config.fronts).all(|(number, front)| self.front_number(front.ifindex) == number)),
+            (
+                "the VIP interfaces",
+                (0..).zip(&config.fronts).all(|(number, front)| self.front_number(front.ifindex) == number),
+            ),
         ];
         if let Some((what, _)) = same.iter().find(|(_, same)| !same) {
             return Err(format!("{what} changed"));
         }
         let known = found.incarnation.load();
         if known != incarnation || incarnation == 0 {
-            return Err(format!("the maps are of incarnation {known}, the keeper of {incarnation}"));
+            return Err(format!(
+                "the BPF maps belong to incarnation {known}, but the restart helper belongs to {incarnation}"
+            ));
         }
         Ok(())
     }

@@ -91,7 +91,9 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), 
         }
         attacher.tc(BEAT_EGRESS, &link.device, TcAttachType::Egress, None)?;
         let fallback = match link.hook {
-            LinkHook::Xdp if !features.xdp => Some("this kernel's XDP cannot read them (Linux 5.18 can)".to_owned()),
+            LinkHook::Xdp if !features.xdp => {
+                Some("XDP cannot read heartbeats on this kernel (requires Linux 5.18)".to_owned())
+            }
             LinkHook::Xdp => attacher.xdp(&link.device).err().map(|error| causes(&error)),
             LinkHook::Auto | LinkHook::Tc => None,
         };

@@ -45,7 +45,7 @@ pub(super) fn look(ifindex: u32) -> io::Result<Seen> {
             Ok(Seen { mac: mac(&link).filter(|_| ethernet), xdp: xdp(&link) })
         }
         NetlinkPayload::Error(error) => Err(error.to_io()),
-        _ => Err(io::Error::other("netlink answered with another message than was asked for")),
+        _ => Err(io::Error::other("unexpected netlink response")),
     }
 }
 

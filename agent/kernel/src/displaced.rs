@@ -24,7 +24,7 @@ pub struct Displaced {
 impl fmt::Display for Displaced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { program, device, gone } = self;
-        let what = if *gone { "was removed from" } else { "is behind another's program on" };
+        let what = if *gone { "was removed from" } else { "runs after another BPF program on" };
         write!(f, "{program} {what} {device}")
     }
 }

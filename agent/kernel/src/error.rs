@@ -10,16 +10,19 @@ use thiserror::Error;
 #[non_exhaustive]
 pub enum KernelError {
     /// The configuration cannot be carried out.
-    #[error("the kernel side cannot be set up: {0}")]
+    #[error("cannot set up the BPF programs: {0}")]
     Config(String),
     /// The clock that the lease lives on is shifted.
-    #[error("this process is in a time namespace with a boot-clock offset of {offset}: start the agent outside of it")]
+    #[error(
+        "the agent cannot run in a time namespace with a boot clock offset ({offset}); start it outside the \
+             namespace"
+    )]
     TimeNamespace {
         /// The offset as /proc/self/timens_offsets shows it.
         offset: String,
     },
     /// A device cannot be looked at.
-    #[error("device {device} cannot be looked at: is it in this network namespace?")]
+    #[error("cannot query interface {device}; check that it exists in this network namespace")]
     Device {
         /// The device.
         device: String,
@@ -29,7 +32,8 @@ pub enum KernelError {
     },
     /// No bpffs where one should be.
     #[error(
-        "{path} is no BPF file system and none can be mounted there: mount it (mount -t bpf bpf {path}) or run as root"
+        "{path} is not a BPF file system and cannot be mounted; mount it (mount -t bpf bpf {path}) or \
+                 run as root"
     )]
     Bpffs {
         /// The folder.
@@ -39,7 +43,7 @@ pub enum KernelError {
         source: io::Error,
     },
     /// A folder or pin cannot be handled.
-    #[error("{path} cannot be {action}")]
+    #[error("{path} could not be {action}")]
     Pin {
         /// The path.
         path: PathBuf,
@@ -51,11 +55,12 @@ pub enum KernelError {
     },
     /// The object cannot be loaded.
     #[error(
-        "the BPF object cannot be loaded: needs Linux 5.10 or later with BPF, and CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON"
+        "cannot load the BPF programs (requires Linux 5.10 or later with BPF, and CAP_BPF, CAP_NET_ADMIN \
+                 and CAP_PERFMON)"
     )]
     Load(#[source] Box<EbpfError>),
     /// A program is refused or missing.
-    #[error("BPF program {program} cannot be used")]
+    #[error("cannot use BPF program {program}")]
     Program {
         /// The program.
         program: &'static str,
@@ -64,7 +69,7 @@ pub enum KernelError {
         source: Box<ProgramError>,
     },
     /// A program cannot be attached.
-    #[error("BPF program {program} cannot be attached to {device}")]
+    #[error("cannot attach BPF program {program} to {device}")]
     Attach {
         /// The program.
         program: &'static str,
@@ -75,10 +80,10 @@ pub enum KernelError {
         source: Box<ProgramError>,
     },
     /// The object lacks something.
-    #[error("the BPF object holds no {0}: build it again")]
+    #[error("the BPF object is missing {0}; rebuild Baton")]
     Missing(&'static str),
     /// A map cannot be used.
-    #[error("BPF map {map} cannot be used")]
+    #[error("cannot use BPF map {map}")]
     Map {
         /// The map.
         map: &'static str,
@@ -87,7 +92,10 @@ pub enum KernelError {
         source: Box<MapError>,
     },
     /// A pinned map has another shape than this agent's.
-    #[error("BPF map {map} has rows of {found} bytes where this agent has {expected}: remove its folder on bpffs")]
+    #[error(
+        "BPF map {map} has {found}-byte entries, but this agent expects {expected}; remove its directory \
+             from bpffs"
+    )]
     Shape {
         /// The map.
         map: &'static str,
@@ -97,7 +105,7 @@ pub enum KernelError {
         expected: usize,
     },
     /// A table cannot be mapped into memory.
-    #[error("table {table} cannot be mapped into memory")]
+    #[error("cannot map BPF table {table} into memory")]
     Memory {
         /// The table.
         table: &'static str,
@@ -106,13 +114,13 @@ pub enum KernelError {
         source: io::Error,
     },
     /// What an earlier agent left cannot be kept.
-    #[error("what the gates do cannot be kept: {0}")]
+    #[error("cannot preserve the state of the gates: {0}")]
     NotAdopted(String),
     /// Processes' ends cannot be noticed early.
-    #[error("the beginning of a process's end cannot be noticed, only that it is over")]
+    #[error("cannot set up early detection of process exits")]
     Exits(#[source] io::Error),
     /// Pinning failed.
-    #[error("{path} cannot be pinned")]
+    #[error("cannot pin {path}")]
     Pinning {
         /// The path.
         path: PathBuf,

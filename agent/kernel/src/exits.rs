@@ -68,7 +68,7 @@ impl Exits {
     pub(super) fn attach(ebpf: &mut Ebpf, realtime: bool) -> Result<Self, KernelError> {
         let namespace = std::fs::read_link("/proc/self/ns/pid").map_err(KernelError::Exits)?;
         if namespace.as_os_str() != FIRST_NAMESPACE {
-            let why = format!("the agent is in a process namespace of its own ({})", namespace.display());
+            let why = format!("the agent runs in a separate PID namespace ({})", namespace.display());
             return Err(KernelError::Exits(io::Error::other(why)));
         }
         let take = |ebpf: &mut Ebpf, name| ebpf.take_map(name).ok_or(KernelError::Missing(name));
@@ -85,7 +85,7 @@ impl Exits {
         let reader = Reader { ring, watched: Arc::clone(&watched), end: end.try_clone().map_err(KernelError::Exits)? };
         let thread = std::thread::Builder::new().name("exits".into()).spawn(move || {
             if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "the ends of processes are read without realtime priority");
+                warn!(%error, "process exit monitor is running without real-time priority");
             }
             reader.run();
         });
@@ -172,7 +172,7 @@ impl Reader {
                 Ok(ready) if ready[0] => return,
                 Ok(_) => {}
                 Err(error) => {
-                    error!(%error, "the ends of processes are noticed by their descriptors alone from now on");
+                    error!(%error, "early detection of process exits failed; falling back to pidfds");
                     return;
                 }
             }

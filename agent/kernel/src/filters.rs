@@ -117,7 +117,7 @@ pub(super) fn remove(device: &Device, direction: TcAttachType, voter: Voter, nam
     });
     for filter in found.iter().filter(|filter| named(&filter.name) && filter.is_of(voter)) {
         if let Err(error) = filter.remove(device, direction) {
-            tracing::warn!(device = device.name, program = filter.name, %error, "filter not removed");
+            tracing::warn!(interface = %device.name, program = %filter.name, %error, "cannot remove tc filter");
         }
     }
 }

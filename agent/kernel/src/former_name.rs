@@ -36,7 +36,10 @@ pub(super) fn remove(config: &KernelConfig) -> Result<bool, KernelError> {
         let links = links(&folder);
         let here = links.iter().any(|link| program(link).is_some_and(|program| attached.contains(&program)));
         if here && is_of(&folder, config) {
-            tracing::info!(folder = %folder.display(), "this voter had another name: its programs go");
+            tracing::info!(
+                directory = %folder.display(),
+                "removing BPF programs pinned under this member's previous name"
+            );
             // The kernel takes a program off at once when the last descriptor of its link is closed, and later when the last pin goes.
             links.into_iter().filter_map(|link| PinnedLink::from_pin(link).ok()?.unpin().ok()).for_each(drop);
             bpffs::remove(&folder)?;

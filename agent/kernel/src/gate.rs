@@ -77,7 +77,7 @@ impl GateMaps {
         self.known = content(&self.vips, VIPS)?;
         let (wanted, last) = self.values(tables, vips);
         if wanted.len() > VIPS_MAX {
-            return Err(KernelError::Config(format!("{} VIPs are more than {VIPS_MAX}", wanted.len())));
+            return Err(KernelError::Config(format!("too many VIPs ({}); the maximum is {VIPS_MAX}", wanted.len())));
         }
         // A bit is set before its VIP is there, and cleared after it has gone. Meanwhile the map alone tells.
         tables.near_vips(&BTreeMap::new());

@@ -37,15 +37,16 @@ pub struct Interfaces {
 impl Interfaces {
     /// Looks the devices up. A backplane address that stands nowhere and a front that does not exist are errors.
     pub fn find(config: &Config) -> anyhow::Result<Self> {
-        let me = config.me().ok_or_else(|| anyhow!("this machine is not among the voters"))?;
+        let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
         let mut socket = RequestSocket::open()?;
         let all: Vec<Device> = link::list(&mut socket)?.iter().map(device).collect();
         let mut links = Vec::new();
         for (number, wanted) in me.links.iter().enumerate() {
             links.push(with_address(&all, wanted.address, None)?.ok_or_else(|| {
                 anyhow!(
-                    "backplane address {} (link {number} of {}) is not on any interface of this machine: bring the link up \
-                     before the agent, or correct `backplane` or the name under [this]",
+                    "backplane address {} (link {number} of {}) is not assigned to any interface on this \
+                             machine; bring the link up before starting the agent, or correct `backplane` or the \
+                             name under [this]",
                     wanted.address,
                     me.name
                 )
@@ -56,7 +57,7 @@ impl Interfaces {
             .iter()
             .map(|name| {
                 let link = link::by_name(&mut socket, name)
-                    .with_context(|| format!("front device {name} of {} cannot be used", me.name))?;
+                    .with_context(|| format!("cannot use VIP interface {name} of {}", me.name))?;
                 Ok(device(&link))
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
@@ -80,12 +81,12 @@ impl Interfaces {
             }
             filter::accept(&mut socket, &front.name, front.ifindex, &macs).map(|()| true)
         };
-        let help = "frames to a group's `virtual_mac` may not be received here: `ip link set DEVICE promisc on` helps";
+        let help = "if `virtual_mac` traffic is not received, run `ip link set INTERFACE promisc on`";
         for front in &self.fronts {
             match accept(front) {
                 Ok(true) => {}
-                Ok(false) => warn!(device = front.name, "the front is a bridge, and {help}"),
-                Err(error) => warn!(device = front.name, %error, "{help}"),
+                Ok(false) => warn!(interface = %front.name, hint = help, "cannot add virtual MAC address to a bridge"),
+                Err(error) => warn!(interface = %front.name, %error, hint = help, "cannot add virtual MAC address"),
             }
         }
     }
@@ -101,7 +102,14 @@ pub fn enforce_sysctls(config: &Config) -> Vec<String> {
     for front in fronts {
         for finding in sysctl::check(&sysctl::FRONT, &front.name).unwrap_or_default() {
             match finding.apply() {
-                Ok(()) => info!(was = %finding, "setting changed"),
+                Ok(()) => {
+                    info!(
+                        name = %finding.name(),
+                        value = sysctl::read(&finding.path()).ok(),
+                        previous = finding.have(),
+                        "set sysctl"
+                    )
+                }
                 Err(error) => problems.push(format!("{finding}; {error}")),
             }
         }

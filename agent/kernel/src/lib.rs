@@ -246,7 +246,7 @@ fn ethernet_address(device: &Device) -> Result<[u8; 6], KernelError> {
         device::look(device.ifindex).map_err(|source| KernelError::Device { device: device.name.clone(), source })?;
     seen.mac.ok_or_else(|| {
         KernelError::Config(format!(
-            "{} is not an Ethernet interface; backplane and front interfaces must be",
+            "{} is not an Ethernet interface; the backplane and VIPs require Ethernet interfaces",
             device.name
         ))
     })
@@ -255,7 +255,10 @@ fn ethernet_address(device: &Device) -> Result<[u8; 6], KernelError> {
 /// Early notice of processes' ends is a convenience: without it they are noticed by their descriptors.
 fn exits(ebpf: &mut aya::Ebpf, config: &KernelConfig) -> Option<Arc<Exits>> {
     let attached = Exits::attach(ebpf, config.realtime);
-    attached.map(Arc::new).map_err(|error| warn!(error = causes(&error), "ends of processes are noticed late")).ok()
+    attached
+        .map(Arc::new)
+        .map_err(|error| warn!(error = %causes(&error), "process exits will be detected more slowly"))
+        .ok()
 }
 
 fn check(config: &KernelConfig) -> Result<(), KernelError> {
@@ -264,19 +267,19 @@ fn check(config: &KernelConfig) -> Result<(), KernelError> {
         return wrong(format!("incarnation {} is not between 1 and {INCARNATION_MAX}", config.incarnation));
     }
     if let Some(voter) = config.voters.iter().find(|voter| voter.0 == 0 || voter.0 > VoterId::MAX) {
-        return wrong(format!("voter {voter} is not between 1 and {}", VoterId::MAX));
+        return wrong(format!("member ID {voter} is not between 1 and {}", VoterId::MAX));
     }
     if (1..config.voters.len()).any(|end| config.voters[..end].contains(&config.voters[end])) {
-        return wrong("a voter is named twice".into());
+        return wrong("duplicate member ID".into());
     }
     if !config.voters.contains(&config.me) {
-        return wrong(format!("voter {} is this machine, but not among the voters", config.me));
+        return wrong(format!("this machine's ID ({}) is not in the member list", config.me));
     }
     if config.links.len() > LINKS_MAX {
-        return wrong(format!("{} backplane links are more than {LINKS_MAX}", config.links.len()));
+        return wrong(format!("too many backplane links ({}); the maximum is {LINKS_MAX}", config.links.len()));
     }
     if config.fronts.len() > FRONTS_MAX {
-        return wrong(format!("{} front devices are more than {FRONTS_MAX}", config.fronts.len()));
+        return wrong(format!("too many VIP interfaces ({}); the maximum is {FRONTS_MAX}", config.fronts.len()));
     }
     if config.port == 0 {
         return wrong("the heartbeat port must not be 0".into());

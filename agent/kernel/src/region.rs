@@ -90,7 +90,7 @@ impl<T: Row> Drop for Region<T> {
     fn drop(&mut self) {
         // SAFETY: the mapping is this region's own and nothing borrows from it any more.
         if let Err(error) = unsafe { munmap(self.start.as_ptr().cast(), self.bytes) } {
-            tracing::error!(%error, "a table cannot be unmapped");
+            tracing::error!(%error, "cannot unmap BPF table");
         }
     }
 }

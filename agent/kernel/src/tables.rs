@@ -70,7 +70,7 @@ impl Tables {
     /// Tables over regions; `in_kernel` when BPF programs take the heartbeats.
     pub(super) fn new(rows: Regions, in_kernel: bool) -> Result<Self, KernelError> {
         if rows.control.rows().is_empty() || rows.peers.rows().len() != PEERS || rows.steer.rows().is_empty() {
-            return Err(KernelError::Missing("row of the control table"));
+            return Err(KernelError::Missing("the control table entry"));
         }
         Ok(Self { rows, in_kernel })
     }

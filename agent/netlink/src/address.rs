@@ -132,7 +132,7 @@ impl Address {
             return invalid("a VIP must be a unicast address");
         }
         if self.label.as_ref().is_some_and(|l| l.is_empty() || l.len() > LABEL_LEN_MAX || l.contains('\0')) {
-            return invalid("a label has 1 to 15 characters");
+            return invalid("a label must have 1 to 15 characters");
         }
         Ok(())
     }

@@ -92,7 +92,7 @@ impl Announcer {
     /// [`NetlinkError::NoEthernet`] for a device without an Ethernet address, [`NetlinkError::Setup`] for the socket.
     pub fn new(link: &Link, addresses: &[IpAddr]) -> Result<Self, NetlinkError> {
         let Some(mac) = link.mac else {
-            let why = "it has no Ethernet address; put VIPs on an Ethernet, VLAN, bond or bridge device";
+            let why = "the interface has no MAC address; use an Ethernet, VLAN, bond or bridge interface for VIPs";
             return Err(NetlinkError::NoEthernet { device: link.name.clone(), why });
         };
         let router = sysctl::is_ipv6_router(&link.name);

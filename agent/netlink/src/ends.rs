@@ -127,8 +127,8 @@ impl Ends {
         self.socket.transact(&mut batch, 0..links.len(), |tag, errno, detail| {
             // One that has gone since is off.
             if failure.is_none() && errno != Errno::NODEV {
-                let object = links.get(tag).map_or_else(String::new, |link| format!("device {}", link.name));
-                let action = if on { "switch on" } else { "switch off" };
+                let object = links.get(tag).map_or_else(String::new, |link| format!("interface {}", link.name));
+                let action = if on { "bring up" } else { "bring down" };
                 failure = Some(NetlinkError::Refused { action, object, errno, detail: detail.to_owned() });
             }
         })?;

@@ -35,15 +35,15 @@ pub enum NetlinkError {
     },
     /// The kernel did not answer within the bound.
     #[error(
-        "the kernel did not answer a netlink request within {waited_ms} ms; \
-         something holds its configuration lock (rtnl): look for a process stuck in ip, tc or a driver"
+        "a netlink request timed out after {waited_ms} ms because the kernel's rtnl lock is held; look \
+                 for a process that is stuck in ip, tc or a driver"
     )]
     NoAnswer {
         /// How long was waited, in milliseconds.
         waited_ms: u64,
     },
     /// A value cannot be expressed to the kernel.
-    #[error("{object} is not valid: {why}")]
+    #[error("invalid {object}: {why}")]
     Invalid {
         /// The object.
         object: String,
@@ -52,7 +52,8 @@ pub enum NetlinkError {
     },
     /// The gate is not on a device: an address there would be served without a lease.
     #[error(
-        "{device} (number {index}) was made after the agent's start, and the gate is not on it: the agent must start again"
+        "interface {device} (index {index}) was created after the agent started and has no gate \
+                 attached; the agent must be reloaded"
     )]
     Ungated {
         /// The device.
@@ -61,7 +62,7 @@ pub enum NetlinkError {
         index: u32,
     },
     /// A device cannot carry announcements.
-    #[error("{device} cannot announce addresses: {why}")]
+    #[error("cannot send gratuitous ARP or unsolicited NA on {device}: {why}")]
     NoEthernet {
         /// The device.
         device: String,
@@ -81,30 +82,34 @@ impl NetlinkError {
 }
 
 fn detail_text(detail: &str) -> String {
-    if detail.is_empty() { String::new() } else { format!(" (the kernel says: {detail})") }
+    if detail.is_empty() { String::new() } else { format!(" (kernel message: {detail})") }
 }
 
 /// The next step for an errno, as it is met in network configuration.
 pub fn remedy(errno: Errno) -> &'static str {
     match errno {
-        Errno::PERM | Errno::ACCESS => "give the agent CAP_NET_ADMIN and CAP_NET_RAW",
+        Errno::PERM | Errno::ACCESS => "grant the agent CAP_NET_ADMIN and CAP_NET_RAW",
         Errno::NODEV | Errno::NXIO => {
-            "check that the device exists (ip link) and that its name is right in the configuration"
+            "check that the interface exists (ip link) and that the configured name is correct"
         }
-        Errno::NETDOWN => "bring the device up (ip link set DEVICE up)",
-        Errno::EXIST => "it is there already; another program may manage it",
-        Errno::ADDRNOTAVAIL | Errno::SRCH | Errno::NOENT => "it is not there; another program may have removed it",
-        Errno::NETUNREACH | Errno::HOSTUNREACH => "add the route that leads to the gateway first",
+        Errno::NETDOWN => "bring the interface up (ip link set INTERFACE up)",
+        Errno::EXIST => "it already exists and may be managed by another program",
+        Errno::ADDRNOTAVAIL | Errno::SRCH | Errno::NOENT => {
+            "it does not exist and may have been removed by another program"
+        }
+        Errno::NETUNREACH | Errno::HOSTUNREACH => "add a route to the gateway first",
         Errno::INVAL | Errno::RANGE => "check the prefix length, label and scope in the configuration",
-        Errno::NOMEM => "the kernel is short of memory; it is tried again",
+        Errno::NOMEM => "the kernel is low on memory; will retry",
         // What a tc program drops on its way out comes back as this, too.
         Errno::NOBUFS => {
-            "a queue of the kernel is full, or the gate is closed here (`baton status` says who serves); it is tried again"
+            "a kernel queue is full, or the gate is closed on this node (`baton status` shows the \
+                     owner); will retry"
         }
-        Errno::AGAIN => "the queue is full or the kernel is slow; it is tried again",
+        Errno::AGAIN => "the queue is full or the kernel is slow; will retry",
         Errno::OPNOTSUPP | Errno::AFNOSUPPORT => {
-            "this kernel lacks the feature; check that IPv6 is not disabled (net.ipv6.conf.DEVICE.disable_ipv6)"
+            "the kernel does not support this; check that IPv6 is not disabled \
+                     (net.ipv6.conf.INTERFACE.disable_ipv6)"
         }
-        _ => "see dmesg and `ip -d address` for the state of the device",
+        _ => "check dmesg and `ip -d address` for the state of the interface",
     }
 }

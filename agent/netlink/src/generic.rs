@@ -39,9 +39,9 @@ impl Family {
         let mut zero_terminated = name.as_bytes().to_vec();
         zero_terminated.push(0);
         let request = Message::new(GET_FAMILY, 1, &[]).with(FAMILY_NAME, &zero_terminated);
-        let object = format!("the netlink family \"{name}\"");
+        let object = format!("netlink family \"{name}\"");
         let (_, answer) = socket.get(CONTROL, &request, &object)?;
-        Self::parse(&answer).ok_or(NetlinkError::Invalid { object, why: "the kernel's answer has no number of it" })
+        Self::parse(&answer).ok_or(NetlinkError::Invalid { object, why: "the kernel's response contains no family ID" })
     }
 
     /// The number of one of its multicast groups.

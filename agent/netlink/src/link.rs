@@ -85,11 +85,14 @@ impl Link {
     /// What is wrong with the device, as a clause; none when it is ready.
     pub fn complaint(&self) -> Option<&'static str> {
         if !self.up {
-            Some("it is switched off (ip link set DEVICE up)")
+            Some("the interface is administratively down (ip link set INTERFACE up)")
         } else if !self.carrier {
-            Some("it has no carrier: check cable, switch port or peer")
+            Some("the interface has no carrier; check the cable, switch port or peer")
         } else if !self.running {
-            Some("it is not operational: its lower device is down or it waits for authentication")
+            Some(
+                "the interface is not operational; its lower interface is down, or it is waiting for \
+                     authentication",
+            )
         } else {
             None
         }
@@ -153,7 +156,7 @@ pub fn list(socket: &mut RequestSocket) -> Result<Vec<Link>, NetlinkError> {
 pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkError> {
     let mut message = LinkMessage::default();
     message.attributes.push(LinkAttribute::IfName(name.to_owned()));
-    one(socket, &message, format!("device {name}"))
+    one(socket, &message, format!("interface {name}"))
 }
 
 /// The queueing discipline that packets wait in before they leave by a device: "pfifo_fast", "mq" for one a hardware queue.
@@ -163,7 +166,7 @@ pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkEr
 pub fn queueing(socket: &mut RequestSocket, name: &str) -> Result<Option<String>, NetlinkError> {
     let mut message = LinkMessage::default();
     message.attributes.push(LinkAttribute::IfName(name.to_owned()));
-    let (_, payload) = socket.get(RTM_GETLINK, &message, &format!("device {name}"))?;
+    let (_, payload) = socket.get(RTM_GETLINK, &message, &format!("interface {name}"))?;
     let found = wire::attributes(&payload, HEADER_LEN).find(|(kind, _)| *kind == IFLA_QDISC);
     Ok(found.map(|(_, value)| wire::text(value)))
 }
@@ -175,7 +178,7 @@ pub fn queueing(socket: &mut RequestSocket, name: &str) -> Result<Option<String>
 pub fn by_index(socket: &mut RequestSocket, index: u32) -> Result<Link, NetlinkError> {
     let mut message = LinkMessage::default();
     message.header.index = index;
-    one(socket, &message, format!("device with index {index}"))
+    one(socket, &message, format!("interface with index {index}"))
 }
 
 /// The devices of an Ethernet address: several may share one (a bond and its members, VLANs).
@@ -189,5 +192,5 @@ pub fn by_mac(socket: &mut RequestSocket, mac: Mac) -> Result<Vec<Link>, Netlink
 fn one(socket: &mut RequestSocket, message: &LinkMessage, object: String) -> Result<Link, NetlinkError> {
     let (_, payload) = socket.get(RTM_GETLINK, message, &object)?;
     parse(&payload)
-        .ok_or(NetlinkError::Invalid { object, why: "the kernel's answer has no name; report this as a bug" })
+        .ok_or(NetlinkError::Invalid { object, why: "the kernel's response contains no name; please report this bug" })
 }

@@ -61,7 +61,7 @@ impl Listener {
                 ETH_P_IPV6
             }
         };
-        bind(&socket, index, protocol).map_err(setup("the listening packet socket's device"))?;
+        bind(&socket, index, protocol).map_err(setup("the listening packet socket's interface"))?;
         Ok(Self { socket })
     }
 

@@ -42,7 +42,7 @@ impl PacketSocket {
             sockopt::set_socket_send_buffer_size(&socket, SEND_QUEUE_BYTES)
                 .map_err(setup("the packet socket's send queue"))?;
         }
-        bind(&socket, index, 0).map_err(setup("the packet socket's device"))?;
+        bind(&socket, index, 0).map_err(setup("the packet socket's interface"))?;
         Ok(Self { socket })
     }
 

@@ -104,7 +104,7 @@ impl Route {
     /// Name and place, for texts.
     pub fn describe(&self) -> String {
         let via = self.gateway.map(|g| format!(" via {g}")).unwrap_or_default();
-        let device = self.index.map(|i| format!(" on device {i}")).unwrap_or_default();
+        let device = self.index.map(|i| format!(" on interface {i}")).unwrap_or_default();
         format!("route to {}/{}{via}{device} in table {}", self.destination, self.prefix, self.table)
     }
 

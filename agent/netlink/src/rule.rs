@@ -43,7 +43,7 @@ impl Rule {
     fn message(&self) -> Result<RuleMessage, NetlinkError> {
         for (ip, prefix) in self.from.iter().chain(&self.to) {
             if ip.is_ipv6() != self.ipv6 || *prefix > if self.ipv6 { 128 } else { 32 } {
-                let why = "its prefixes must be of the rule's own address family, and not longer than an address";
+                let why = "the prefixes must match the rule's address family and must not be longer than an address";
                 return Err(NetlinkError::Invalid { object: self.describe(), why });
             }
         }

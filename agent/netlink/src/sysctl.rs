@@ -36,43 +36,45 @@ pub const FRONT: [Requirement; 7] = [
         path: "ipv4/conf/DEVICE/arp_ignore",
         scope: Scope::LargerOfAllAndDevice,
         allowed: &[1, 3],
-        why: "with 0 this node answers ARP for a VIP on its loopback interface while a move drains, and with 2 or 8 for no VIP",
+        why: "with 0, this node answers ARP requests for a VIP on its loopback interface during a drain; with \
+                 2 or 8, it answers for no VIP",
     },
     Requirement {
         path: "ipv4/conf/DEVICE/arp_announce",
         scope: Scope::LargerOfAllAndDevice,
         allowed: &[2],
-        why: "otherwise this node's own ARP requests may carry a VIP that it gave up, and take it back from its owner",
+        why: "otherwise this node's ARP requests may use a released VIP as their source and divert traffic \
+                 from the owner",
     },
     Requirement {
         path: "ipv4/conf/DEVICE/promote_secondaries",
         scope: Scope::LargerOfAllAndDevice,
         allowed: &[1],
-        why: "otherwise the kernel removes all VIPs of a network together with the first one",
+        why: "otherwise removing the first VIP in a subnet also removes all the others",
     },
     Requirement {
         path: "ipv4/ip_nonlocal_bind",
         scope: Scope::Namespace,
         allowed: &[1],
-        why: "otherwise services on a standby cannot bind the VIP before it arrives",
+        why: "otherwise services on a standby cannot bind to the VIP before it is assigned",
     },
     Requirement {
         path: "ipv6/ip_nonlocal_bind",
         scope: Scope::Namespace,
         allowed: &[1],
-        why: "otherwise services on a standby cannot bind the VIP before it arrives",
+        why: "otherwise services on a standby cannot bind to the VIP before it is assigned",
     },
     Requirement {
         path: "ipv6/conf/DEVICE/disable_ipv6",
         scope: Scope::Device,
         allowed: &[0],
-        why: "otherwise no IPv6 VIP can stand on the device",
+        why: "otherwise IPv6 VIPs cannot be assigned to the interface",
     },
     Requirement {
         path: "ipv6/conf/DEVICE/accept_dad",
         scope: Scope::LargerOfAllAndDevice,
         allowed: &[1, 0],
-        why: "with 2 a duplicate of the link-local address switches IPv6 off on the device, VIPs included",
+        why: "with 2, a duplicate link-local address disables IPv6 on the interface, including the VIPs",
     },
 ];
 
@@ -81,7 +83,7 @@ pub const BACKPLANE: [Requirement; 1] = [Requirement {
     path: "ipv4/conf/DEVICE/rp_filter",
     scope: Scope::LargerOfAllAndDevice,
     allowed: &[2, 0],
-    why: "the strict filter (1) drops the packets that the peer forwards during a move",
+    why: "strict filtering (1) drops the packets that the peer forwards during a move",
 }];
 
 /// A setting that is not as a failover needs it.
@@ -94,14 +96,18 @@ pub struct Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = dotted(&self.requirement.path.replace("DEVICE", &self.device));
         let want: Vec<String> = self.requirement.allowed.iter().map(i64::to_string).collect();
         let want = want.join(" or ");
-        write!(f, "net.{name} counts as {} and should be {want}: {}", self.have, self.requirement.why)
+        write!(f, "{} is {} but should be {want} ({})", self.name(), self.have, self.requirement.why)
     }
 }
 
 impl Finding {
+    /// Returns the name that `sysctl` uses for the setting.
+    pub fn name(&self) -> String {
+        format!("net.{}", dotted(&self.path()))
+    }
+
     /// The setting's path below /proc/sys/net.
     pub fn path(&self) -> String {
         self.requirement.path.replace("DEVICE", &self.device)
@@ -124,8 +130,8 @@ impl Finding {
             }
         }
         Err(NetlinkError::Invalid {
-            object: format!("setting net.{}", dotted(&self.path())),
-            why: "the value of conf.all outweighs that of the device; set it there too",
+            object: format!("sysctl net.{}", dotted(&self.path())),
+            why: "the value in conf.all overrides the interface's value; set it there too",
         })
     }
 }
@@ -139,8 +145,8 @@ impl Finding {
 pub fn check(requirements: &'static [Requirement], device: &str) -> Result<Vec<Finding>, NetlinkError> {
     if !file("ipv4/conf", device)?.is_dir() {
         return Err(NetlinkError::Refused {
-            action: "check the settings of",
-            object: format!("device {device}"),
+            action: "check the sysctls of",
+            object: format!("interface {device}"),
             errno: Errno::NODEV,
             detail: String::new(),
         });
@@ -196,8 +202,8 @@ fn read_optional(path: &str) -> Result<Option<i64>, NetlinkError> {
 fn file(path: &str, rest: &str) -> Result<PathBuf, NetlinkError> {
     let parts = || path.split('/').chain(Some(rest).filter(|r| !r.is_empty()));
     if parts().any(|part| part.is_empty() || part == "." || part == ".." || part.contains(['/', '\0'])) {
-        let why = "a setting's path has no empty part, no '..' and no device name with '/'";
-        return Err(NetlinkError::Invalid { object: format!("setting {path}/{rest}"), why });
+        let why = "the path must not contain an empty component, '..', or an interface name with '/'";
+        return Err(NetlinkError::Invalid { object: format!("sysctl {path}/{rest}"), why });
     }
     Ok(parts().fold(PathBuf::from("/proc/sys/net"), |all, part| all.join(part)))
 }
@@ -207,7 +213,7 @@ fn errno(error: &io::Error) -> Errno {
 }
 
 fn refused(action: &'static str, path: &str, errno: Errno) -> NetlinkError {
-    NetlinkError::Refused { action, object: format!("setting net.{}", dotted(path)), errno, detail: String::new() }
+    NetlinkError::Refused { action, object: format!("sysctl net.{}", dotted(path)), errno, detail: String::new() }
 }
 
 /// The name that sysctl(8) uses: dots for slashes, and slashes for the dots of a device's name.
@@ -246,6 +252,6 @@ mod tests {
     fn a_finding_says_what_and_why() {
         let finding = Finding { requirement: &FRONT[0], device: "eth0".into(), have: 0 };
         let text = finding.to_string();
-        assert!(text.starts_with("net.ipv4.conf.eth0.arp_ignore counts as 0 and should be 1 or 3: with 0"), "{text}");
+        assert!(text.starts_with("net.ipv4.conf.eth0.arp_ignore is 0 but should be 1 or 3 (with 0"), "{text}");
     }
 }

@@ -100,16 +100,16 @@ impl std::os::fd::AsRawFd for Watched {
 /// [`NetlinkError::Setup`].
 pub(super) fn subscribe(protocol: isize, groups: &[u32]) -> Result<AsyncFd<Watched>, NetlinkError> {
     let setup = |what| move |e: io::Error| NetlinkError::Setup { what, errno: errno_of(&e) };
-    let mut socket = Socket::new(protocol).map_err(setup("the watching netlink socket"))?;
-    socket.bind(&SocketAddr::new(0, 0)).map_err(setup("the watching netlink socket's address"))?;
-    socket.set_non_blocking(true).map_err(setup("the watching netlink socket"))?;
+    let mut socket = Socket::new(protocol).map_err(setup("the netlink monitor socket"))?;
+    socket.bind(&SocketAddr::new(0, 0)).map_err(setup("the netlink monitor socket's address"))?;
+    socket.set_non_blocking(true).map_err(setup("the netlink monitor socket"))?;
     force_receive_queue(&socket, RECEIVE_QUEUE_BYTES)?;
     for group in groups {
         socket.add_membership(*group).map_err(setup("the netlink subscription"))?;
     }
     // SAFETY: `Watched` owns the socket, never swaps or closes it, and gives the same descriptor each time until dropped.
     unsafe { AsyncFd::register_with_interest(Watched(socket), Interest::READABLE) }
-        .map_err(|e| setup("the watching netlink socket's readiness")(e.into()))
+        .map_err(|e| setup("polling of the netlink monitor socket")(e.into()))
 }
 
 impl Watch {
@@ -121,7 +121,7 @@ impl Watch {
     pub fn open() -> Result<Self, NetlinkError> {
         // Subscribe first and read the state after: a change in between is seen twice rather than never.
         let mut socket = subscribe(NETLINK_ROUTE, &GROUPS)?;
-        let setup = |errno| NetlinkError::Setup { what: "the watch of routes and rules", errno };
+        let setup = |errno| NetlinkError::Setup { what: "monitoring of routes and rules", errno };
         // Before the subscription: a router may change a million routes.
         filter(socket.get_ref(), &few_routes()).map_err(setup)?;
         for group in PATH_GROUPS {

@@ -50,9 +50,14 @@ impl DiskHealth {
         if let Some(error) = wait
             && known.is_none()
         {
-            tracing::warn!(folder = %self.folder.display(), %error, "no room for {what}: it is tried again until there is");
+            tracing::warn!(
+                directory = %self.folder.display(),
+                %error,
+                file = what,
+                "disk is full; retrying until space is available"
+            );
         }
-        *known = wait.map(|error| format!("{what} cannot be written to {}: {error}", self.folder.display()));
+        *known = wait.map(|error| format!("cannot write {what} to {}: {error}", self.folder.display()));
         wait.is_some()
     }
 
@@ -72,14 +77,15 @@ impl DiskHealth {
         let waits = now.saturating_sub(since);
         if since != 0 && waits >= HANGS {
             return Some(format!(
-                "the disk under {} has not answered for {} s: this voter can neither vote nor take entries until it does. What it \
-                 owns it goes on serving. See `dmesg`; if the disk is dead, stop this agent",
+                "the disk that holds {} has not responded for {} s. This member cannot vote or store \
+                         Raft log entries until it responds, but its groups keep running. Check `dmesg`; if the \
+                         disk has failed, stop this agent",
                 self.folder.display(),
                 waits / SECOND
             ));
         }
         let full = self.full().clone()?;
-        Some(format!("{full}; free some room soon: once the log's files are used up as well, this agent ends"))
+        Some(format!("{full}; free disk space soon, because the agent exits when its existing Raft log files are full"))
     }
 }
 
@@ -95,7 +101,7 @@ mod tests {
             assert_eq!(disk.warning(now), None);
             assert!(!disk.hangs(now) && disk.hangs(now + 2 * SECOND));
             let warning = disk.warning(now + 3 * SECOND).unwrap();
-            assert!(warning.contains("/data has not answered for 3 s"), "{warning}");
+            assert!(warning.contains("/data has not responded for 3 s"), "{warning}");
         });
         assert_eq!(disk.warning(clock::now() + 3 * SECOND), None);
     }
@@ -106,7 +112,7 @@ mod tests {
         assert!(!disk.must_wait("the snapshot", Some(&io::ErrorKind::PermissionDenied.into())));
         assert_eq!(disk.warning(1), None);
         assert!(disk.must_wait("the snapshot", Some(&io::ErrorKind::StorageFull.into())));
-        assert!(disk.warning(1).unwrap().starts_with("the snapshot cannot be written to /data"));
+        assert!(disk.warning(1).unwrap().starts_with("cannot write the snapshot to /data"));
         assert!(!disk.must_wait("the snapshot", None));
         assert_eq!(disk.warning(1), None);
     }

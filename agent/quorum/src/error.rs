@@ -13,16 +13,17 @@ pub enum QuorumError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// A stored or received value cannot be read.
-    #[error("a stored or received value cannot be read; run the same version on all machines")]
+    #[error("cannot decode a stored or received value; run the same version on all members")]
     Encoding {
         /// The cause.
         source: serde_json::Error,
     },
     /// The others know this voter, but its own log is empty.
     #[error(
-        "voter {peer} knows this machine as voter {me}, incarnation {incarnation}, but the data folder here is empty: \
-         its disk was wiped or replaced, and with it what this voter promised. Bring the folder back, or let this \
-         machine join under a new voter number (docs/troubleshooting/messages.md, \"A disk was wiped\")"
+        "the data directory is empty, but {} knows this machine as an existing member (ID {me}, \
+                 incarnation {incarnation}). The disk was wiped or replaced, and this member's votes were lost. \
+                 Restore the directory, or add this machine again with a new member ID (see \
+                 docs/operations/replace-a-failed-node.md)", .peer.name()
     )]
     Forgotten {
         /// This voter.
@@ -34,8 +35,8 @@ pub enum QuorumError {
     },
     /// Of two machines this one is alone by its own log, and the other is, too.
     #[error(
-        "voter {peer} was started alone by an operator while this machine was off: what only this one had written is given up, and its next start \
-         learns the log from there"
+        "an operator started {} alone while this machine was down; changes stored only on this machine \
+                 are discarded, and the next start copies the Raft log from that node", .peer.name()
     )]
     Overruled {
         /// The other.
@@ -45,9 +46,9 @@ pub enum QuorumError {
     },
     /// The others know a later start of this voter than its own log does.
     #[error(
-        "voter {peer} knows this machine as voter {me}, incarnation {incarnation}, and this start is incarnation {own}: the data \
-         folder here is an old copy, or another machine uses the number. Let this machine join under a new voter number, with a \
-         new folder (docs/troubleshooting/messages.md, \"A disk was wiped\")"
+        "the data directory is an old copy, or another machine uses member ID {me} ({} has seen \
+                 incarnation {incarnation}, but this start is incarnation {own}). Add this machine again with a \
+                 new member ID and an empty data directory (see docs/operations/replace-a-failed-node.md)", .peer.name()
     )]
     OldCopy {
         /// This voter.
@@ -61,8 +62,8 @@ pub enum QuorumError {
     },
     /// The number of starts went back.
     #[error(
-        "the log knows this voter in incarnation {recorded}, the file of incarnations says {own}: it was lost or put \
-         back. Write {recorded} into it, and start again"
+        "the incarnation file (start counter) was lost or restored from a backup. It contains {own}, but \
+                 the Raft log records {recorded}. Write {recorded} to the file and start the agent again"
     )]
     OldIncarnation {
         /// In the log.
@@ -72,7 +73,8 @@ pub enum QuorumError {
     },
     /// Two configurations name different voters.
     #[error(
-        "voter {peer} is configured with the voters {}, this machine with {}: make them equal",
+        "{} is configured with member IDs {}, but this machine has {}; use the same [[voter]] sections \
+                 on all members", .peer.name(),
         list(theirs),
         list(mine)
     )]
@@ -85,7 +87,7 @@ pub enum QuorumError {
         mine: Vec<VoterId>,
     },
     /// The configuration's voters are not usable.
-    #[error("the configuration names the voters {}, which must contain this one, {me}, once each", list(voters))]
+    #[error("the configured member IDs ({}) must be unique and include this machine's ID ({me})", list(voters))]
     Voters {
         /// The list.
         voters: Vec<VoterId>,
@@ -93,13 +95,13 @@ pub enum QuorumError {
         me: VoterId,
     },
     /// A voter without an address on the channel.
-    #[error("voter {peer} has no backplane address in the configuration")]
+    #[error("{} has no backplane address in the configuration", .peer.name())]
     NoAddress {
         /// The voter.
         peer: VoterId,
     },
     /// raft itself did not start.
-    #[error("raft did not start: {0}")]
+    #[error("cannot start Raft: {0}")]
     Raft(String),
 }
 
@@ -111,13 +113,13 @@ fn list(voters: &[VoterId]) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No leader is known, or it could not be reached: nothing was appended.
-    #[error("no leader can be reached; the entry was not appended")]
+    #[error("no leader is reachable; the change was not applied")]
     NoLeader,
     /// The entry is too large: nothing was appended.
-    #[error("an entry of {0} bytes is larger than {ENTRY_BYTES_MAX}")]
+    #[error("Raft log entry of {0} bytes exceeds the limit of {ENTRY_BYTES_MAX}")]
     TooLarge(usize),
     /// The entry may or may not be applied later.
-    #[error("the leader was lost before the entry's fate was known")]
+    #[error("lost contact with the leader; the change may or may not have been applied")]
     Unknown,
 }
 
@@ -125,15 +127,15 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ElectError {
     /// Too few voters would vote for this one now: no term was spent.
-    #[error("only {granted} voters would vote for this one now, which is no majority")]
+    #[error("only {granted} members would vote for this member, which is not a majority")]
     NoMajority {
         /// Those that would, this one included.
         granted: usize,
     },
     /// This machine does not vote: it was removed, or not admitted yet.
-    #[error("this machine does not vote")]
+    #[error("this machine is not a voting member")]
     NoVoter,
     /// raft has stopped.
-    #[error("raft has stopped: {0}")]
+    #[error("Raft has stopped: {0}")]
     Stopped(String),
 }

@@ -15,12 +15,12 @@ use openraft::{EntryPayload, Membership};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    QuorumError,
+    Formation, QuorumError,
     types::{LogEntry, LogId, node_id},
     wire::{self, WhoAmI, YouAre, method},
 };
 use baton_backplane::channel::{Channel, RpcError};
-use baton_cluster::{ids::VoterId, timing::majority};
+use baton_cluster::{ids::VoterId, names, timing::majority};
 
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -87,12 +87,17 @@ pub(super) async fn ask(
     me: VoterId,
     voters: &[VoterId],
     two_nodes: bool,
+    formation: &Formation,
 ) -> Result<Origin, QuorumError> {
     let question =
         wire::encode(&WhoAmI { voters: voters.to_vec() }).map_err(|source| QuorumError::Encoding { source })?;
     let mut answers: BTreeMap<VoterId, YouAre> = BTreeMap::new();
     let mut reminded = Instant::now();
-    let mut told = String::new();
+    let mut logged = Vec::new();
+    let missing = |answers: &BTreeMap<VoterId, YouAre>| -> Vec<VoterId> {
+        voters.iter().copied().filter(|voter| *voter != me && !answers.contains_key(voter)).collect()
+    };
+    formation.set(Some(missing(&answers)));
     loop {
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
             // An answer of somebody who had no log himself says nothing for later.
@@ -107,6 +112,7 @@ pub(super) async fn ask(
                         return Err(QuorumError::OtherVoters { peer, theirs: answer.voters, mine: voters.to_vec() });
                     }
                     answers.insert(peer, answer);
+                    formation.set(Some(missing(&answers)));
                 }
                 Err(RpcError::Unknown(_)) => return Err(QuorumError::NoAddress { peer }),
                 Err(error) => tracing::debug!(%peer, %error, "no answer yet"),
@@ -127,17 +133,14 @@ pub(super) async fn ask(
         }
         if reminded.elapsed() >= REMIND {
             reminded = Instant::now();
-            let missing = voters.iter().filter(|v| **v != me && !answers.contains_key(v));
-            let missing = missing.map(|voter| match channel.hindrance(*voter) {
-                Some(why) => format!("voter {voter} ({why})"),
-                None => format!("voter {voter}"),
-            });
-            let missing = missing.collect::<Vec<_>>().join(", ");
-            if missing != told {
-                tracing::info!(
-                    "first start with an empty log: it waits until these answer: {missing}. Start their agents"
-                );
-                told = missing;
+            // The backplane logs why each member is unreachable.
+            let missing = missing(&answers);
+            if missing != logged {
+                if !missing.is_empty() {
+                    let waiting_for = names::list(missing.iter().copied());
+                    tracing::info!(%waiting_for, "cluster is not formed yet; start the agent on the other members");
+                }
+                logged = missing;
             }
         }
         sleep(PAUSE).await;

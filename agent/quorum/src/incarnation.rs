@@ -15,7 +15,7 @@ pub const INCARNATION_MAX: Incarnation = (1 << 24) - 1;
 #[derive(Debug, thiserror::Error)]
 pub enum IncarnationError {
     /// The file could not be read or written.
-    #[error("the incarnation at {} could not be read or written", path.display())]
+    #[error("cannot read or write the incarnation file {}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -23,14 +23,16 @@ pub enum IncarnationError {
         source: io::Error,
     },
     /// The file holds something else.
-    #[error("{} does not hold an incarnation: this machine must join under a new voter number, with a new data folder", path.display())]
+    #[error("the incarnation file {} is corrupt; add this machine again with a new member ID and an empty data \
+             directory", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
     },
     /// It was found out that it is no folder to start from.
     #[error(
-        "{} says {text}: let this machine join under a new voter number, with a new data folder (docs/troubleshooting/messages.md, \"A disk was wiped\")",
+        "{} contains \"{text}\"; add this machine again with a new member ID and an empty data directory \
+                 (see docs/operations/replace-a-failed-node.md)",
         path.display()
     )]
     Outlived {
@@ -40,7 +42,10 @@ pub enum IncarnationError {
         text: String,
     },
     /// Too many starts.
-    #[error("this voter was started {INCARNATION_MAX} times: let this machine join under a new voter number")]
+    #[error(
+        "this member has reached the limit of {INCARNATION_MAX} starts; add this machine again with a new \
+             member ID"
+    )]
     Exhausted,
 }
 
@@ -100,7 +105,7 @@ pub fn condemn(folder: &Path, own: Incarnation) -> io::Result<()> {
     if !is_newest(&path, own) {
         return Ok(());
     }
-    let text = format!("{OUTLIVED}: incarnation {own} was an old copy, or another machine uses the voter's number\n");
+    let text = format!("{OUTLIVED}: incarnation {own} was an old copy, or another machine uses this member ID\n");
     write_atomic(&path, text.as_bytes())
 }
 

@@ -3,9 +3,11 @@
 pub mod disk;
 mod error;
 mod first_start;
+mod formation;
 pub mod incarnation;
 pub mod log;
 mod members;
+mod mismatches;
 mod network;
 mod relearn_log;
 mod seat;
@@ -31,6 +33,7 @@ use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 pub use self::{
     error::{ElectError, ProposeError, QuorumError},
+    formation::Formation,
     members::MembersStep,
     relearn_log::learn_anew,
     seat::SeatError,
@@ -40,6 +43,7 @@ use self::{
     first_start::Origin,
     log::{Log, LogConfig, LogError, SEGMENT_BYTES},
     members::Members,
+    mismatches::Mismatches,
     network::Network,
     seat::{SEAT, Seat, may_append},
     service::Service,
@@ -109,6 +113,15 @@ impl Quorum {
     ///
     /// On a first start this waits until enough other voters have answered; drop the future to give up.
     pub async fn start(config: QuorumConfig, channel: Arc<Channel>) -> Result<(Self, AppliedEvents), QuorumError> {
+        Self::start_observed(config, channel, Formation::default()).await
+    }
+
+    /// Like [`Self::start`], and publishes in `formation` which members a first start is waiting for.
+    pub async fn start_observed(
+        config: QuorumConfig,
+        channel: Arc<Channel>,
+        formation: Formation,
+    ) -> Result<(Self, AppliedEvents), QuorumError> {
         let me = config.me;
         let propose_deadline = config.propose_deadline;
         let mut voters = config.voters;
@@ -147,6 +160,7 @@ impl Quorum {
             view: Arc::clone(&view),
             raft: OnceLock::new(),
             complete: OnceLock::new(),
+            mismatches: Mismatches::default(),
         });
         let (recorded, own) = (service.incarnation(me), channel.own_incarnation());
         if recorded >= own {
@@ -160,14 +174,16 @@ impl Quorum {
             relearn_log::ask_whether_overruled(&channel, me, &voters).await?;
         }
         if first {
-            match first_start::ask(&channel, me, &voters, config.two_nodes).await? {
+            let origin = first_start::ask(&channel, me, &voters, config.two_nodes, &formation).await;
+            formation.set(None);
+            match origin? {
                 Origin::Founding => {
                     let members = voters.iter().copied().chain(partner.map(|_| SEAT)).collect::<Vec<_>>();
                     let seeded = log.seed(first_start::membership(&members)).await;
                     seeded.map_err(|source| LogError::Io { path: config.data_dir.clone(), source })?;
                 }
                 Origin::Joining => {
-                    tracing::info!("there is a cluster: the leader sends its log, and an operator admits this voter")
+                    tracing::info!("found an existing cluster; waiting for an operator to add this member")
                 }
             }
         }
@@ -175,7 +191,7 @@ impl Quorum {
         let settings = Arc::new(settings::raft(&config.cluster, config.lease_ns, config.snapshot_entries));
         let raft = start_raft(me, settings, network, log.clone(), machine).await?;
         if service.raft.set(raft.clone()).is_err() {
-            return Err(QuorumError::Raft("it was started twice".to_owned()));
+            return Err(QuorumError::Raft("already started".to_owned()));
         }
         let (changed, changes) = watch::channel(raft_view(&raft));
         let watcher = tokio::spawn(watch_raft(raft.clone(), me, changed)).abort_handle();
@@ -345,7 +361,7 @@ impl Quorum {
     pub async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         if metrics.wait_for(|metrics| metrics.running_state.is_err()).await.is_err() {
-            return "raft has ended".to_owned();
+            return "Raft has stopped".to_owned();
         }
         self.failure().unwrap_or_default()
     }
@@ -363,7 +379,7 @@ impl Quorum {
     /// Stops raft; the log closes once the last of its tasks has ended.
     pub async fn stop(self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not stop cleanly");
+            tracing::warn!(%error, "Raft did not shut down cleanly");
         }
     }
 }

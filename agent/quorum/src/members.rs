@@ -153,7 +153,7 @@ impl Quorum {
     pub async fn change_members(&self, step: MembersStep) -> Result<(), QuorumError> {
         // openraft never answers a leader that was deposed and then overtaken by a snapshot.
         let done = timeout(MEMBERS_DEADLINE, self.raft.change_membership(step.0, true)).await;
-        let done = done.map_err(|_| QuorumError::Raft("a change of its members has no answer".to_owned()))?;
+        let done = done.map_err(|_| QuorumError::Raft("the membership change timed out".to_owned()))?;
         done.map(drop).map_err(|error| QuorumError::Raft(error.to_string()))
     }
 }

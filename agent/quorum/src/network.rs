@@ -61,7 +61,7 @@ pub(super) struct Peer {
 
 /// Nobody answers for the third seat here.
 #[derive(Debug, thiserror::Error)]
-#[error("the other machine votes for itself")]
+#[error("the other node holds its own vote")]
 struct Empty;
 
 /// Why a request brought no answer.

@@ -22,13 +22,13 @@ pub(super) const SEAT: VoterId = VoterId(0);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeatError {
     /// The cluster has three voters or more.
-    #[error("this cluster has no third seat: it is one of three machines or more")]
+    #[error("this is not a two-node cluster, so it has no tie-breaker vote")]
     None,
     /// A start of the other that came after the question to its device.
-    #[error("the other machine has started again since it was fenced")]
+    #[error("the other node restarted after it was fenced")]
     Started,
     /// Somebody is alone already.
-    #[error("one of the two machines is alone already")]
+    #[error("one of the two nodes is already running alone")]
     Taken,
 }
 

@@ -15,6 +15,7 @@ use openraft::{
 use super::{
     log::Log,
     members::Members,
+    mismatches::Mismatches,
     seat::{Seat, may_append},
     state_machine::{Keeper, Shared},
     types::{LogId, Raft, Snapshot, node_id},
@@ -41,6 +42,8 @@ pub(super) struct Service {
     pub raft: OnceLock<Raft>,
     /// What is done with what other voters propose, before it goes into the log here.
     pub complete: OnceLock<Complete>,
+    /// The differing member lists that have been logged.
+    pub mismatches: Mismatches,
 }
 
 /// What an entry of another voter becomes before it goes into the log here.
@@ -60,24 +63,25 @@ impl Service {
         let text = |error: serde_json::Error| error.to_string();
         if method == method::WHO_AM_I {
             let asked: WhoAmI = wire::decode(&body).map_err(text)?;
-            if asked.voters != self.voters {
+            if asked.voters != self.voters && self.mismatches.is_new(peer, &asked.voters) {
                 let list = |voters: &[VoterId]| voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 tracing::warn!(
-                    "the configuration of voter {peer} names the voters {}, and the one here {}: make the files equal but for [this]",
-                    list(&asked.voters),
-                    list(&self.voters)
+                    member = %peer.name(),
+                    remote_ids = list(&asked.voters),
+                    local_ids = list(&self.voters),
+                    "member list mismatch; use the same [[voter]] sections on all members"
                 );
             }
             let members = self.raft.get().map(Members::of).filter(|members| !members.lists.is_empty());
             if members.is_none() && !self.first {
                 // There is a log, and so perhaps a cluster: the asker must not think that there is none.
-                return Err("this voter is starting".to_owned());
+                return Err("this member is starting".to_owned());
             }
             let alone = self.seat.is_alone();
             let answer = YouAre { voters: self.voters.clone(), incarnation: self.incarnation(peer), members, alone };
             return wire::encode(&answer).map_err(text);
         }
-        let raft = self.raft.get().ok_or("this voter is starting")?;
+        let raft = self.raft.get().ok_or("this member is starting")?;
         let votes = matches!(method, method::VOTE | method::WOULD_VOTE);
         // A third machine that comes or goes has a vote too, and refuses it where its log is longer.
         let yields = || {
@@ -88,7 +92,7 @@ impl Service {
             .seat
             .let_in(peer, votes, yields)
             .await
-            .ok_or("this machine has fenced the other one, and goes on alone")?;
+            .ok_or("this node has fenced the other node and is running alone")?;
         match method {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;
@@ -118,7 +122,7 @@ impl Service {
                     entry = complete(entry).await;
                 }
                 if !may_append(self.me, &entry) {
-                    return Err("the other machine has to say that first".to_owned());
+                    return Err("this change must be confirmed by the other node first".to_owned());
                 }
                 wire::encode(&propose(raft, entry).await).map_err(text)
             }
@@ -126,11 +130,11 @@ impl Service {
                 let asked: WouldVote = wire::decode(&body).map_err(text)?;
                 if let Err(reason) = &raft.metrics().borrow().running_state {
                     // The agent may live on for a moment.
-                    return Err(format!("raft has stopped on this voter: {reason}"));
+                    return Err(format!("Raft has stopped on this member: {reason}"));
                 }
                 wire::encode(&(asked.last >= self.log.last())).map_err(text)
             }
-            _ => Err(format!("method {method} is unknown")),
+            _ => Err(format!("unknown method {method}")),
         }
     }
 

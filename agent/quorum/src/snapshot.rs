@@ -25,7 +25,7 @@ const HEADER_BYTES: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The file could not be read or written.
-    #[error("the snapshot at {} could not be read or written", path.display())]
+    #[error("cannot read or write the snapshot at {}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -34,15 +34,16 @@ pub enum SnapshotError {
     },
     /// The file is damaged; it is only ever replaced as a whole, so this is the disk's doing.
     #[error(
-        "the snapshot {} is damaged. The log behind it cannot be used without it. To rejoin: stop the agent, move the \
-         data folder away, check the disk, and let this machine join under a new voter number", path.display()
+        "the snapshot {} is corrupt, and the Raft log cannot be used without it. To rejoin, stop the \
+                 agent, move the data directory away, check the disk, and add this machine again with a new \
+                 member ID", path.display()
     )]
     Damaged {
         /// The file.
         path: PathBuf,
     },
     /// The file is sound, but its state is not what this version expects.
-    #[error("the state in the snapshot in {} cannot be read: start the version of the agent that wrote it", path.display())]
+    #[error("cannot decode the snapshot in {}; start the agent version that wrote it", path.display())]
     Unreadable {
         /// The folder.
         path: PathBuf,

@@ -1,5 +1,6 @@
 //! Logs: to standard error, for the journal or a terminal.
 
+mod fields;
 mod queue;
 
 use std::{
@@ -15,7 +16,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use self::queue::Queue;
+use self::{fields::PlainFields, queue::Queue};
 use baton_host::realtime::{self, STDERR_PRIORITY};
 
 /// The variable that chooses what is logged, in the syntax of `tracing_subscriber::EnvFilter`: `BATON_LOG=debug`.
@@ -41,7 +42,7 @@ pub fn set_up() {
     };
     let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let writer = || QUEUE.get().map_or_else(|| EitherWriter::A(io::stderr()), EitherWriter::B);
-    let layer = fmt::layer().with_writer(writer).with_ansi(colour).with_target(false);
+    let layer = fmt::layer().fmt_fields(PlainFields).with_writer(writer).with_ansi(colour).with_target(false);
     let registry = tracing_subscriber::registry().with(filter);
     let done = if std::env::var_os("JOURNAL_STREAM").is_some() {
         registry.with(layer.without_time()).try_init()
@@ -51,7 +52,13 @@ pub fn set_up() {
     // An error means that somebody (a test) has set logging up before.
     drop(done);
     if let Some(e) = complaint {
-        tracing::warn!("{VARIABLE}={asked} is no filter ({e}); logging `{USUAL}`");
+        tracing::warn!(
+            variable = %VARIABLE,
+            value = asked,
+            error = %e,
+            default = %USUAL,
+            "invalid log filter; using the default"
+        );
     }
 }
 
@@ -62,7 +69,7 @@ pub fn set_up() {
 pub fn detach(is_realtime: bool) -> io::Result<()> {
     let queue = Queue::start(move || {
         if is_realtime && let Err(error) = realtime::become_fifo(STDERR_PRIORITY) {
-            tracing::warn!(%error, "on a busy machine lines of this log come late");
+            tracing::warn!(%error, "log writer has no real-time priority; log lines may be delayed under load");
         }
         io::stderr()
     })?;

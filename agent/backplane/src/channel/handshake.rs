@@ -26,17 +26,21 @@ const HANDSHAKE_BYTES: usize = 32 + HELLO_BYTES + TAG_BYTES;
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
-    #[error("the connection broke during the handshake")]
+    #[error("connection lost during the handshake")]
     Io(#[from] std::io::Error),
-    #[error("the other side does not hold this cluster's key, or does not speak this protocol")]
+    #[error("the peer has a different cluster key or is not a Baton agent")]
     Noise(#[from] snow::Error),
-    #[error("the other side sent something that is no handshake")]
+    #[error("the peer sent an invalid handshake")]
     Malformed,
-    #[error("the other side speaks protocol {theirs}, this agent {PROTOCOL}: run the same version on all machines")]
+    #[error(
+        "the peer uses protocol version {theirs}, but this agent uses {PROTOCOL}; run the same version on \
+             all members"
+    )]
     Protocol { theirs: u16 },
-    #[error("the other side belongs to another cluster that uses the same key: give each cluster its own key")]
+    #[error("the peer belongs to another cluster that uses the same key; give each cluster its own key")]
     Cluster,
-    #[error("voter {theirs} answered where voter {expected} was expected: compare the addresses in the configurations")]
+    #[error("expected {} at this address, but {} responded; compare the backplane addresses in the configuration \
+             files", .expected.name(), .theirs.name())]
     Voter { expected: VoterId, theirs: VoterId },
 }
 

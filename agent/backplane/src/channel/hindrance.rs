@@ -1,7 +1,7 @@
 //! Why a peer cannot be connected, in words: logged once when it lasts, and shown in the status.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -19,7 +19,10 @@ const LASTS: Duration = Duration::from_secs(5);
 struct Hindrance {
     why: String,
     since: Instant,
-    logged: bool,
+    /// The causes that have been logged during this outage. Attempts often alternate between two causes.
+    logged: BTreeSet<String>,
+    /// Number of failed attempts during this outage.
+    failures: u64,
 }
 
 /// What keeps this machine from one peer, by link.
@@ -35,20 +38,26 @@ impl Hindrances {
     pub fn note(&self, peer: VoterId, link: usize, remote: SocketAddr, why: String) {
         let mut links = self.links();
         let now = Instant::now();
-        let known = links.entry(link).or_insert_with(|| Hindrance { why: why.clone(), since: now, logged: false });
+        let known = links.entry(link).or_insert_with(|| Hindrance {
+            why: why.clone(),
+            since: now,
+            logged: BTreeSet::new(),
+            failures: 0,
+        });
+        known.failures += 1;
         if known.why != why {
-            *known = Hindrance { why, since: now, logged: false };
+            (known.why, known.since) = (why, now);
         }
-        if !known.logged && known.since.elapsed() >= LASTS {
-            known.logged = true;
-            tracing::warn!("no connection to voter {peer} at {remote}: {}", known.why);
+        if known.since.elapsed() >= LASTS && known.logged.insert(known.why.clone()) {
+            let (member, error) = (peer.name(), &known.why);
+            tracing::warn!(%member, link = link + 1, address = %remote, %error, "cannot connect to member");
         }
     }
 
     /// The link is connected.
     pub fn over(&self, peer: VoterId, link: usize) {
-        if self.links().remove(&link).is_some_and(|known| known.logged) {
-            tracing::info!("voter {peer} is connected again on link {}", link + 1);
+        if let Some(known) = self.links().remove(&link).filter(|known| !known.logged.is_empty()) {
+            tracing::info!(member = %peer.name(), link = link + 1, failures = known.failures, "reconnected to member");
         }
     }
 
@@ -63,16 +72,21 @@ pub(super) fn of_connect(error: &io::Error, remote: SocketAddr) -> String {
     let port = remote.port();
     match error.kind() {
         io::ErrorKind::ConnectionRefused => format!(
-            "connection refused: its agent does not run (`systemctl start baton` there), or a firewall rejects TCP port {port}"
+            "connection refused; start the agent on that member (`systemctl start baton`), or check \
+                     whether a firewall rejects TCP port {port}"
         ),
         io::ErrorKind::TimedOut => format!(
-            "no answer: the machine is off, the link is cut, or a firewall drops TCP port {port} (`nft list ruleset` on both machines)"
+            "connection timed out; the machine or the link is down, or a firewall drops TCP port {port} \
+                     (check `nft list ruleset` on both machines)"
         ),
         io::ErrorKind::PermissionDenied => {
-            format!("{error}: the firewall of this machine lets nothing out to TCP port {port} (`nft list ruleset`)")
+            format!(
+                "{error}; the local firewall blocks outgoing connections to TCP port {port} (check `nft list \
+                     ruleset`)"
+            )
         }
         io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
-            format!("{error}: see `ip route get {}`, or a firewall rejects it on the way", remote.ip())
+            format!("{error}; check `ip route get {}` and any firewall on the path", remote.ip())
         }
         _ => error.to_string(),
     }
@@ -81,9 +95,11 @@ pub(super) fn of_connect(error: &io::Error, remote: SocketAddr) -> String {
 /// Why a handshake failed.
 pub(super) fn of_handshake(error: &HandshakeError) -> String {
     match error {
-        HandshakeError::Io(_) => "the other side ended the handshake: most often one of the two has another cluster key (compare `sha256sum` of \
-                                  `key_file`), or another `name` in [cluster]"
-            .to_owned(),
+        HandshakeError::Io(_) => {
+            "the peer closed the connection during the handshake, usually because of a different cluster key \
+                 (compare `sha256sum` of `key_file`) or a different `name` in [cluster]"
+                .to_owned()
+        }
         _ => error.to_string(),
     }
 }
@@ -97,8 +113,25 @@ mod tests {
         let remote: SocketAddr = "192.0.2.1:7420".parse().unwrap();
         let of = |kind: io::ErrorKind| of_connect(&kind.into(), remote);
         assert!(of(io::ErrorKind::TimedOut).contains("a firewall drops TCP port 7420"));
-        assert!(of(io::ErrorKind::ConnectionRefused).contains("its agent does not run"));
-        assert!(of_handshake(&HandshakeError::Io(io::ErrorKind::UnexpectedEof.into())).contains("another cluster key"));
+        assert!(of(io::ErrorKind::ConnectionRefused).contains("start the agent on that member"));
+        assert!(
+            of_handshake(&HandshakeError::Io(io::ErrorKind::UnexpectedEof.into())).contains("different cluster key")
+        );
+    }
+
+    #[test]
+    fn causes_and_failures_are_remembered_until_the_link_is_connected() {
+        let (hindrances, remote) = (Hindrances::default(), "192.0.2.1:7420".parse().unwrap());
+        let fail = |why: &str| hindrances.note(VoterId(2), 0, remote, why.to_owned());
+        fail("timed out");
+        hindrances.links().get_mut(&0).unwrap().since -= LASTS;
+        for why in ["timed out", "no route", "timed out"] {
+            fail(why);
+        }
+        assert_eq!(hindrances.links()[&0].logged, BTreeSet::from(["timed out".to_owned()]));
+        assert_eq!(hindrances.links()[&0].failures, 4);
+        hindrances.over(VoterId(2), 0);
+        assert!(hindrances.links().is_empty());
     }
 
     #[test]

@@ -20,17 +20,17 @@ use super::limits::{CHUNK_BYTES_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, QUEUE_B
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkEnd {
-    #[error("the other side closed the connection")]
+    #[error("the peer closed the connection")]
     Closed,
-    #[error("the connection broke")]
+    #[error("connection lost")]
     Io(#[from] io::Error),
-    #[error("a frame was no valid ciphertext")]
+    #[error("cannot decrypt a frame")]
     Ciphertext,
     #[error("a message was truncated, oversized or of an unknown kind")]
     Message,
-    #[error("the other side took nothing for {STUCK_TIMEOUT:?}, or fell {QUEUE_BYTES_MAX} bytes behind")]
+    #[error("the peer read nothing for {STUCK_TIMEOUT:?} or fell {QUEUE_BYTES_MAX} bytes behind")]
     Stuck,
-    #[error("a newer connection or incarnation took its place")]
+    #[error("replaced by a newer connection or a restarted peer")]
     Replaced,
 }
 

@@ -63,11 +63,12 @@ pub struct ChannelConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ChannelError {
     /// The configuration names no backplane link.
-    #[error("no backplane link is configured: name at least one address of this machine on the backplane")]
+    #[error("no backplane link is configured; specify at least one backplane address for this machine")]
     NoLinks,
     /// A peer has another number of addresses than this machine has links.
     #[error(
-        "voter {peer} has {theirs} backplane addresses, this machine {mine}: give one for each link, in the same order"
+        "{} has {theirs} backplane addresses, but this machine has {mine}; specify one per link, in the \
+                 same order", .peer.name()
     )]
     Links {
         /// The peer.
@@ -78,7 +79,7 @@ pub enum ChannelError {
         mine: usize,
     },
     /// The kernel gave no random number.
-    #[error("the kernel gave no random number to tell this start from earlier ones: {0}")]
+    #[error("cannot get a random number from the kernel: {0}")]
     Random(String),
 }
 
@@ -86,25 +87,25 @@ pub enum ChannelError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
     /// The peer is no voter of the configuration, or this very voter.
-    #[error("voter {0} is no peer of this one")]
+    #[error("{} is not a known peer", .0.name())]
     Unknown(VoterId),
     /// No link to the peer is connected: nothing was sent.
-    #[error("no link to voter {0} is connected")]
+    #[error("not connected to {}", .0.name())]
     NotConnected(VoterId),
     /// Too many calls wait for the peer: nothing was sent.
-    #[error("too many calls wait for voter {0}")]
+    #[error("too many pending requests to {}", .0.name())]
     Busy(VoterId),
     /// The body is larger than a message may be: nothing was sent.
-    #[error("a message of {0} bytes is larger than {MESSAGE_BYTES_MAX}")]
+    #[error("message of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLarge(usize),
     /// The deadline passed without a reply: the peer may or may not have carried the request out.
-    #[error("voter {0} did not answer in time")]
+    #[error("request to {} timed out", .0.name())]
     Deadline(VoterId),
     /// The peer restarted meanwhile: it may or may not have carried the request out.
-    #[error("voter {0} restarted before it answered")]
+    #[error("{} restarted before it responded", .0.name())]
     Restarted(VoterId),
     /// The peer says that it could not answer.
-    #[error("voter {peer} answered with an error: {reason}")]
+    #[error("{} returned an error: {reason}", .peer.name())]
     Failed {
         /// The peer.
         peer: VoterId,
@@ -185,7 +186,7 @@ impl Channel {
     /// Sets what answers the requests of peers, once. Until then they are answered "not ready".
     pub fn serve(&self, handler: Handler) {
         if self.inner.handler.set(handler).is_err() {
-            tracing::error!("the channel was given a second handler; the first one stays");
+            tracing::error!("backplane request handler is already set; ignoring the new one");
         }
     }
 

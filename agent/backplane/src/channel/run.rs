@@ -27,6 +27,7 @@ use super::{
     socket,
 };
 use baton_cluster::ids::Incarnation;
+use baton_host::repeats::Repeats;
 
 /// Starts the listeners and the diallers. The voter with the smaller id dials, so that there is one connection a link.
 pub(super) fn start(inner: &Arc<Inner>) {
@@ -44,6 +45,7 @@ async fn listen(inner: Arc<Inner>, index: usize, local: SocketAddr) {
     // Dropped with this task, and the connections with it.
     let mut connections = JoinSet::new();
     let mut told = None;
+    let mut accept_failures = Repeats::default();
     loop {
         let listener = match socket::listen(local) {
             Ok(listener) => listener,
@@ -52,26 +54,38 @@ async fn listen(inner: Arc<Inner>, index: usize, local: SocketAddr) {
                 if told.replace(error.kind()) != Some(error.kind()) {
                     let next = match error.kind() {
                         ErrorKind::AddrInUse => {
-                            "another program has the port: see `ss -ltnp`, or choose another `port` in [cluster]"
+                            "another process is using the port; check `ss -ltnp`, or choose another \
+                                     `port` in [cluster]"
                         }
                         ErrorKind::AddrNotAvailable => {
-                            "no device has this address yet: see `ip address`, and `backplane` of this machine"
+                            "the address is not assigned to any interface yet; check `ip address` and \
+                                     this machine's `backplane`"
                         }
-                        _ => "it is tried again",
+                        _ => "will retry",
                     };
-                    tracing::warn!(%local, %error, "cannot listen for voters on this link: {next}");
+                    tracing::warn!(address = %local, %error, hint = next, "cannot listen on backplane address");
                 }
                 sleep(LISTEN_PAUSE).await;
                 continue;
             }
         };
+        if told.is_some() {
+            tracing::info!(address = %local, "listening on backplane address");
+        }
         loop {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
-                    Ok((stream, from)) => accept(&inner, index, stream, from, &mut connections),
+                    Ok((stream, from)) => {
+                        if let Some(failures) = accept_failures.recovered() {
+                            tracing::info!(address = %local, failures, "accepting backplane connections again");
+                        }
+                        accept(&inner, index, stream, from, &mut connections);
+                    }
                     Err(error) => {
                         // Out of descriptors or memory: wait, the connections in the queue stay there.
-                        tracing::warn!(%local, %error, "cannot accept a connection");
+                        if accept_failures.failed() {
+                            tracing::warn!(address = %local, %error, "cannot accept backplane connection");
+                        }
                         sleep(CONNECT_PAUSE).await;
                     }
                 },

@@ -84,28 +84,28 @@ pub enum Unfit {
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Arbiter => "it is an arbiter",
-            Self::NotAllowed => "the configuration does not let the group run there",
-            Self::Standby => "it is on standby",
-            Self::Banned => "an operator banned the group from it",
-            Self::Maintenance => "it is in maintenance",
-            Self::Silent => "its heartbeats do not arrive",
-            Self::Wedged => "its agent makes no progress",
-            Self::DiskHangs => "the disk under its Raft log does not respond",
-            Self::Restarting => "it has restarted and has not caught up",
-            Self::NoReport => "its reports do not arrive",
-            Self::NotReady => "it is starting or stopping",
-            Self::FrontDown => "a front link is down",
-            Self::OtherConfiguration => "its configuration differs from the cluster's",
-            Self::Refuses => "a resource of the group failed there or is still being stopped (`baton group show`)",
-            Self::CheckFailed => "a health check fails there",
-            Self::NotPrimary => "it is not the primary",
-            Self::Unready => "a resource of the group is not ready there",
-            Self::Outdated => "its replica of the group's storage lacks writes",
-            Self::NoLease => "it holds no lease",
-            Self::NoRoom => "it has not the room that the group needs",
-            Self::Apart => "a group from which this one must keep apart is there",
-            Self::Without => "a group that this one must be with is not there",
+            Self::Arbiter => "arbiters cannot run groups",
+            Self::NotAllowed => "the configuration does not allow the group on the node",
+            Self::Standby => "the node is in standby mode",
+            Self::Banned => "the group is banned from the node",
+            Self::Maintenance => "the node is in maintenance",
+            Self::Silent => "the node is unreachable",
+            Self::Wedged => "the agent is hung",
+            Self::DiskHangs => "the disk that holds the Raft log is not responding",
+            Self::Restarting => "the agent restarted and has not caught up yet",
+            Self::NoReport => "the agent is not sending status reports",
+            Self::NotReady => "the agent is starting or stopping",
+            Self::FrontDown => "a VIP interface is down",
+            Self::OtherConfiguration => "the node's configuration differs from the cluster's",
+            Self::Refuses => "a resource failed on the node or is still stopping (see `baton group show`)",
+            Self::CheckFailed => "a health check is failing",
+            Self::NotPrimary => "the node is not the primary",
+            Self::Unready => "a resource is not ready",
+            Self::Outdated => "the node's storage replica is outdated",
+            Self::NoLease => "the node holds no lease",
+            Self::NoRoom => "the node has insufficient capacity",
+            Self::Apart => "the node runs a group that this group must be kept apart from",
+            Self::Without => "the node does not run a group that this group must be colocated with",
         })
     }
 }
@@ -148,17 +148,17 @@ impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.owner {
             Some(owner) => {
-                write!(f, "group {} is on node {owner} (epoch {}, {:?})", self.group, self.epoch, self.cause)?
+                write!(f, "group {} is on {} (epoch {}, {:?})", self.group, owner.name(), self.epoch, self.cause)?
             }
             None => write!(f, "group {} has no owner (epoch {}, {:?})", self.group, self.epoch, self.cause)?,
         }
         if let Some(m) = self.movement {
-            write!(f, "; it moves from node {} to node {}", m.from, m.to)?;
+            write!(f, "; moving from {} to {}", m.from.name(), m.to.name())?;
         }
         for c in &self.candidates {
-            write!(f, "\n  voter {}, score {}: ", c.node, c.score)?;
+            write!(f, "\n  {}, score {}: ", c.node.name(), c.score)?;
             if c.against.is_empty() {
-                f.write_str(if self.owner == Some(c.node) { "fit, and the owner" } else { "fit" })?;
+                f.write_str(if self.owner == Some(c.node) { "eligible (current owner)" } else { "eligible" })?;
             }
             for (i, reason) in c.against.iter().enumerate() {
                 write!(f, "{}{reason}", if i == 0 { "" } else { ", " })?;
@@ -170,11 +170,16 @@ impl fmt::Display for Explanation {
             && self.candidates.iter().any(|c| c.node == owner && c.score < best.score)
         {
             let why = if self.failback {
-                "its lead is within the stickiness, or it has not been fit for long"
+                "the difference is within the stickiness, or the node has not been eligible for long enough"
             } else {
-                "failback is off"
+                "failback is disabled"
             };
-            write!(f, "\n  it stays on node {owner} although node {} scores higher: {why}", best.node)?;
+            write!(
+                f,
+                "\n  the group stays on {} although {} has a higher score: {why}",
+                owner.name(),
+                best.node.name()
+            )?;
         }
         Ok(())
     }

@@ -92,8 +92,8 @@ fn the_score_decides_then_the_load_then_the_number() {
 fn an_explanation_says_where_and_why() {
     let bench = Bench::new(B);
     let text = bench.core.explain(&web()).unwrap().to_string();
-    assert!(text.starts_with("group web is on node 1 (epoch 1"), "{text}");
-    assert!(text.contains("voter 1, score 0: fit, and the owner"), "{text}");
-    assert!(text.contains("voter 3, score 0: it is an arbiter"), "{text}");
+    assert!(text.starts_with("group web is on member 1 (epoch 1"), "{text}");
+    assert!(text.contains("member 1, score 0: eligible (current owner)"), "{text}");
+    assert!(text.contains("member 3, score 0: arbiters cannot run groups"), "{text}");
     assert_eq!(bench.core.explain(&GroupId::new("no")), None);
 }

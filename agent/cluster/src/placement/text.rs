@@ -19,7 +19,7 @@ impl Plan {
         let mut out = String::new();
         let width = self.places.keys().map(|id| id.0.len()).max().unwrap_or(0);
         for (id, place) in &self.places {
-            let node = place.node.map_or_else(|| "nowhere".to_owned(), |n| format!("on {}", names(n)));
+            let node = place.node.map_or_else(|| "not placed".to_owned(), |n| format!("on {}", names(n)));
             // Writing to a String cannot fail.
             _ = writeln!(out, "{:width$}  {node}: {}", id.0, place.why.text(names));
         }
@@ -34,7 +34,7 @@ impl Plan {
 }
 
 impl Step {
-    /// "move web from lb1 to lb2, once db runs".
+    /// "move web from lb1 to lb2, when db is running".
     pub fn text(&self, names: Names<'_>) -> String {
         let group = &self.group;
         let mut text = match (self.from, self.to) {
@@ -45,46 +45,46 @@ impl Step {
         };
         let waits: Vec<String> = self.waits.iter().map(|w| w.text(self.to, names)).collect();
         if !waits.is_empty() {
-            text = format!("{text}, once {}", waits.join(" and "));
+            text = format!("{text}, when {}", waits.join(" and "));
         }
         text
     }
 }
 
 impl Wait {
-    /// The condition, as it stands behind "once ".
+    /// The condition, worded to follow "when ".
     pub fn text(&self, to: Option<VoterId>, names: Names<'_>) -> String {
         let node = to.map(names).unwrap_or_default();
         match self {
-            Self::Runs(g) => format!("{g} runs"),
+            Self::Runs(g) => format!("{g} is running"),
             Self::Partner(g) => format!("{g} is on {node}"),
             Self::Leaves(g) => format!("{g} has left {node}"),
-            Self::Room => format!("{node} has room"),
+            Self::Room => format!("{node} has enough capacity"),
         }
     }
 }
 
 impl Why {
-    /// The reason, as it stands behind "on lb1: " or "nowhere: ".
+    /// The reason, as it stands behind "on lb1: " or "not placed: ".
     pub fn text(&self, names: Names<'_>) -> String {
         match self {
-            Self::Kept => "it stays".into(),
-            Self::Moving => "it is being moved there".into(),
-            Self::Ordered => "it was asked for there".into(),
-            Self::Chosen { score } => format!("the best node that can take it, score {score}"),
-            Self::Back { score } => format!("it goes back to the better node, score {score}"),
-            Self::Checks { lead } => format!("checks speak against its node, by {lead} more than against this one"),
-            Self::Follows(g) => format!("with {g}"),
-            Self::Halted(Halt::Stopped) => "an operator stopped it".into(),
-            Self::Halted(halt) => format!("it is left alone: {}", halt.text(names)),
-            Self::NowhereElse(against) => format!("no other node can take it: {}", by_node(against, names)),
+            Self::Kept => "unchanged".into(),
+            Self::Moving => "move in progress".into(),
+            Self::Ordered => "requested by an operator".into(),
+            Self::Chosen { score } => format!("best eligible node, score {score}"),
+            Self::Back { score } => format!("failback to the preferred node, score {score}"),
+            Self::Checks { lead } => format!("weighted checks favor this node over the current owner by {lead}"),
+            Self::Follows(g) => format!("colocated with {g}"),
+            Self::Halted(Halt::Stopped) => "stopped by an operator".into(),
+            Self::Halted(halt) => format!("left unchanged because {}", halt.text(names)),
+            Self::NowhereElse(against) => format!("no other node is eligible ({})", by_node(against, names)),
             Self::Nowhere(against) => by_node(against, names),
-            Self::Ousted(g) => format!("it must not be where {g} is, and no other node can take it"),
+            Self::Ousted(g) => format!("must be kept apart from {g}, and no other node is eligible"),
             Self::NotWith(g, obstacles) if obstacles.iter().all(|o| *o == Obstacle::Without(g.clone())) => {
-                format!("it must be with {g}, which is nowhere")
+                format!("must be colocated with {g}, which is not running")
             }
-            Self::NotWith(g, obstacles) => format!("it must be with {g}, but {}", list(obstacles, names)),
-            Self::After(g) => format!("it starts only while {g} runs, and {g} does not"),
+            Self::NotWith(g, obstacles) => format!("must be colocated with {g}, but {}", list(obstacles, names)),
+            Self::After(g) => format!("the group depends on {g}, which is not running"),
         }
     }
 }
@@ -92,14 +92,14 @@ impl Why {
 impl Halt {
     fn text(self, names: Names<'_>) -> String {
         match self {
-            Self::Stopped => "an operator stopped it".into(),
-            Self::Maintenance => "it is in maintenance".into(),
-            Self::Blocked => "it could not be stopped".into(),
-            Self::Draining(node) => format!("connections of its last move still drain on {}", names(node)),
-            Self::Paused => "its last move has just been given up".into(),
-            Self::Round => "a node is just being found lost".into(),
-            Self::Unheard => "its owner is not heard".into(),
-            Self::Unknown => "the log does not know it yet".into(),
+            Self::Stopped => "an operator stopped the group".into(),
+            Self::Maintenance => "the group is in maintenance".into(),
+            Self::Blocked => "the group failed to stop".into(),
+            Self::Draining(node) => format!("connections from the last move are still draining on {}", names(node)),
+            Self::Paused => "the last move was just aborted".into(),
+            Self::Round => "a failover decision is in progress".into(),
+            Self::Unheard => "the owner is unreachable".into(),
+            Self::Unknown => "the group is not in the cluster state yet".into(),
         }
     }
 }
@@ -109,14 +109,14 @@ impl Obstacle {
     pub fn text(&self, names: Names<'_>) -> String {
         match self {
             Self::Unfit(why) => why.to_string(),
-            Self::Apart(g) => format!("{g} is there, from which it must keep apart"),
-            Self::Without(g) => format!("it must be with {g}, which is not there"),
+            Self::Apart(g) => format!("the node runs {g}, which the group must be kept apart from"),
+            Self::Without(g) => format!("the group must be colocated with {g}, which is not on the node"),
             Self::Room { needs, used, room } => lacks(*needs, *used, *room),
-            Self::After(g) => format!("it starts only while {g} runs, and {g} does not"),
+            Self::After(g) => format!("the group depends on {g}, which is not running"),
             Self::Halted(halt) => halt.text(names),
-            Self::Stopping => "it has to be stopped first".into(),
-            Self::Circle => "what makes way for it there waits for it to leave".into(),
-            Self::Left(g, obstacles) => format!("{g} must come along, but {}", list(obstacles, names)),
+            Self::Stopping => "the group must be stopped first".into(),
+            Self::Circle => "the groups that must leave the node are waiting for this group to move first".into(),
+            Self::Left(g, obstacles) => format!("{g} must move with the group, but {}", list(obstacles, names)),
         }
     }
 }
@@ -140,12 +140,12 @@ fn lacks(needs: Amount, used: Amount, room: Room) -> String {
     let mut lacks = Vec::new();
     let mut note = |room: Option<u64>, used: u64, needs: u64, what: &str, show: fn(u64) -> String| {
         if let Some(room) = room.filter(|room| needs > 0 && used.saturating_add(needs) > *room) {
-            lacks.push(format!("{} {what} ({} is free)", show(needs), show(room.saturating_sub(used))));
+            lacks.push(format!("{} {what} ({} free)", show(needs), show(room.saturating_sub(used))));
         }
     };
     note(room.cpu, used.cpu, needs.cpu, "CPU", thousandths);
     note(room.memory, used.memory, needs.memory, "memory", bytes);
-    format!("it needs {}", lacks.join(" and "))
+    format!("the group needs {}", lacks.join(" and "))
 }
 
 /// "1.5" for 1500.

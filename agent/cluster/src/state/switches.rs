@@ -29,11 +29,11 @@ pub enum StayReason {
 impl fmt::Display for StayReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stopped => f.write_str("it was stopped by an operator"),
-            Self::Halted => f.write_str("an operator stopped the whole cluster"),
+            Self::Stopped => f.write_str("the group was stopped by an operator"),
+            Self::Halted => f.write_str("the cluster was stopped by an operator"),
             Self::Cluster => f.write_str("the cluster is in maintenance"),
-            Self::Group => f.write_str("it is in maintenance"),
-            Self::Owner(node) => write!(f, "node {node} is in maintenance"),
+            Self::Group => f.write_str("the group is in maintenance"),
+            Self::Owner(node) => write!(f, "{} is in maintenance", node.name()),
         }
     }
 }

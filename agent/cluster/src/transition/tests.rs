@@ -283,16 +283,16 @@ fn a_target_that_cannot_receive_refuses_and_stops_what_it_prepared() {
     // It leads too, and gives the move up.
     assert_eq!(proposals(&commands), [Entry::Abandon { group: web(), epoch: 1, movement, why: Hindrance::Unfit }]);
     let order = Order::Move { group: web(), to: B, force: false };
-    assert!(bench.core.check_order(bench.now, &order).unwrap_err().to_string().contains("being moved already"));
+    assert!(bench.core.check_order(bench.now, &order).unwrap_err().to_string().contains("already being moved"));
     bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: Hindrance::Late });
     bench.settle();
     let refused = bench.core.check_order(bench.now, &order).unwrap_err().to_string();
-    assert!(refused.contains("not ready there: no back end is up"), "{refused}");
+    assert!(refused.contains("a resource is not ready: no back end is up"), "{refused}");
     // An ordinary look finds nothing wrong: what a move asks for is more.
     bench.core.on_readiness(bench.now, &web(), None);
     bench.settle();
     let refused = bench.core.check_order(bench.now, &order).unwrap_err().to_string();
-    assert!(refused.contains("not ready there: no back end is up"), "{refused}");
+    assert!(refused.contains("a resource is not ready: no back end is up"), "{refused}");
     bench.stopped(0);
     assert!(!acts(bench.pass_ms(1_000)).contains(&Command::Receive { group: web(), movement }));
 }
@@ -309,7 +309,7 @@ fn a_target_that_was_late_still_says_what_it_waited_for() {
     bench.settle();
     let order = Order::Move { group: web(), to: B, force: false };
     let refused = bench.core.check_order(bench.now, &order).unwrap_err().to_string();
-    assert!(refused.contains("not ready there: stick tables are still being learnt"), "{refused}");
+    assert!(refused.contains("a resource is not ready: stick tables are still being learnt"), "{refused}");
 }
 
 #[test]

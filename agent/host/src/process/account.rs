@@ -28,8 +28,9 @@ impl Account {
     /// # Errors
     /// `NotFound` when there is no such user or group, or the name service's error.
     pub fn find(user: &str, group: Option<&str>) -> io::Result<Self> {
-        let missing =
-            |what: &str, name: &str| io::Error::new(io::ErrorKind::NotFound, format!("there is no {what} \"{name}\""));
+        let missing = |what: &str, name: &str| {
+            io::Error::new(io::ErrorKind::NotFound, format!("{what} \"{name}\" does not exist"))
+        };
         let mut account = user_named(user)?.ok_or_else(|| missing("user", user))?;
         if let Some(group) = group {
             account.gid = match group.parse() {

@@ -126,7 +126,7 @@ fn run_to_end<S: AsRef<OsStr>>(
     }
     let status = process.status().unwrap_or_else(|| "ended".to_owned());
     if output.metadata()?.len() > OUTPUT_BYTES_MAX {
-        let message = format!("it said more than {} MiB", OUTPUT_BYTES_MAX >> 20);
+        let message = format!("the output exceeds {} MiB", OUTPUT_BYTES_MAX >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     output.rewind()?;
@@ -179,7 +179,7 @@ mod tests {
         let shell = Path::new("/bin/sh");
         let of = |bytes: u64| run(shell, &["-c", &format!("head -c {bytes} /dev/zero")], PATIENCE);
         assert_eq!(of(1 << 20).unwrap().output.len(), 1 << 20);
-        assert_eq!(of(OUTPUT_BYTES_MAX + 1).unwrap_err().to_string(), "it said more than 16 MiB");
+        assert_eq!(of(OUTPUT_BYTES_MAX + 1).unwrap_err().to_string(), "the output exceeds 16 MiB");
         assert_eq!(run(shell, &["-c", "echo $LC_ALL"], PATIENCE).unwrap().output, "C\n");
     }
 

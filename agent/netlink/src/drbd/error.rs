@@ -6,10 +6,10 @@ use crate::NetlinkError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DrbdError {
     /// The kernel has no DRBD.
-    #[error("DRBD is not in this kernel; load its module (`modprobe drbd`)")]
+    #[error("the DRBD kernel module is not loaded; run `modprobe drbd`")]
     Missing,
     /// It refused.
-    #[error("DRBD did not {action} {object}: {cause}")]
+    #[error("DRBD failed to {action} {object}: {cause}")]
     Refused {
         /// What was asked, as a verb.
         action: &'static str,
@@ -52,28 +52,28 @@ pub const CONCURRENT: i32 = -19;
 pub(super) fn words(code: i32) -> String {
     let known = match code {
         TWO_PRIMARIES | -20 => "the peer is primary",
-        NO_UP_TO_DATE_DISK => "the data here is not up to date, and no peer that is connected has better",
-        -4 | -11 => "it has no disk here",
+        NO_UP_TO_DATE_DISK => "the local data is not up to date, and no connected peer has up-to-date data",
+        -4 | -11 => "there is no local disk",
         -5 => "the peer has no disk",
-        -6 => "the peer that is connected would be outdated",
-        NOT_FENCED => "the peer is not connected, and its handler `fence-peer` did not say that it is fenced",
-        -8 => "it is being synchronised",
-        -9 => "it has no connection already",
-        -10 => "the peer refuses it",
-        IN_USE => "its device is in use",
-        -13 | -15 => "it is not connected",
-        -16 => "its disk is worse than outdated",
-        TRANSIENT | CONCURRENT => "another change of its state is under way",
-        -21 | -23 => "the peer did not answer in time",
-        -22 => "a peer has its device open",
-        -24 => "not all of its peers see one another",
-        -25 => "too few of its nodes are connected (quorum)",
+        -6 => "the connected peer would become outdated",
+        NOT_FENCED => "the peer is disconnected, and the `fence-peer` handler did not confirm that it is fenced",
+        -8 => "resynchronization is in progress",
+        -9 => "the resource is already disconnected",
+        -10 => "the peer refused the state change",
+        IN_USE => "the device is in use",
+        -13 | -15 => "the resource is not connected",
+        -16 => "the disk state is lower than Outdated",
+        TRANSIENT | CONCURRENT => "another state change is in progress",
+        -21 | -23 => "the peer timed out",
+        -22 => "a peer has the device open",
+        -24 => "not all peers are connected to each other",
+        -25 => "too few nodes are connected for DRBD quorum",
         102 | 103 => "another connection has the same address",
-        127 => "there is no such device",
-        138 => "it has no disk",
-        152 => "DRBD is for root; run the agent as root",
-        158 => "there is no such resource",
-        162 => "the request does not fit its state",
+        127 => "no such device",
+        138 => "the device has no disk",
+        152 => "DRBD requires root privileges; run the agent as root",
+        158 => "no such resource",
+        162 => "the request is invalid in the current state",
         _ => return format!("return code {code} (linux/drbd.h)"),
     };
     known.to_owned()

@@ -327,7 +327,7 @@ mod tests {
             assert_eq!((told.context.resource.as_str(), told.refusal()), ("r0", None));
             told.apply(&mut resource, 1);
         }
-        assert_eq!(resource.to_string(), "Primary UpToDate, its writes wait; peer Connecting");
+        assert_eq!(resource.to_string(), "Primary UpToDate, I/O suspended; peer Connecting");
         assert!(resource.suspended.fence && !resource.connected() && resource.devices[&0].minor == 7);
     }
 

@@ -102,8 +102,8 @@ impl Drbd {
     /// [`DrbdError::Refused`]; its code says why.
     pub fn set_role(&mut self, name: &str, resource: &Resource, role: Role) -> Result<(), DrbdError> {
         let (command, action) = match role {
-            Role::Primary => (Command::Primary, "make primary"),
-            Role::Secondary | Role::Unknown => (Command::Secondary, "make secondary"),
+            Role::Primary => (Command::Primary, "promote"),
+            Role::Secondary | Role::Unknown => (Command::Secondary, "demote"),
         };
         // 8.4 has a role for each volume.
         let volumes = if self.family.version < 2 { resource.devices.len() } else { 1 };
@@ -148,10 +148,15 @@ impl Drbd {
     pub fn fail_writes(&mut self, name: &str) -> Result<(), DrbdError> {
         let resource = self.resource(name)?.unwrap_or_default();
         if resource.devices.values().any(|device| device.disk != Disk::Diskless) {
-            let cause = "its disk is still attached".to_owned();
-            return Err(DrbdError::Refused { action: "fail the writes of", object: name.to_owned(), code: 0, cause });
+            let cause = "the disk is still attached".to_owned();
+            return Err(DrbdError::Refused {
+                action: "fail pending writes on",
+                object: name.to_owned(),
+                code: 0,
+                cause,
+            });
         }
-        self.each(Command::ResumeIo, name, &resource, "fail the writes of")
+        self.each(Command::ResumeIo, name, &resource, "fail pending writes on")
     }
 
     /// Takes a resource out of the kernel: what it holds is only in its configuration and on its disk then.
@@ -189,7 +194,7 @@ impl Drbd {
         let told = Notification::read(&answer);
         let (code, cause) = match &told {
             Some(told) => (told.code, told.refusal()),
-            None => (0, Some("its answer makes no sense".to_owned())),
+            None => (0, Some("invalid response".to_owned())),
         };
         cause.map_or(Ok(()), |cause| Err(DrbdError::Refused { action, object: object.to_owned(), code, cause }))
     }

@@ -251,7 +251,7 @@ impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} {:?}", self.role, self.disk())?;
         if self.suspended.any() {
-            f.write_str(", its writes wait")?;
+            f.write_str(", I/O suspended")?;
         }
         for peer in self.peers.values() {
             f.write_str("; peer ")?;

@@ -177,9 +177,9 @@ fn links_are_found_by_name_index_and_mac() {
         assert_eq!(link::by_mac(&mut socket, front.mac.unwrap()).unwrap(), [front]);
         let missing = link::by_name(&mut socket, "nosuch").unwrap_err();
         assert_eq!(missing.errno(), Some(Errno::NODEV));
-        assert!(missing.to_string().contains("device nosuch"), "{missing}");
+        assert!(missing.to_string().contains("interface nosuch"), "{missing}");
         lab::ip("link set front down");
-        assert!(lab::link().complaint().unwrap().contains("switched off"));
+        assert!(lab::link().complaint().unwrap().contains("administratively down"));
     });
 }
 

@@ -119,7 +119,7 @@ fn a_device_without_ethernet_is_refused_by_name() {
     lab::run(|_| {
         let lo = link::by_name(&mut RequestSocket::open().unwrap(), "lo").unwrap();
         let refused = Announcer::new(&lo, &["192.0.2.10".parse().unwrap()]).unwrap_err().to_string();
-        assert!(refused.contains("lo cannot announce"), "{refused}");
+        assert!(refused.contains("cannot send gratuitous ARP or unsolicited NA on lo"), "{refused}");
     });
 }
 

@@ -34,7 +34,7 @@ fn a_larger_value_for_all_devices_is_told() {
             let found = sysctl::check(&FRONT, "front").unwrap();
             found.iter().find(|f| f.path().ends_with("arp_ignore")).expect("found").apply()
         };
-        assert!(arp_ignore("8").unwrap_err().to_string().contains("conf.all outweighs"));
+        assert!(arp_ignore("8").unwrap_err().to_string().contains("conf.all overrides"));
         // A hardened machine has 2, which the interface's 3 outweighs.
         arp_ignore("2").unwrap();
         assert_eq!(sysctl::read("ipv4/conf/front/arp_ignore").unwrap(), 3);
@@ -45,7 +45,7 @@ fn a_larger_value_for_all_devices_is_told() {
 fn a_device_that_is_not_there_is_named() {
     lab::run(|_| {
         let missing = sysctl::check(&FRONT, "nosuch").unwrap_err().to_string();
-        assert!(missing.contains("device nosuch"), "{missing}");
+        assert!(missing.contains("interface nosuch"), "{missing}");
         assert!(sysctl::read("ipv4/conf/nosuch/arp_ignore").is_err());
         let refused = sysctl::write("ipv4/conf/nosuch/arp_ignore", 1).unwrap_err().to_string();
         assert!(refused.contains("net.ipv4.conf.nosuch.arp_ignore"), "{refused}");

@@ -47,7 +47,7 @@ use baton_cluster::state::{Seating, State};
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// A file could not be read or written.
-    #[error("the log at {} could not be read or written", path.display())]
+    #[error("cannot read or write the Raft log at {}", path.display())]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -55,16 +55,17 @@ pub enum LogError {
         source: io::Error,
     },
     /// Another process has the folder open.
-    #[error("another agent uses {}: stop it first, or give this one a folder of its own", path.display())]
+    #[error("another agent is using {}; stop it first, or give this agent a separate data directory", path.display())]
     InUse {
         /// The folder.
         path: PathBuf,
     },
     /// Records that this voter once acknowledged are unreadable.
     #[error(
-        "the log {} is damaged at byte {offset}: {what}. This voter may have forgotten what it acknowledged, so it must \
-         not vote again under its number. To rejoin: stop the agent, move the data folder away, check the disk, and let \
-         this machine join under a new voter number (docs/troubleshooting/messages.md, \"A disk was wiped\")", path.display()
+        "the Raft log {} is corrupt at byte {offset}: {what}. This member may have lost acknowledged \
+                 entries and must not vote again with its current ID. To rejoin, stop the agent, move the data \
+                 directory away, check the disk, and add this machine again with a new member ID (see \
+                 docs/operations/replace-a-failed-node.md)", path.display()
     )]
     Damaged {
         /// The segment.
@@ -130,7 +131,10 @@ impl Log {
         segment::remove_unfinished(&folder).map_err(io)?;
         let mut recovered = recover::recover(&folder, config.segment_bytes)?;
         if recovered.torn {
-            tracing::warn!(folder = %folder.display(), "a write that was never acknowledged is left out of the log");
+            tracing::warn!(
+                directory = %folder.display(),
+                "discarded an incomplete, unacknowledged write from the Raft log"
+            );
         }
         segment::create(&folder, recovered.segment, config.segment_bytes).map_err(io)?;
         let file = segment::open(&folder, recovered.segment).map_err(io)?;
@@ -244,7 +248,7 @@ impl Log {
         match progress.map(|now| now.failed.clone()) {
             Ok(None) => Ok(()),
             Ok(Some(error)) => Err(io::Error::other(error)),
-            Err(_) => Err(io::Error::other("the log's thread has ended")),
+            Err(_) => Err(io::Error::other("the Raft log thread has exited")),
         }
     }
 
@@ -252,7 +256,7 @@ impl Log {
     async fn write(&self, records: Vec<Record>) -> io::Result<()> {
         let (waiter, written) = tokio::sync::oneshot::channel();
         self.memory().submit(records, true, Done::Waiter(waiter))?;
-        written.await.map_err(|_| io::Error::other("the log's thread has ended"))?
+        written.await.map_err(|_| io::Error::other("the Raft log thread has exited"))?
     }
 
     /// Lets go of the entries that a snapshot covers, and of those that contradict it.
@@ -282,7 +286,7 @@ impl Log {
         if agrees {
             return Ok(());
         }
-        tracing::info!(%snapshot, "the snapshot is newer than the log, and replaces it");
+        tracing::info!(%snapshot, "replacing the Raft log with a newer snapshot");
         self.purge_upto(snapshot).await
     }
 
@@ -294,7 +298,7 @@ impl Log {
             let ticket = memory.submit(vec![Record::Entry(entry.clone())], true, Done::Waiter(waiter))?;
             memory.entries.insert(entry.log_id.index, (entry, ticket));
         }
-        written.await.map_err(|_| io::Error::other("the log's thread has ended"))?
+        written.await.map_err(|_| io::Error::other("the Raft log thread has exited"))?
     }
 }
 
@@ -303,7 +307,7 @@ impl Memory {
     fn submit(&mut self, records: Vec<Record>, sync: bool, done: Done) -> io::Result<u64> {
         self.ticket += 1;
         let job = Job { records, ticket: self.ticket, sync, done };
-        self.jobs.send(job).map_err(|_| io::Error::other("the log's thread has ended"))?;
+        self.jobs.send(job).map_err(|_| io::Error::other("the Raft log thread has exited"))?;
         Ok(self.ticket)
     }
 }

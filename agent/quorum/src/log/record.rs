@@ -42,7 +42,7 @@ pub(super) fn encode(record: &Record, segment: u64, durable: u64, out: &mut Vec<
     out.extend_from_slice(&[0; HEADER_BYTES]);
     serde_json::to_writer(&mut *out, record)?;
     let length = u32::try_from(out.len() - at - HEADER_BYTES)
-        .map_err(|_| std::io::Error::other("a log record is larger than 4 GiB"))?;
+        .map_err(|_| std::io::Error::other("Raft log record exceeds 4 GiB"))?;
     let header = &mut out[at..at + HEADER_BYTES];
     header[..4].copy_from_slice(&MAGIC.to_le_bytes());
     header[8..12].copy_from_slice(&length.to_le_bytes());

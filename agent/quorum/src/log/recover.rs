@@ -45,7 +45,7 @@ impl Recovered {
             Record::Entry(entry) => {
                 let index = entry.log_id.index;
                 if self.entries.last_key_value().is_some_and(|(last, _)| index != last + 1) {
-                    return Err("an entry does not follow the one before it");
+                    return Err("entries are not consecutive");
                 }
                 self.largest = self.largest.max(index);
                 self.entries.insert(index, entry);
@@ -89,13 +89,13 @@ pub(super) fn recover(folder: &Path, segment_bytes: u64) -> Result<Recovered, Lo
             continue;
         }
         if ended {
-            return Err(damage(0, "it has records, but the segment before it has none"));
+            return Err(damage(0, "the segment has records, but the previous segment is empty"));
         }
         match records.first() {
             Some(Record::Head { previous_end, .. }) => {
                 if Some(number) != first && *previous_end != recovered.end {
                     let path = segment::path(folder, number - 1);
-                    let what = "records that were acknowledged are missing at its end";
+                    let what = "acknowledged records are missing at the end of the segment";
                     return Err(LogError::Damaged { path, offset: recovered.end, what });
                 }
                 if Some(number) != first {
@@ -103,7 +103,7 @@ pub(super) fn recover(folder: &Path, segment_bytes: u64) -> Result<Recovered, Lo
                 }
                 recovered.previous_end = *previous_end;
             }
-            Some(_) => return Err(damage(0, "it does not begin with a head")),
+            Some(_) => return Err(damage(0, "the segment header is missing")),
             None => {}
         }
         (recovered.segment, recovered.largest) = (number, 0);
@@ -116,7 +116,7 @@ pub(super) fn recover(folder: &Path, segment_bytes: u64) -> Result<Recovered, Lo
     let next = recovered.purged.map_or(0, |purged| purged.index + 1);
     if recovered.entries.first_key_value().is_some_and(|(index, _)| *index != next) {
         let path = segment::path(folder, recovered.segment);
-        return Err(LogError::Damaged { path, offset: 0, what: "the entries before its first one are missing" });
+        return Err(LogError::Damaged { path, offset: 0, what: "earlier entries are missing" });
     }
     Ok(recovered)
 }
@@ -138,7 +138,7 @@ fn scan(bytes: &[u8], number: u64) -> Result<Scanned, (u64, &'static str)> {
     // A record behind the gap that knew the gap as durable proves that the gap once held acknowledged records.
     for step in (ALIGNMENT..rest.len()).step_by(ALIGNMENT) {
         if decode(&rest[step..], number).is_some_and(|found| found.durable > offset as u64) {
-            return Err((offset as u64, "a record that was acknowledged is unreadable"));
+            return Err((offset as u64, "an acknowledged record is unreadable"));
         }
     }
     Ok((records, (offset as u64, true)))

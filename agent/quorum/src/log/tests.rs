@@ -163,7 +163,7 @@ async fn damage_to_what_was_acknowledged_is_refused_with_the_way_out() {
         flip(folder.path(), 0, damaged + 40);
         let refused = open(folder.path()).err().expect("refused");
         assert!(matches!(refused, LogError::Damaged { .. }));
-        assert!(refused.to_string().contains("under a new voter number"), "{refused}");
+        assert!(refused.to_string().contains("with a new member ID"), "{refused}");
         flip(folder.path(), 0, damaged + 40);
     }
     open(folder.path()).expect("sound again");

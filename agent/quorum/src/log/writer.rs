@@ -89,14 +89,14 @@ impl Writer {
         let helper = std::thread::Builder::new().name("baton-log-files".into());
         let helper = helper.spawn(move || help(&folder, bytes, &disk, &todo));
         if let Err(error) = &helper {
-            tracing::warn!(%error, "no helper thread for the log: segments are made when they are needed");
+            tracing::warn!(%error, "cannot start the Raft log helper thread; segments will be created on demand");
         }
         self.work(&jobs, &chores);
         // Whoever writes from now on hears that nobody does; the helper may wait for a disk that never answers.
         drop(jobs);
         drop(chores);
         if helper.is_ok_and(|helper| helper.join().is_err()) {
-            tracing::error!("the log's helper thread panicked");
+            tracing::error!("Raft log helper thread panicked");
         }
         drop(self.lock);
     }
@@ -126,7 +126,7 @@ impl Writer {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(folder = %self.folder.display(), %error, "the log cannot be written");
+                    tracing::error!(directory = %self.folder.display(), %error, "cannot write the Raft log");
                     self.progress.send_modify(|progress| progress.failed = Some(error.to_string()));
                 }
             }
@@ -150,7 +150,7 @@ impl Writer {
                 self.rotate(durable)?;
                 encode(record, self.segment, *durable, &mut buffer)?;
                 if self.offset + buffer.len() as u64 > self.segment_bytes {
-                    return Err(io::Error::other("a log record is larger than a segment"));
+                    return Err(io::Error::other("Raft log record exceeds the segment size"));
                 }
             }
             match record {
@@ -234,7 +234,7 @@ fn help(folder: &Path, bytes: u64, disk: &DiskHealth, todo: &mpsc::Receiver<Chor
         let result = match chore {
             Chore::Prepare(number) => {
                 let made = segment::create(folder, number, bytes);
-                waits = disk.must_wait("the log's next file", made.as_ref().err()).then_some(number);
+                waits = disk.must_wait("the next Raft log segment", made.as_ref().err()).then_some(number);
                 if waits.is_some() {
                     continue;
                 }
@@ -243,7 +243,7 @@ fn help(folder: &Path, bytes: u64, disk: &DiskHealth, todo: &mpsc::Receiver<Chor
             Chore::Remove(number) => std::fs::remove_file(segment::path(folder, number)),
         };
         if let Err(error) = result {
-            tracing::warn!(folder = %folder.display(), %error, "a log segment could not be made or removed");
+            tracing::warn!(directory = %folder.display(), %error, "cannot create or remove a Raft log segment");
         }
     }
 }

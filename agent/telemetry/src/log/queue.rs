@@ -63,7 +63,8 @@ fn copy(waiting: &Receiver<Item>, dropped: &AtomicU64, mut out: impl Write) {
         if lost > 0 {
             writeln!(
                 out,
-                " WARN {lost} lines of this log were dropped: nobody read it; look at the journal, or its disk"
+                " WARN log lines dropped because output was blocked; check the journal and its disk \
+                         count={lost}"
             )
             .ok();
         }
@@ -89,7 +90,7 @@ mod tests {
         drop(queue);
         let text = io::read_to_string(reader).unwrap();
         let kept: Vec<usize> = text.lines().filter_map(|line| line.parse().ok()).collect();
-        let count = |line: &str| line.strip_prefix(" WARN ")?.split(' ').next()?.parse::<usize>().ok();
+        let count = |line: &str| line.strip_prefix(" WARN ")?.rsplit_once(" count=")?.1.parse::<usize>().ok();
         assert!(kept.is_sorted() && kept.len() >= WAITING_MAX);
         assert_eq!(kept.len() + text.lines().filter_map(count).sum::<usize>(), lines);
     }

@@ -123,7 +123,7 @@ fn followers_die_move_and_stand_by_with_their_leader() {
     let alone = Order::Move { group: id("app"), to: v(2), force: false };
     let refused = lab.host(v(1)).core.on_order(now, alone).unwrap_err();
     assert!(matches!(&refused, OrderRefused::Bound { .. }), "{refused:?}");
-    assert!(refused.to_string().contains("it must be with db, which is not there"), "{refused}");
+    assert!(refused.to_string().contains("must be colocated with db, which is not on the node"), "{refused}");
     lab.host(v(1)).core.on_order(now, Order::Move { group: id("db"), to: v(2), force: false }).unwrap();
     lab.until(3_000, "both moved", |l| together(l, 2));
     lab.run_ms(2_000);
@@ -165,7 +165,7 @@ fn groups_that_keep_apart_never_meet() {
     assert_ne!(a, b);
     let now = lab.now;
     let refused = lab.host(v(1)).core.on_order(now, Order::Move { group: id("a"), to: b, force: true }).unwrap_err();
-    assert!(refused.to_string().contains("b is there, from which it must keep apart"), "{refused}");
+    assert!(refused.to_string().contains("runs b, which the group must be kept apart from"), "{refused}");
     lab.power_off(b);
     lab.run_ms(3_000);
     assert_eq!((owner(&lab, "a"), owner(&lab, "b")), (Some(a), None));

@@ -65,7 +65,7 @@ fn without_another_fit_node_the_group_waits_for_one() {
     let why = lab.core(3).explain(&g()).unwrap();
     assert!(why.candidates.iter().all(|c| !c.against.is_empty()));
     assert!(why.candidates[0].against.contains(&Unfit::FrontDown));
-    assert!(why.to_string().contains("has no owner") && why.to_string().contains("a front link is down"));
+    assert!(why.to_string().contains("has no owner") && why.to_string().contains("a VIP interface is down"));
     lab.host(v(2)).front_up = true;
     lab.until(50, "node 2 serves", |l| l.server() == Some(v(2)));
     lab.assert_safe();
@@ -79,7 +79,7 @@ fn a_group_that_does_not_start_moves_on() {
     lab.run_ms(1_000);
     let group = lab.state().groups[&g()].clone();
     assert_eq!((group.owner, group.cause), (Some(v(2)), Cause::Resource));
-    assert_eq!(order(&mut lab, 3, move_to(1)).map_err(|e| e.to_string().contains("failed there")), Err(true));
+    assert_eq!(order(&mut lab, 3, move_to(1)).map_err(|e| e.to_string().contains("failed on the node")), Err(true));
     lab.assert_safe();
 }
 
@@ -115,7 +115,7 @@ fn orders_that_cannot_be_carried_out_are_refused_with_a_reason() {
     lab.run_ms(20);
     let refused = order(&mut lab, 1, move_to(2)).unwrap_err();
     assert!(matches!(&refused, OrderRefused::NotFit { node, .. } if *node == v(2)));
-    assert!(refused.to_string().contains("a front link is down"), "{refused}");
+    assert!(refused.to_string().contains("a VIP interface is down"), "{refused}");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn preferences_decide_and_failback_is_off_unless_configured() {
         lab.run_ms(10_000);
         assert_eq!(lab.server(), Some(if failback { v(2) } else { v(1) }));
         let why = lab.core(1).explain(&g()).unwrap().to_string();
-        assert_eq!(why.contains("failback is off"), !failback, "{why}");
+        assert_eq!(why.contains("failback is disabled"), !failback, "{why}");
         lab.assert_safe();
     }
 }

@@ -148,7 +148,10 @@ fn another_role_than_the_clusters_halts() {
     assert!(!commands.iter().any(|c| matches!(c, Command::Halt(_))), "it may have been removed since: {commands:?}");
     core.restore(lab.now, lab.state());
     let commands = core.step(lab.now, &View::default());
-    assert!(commands.iter().any(|c| matches!(c, Command::Halt(why) if why.contains("another role"))), "{commands:?}");
+    assert!(
+        commands.iter().any(|c| matches!(c, Command::Halt(why) if why.contains("differs from its role"))),
+        "{commands:?}"
+    );
 }
 
 /// An owner that was admitted while the cluster ran restarts: its log begins before it was a voter.

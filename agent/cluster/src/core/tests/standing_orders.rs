@@ -28,7 +28,7 @@ fn a_banned_group_leaves_and_comes_back_only_when_the_ban_is_over() {
     let now = lab.now;
     let back = || Order::Move { group: g(), to: v(1), force: false };
     let refused = lab.host(v(3)).core.on_order(now, back()).unwrap_err().to_string();
-    assert!(refused.contains("an operator banned the group from it"), "{refused}");
+    assert!(refused.contains("the group is banned from the node"), "{refused}");
     // A ban is mandatory: rather nowhere than there.
     lab.power_off(v(2));
     lab.run_ms(1_000);

@@ -99,7 +99,7 @@ fn a_node_in_maintenance_takes_nothing() {
     let now = lab.now;
     let order = Order::Move { group: g(), to: v(2), force: false };
     let refused = lab.host(v(1)).core.on_order(now, order).unwrap_err().to_string();
-    assert!(refused.contains("it is in maintenance"), "{refused}");
+    assert!(refused.contains("the node is in maintenance"), "{refused}");
     lab.power_off(v(1));
     lab.run_ms(2_000);
     assert_eq!(lab.state().groups[&g()].owner, None);

@@ -26,7 +26,7 @@ fn a_voter_is_removed_and_admitted_by_order_and_counts_at_once() {
     let mut lab = four();
     let owner = lab.server().expect("somebody serves");
     let refused = order(&mut lab, owner.0, false).unwrap_err().to_string();
-    assert!(refused.contains("owns or moves"), "{refused}");
+    assert!(refused.contains("owns or is moving"), "{refused}");
     assert_eq!(order(&mut lab, 4, true), Err(OrderRefused::VotesAlready(v(4))));
     lab.power_off(v(4));
     lab.run_ms(500);
@@ -34,7 +34,7 @@ fn a_voter_is_removed_and_admitted_by_order_and_counts_at_once() {
     lab.until(1_000, "three vote", |l| voters(l) == [1, 2, 3] && l.state().change.open.is_none());
     assert!((1..=3).all(|id| lab.hosts[&v(id)].electorate.voters == 0b1110));
     let refused = order(&mut lab, 4, true).unwrap_err().to_string();
-    assert!(refused.contains("heartbeats do not arrive"), "{refused}");
+    assert!(refused.contains("it is unreachable"), "{refused}");
 
     lab.boot(v(4));
     lab.until(1_000, "the machine has caught up", |l| order_is_good(l, 4));
@@ -50,7 +50,7 @@ fn a_voter_is_removed_and_admitted_by_order_and_counts_at_once() {
 #[test]
 fn the_third_voter_stays_where_the_nodes_cannot_switch_each_other_off() {
     let refused = order(&mut serving(), 3, false).unwrap_err().to_string();
-    assert!(refused.contains("voter 1 has no fence device for voter 2"), "{refused}");
+    assert!(refused.contains("member 1 has no fence device for member 2"), "{refused}");
 }
 
 fn order_is_good(lab: &Lab, voter: u8) -> bool {

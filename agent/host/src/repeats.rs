@@ -1,0 +1,32 @@
+//! Suppression of repeated log lines in retry loops.
+
+/// Counts consecutive failures of one operation, so that the caller logs the first failure and the recovery only.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Repeats(u64);
+
+impl Repeats {
+    /// Records a failure. Returns whether it is the first since the last success, and should be logged.
+    pub const fn failed(&mut self) -> bool {
+        self.0 = self.0.saturating_add(1);
+        self.0 == 1
+    }
+
+    /// Records a success. Returns the number of failures that preceded it, if there were any.
+    pub fn recovered(&mut self) -> Option<u64> {
+        Some(std::mem::take(&mut self.0)).filter(|failures| *failures > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_series_of_failures_is_reported_once_with_its_count() {
+        let mut repeats = Repeats::default();
+        assert_eq!(repeats.recovered(), None);
+        assert_eq!([repeats.failed(), repeats.failed(), repeats.failed()], [true, false, false]);
+        assert_eq!([repeats.recovered(), repeats.recovered()], [Some(3), None]);
+        assert!(repeats.failed());
+    }
+}

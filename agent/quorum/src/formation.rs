@@ -1,0 +1,38 @@
+//! Progress of a member's first start, for `baton status`.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use baton_cluster::ids::VoterId;
+
+/// A shared view of the members that [`Quorum::start_observed`](crate::Quorum::start_observed) is waiting for.
+#[derive(Clone, Debug, Default)]
+pub struct Formation(Arc<Mutex<Option<Vec<VoterId>>>>);
+
+impl Formation {
+    /// Returns the members that have not responded yet, or `None` unless a first start is in progress.
+    ///
+    /// The list is empty if all members have responded but this member cannot join yet.
+    pub fn waiting_for(&self) -> Option<Vec<VoterId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, missing: Option<Vec<VoterId>>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = missing;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clone_sees_the_missing_members_until_the_wait_ends() {
+        let formation = Formation::default();
+        let observer = formation.clone();
+        assert_eq!(observer.waiting_for(), None);
+        formation.set(Some(vec![VoterId(2)]));
+        assert_eq!(observer.waiting_for(), Some(vec![VoterId(2)]));
+        formation.set(None);
+        assert_eq!(observer.waiting_for(), None);
+    }
+}
