@@ -187,12 +187,12 @@ impl Watcher {
     fn begin(&mut self, drain: Drain, sockets: &mut Option<Sockets>) {
         let counters = self.kernel.tables().gate_counters(drain.slot).unwrap_or_default();
         let kept = alive(sockets, &drain.vips).unwrap_or_else(|error| {
-            warn!(group = %drain.group, %error, "open connections cannot be counted: the drain lasts for its whole time");
+            warn!(group = %drain.group, %error, "cannot count open connections; the drain may last until its timeout");
             0
         });
         let now = clock::now();
         let last = self.kernel.last_conversation(drain.slot).unwrap_or_else(|error| {
-            warn!(group = %drain.group, %error, "flows without connections cannot be read: it is taken that there are some");
+            warn!(group = %drain.group, %error, "cannot read connectionless flows; assuming that some are active");
             Some(now)
         });
         let watched = Watched {
@@ -205,7 +205,7 @@ impl Watcher {
             newcomers: (now, counters.new_steered),
             drain,
         };
-        info!(group = %watched.drain.group, connections = kept, "draining");
+        info!(group = %watched.drain.group, connections = kept, "drain started");
         self.drains.insert(watched.drain.group.clone(), watched);
     }
 
@@ -216,11 +216,11 @@ impl Watcher {
         match cleared {
             Ok(0) => {}
             Ok(connections) => {
-                info!(group = %lost.group, connections, "another node has the group: what was open here is reset")
+                info!(group = %lost.group, connections, "reset stale connections after failover")
             }
             Err(error) => {
                 *sockets = None;
-                warn!(group = %lost.group, %error, "connections that the group has left here could not be reset");
+                warn!(group = %lost.group, %error, "cannot reset stale connections after failover");
             }
         }
     }
@@ -246,7 +246,7 @@ impl Watcher {
             let left = match counted {
                 Ok(left) => left,
                 Err(error) if late => {
-                    warn!(%group, %error, "connections that are left cannot be reset");
+                    warn!(%group, %error, "drain timed out; cannot reset the remaining connections");
                     0
                 }
                 Err(_) => continue,
@@ -296,16 +296,20 @@ fn reset(sockets: &mut Option<Sockets>, watched: &Watched) -> u64 {
     let Some(open) = sockets else { return 0 };
     match open.reset(&watched.drain.vips) {
         Ok(0) => {
-            warn!(group = %watched.drain.group, "the drain's time is over: connections that end behind this machine break");
+            warn!(group = %watched.drain.group, "drain timed out; connections forwarded through this node will break");
             0
         }
         Ok(reset) => {
-            warn!(group = %watched.drain.group, connections = reset, "the drain's time is over: connections were reset");
+            warn!(
+                group = %watched.drain.group,
+                connections = reset,
+                "drain timed out; reset the remaining connections"
+            );
             std::thread::sleep(RESETS);
             reset as u64
         }
         Err(error) => {
-            warn!(group = %watched.drain.group, %error, "connections that are left could not be reset");
+            warn!(group = %watched.drain.group, %error, "drain timed out; cannot reset the remaining connections");
             0
         }
     }

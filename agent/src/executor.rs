@@ -41,6 +41,7 @@ mod monitoring;
 mod operator_orders;
 mod pace;
 mod planned_move;
+mod recurring;
 mod stack;
 mod starting;
 mod storage;
@@ -122,7 +123,7 @@ impl Executor {
             } = executor_context;
             // Threads and processes that come of it get no such priority: they block.
             if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "the executor runs without realtime priority");
+                warn!(%error, "resource executor is running without real-time priority");
             }
             let (starts, sends) = (Semaphore::new(starts_at_once), Semaphore::new(MIGRATIONS_AT_ONCE));
             let resets = Semaphore::new(2);
@@ -177,13 +178,13 @@ impl Executor {
         if let Some(outbox) = self.groups.get(id)
             && let Err(job) = outbox.send(job)
         {
-            error!(?job, "the executor has ended");
+            error!(?job, "resource executor has exited");
         }
     }
 
     /// A group that this node's configuration does not name: what the core waits for is answered.
     fn refuse(&self, id: &GroupId, wanted: &Wanted) {
-        let (id, reason) = (id.clone(), "the configuration here does not name the group".to_owned());
+        let (id, reason) = (id.clone(), "the group is not in this node's configuration".to_owned());
         let report = match (&wanted.stage, wanted.stop) {
             (Stage::Running { epoch, .. }, _) => Report::StartFailed(id, *epoch, reason),
             (Stage::Receiving(movement), _) => Report::ReceiveFailed(id, *movement, reason),

@@ -58,12 +58,12 @@ impl Trials {
         match outcome {
             Ok(()) => {
                 if trial.status.error.take().is_some() {
-                    info!(device, "the fence device can be used again");
+                    info!(%device, "fence device recovered");
                 }
             }
             Err(why) if certain || trial.failures >= FAILURES => {
                 if trial.status.error.is_none() {
-                    warn!(device, why, "the fence device cannot be used");
+                    warn!(%device, error = %why, "fence device check failed");
                 }
                 trial.status.error = Some(why);
             }

@@ -115,7 +115,7 @@ impl Plan {
 
     async fn probe(&self, link: &link::Link, plan: &Interface, all: &[link::Link]) -> Result<Outcome, NetlinkError> {
         let mut socket = RequestSocket::open()?;
-        let why = "it has no MAC address";
+        let why = "the interface has no MAC address";
         let mac = link.mac.ok_or_else(|| NetlinkError::NoEthernet { device: link.name.clone(), why })?;
         let mut targets: BTreeSet<IpAddr> = self.targets.iter().copied().collect();
         if targets.is_empty() {

@@ -20,7 +20,7 @@ use tracing::{error, info, warn};
 
 use super::inputs::{Input, Request};
 use baton_cluster::ids::Nanos;
-use baton_host::causes::causes;
+use baton_host::{causes::causes, repeats::Repeats};
 use baton_kernel::{Device, Displaced, Kernel, interfaces};
 
 /// The interval between checks. A VIP may be served without a lease for this long after another
@@ -52,8 +52,8 @@ impl GateWatch {
         let warnings = Arc::<ArcSwap<Vec<String>>>::default();
         if kernel.enforced() {
             let published = Arc::clone(&warnings);
-            let (uncovered, contested) = (Vec::new(), None);
-            let worker = Worker { kernel, backplane, stop_within, driver, published, uncovered, contested };
+            let (uncovered, contested, contests) = (Vec::new(), None, Repeats::default());
+            let worker = Worker { kernel, backplane, stop_within, driver, published, uncovered, contested, contests };
             thread::Builder::new().name("gate-watch".into()).spawn(move || worker.run(&changed))?;
         }
         Ok(Self { changes, warnings })
@@ -81,6 +81,8 @@ struct Worker {
     uncovered: Vec<String>,
     /// When the gate was last moved in front of another program.
     contested: Option<Instant>,
+    /// How often in a row another program has taken the first position. Only the first time is logged.
+    contests: Repeats,
 }
 
 impl Worker {
@@ -116,7 +118,7 @@ impl Worker {
     fn attach_to_new_interfaces(&mut self) {
         let errors = self.try_attach().unwrap_or_else(|error| vec![format!("cannot list the interfaces: {error:#}")]);
         for error in errors.iter().filter(|error| !self.uncovered.contains(error)) {
-            warn!("{error}");
+            warn!(%error, "cannot attach BPF programs");
         }
         self.uncovered = errors;
     }
@@ -147,23 +149,34 @@ impl Worker {
     /// Restores displaced programs. Returns false if the gate is missing and cannot be restored.
     fn restore(&mut self, displaced: &[Displaced]) -> bool {
         let gone = displaced.iter().any(|program| program.gone);
-        if displaced.is_empty() || (!gone && self.contested.is_some_and(|since| since.elapsed() < CONTEST)) {
+        let is_recent = self.contested.is_some_and(|since| since.elapsed() < CONTEST);
+        if displaced.is_empty()
+            && !is_recent
+            && let Some(attempts) = self.contests.recovered().filter(|attempts| *attempts > 1)
+        {
+            info!(attempts, "gate is no longer displaced by another program");
+        }
+        if displaced.is_empty() || (!gone && is_recent) {
             return true;
         }
         self.contested = Some(Instant::now());
         let what = displaced.iter().map(Displaced::to_string).collect::<Vec<_>>().join(", ");
-        warn!("{what}; restoring the gate. Use `tc filter show` or `bpftool net` to find the other program");
+        let is_logged = gone || self.contests.failed();
+        if is_logged {
+            warn!(cause = %what, "restoring the gate; use `tc filter show` or `bpftool net` to find the other program");
+        }
         // An interface that was renamed a moment ago would fail the attempt.
         self.attach_to_new_interfaces();
         match self.kernel.put_back() {
-            Ok(()) => info!("gate restored"),
+            Ok(()) if is_logged => info!("gate restored"),
             Err(error) if gone => {
                 error!(error = causes(&error), "cannot restore the gate; releasing all groups and exiting");
                 return false;
             }
-            Err(error) => {
+            Err(error) if is_logged => {
                 warn!(error = causes(&error), "cannot move the gate in front of the other program; will retry")
             }
+            _ => {}
         }
         true
     }

@@ -16,11 +16,12 @@ use rustix::{
 pub fn take(folder: &Path) -> anyhow::Result<File> {
     let path = folder.join("agent.lock");
     let file = files::make_private(folder).and_then(|()| File::create(&path));
-    let file = file.with_context(|| format!("cannot make {}", path.display()))?;
+    let file = file.with_context(|| format!("cannot create {}", path.display()))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(Errno::WOULDBLOCK) => Err(anyhow!(
-            "an agent runs already with {}: stop it first, or give this one its own data_dir",
+            "another agent is already running with {}; stop it first, or give this agent a separate \
+                     data_dir",
             folder.display()
         )),
         Err(errno) => Err(errno).with_context(|| format!("cannot lock {}", path.display())),
@@ -39,7 +40,7 @@ mod tests {
         let data = folder.path().join("data");
         let first = take(&data).unwrap();
         let refused = take(&data).unwrap_err();
-        assert!(refused.to_string().contains("runs already"), "{refused}");
+        assert!(refused.to_string().contains("already running"), "{refused}");
         drop(first);
         // What another test has just started holds all descriptors of this process until it is a program of its own.
         let until = Instant::now() + Duration::from_secs(30);

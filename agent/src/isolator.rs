@@ -19,6 +19,7 @@ use tracing::{error, info, warn};
 
 use super::executor::Stack;
 use baton_cluster::ids::GroupId;
+use baton_host::repeats::Repeats;
 use baton_netlink::ends::Ends;
 use baton_resources::Isolate;
 
@@ -68,7 +69,13 @@ impl Isolator {
         }
         let (news, heard) = channel();
         let silent: BTreeMap<GroupId, bool> = names.difference(adopted).map(|id| (id.clone(), true)).collect();
-        let worker = Worker { groups, silent: silent.clone(), left_off: false };
+        let worker = Worker {
+            groups,
+            silent: silent.clone(),
+            left_off: false,
+            listing: Repeats::default(),
+            switching: BTreeMap::new(),
+        };
         let thread = std::thread::Builder::new().name("isolator".into()).stack_size(STACK_BYTES);
         thread.spawn(move || worker.run(&heard))?;
         Ok(Self { last_sent: silent, groups: names, news: Some(news) })
@@ -98,7 +105,8 @@ impl Isolator {
         let (done, end) = sync_channel(1);
         if news.send(News::End(done)).is_ok() && end.recv_timeout(END).is_err() {
             warn!(
-                "guests and containers could not be taken off the network in time, and may answer beside the next owner's"
+                "timed out disconnecting guests and containers from the network; they may conflict with the \
+                     next owner's"
             );
         }
     }
@@ -115,6 +123,10 @@ struct Worker {
     silent: BTreeMap<GroupId, bool>,
     /// A device is off. It may be there before the guest that speaks through it, and has to be on for it.
     left_off: bool,
+    /// Consecutive failures to list the interfaces.
+    listing: Repeats,
+    /// Consecutive failures by resource and by whether it was to be disconnected.
+    switching: BTreeMap<(String, bool), Repeats>,
 }
 
 impl Worker {
@@ -154,10 +166,15 @@ impl Worker {
         let mut ends = match Ends::look() {
             Ok(ends) => ends,
             Err(error) => {
-                error!(%error, "guests and containers cannot be taken off the network, or put on again");
+                if self.listing.failed() {
+                    error!(%error, "cannot list the interfaces of guests and containers; will retry");
+                }
                 return true;
             }
         };
+        if let Some(failures) = self.listing.recovered() {
+            info!(failures, "listed the interfaces of guests and containers");
+        }
         self.left_off = ends.are_off();
         let mut unsettled = false;
         for (id, silent) in self.silent.iter().filter(|(_, silent)| **silent || self.left_off) {
@@ -165,13 +182,24 @@ impl Worker {
                 let object = resource.object();
                 let devices = resource.devices(&mut ends);
                 let switched = devices.and_then(|devices| ends.switch(&devices, !silent).map_err(io::Error::other));
+                let repeats = self.switching.entry((object.to_string(), *silent)).or_default();
+                let failures = if switched.is_ok() { repeats.recovered() } else { None };
                 match switched {
                     Ok(0) => continue,
                     Ok(_) if *silent => {
-                        warn!("{object} is off the network: this node has no lease, or does not have the group");
+                        warn!(
+                            group = %id,
+                            %object,
+                            failures,
+                            "disconnected from the network because this node has no lease or does not own the group"
+                        );
                     }
-                    Ok(_) => info!("{object} is on the network again"),
-                    Err(error) => error!(%error, "{object} cannot be taken off the network, or put on again"),
+                    Ok(_) => info!(group = %id, %object, failures, "reconnected to the network"),
+                    Err(error) => match (repeats.failed(), *silent) {
+                        (true, true) => error!(group = %id, %object, %error, "cannot disconnect from the network"),
+                        (true, false) => error!(group = %id, %object, %error, "cannot reconnect to the network"),
+                        (false, _) => {}
+                    },
                 }
                 unsettled = true;
             }

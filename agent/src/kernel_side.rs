@@ -19,7 +19,7 @@ pub(super) fn take(
     aside: &vip_history::Withheld,
     rows: &[GroupId],
 ) -> anyhow::Result<(Kernel, Option<KeeperConnection>, Slots)> {
-    let me = config.me().ok_or_else(|| anyhow!("this machine is not among the voters"))?;
+    let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
     let links = interfaces.links.iter().zip(&me.links).map(|(device, link)| LinkConfig {
         device: device.clone(),
         hook: match link.hook {
@@ -62,16 +62,19 @@ pub(super) fn take(
         let goes_on = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
         match kernel::adopt(&kernel_config, hello.incarnation, goes_on) {
             Ok(kernel) => {
-                info!(of = hello.incarnation, "a keeper beats for this machine: the gates go on as they are");
+                info!(previous_incarnation = hello.incarnation, "resuming after reload; gates are unchanged");
                 anew(&kernel);
                 return Ok((kernel, Some(keeper), slots));
             }
             Err(error) => {
-                warn!(error = %anyhow::Error::new(error), "an ordinary start, which closes the gates first");
+                warn!(
+                    error = %anyhow::Error::new(error),
+                    "cannot resume after reload; closing the gates and starting normally"
+                );
             }
         }
         if let Err(error) = keeper.watch(|| ()) {
-            warn!(%error, "nobody waits for the keeper's end");
+            warn!(%error, "cannot monitor the restart helper");
         }
         keeper.end();
     }
@@ -81,17 +84,18 @@ pub(super) fn take(
             Ok((kernel, None, slots))
         }
         Err(error) if me.role == Role::Arbiter || config.this.unenforced_lease => {
-            warn!(error = %anyhow::Error::new(error), "no BPF: the agent answers heartbeats itself, nothing is enforced");
+            warn!(
+                error = %anyhow::Error::new(error),
+                "BPF is unavailable; answering heartbeats in user space, without lease enforcement"
+            );
             if !kernel_config.macs.is_empty() {
-                warn!(
-                    "`virtual_mac` has no effect without BPF: the groups speak by this machine's own Ethernet address"
-                );
+                warn!("`virtual_mac` has no effect without BPF; groups use this machine's own MAC address");
             }
             Ok((kernel::in_memory(&kernel_config)?, None, slots))
         }
         Err(error) => Err(anyhow::Error::new(error).context(
-            "the gate cannot be enforced without BPF; `unenforced_lease = true` under [this] goes on without it, and \
-             then two owners are possible while an agent is stopped",
+            "cannot enforce the lease without BPF (set `unenforced_lease = true` under [this] to run \
+                     without it, at the risk of two owners while an agent is paused)",
         )),
     }
 }

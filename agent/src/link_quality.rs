@@ -81,9 +81,14 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |ns: Nanos| ns as f64 / MILLISECOND as f64;
         match self {
-            Self::Lossy(permille) => write!(f, "loses {}.{} % of the heartbeats", permille / 10, permille % 10),
+            Self::Lossy(permille) => write!(f, "is losing {}.{}% of heartbeats", permille / 10, permille % 10),
             Self::Slow { rtt_ns, best_ns } => {
-                write!(f, "takes {:.1} ms for a round trip, and another link {:.1} ms", ms(*rtt_ns), ms(*best_ns))
+                write!(
+                    f,
+                    "has a round-trip time of {:.1} ms, compared with {:.1} ms on another link",
+                    ms(*rtt_ns),
+                    ms(*best_ns)
+                )
             }
         }
     }

@@ -30,8 +30,8 @@ impl LocalHealth {
     pub fn set(&self, subject: &'static str, problem: Option<String>) {
         let mut problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match (problems.remove(subject), &problem) {
-            (None, Some(problem)) => warn!("{problem}"),
-            (Some(_), None) => info!(subject, "problem resolved"),
+            (None, Some(problem)) => warn!(subject, %problem, "local problem detected"),
+            (Some(_), None) => info!(subject, "local problem resolved"),
             _ => {}
         }
         problems.extend(problem.map(|problem| (subject, problem)));

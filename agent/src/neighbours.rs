@@ -213,7 +213,7 @@ fn fronts(places: &HashMap<IpAddr, Place>) -> Vec<Front> {
     let devices: BTreeSet<&String> = places.values().map(|place| &place.device).collect();
     let open = |device: &str| -> Result<Front, NetlinkError> {
         let found = link::by_name(&mut RequestSocket::open()?, device)?;
-        let why = "it has no Ethernet address";
+        let why = "the interface has no MAC address";
         let mac = found.mac.ok_or_else(|| NetlinkError::NoEthernet { device: device.to_owned(), why })?;
         let here = |v4: bool| places.iter().any(|(ip, place)| place.device == device && ip.is_ipv4() == v4);
         let families = [(here(true), Family::Arp), (here(false), Family::Advertisements)];
@@ -229,7 +229,13 @@ fn fronts(places: &HashMap<IpAddr, Place>) -> Vec<Front> {
     };
     let opened = devices.into_iter().filter_map(|device| {
         open(device)
-            .map_err(|error| warn!(device, %error, "who claims VIPs on this device is not heard until the next start"))
+            .map_err(|error| {
+                warn!(
+                    interface = %device,
+                    %error,
+                    "cannot watch for VIP conflicts on this interface until the agent is reloaded"
+                )
+            })
             .ok()
     });
     opened.collect()

@@ -198,19 +198,23 @@ impl Callers {
             let called = caller.call(self.words(notify, state), self.environment(notify, state, epoch));
             match timeout(Duration::from_nanos(notify.timeout_ns), called).await {
                 Ok(Ok(answer)) if answer.ended == Ended::Code(0) => {
-                    info!(program = name, state = state.word(), "notified")
+                    info!(script = %name, state = %state.word(), "notify script completed")
                 }
                 Ok(Ok(answer)) => {
-                    warn!(program = name, state = state.word(), "it was notified, and {}", answer.words())
+                    warn!(script = %name, state = %state.word(), error = %answer.words(), "notify script failed")
                 }
-                Ok(Err(error)) => warn!(program = name, %error, "it cannot be called"),
+                Ok(Err(error)) => warn!(script = %name, %error, "cannot run notify script"),
                 Err(_late) => {
-                    warn!(program = name, state = state.word(), "it was ended, as it took longer than its `timeout`")
+                    warn!(script = %name, state = %state.word(), "notify script timed out and was killed")
                 }
             }
         }
         if let Err(error) = fs::write(&self.record, state.word()) {
-            warn!(record = %self.record.display(), %error, "whom the group notified cannot be remembered: a restart does so again");
+            warn!(
+                file = %self.record.display(),
+                %error,
+                "cannot record the notified state; notify scripts will run again after a restart"
+            );
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) fn drop_unneeded(config: &Config) {
         return;
     }
     if let Err(error) = keep(NEEDED) {
-        warn!(%error, "the agent keeps capabilities that it does not need");
+        warn!(%error, "cannot drop unneeded capabilities");
     }
 }
 

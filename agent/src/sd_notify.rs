@@ -29,7 +29,7 @@ pub(super) fn stopping(within: Duration) {
     let Some(address) = env::var_os("NOTIFY_SOCKET") else { return };
     let text = format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={}", within.as_micros());
     if let Err(error) = tell(&address, &text) {
-        warn!(%error, "the service manager was not told how long the stop may take; it may end the agent before");
+        warn!(%error, "cannot extend the stop timeout; the service manager may kill the agent early");
     }
 }
 

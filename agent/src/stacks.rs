@@ -213,9 +213,13 @@ pub(super) fn addresses(
         }
         Ok(vip)
     };
-    let vip = prepared().with_context(|| format!("the addresses of group {} cannot be prepared", group.id))?;
+    let vip = prepared().with_context(|| format!("cannot prepare the VIPs of group {}", group.id))?;
     for device in vip.missing() {
-        warn!(group = %group.id, device, "the device does not exist yet; its addresses wait for it");
+        warn!(
+            group = %group.id,
+            interface = %device,
+            "interface does not exist yet; its VIPs will be added when it appears"
+        );
     }
     Ok((vip, count))
 }

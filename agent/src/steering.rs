@@ -136,11 +136,14 @@ impl Steering {
             if self.paths.get(peer).copied() != path {
                 match path.and_then(|path| self.ways.iter().find(|way| way.ifindex == path.ifindex)) {
                     Some(way) => {
-                        info!("packets of open connections can be steered to voter {peer} from {}", way.address)
+                        info!(node = %peer.name(), source = %way.address, "connection forwarding available")
                     }
-                    None => info!(
-                        "packets of open connections cannot be steered to voter {peer} now: a planned move would break them"
-                    ),
+                    None => {
+                        info!(
+                            node = %peer.name(),
+                            "connection forwarding unavailable; a move to this node would break open connections"
+                        )
+                    }
                 }
                 tables.set_path(*peer, path);
                 match path {
@@ -157,7 +160,8 @@ impl Steering {
         let lasts = |why| Some(Obstacle { why, lasts: true });
         if !answers {
             return lasts(
-                "this machine's BPF takes no heartbeats, so open connections cannot be steered and break at a move",
+                "heartbeats are not handled in BPF on this machine, so open connections cannot be \
+                         forwarded and will break during a move",
             );
         }
         if self.paths.contains_key(&peer) {
@@ -167,11 +171,14 @@ impl Steering {
         let narrow = self.ways.iter().all(|way| self.front_mtu.is_none_or(|front| way.mtu < front));
         let far = self.ways.iter().zip(addresses).all(|(way, there)| !share_network(way.address, *there, way.prefix));
         if narrow {
-            lasts("the backplane's MTU is smaller than the front's: raise it, or open connections break at a move")
+            lasts(
+                "the backplane MTU is smaller than the VIP interface's; raise it, or open connections will \
+                     break during a move",
+            )
         } else if far {
-            lasts("the peer is no direct neighbour on any backplane link (its address is in another subnet)")
+            lasts("the peer is not directly connected on any backplane link (its address is in another subnet)")
         } else {
-            Some(Obstacle { why: "no heartbeats of the peer arrive on a backplane link", lasts: false })
+            Some(Obstacle { why: "no heartbeats are received from the peer on any backplane link", lasts: false })
         }
     }
 }

@@ -82,7 +82,7 @@ impl VipHistory {
             Ok(record) => Some(record),
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
-                    warn!(file = %file.display(), %error, "which VIPs were here before is not known");
+                    warn!(file = %file.display(), %error, "cannot read the record of previous VIPs");
                 }
                 None
             }
@@ -123,15 +123,15 @@ impl VipHistory {
         for (device, specs) in gone {
             let vips: Vec<IpAddr> = specs.iter().map(|spec| spec.ip).collect();
             info!(
-                device,
-                "by its configuration this machine does not serve these VIPs any more, or not yet: {}",
-                listed(&vips)
+                interface = %device,
+                vips = %listed(&vips),
+                "removing VIPs that this node no longer serves, or may not serve yet"
             );
             if let Err(error) = take_off(specs) {
                 warn!(
-                    device,
-                    error = format!("{error:#}"),
-                    "they are held until they can be taken off: see `ip address`"
+                    interface = %device,
+                    error = %format_args!("{error:#}"),
+                    "cannot remove VIPs; they stay blocked until they are removed (check `ip address`)"
                 );
                 withheld.not_removed.extend(vips);
             }
@@ -180,7 +180,7 @@ impl VipHistory {
             }
             let text = serde_json::to_vec(&record).map_err(io::Error::from);
             if let Err(error) = text.and_then(|text| write_atomic(&file, &text)) {
-                warn!(file = %file.display(), %error, "the next start will not know which VIPs are here now");
+                warn!(file = %file.display(), %error, "cannot record the current VIPs for the next start");
             }
         }
     }

@@ -94,13 +94,13 @@ impl Detour {
         let restored = before.sysctls.iter().filter(|(path, _)| !sysctls.contains_key(*path));
         for (path, value) in restored.chain(&sysctls) {
             if let Err(error) = sysctl::write(path, *value) {
-                warn!(%error, "cannot change a kernel setting for a planned move");
+                warn!(%error, "cannot set sysctl for a planned move");
             }
         }
         set_routes(&before.sources, &self.changes.sources, false);
         set_routes(&self.changes.sources, &before.sources, true);
         if let Err(error) = fs::write(&self.file, serde_json::to_vec(&self.changes).unwrap_or_default()) {
-            warn!(file = %self.file.display(), %error, "cannot record the kernel settings of a planned move");
+            warn!(file = %self.file.display(), %error, "cannot record the sysctls changed for a planned move");
         }
     }
 

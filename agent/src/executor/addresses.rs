@@ -7,12 +7,13 @@ use tracing::{error, info, warn};
 use super::{
     AddressSource,
     group::Group,
+    recurring::log_attempt,
     stack::{Slot, Stack},
     time_limits::{each, settle},
 };
 use baton_cluster::ids::GroupId;
 use baton_config::ADDRESSES;
-use baton_host::clock;
+use baton_host::{clock, repeats::Repeats};
 use baton_netlink::{announce::Schedule, sockets::Sockets};
 use baton_resources::{Context, Operation, ResourceError, Work};
 
@@ -23,7 +24,8 @@ impl Group {
         let epoch = self.running.or(self.migration.sent.map(|(_, epoch)| epoch));
         let context = epoch.map(|epoch| self.context(epoch));
         let Self { id, stack: Stack { slots, addresses, .. }, shared, reported, .. } = self;
-        let renewed = renew(id, slots.iter_mut().enumerate(), addresses, &shared.addresses, vips, context.as_ref());
+        let (slots, repeats) = (slots.iter_mut().enumerate(), &mut reported.failures.addresses);
+        let renewed = renew(id, slots, addresses, &shared.addresses, vips, context.as_ref(), repeats);
         match renewed.await {
             // This is tried again.
             None => return,
@@ -52,9 +54,13 @@ impl Group {
         if !(self.shared.leased)() {
             return;
         }
-        for error in each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await {
-            warn!(group = %self.id, %error, "the group could not be announced");
-        }
+        let errors = each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await;
+        log_attempt(
+            &mut self.reported.failures.announcements,
+            &errors,
+            |error| warn!(group = %self.id, %error, "cannot send gratuitous ARP or unsolicited NA"),
+            |failures| info!(group = %self.id, failures, "gratuitous ARP and unsolicited NA are sent again"),
+        );
     }
 
     /// Resets the TCP connections of the VIPs. Once the addresses are removed, the kernel can no longer tell the clients.
@@ -80,13 +86,17 @@ pub(super) async fn renew<'s>(
     source: &AddressSource,
     withheld: &BTreeSet<IpAddr>,
     context: Option<&Context>,
+    repeats: &mut Repeats,
 ) -> Option<Result<(), (usize, ResourceError)>> {
     let Some((at, slot)) = slots.find(|(_, slot)| slot.kind == ADDRESSES) else { return Some(Ok(())) };
-    let (vip, count) = source(id, withheld)
-        .inspect_err(
-            |error| error!(group = %id, error, "VIPs that are new to the group stay held; this is tried again"),
-        )
-        .ok()?;
+    let prepared = source(id, withheld);
+    log_attempt(
+        repeats,
+        prepared.as_ref().err().as_slice(),
+        |error| error!(group = %id, %error, "cannot prepare the group's new VIPs; they stay blocked, will retry"),
+        |failures| info!(group = %id, failures, "prepared the group's new VIPs"),
+    );
+    let (vip, count) = prepared.ok()?;
     (slot.resource, *addresses) = (Box::new(vip), count);
     let started =
         settle(slot.resource.as_mut(), Operation::Start, |r| context.map_or_else(|| Work::ok(()), |c| r.start(c)));

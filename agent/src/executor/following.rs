@@ -87,7 +87,7 @@ impl Group {
             return;
         }
         for error in each(self.stack.slots.iter_mut(), Operation::Stop, |r| r.lost()).await {
-            warn!(group = %self.id, %error, "what is about to be stopped may hang");
+            warn!(group = %self.id, %error, "cannot release storage after losing the group; the stop may hang");
         }
     }
 }

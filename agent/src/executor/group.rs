@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
 use tokio::sync::{Semaphore, mpsc::UnboundedSender};
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 use super::{
     AddressSource, FlowSource, Leased, Report,
@@ -11,6 +11,7 @@ use super::{
     jobs::Job,
     live_migration::Migration,
     monitoring::Watch,
+    recurring::{Recurring, log_attempt},
     stack::{Condition, Policy, Stack},
     storage::Replicas,
     time_limits::{Direction, each, ordered, settle, stop, unblock},
@@ -98,6 +99,8 @@ pub(super) struct LastReported {
     pub switched: bool,
     /// The VIPs that the addresses leave out, once that was said.
     pub withheld: Option<BTreeSet<IpAddr>>,
+    /// The failures that have been logged.
+    pub failures: Recurring,
 }
 
 impl Group {
@@ -174,7 +177,8 @@ impl Group {
             Job::Died(..) if orders < self.inbox.taken => {}
             Job::Operate { resource, action, ticket, .. } => {
                 let answer = if orders < self.inbox.taken { None } else { self.operate(&resource, action).await };
-                let interrupted = || Err("the group was moved or stopped meanwhile; give the order again".to_owned());
+                let interrupted =
+                    || Err("the group was moved or stopped in the meantime; run the command again".to_owned());
                 self.report_run();
                 self.report(Report::Answer(ticket, answer.unwrap_or_else(interrupted)));
             }
@@ -184,7 +188,7 @@ impl Group {
                 let missed = self.inbox.events.taken();
                 self.network(&event).await;
                 if missed {
-                    warn!(group = %self.id, "more changes of the network than could wait: everything is looked at");
+                    warn!(group = %self.id, "network event queue overflowed; rechecking all resources");
                     self.network(&Event::Resynced).await;
                 }
             }
@@ -209,11 +213,11 @@ impl Group {
         self.mode.unmanaged.clone_from(&self.reported.unmanaged);
         let left = self.affected(&left, Until::Done).await.unwrap_or_default();
         self.mode.unmanaged.clear();
-        unblock(&mut self.stack, &left).await;
+        unblock(&mut self.stack, &left, false).await;
         let recorder = &self.shared.recorder;
         let begin = |slot| stop(slot, context.clone(), recorder);
         for (_, error) in ordered(&mut self.stack, &left, Direction::Down, begin).await {
-            error!(group = %self.id, %error, "what an earlier agent left could not be stopped");
+            error!(group = %self.id, %error, "cannot stop a resource left running by the previous agent");
         }
     }
 
@@ -266,7 +270,7 @@ impl Group {
                 slot.condition = Condition::stopped(slot.resource.as_ref());
             }
             if self.stop.blocked.take().is_some() {
-                let text = "it was stopped, and may go to another node";
+                let text = "the group has stopped and can now start on another node";
                 self.shared.recorder.notice(Notice::of(Happened::GroupUnblocked, &self.id, text));
             }
             // What stays as a replica is looked after at once.
@@ -279,8 +283,9 @@ impl Group {
         let why = failures.join("; ");
         if self.stop.blocked.is_none() {
             let text = format!(
-                "{why}; no other node starts it until this one has stopped it: that is tried every second, and at once by `baton \
-                 group cleanup {}`; a node that is beyond help is to be switched off",
+                "{why}. No other node can start the group until it has stopped on this node. Baton \
+                         retries every second; run `baton group cleanup {}` to retry now, or power the node off \
+                         if it cannot be repaired",
                 self.id
             );
             self.shared.recorder.notice(Notice::of(Happened::GroupBlocked, &self.id, text));
@@ -302,8 +307,9 @@ impl Group {
         until: Until,
     ) -> Option<Vec<(usize, ResourceError)>> {
         let context = self.context(epoch);
+        let is_retry = self.stop.blocked.is_some();
         let Self { stack, inbox, shared, .. } = self;
-        inbox.unless(until, unblock(stack, slots)).await?;
+        inbox.unless(until, unblock(stack, slots, is_retry)).await?;
         let work = ordered(stack, slots, Direction::Down, |slot| stop(slot, context.clone(), &shared.recorder));
         inbox.unless(until, work).await
     }
@@ -320,9 +326,13 @@ impl Group {
     }
 
     async fn network(&mut self, event: &Event) {
-        for error in each(self.stack.slots.iter_mut(), Operation::Monitor, |r| r.on_network(event)).await {
-            warn!(group = %self.id, %error, "the group could not follow a change of the network");
-        }
+        let errors = each(self.stack.slots.iter_mut(), Operation::Monitor, |r| r.on_network(event)).await;
+        log_attempt(
+            &mut self.reported.failures.network_changes,
+            &errors,
+            |error| warn!(group = %self.id, %error, "cannot apply network change"),
+            |failures| info!(group = %self.id, failures, "network changes are applied again"),
+        );
     }
 
     /// A resource's own news of its death, which the driver has recorded. Those that see to themselves need nothing more.

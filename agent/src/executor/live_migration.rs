@@ -63,17 +63,17 @@ impl Group {
         };
         let (id, name) = (&self.id, &self.stack.slots[at].name);
         if !self.managed().contains(&at) {
-            return Some(Err(format!("{name} is unmanaged: `baton resource manage {id} {name}`")));
+            return Some(Err(format!("{name} is unmanaged; run `baton resource manage {id} {name}`")));
         }
         let now = clock::now();
         if let Some(stays) = self.migration.stays.as_ref().filter(|stays| now < stays.until) {
             let left = duration::show((stays.until - now).next_multiple_of(1_000 * MILLISECOND));
             let why = &stays.why;
-            return Some(Err(format!("{why}; it is tried again in {left}, or after `baton group cleanup {id}`")));
+            return Some(Err(format!("{why}; will retry in {left}, or after `baton group cleanup {id}`")));
         }
         let shared = Rc::clone(&self.shared);
         let Ok(_turn) = shared.sends.try_acquire() else {
-            return Some(Err("other guests go first".to_owned()));
+            return Some(Err("waiting for other live migrations to finish".to_owned()));
         };
         // The other node may have it from here on: it is not started here again on anybody's own accord.
         (self.migration.sent, self.running) = (Some((movement, epoch)), None);
@@ -115,7 +115,9 @@ impl Group {
                 Arrival::Job(job) => return Some(job),
                 Arrival::Wanted(Wanted { withheld: Some(vips), .. }) if reported.withheld.as_ref() != Some(vips) => {
                     let source = &shared.addresses;
-                    let renewed = renew(id, others.enumerate(), addresses, source, vips, context.as_ref()).await;
+                    let repeats = &mut reported.failures.addresses;
+                    let renewed =
+                        renew(id, others.enumerate(), addresses, source, vips, context.as_ref(), repeats).await;
                     if renewed.is_some() {
                         reported.withheld = Some(vips.clone());
                     }
@@ -123,9 +125,7 @@ impl Group {
                 }
                 Arrival::Wanted(_) => return None,
             };
-            failed
-                .iter()
-                .for_each(|error| warn!(group = %id, %error, "the group could not follow a change of the network"));
+            failed.iter().for_each(|error| warn!(group = %id, %error, "cannot apply network change"));
             None
         };
         inbox.meanwhile(Until::MoveOver(movement), work, takes).await
@@ -141,7 +141,7 @@ impl Group {
         match inbox.unless(Until::Stop, back).await {
             None => {}
             Some(Ok(Health::Running)) => self.look_later(),
-            Some(_) => drop(self.again(at, epoch, "its planned move was given up when it had left").await),
+            Some(_) => drop(self.again(at, epoch, "the move was aborted after the guest had been migrated").await),
         }
         self.migration.sent = None;
     }

@@ -135,7 +135,7 @@ impl Group {
                     slot.condition = Condition::Running;
                     continue;
                 }
-                Ok(Health::Stopped) => (format!("{} has stopped by itself", slot.name), Operation::Monitor),
+                Ok(Health::Stopped) => (format!("{} stopped unexpectedly", slot.name), Operation::Monitor),
                 Ok(Health::Failed(what)) => (format!("{}: {what}", slot.name), Operation::Monitor),
                 Err(error) => (error.to_string(), error.operation()),
             };

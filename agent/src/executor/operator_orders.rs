@@ -63,7 +63,12 @@ impl Group {
         let word = self.reported.unmanaged.clone();
         let left = tokio::task::spawn_blocking(move || common::save_state(&file, &word)).await;
         if let Err(error) = left.unwrap_or_else(|error| Err(error.into())) {
-            warn!(group = %self.id, %error, "an agent that starts after a crash will stop what is unmanaged: see `run_dir`");
+            warn!(
+                group = %self.id,
+                %error,
+                "cannot record unmanaged resources in `run_dir`; they will be stopped if the agent restarts after a \
+                 crash"
+            );
         }
     }
 
@@ -83,11 +88,11 @@ impl Group {
             let slot = &mut self.stack.slots[at];
             let what = match found {
                 Ok(Health::Running) => continue,
-                Ok(Health::Stopped) => format!("{} does not run", slot.name),
+                Ok(Health::Stopped) => format!("{} is not running", slot.name),
                 Ok(Health::Failed(what)) => what,
                 Err(error) => error.to_string(),
             };
-            let text = format!("{what}: it is left as it is until the maintenance ends");
+            let text = format!("{what}; no action is taken until maintenance ends");
             slot.condition = Condition::Failed(text.clone());
             slot.last_error = Some(text.clone());
             self.shared.recorder.notice(Notice::failed(&self.id, &slot.name, Operation::Probe, text));
@@ -99,7 +104,7 @@ impl Group {
     pub(super) async fn operate(&mut self, name: &str, action: Action) -> Option<Result<String, String>> {
         let named: Vec<usize> = (0..self.stack.slots.len()).filter(|at| self.stack.slots[*at].name == name).collect();
         if named.is_empty() {
-            return Some(Err(format!("its configuration has no resource {name}")));
+            return Some(Err(format!("the group has no resource named {name} in that node's configuration")));
         }
         for at in named {
             let outcome = match action {
@@ -129,7 +134,7 @@ impl Group {
     }
 
     async fn restart(&mut self, at: usize) -> Option<Result<(), String>> {
-        const WHY: &str = "an operator asked for it";
+        const WHY: &str = "requested by an operator";
         let (epoch, name) = (self.running?, self.stack.slots[at].name.clone());
         let resource = &mut self.stack.slots[at].resource;
         let limit = resource.timeouts().of(Operation::Restart);
@@ -185,7 +190,10 @@ impl Group {
     /// Why a group is not stopped while one of these runs.
     pub(super) fn blocked_by_unmanaged(&self, left_running: &BTreeSet<usize>) -> Option<String> {
         let (group, name) = (&self.id, &self.stack.slots[*left_running.first()?].name);
-        Some(format!("{name} is unmanaged and may run: stop it, or `baton resource manage {group} {name}`"))
+        Some(format!(
+            "{name} is unmanaged and may still be running; stop it, or run `baton resource manage {group} \
+                 {name}`"
+        ))
     }
 
     /// As [`Self::report_run`], while something begins. Addresses alone are there at once: nothing is told ahead of them on the way

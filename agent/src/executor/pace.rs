@@ -80,7 +80,7 @@ pub fn pace(resources: usize, rounds: u64, realtime: bool) -> anyhow::Result<Vec
         handovers: std::sync::Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
         leased: Box::new(|| true),
-        addresses: Box::new(|_, _| Err("there are none".to_owned())),
+        addresses: Box::new(|_, _| Err("no addresses are configured".to_owned())),
         adopted: BTreeSet::new(),
         starts_at_once: 1,
         realtime,
@@ -101,10 +101,10 @@ pub fn pace(resources: usize, rounds: u64, realtime: bool) -> anyhow::Result<Vec
 /// When a report arrived; those of how the resources run are passed over.
 fn wait(reports: &mut UnboundedReceiver<Input>, expected: impl Fn(&Report) -> bool) -> anyhow::Result<Nanos> {
     loop {
-        match reports.blocking_recv().context("the executor has ended")? {
+        match reports.blocking_recv().context("the executor has exited")? {
             Input::Executor(report) if expected(&report) => return Ok(clock::now()),
             Input::Executor(Report::Run(..) | Report::Readiness(..)) => {}
-            other => bail!("the executor reports {other:?}"),
+            other => bail!("unexpected executor report: {other:?}"),
         }
     }
 }

@@ -87,11 +87,13 @@ impl Group {
             let reported = shared.handovers.take(id, movement, within);
             match inbox.unless(Until::Order, reported).await? {
                 Some(Ok(resources)) => known = resources,
-                Some(Err(why)) => return Some(Err(format!("the owner cannot hand it over now: {why}"))),
+                Some(Err(why)) => return Some(Err(format!("the owner cannot hand over the group now: {why}"))),
                 // What runs may have left there, or not.
-                None if sending.is_some() => return Some(Err("the owner has not told whether it has left".to_owned())),
+                None if sending.is_some() => {
+                    return Some(Err("the owner did not confirm the result of the live migration".to_owned()));
+                }
                 None => {
-                    warn!(group = %self.id, "the owner has not told what its resources know: they go on with what they have")
+                    warn!(group = %self.id, "no resource state received from the owner; continuing with local state")
                 }
             }
         }
@@ -129,16 +131,18 @@ impl Group {
             match known.map(String::from_utf8) {
                 Ok(Ok(text)) if text.is_empty() => {}
                 Ok(Ok(text)) => drop(resources.insert(name, text)),
-                Ok(Err(error)) => refused = Some(format!("what {name} knows is no text: {error}")),
+                Ok(Err(error)) => refused = Some(format!("the exported state of {name} is not valid UTF-8: {error}")),
                 Err(error) => refused = Some(error.to_string()),
             }
         }
         let bytes = resources.values().map(String::len).sum::<usize>();
         if bytes > EXPORT_BYTES_MAX {
-            refused = Some(format!("what its resources know takes {bytes} bytes; at most {EXPORT_BYTES_MAX} go over"));
+            refused = Some(format!(
+                "the exported resource state is {bytes} bytes, which exceeds the limit of {EXPORT_BYTES_MAX}"
+            ));
         }
         if let Some(why) = &refused {
-            warn!(group = %self.id, why, "the group stays here: something would be lost by a move");
+            warn!(group = %self.id, reason = why, "move refused because resource state would be lost");
             resources.clear();
         } else {
             match self.migrate(movement, to).await {
@@ -171,7 +175,7 @@ impl Group {
         let (group, source, reports) = (self.id.clone(), Arc::clone(&self.shared.flows), self.shared.reports.clone());
         tokio::task::spawn_blocking(move || {
             let flows = source(slot).unwrap_or_else(|error| {
-                warn!(%group, %error, "flows without connections cannot be read: they move to the new owner");
+                warn!(%group, %error, "cannot read connectionless flows; they will move to the new owner");
                 Vec::new()
             });
             let mut messages: Vec<Vec<Flow>> = flows.chunks(FLOWS_MAX).map(<[Flow]>::to_vec).collect();
@@ -203,7 +207,7 @@ impl Group {
     async fn drain_slots(&mut self, slots: Range<usize>, epoch: Epoch) {
         let context = self.context(epoch);
         for error in each(self.stack.slots[slots].iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await {
-            error!(group = %self.id, %error, "open connections may break");
+            error!(group = %self.id, %error, "cannot drain resource; open connections may break");
         }
     }
 }

@@ -112,7 +112,7 @@ impl Group {
         }
         let (failures, threshold) =
             (self.watch.failures.count(at, clock::now(), self.stack.failure_timeout), self.stack.threshold);
-        let why = format!("that was failure {failures}, and failure {threshold} moves the group");
+        let why = format!("failure {failures} of {threshold} before failover");
         // A restart that fails gives the group up.
         drop(self.again(at, epoch, &why).await);
     }
@@ -243,7 +243,7 @@ impl Group {
             return Ok(());
         }
         let within = baton_config::duration::show(self.stack.failure_timeout);
-        Err(format!("{} has failed {failures} times within {within}, the last time: {reason}", slot.name))
+        Err(format!("{} failed {failures} times within {within} (last error: {reason})", slot.name))
     }
 
     /// Stops some slots. `None`: a job ended it. An error: something of them may still run.
@@ -251,7 +251,7 @@ impl Group {
         let failed = self.stop_slots(slots, epoch, Until::Stop).await?;
         failed.iter().for_each(|(at, error)| self.record_failure(*at, error));
         let failed = failed.into_iter().next();
-        Some(failed.map_or(Ok(()), |(_, error)| Err(format!("it could not be stopped for a restart: {error}"))))
+        Some(failed.map_or(Ok(()), |(_, error)| Err(format!("cannot stop the resource for a restart: {error}"))))
     }
 
     /// False: a job ended the wait.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{info, warn};
 
-use super::{Report, group::Group, inbox::Until, stack::Slot, time_limits::settle};
+use super::{Report, group::Group, inbox::Until, recurring::log_attempt, stack::Slot, time_limits::settle};
 use baton_cluster::ids::{Index, MILLISECOND, Nanos, VoterId};
 use baton_host::clock;
 use baton_host::rcu;
 use baton_resources::fencing::{Target, fence_all};
-use baton_resources::{Operation, Replica};
+use baton_resources::{Operation, Replica, ResourceError};
 
 /// How often replicas that lack writes are looked at.
 const REPLICAS_EVERY: Nanos = 1_000 * MILLISECOND;
@@ -45,7 +45,7 @@ impl Group {
     pub(super) async fn fence(&mut self, target: &Target) {
         rcu::expedite();
         let Self { stack, inbox, .. } = self;
-        info!(group = %target.group, node = %target.name, epoch = target.writer.epoch, "fencing the node that had the group");
+        info!(group = %target.group, node = %target.name, epoch = target.writer.epoch, "fencing the previous owner");
         let Some(outcome) = inbox.unless(Until::Order, fence_all(&mut stack.fences, target)).await else { return };
         let outcome = outcome.map_err(|error| error.to_string());
         self.report(Report::Fenced(self.id.clone(), target.writer, outcome));
@@ -60,9 +60,10 @@ impl Group {
         if nodes.is_empty() || self.running.is_none() || now < self.replicas.due {
             return;
         }
+        let mut errors = Vec::new();
         for node in nodes {
             let Self { stack, inbox, .. } = self;
-            let Some(found) = inbox.unless(Until::Stop, replica(&mut stack.slots, node)).await else {
+            let Some(found) = inbox.unless(Until::Stop, replica(&mut stack.slots, node, &mut errors)).await else {
                 return;
             };
             let was_behind = self.replicas.behind.contains(&node);
@@ -80,18 +81,29 @@ impl Group {
                 self.replicas.behind.remove(&node);
             }
         }
+        log_attempt(
+            &mut self.reported.failures.replica_checks,
+            &errors,
+            |(name, node, error)| {
+                let resource = format!("{}/{name}", self.id);
+                warn!(%resource, node = %node.name(), %error, "cannot check whether replica is up to date");
+            },
+            |failures| info!(group = %self.id, failures, "replica checks recovered"),
+        );
         let quiet = self.replicas.outdated.is_empty() && self.replicas.behind.is_empty();
         self.replicas.due = now + if quiet { QUIET_EVERY } else { REPLICAS_EVERY };
     }
 }
 
 /// What the resources say of a node's replicas; the worst counts.
-async fn replica(slots: &mut [Slot], node: VoterId) -> Replica {
+///
+/// Failed checks are appended to `errors` with the name of the resource.
+async fn replica(slots: &mut [Slot], node: VoterId, errors: &mut Vec<(String, VoterId, ResourceError)>) -> Replica {
     let mut worst = Replica::None;
     for slot in slots {
         let found = settle(slot.resource.as_mut(), Operation::Monitor, |r| r.replica(node)).await;
         worst = worst.max(found.unwrap_or_else(|error| {
-            warn!(resource = slot.name, %error, "whether a replica has all writes cannot be told");
+            errors.push((slot.name.clone(), node, error));
             Replica::Unknown
         }));
     }

@@ -232,10 +232,10 @@ fn failures_restarts_and_a_blocked_stop_are_on_record() {
     end(&executor, 1);
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     let expected = [
-        (Happened::ResourceRestarted, Some("data"), None, "that was failure 1, and failure 3 moves the group"),
+        (Happened::ResourceRestarted, Some("data"), None, "failure 1 of 3 before failover"),
         (Happened::ResourceFailed, Some("log"), Some("stop"), "it will not; wait"),
-        (Happened::GroupBlocked, None, None, "at once by `baton group cleanup web`"),
-        (Happened::GroupUnblocked, None, None, "it was stopped"),
+        (Happened::GroupBlocked, None, None, "run `baton group cleanup web` to retry now"),
+        (Happened::GroupUnblocked, None, None, "the group has stopped"),
     ];
     let notices = notices(&history, expected.len());
     assert_eq!(notices.len(), expected.len(), "{notices:#?}");

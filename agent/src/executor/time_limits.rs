@@ -87,10 +87,16 @@ pub(super) async fn ordered<'s>(
 }
 
 /// Takes out of the way what would keep slots that are to be stopped from ending.
-pub(super) async fn unblock(stack: &mut Stack, slots: &BTreeSet<usize>) {
+///
+/// A failed stop is retried every second, so errors of a retry are logged at debug level.
+pub(super) async fn unblock(stack: &mut Stack, slots: &BTreeSet<usize>, is_retry: bool) {
     let slots = stack.slots.iter_mut().enumerate().filter(|(at, _)| slots.contains(at)).map(|(_, slot)| slot);
     for error in each(slots, Operation::Stop, |r| r.unblock()).await {
-        tracing::warn!(%error, "what is about to be stopped may hang");
+        if is_retry {
+            tracing::debug!(%error, "cannot unblock resource; the stop may hang");
+        } else {
+            tracing::warn!(%error, "cannot unblock resource; the stop may hang");
+        }
     }
 }
 

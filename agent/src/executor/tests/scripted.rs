@@ -309,7 +309,9 @@ fn a_stop_leaves_what_is_unmanaged_its_storage() {
     let machine = Shared::default();
     let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
     end(&executor, 1);
-    runs(&mut reports, |run| run.blocked.as_ref().is_some_and(|why| why.contains("db is unmanaged and may run")));
+    runs(&mut reports, |run| {
+        run.blocked.as_ref().is_some_and(|why| why.contains("db is unmanaged and may still be running"))
+    });
     assert_eq!(lock(&machine).asked, ["stop page"]);
     lock(&machine).running.remove("db");
     executor.send(Job::Cleanup(group(), None));
@@ -484,7 +486,7 @@ fn only_a_few_are_sent_at_once() {
         }
     };
     leave(&executor, "c", 1);
-    assert_eq!(answer("c", 1).as_deref(), Some("other guests go first"));
+    assert_eq!(answer("c", 1).as_deref(), Some("waiting for other live migrations to finish"));
     assert!(lock(&machine).running.contains("c"), "it has not been touched");
     hold.add_permits(names.len());
     assert_eq!((answer("a", 1), answer("b", 1)), (None, None));
