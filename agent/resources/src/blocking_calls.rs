@@ -41,7 +41,7 @@ pub struct Hung {
 
 impl fmt::Display for Hung {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} has not come back for {:.1} s", self.what, self.since.as_secs_f64())
+        write!(f, "{} has been blocked for {:.1} s", self.what, self.since.as_secs_f64())
     }
 }
 
@@ -111,7 +111,7 @@ mod tests {
         let soon = Instant::now() + Duration::from_millis(50);
         let hung = calls.run("umount(2)", soon, || ()).await.unwrap_err();
         assert_eq!(hung.what, "mount(2)", "the one that hangs is blamed");
-        assert!(hung.to_string().starts_with("mount(2) has not come back for "), "{hung}");
+        assert!(hung.to_string().starts_with("mount(2) has been blocked for "), "{hung}");
         free.send(()).unwrap();
         let late = Instant::now() + Duration::from_secs(20);
         assert_eq!(calls.run("umount(2)", late, || 7).await, Ok(7));

@@ -61,11 +61,14 @@ impl Others {
         let group = shared.groups.values().find(|group| group.nodes.contains(&me) && group.has_drbd(resource));
         let group = group.ok_or_else(|| {
             let name = resource.escape_debug();
-            format!("no group of {} has the resource \"{name}\" of DRBD; see `kind = \"drbd\"`", shared.name_of(me))
+            format!(
+                "no group on {} uses the DRBD resource \"{name}\"; check the resources with `kind = \"drbd\"`",
+                shared.name_of(me)
+            )
         })?;
         let replica = Self::of(shared, me, group).at(peer);
         let replica =
-            replica.ok_or_else(|| format!("no other node of {} has the peer's address {peer:?}", group.id))?;
+            replica.ok_or_else(|| format!("no other node of group {} has the DRBD peer address {peer:?}", group.id))?;
         Ok((group.id.clone(), replica))
     }
 }

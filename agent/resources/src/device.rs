@@ -37,7 +37,7 @@ pub fn users(path: PathBuf, dev: Dev) -> io::Result<Vec<String>> {
     let target = Target::Block { path, dev };
     let mut found = target.claimants();
     for mount in mountinfo::here()?.iter().filter(|m| target.is_of(m)) {
-        found.push(format!("a mount on {0} (end it by `umount {0}`)", mount.point.display()));
+        found.push(format!("a mount on {0} (run `umount {0}`)", mount.point.display()));
     }
     for namespace in mountinfo::elsewhere()? {
         for mount in namespace.mounts.iter().filter(|m| target.is_of(m)) {

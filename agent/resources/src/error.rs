@@ -71,11 +71,29 @@ impl fmt::Display for Operation {
     }
 }
 
+impl Operation {
+    /// The name of the operation in error messages. [`fmt::Display`] gives its stable identifier.
+    fn noun(self) -> String {
+        let noun = match self {
+            Self::Attend => "standby start",
+            Self::Readiness => "readiness check",
+            Self::Receive => "switchover preparation",
+            Self::Export => "state export",
+            Self::Import => "state import",
+            Self::Migrate => "live migration",
+            Self::Stay => "switchover rollback",
+            Self::Drained => "drain check",
+            other => return other.to_string(),
+        };
+        noun.to_owned()
+    }
+}
+
 /// The error of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResourceError {
     /// The kernel refused something, or several things.
-    #[error("{operation} of {resource}: {}", join(failures))]
+    #[error("{} of {resource} failed: {}", operation.noun(), join(failures))]
     Network {
         /// The resource.
         resource: String,
@@ -85,7 +103,7 @@ pub enum ResourceError {
         failures: Vec<NetlinkError>,
     },
     /// Anything else failed.
-    #[error("{operation} of {resource}: {object}: {cause}; {remedy}")]
+    #[error("{} of {resource} ({object}) failed: {cause}; {remedy}", operation.noun())]
     Failed {
         /// The resource.
         resource: String,
@@ -101,7 +119,10 @@ pub enum ResourceError {
         remedy: String,
     },
     /// The time limit ran out.
-    #[error("{operation} of {resource} took longer than {limit:?}; see what it waits for, or raise its timeout")]
+    #[error(
+        "{} of {resource} timed out after {limit:?}; find out what is blocking it, or increase its timeout",
+        operation.noun()
+    )]
     TimedOut {
         /// The resource.
         resource: String,
@@ -111,7 +132,10 @@ pub enum ResourceError {
         limit: Duration,
     },
     /// What the other node exported cannot be used here.
-    #[error("{operation} of {resource}: what the other node handed over cannot be used: {cause}; {remedy}")]
+    #[error(
+        "{} of {resource} failed because the state from the other node is unusable: {cause}; {remedy}",
+        operation.noun()
+    )]
     Foreign {
         /// The resource.
         resource: String,
@@ -123,7 +147,7 @@ pub enum ResourceError {
         remedy: String,
     },
     /// The resource has no way to reload.
-    #[error("{resource} cannot be reloaded: {why}; use `baton resource restart`")]
+    #[error("cannot reload {resource} because {why}; use `baton resource restart`")]
     NoReload {
         /// The resource.
         resource: String,
@@ -132,7 +156,8 @@ pub enum ResourceError {
     },
     /// The kind has no roles.
     #[error(
-        "{operation} of {resource} in group {group}: this kind of resource has no roles; give it no role in the configuration"
+        "cannot {operation} {resource} in group {group} because this resource kind has no roles; remove its role \
+         from the configuration"
     )]
     NoRoles {
         /// The resource.

@@ -163,7 +163,7 @@ impl Resource for Everywhere {
             let health = self.service.monitor().done().await;
             self.known.replace(match &health {
                 Ok(Health::Running) => Known::Runs,
-                Ok(Health::Stopped) => Known::Down("it does not run".to_owned()),
+                Ok(Health::Stopped) => Known::Down("not running".to_owned()),
                 Ok(Health::Failed(why)) => Known::Down(why.clone()),
                 Err(error) => Known::Down(error.to_string()),
             });

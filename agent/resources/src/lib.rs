@@ -246,7 +246,7 @@ pub trait Resource: Send {
 
     /// Makes the running service read its configuration again, or only validates that this is possible.
     fn reload(&mut self, _step: ReloadStep) -> Work<'_, ()> {
-        Work::Done(Err(ResourceError::no_reload(self.name(), "this kind of resource has no reload")))
+        Work::Done(Err(ResourceError::no_reload(self.name(), "this resource kind does not support reload")))
     }
 
     /// Is it well? May repair what can be repaired in place at once, and then reports what is the case afterwards.
@@ -329,8 +329,8 @@ pub trait Resource: Send {
         Work::Done(Err(ResourceError::Foreign {
             resource: self.name().to_owned(),
             operation: Operation::Import,
-            cause: format!("{} bytes came, and this kind of resource takes none", bytes.len()),
-            remedy: "run the same version of Baton, with the same configuration, on both nodes".to_owned(),
+            cause: format!("received {} bytes, but this resource kind has no state to import", bytes.len()),
+            remedy: "run the same Baton version and configuration on both nodes".to_owned(),
         }))
     }
 

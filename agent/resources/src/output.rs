@@ -54,7 +54,7 @@ impl Output {
         if fs::metadata(&self.path).is_ok_and(|m| m.is_file() && m.len() > BYTES_MAX)
             && let Err(error) = self.empty()
         {
-            tracing::warn!(log = %self.path.display(), %error, "the output cannot be kept short");
+            tracing::warn!(log = %self.path.display(), %error, "cannot rotate output file");
         }
     }
 
@@ -96,7 +96,7 @@ pub fn last_lines(bytes: &[u8]) -> Option<String> {
 
 /// What a program said last, for an error.
 pub fn said(output: &str) -> String {
-    last_lines(output.as_bytes()).unwrap_or_else(|| "it said nothing".to_owned())
+    last_lines(output.as_bytes()).unwrap_or_else(|| "no output".to_owned())
 }
 
 #[cfg(test)]
@@ -130,7 +130,7 @@ mod tests {
         std::os::unix::fs::lchown(&log, Some(1), Some(1)).unwrap();
         let output = Output::new(log);
         let error = output.open().unwrap_err().to_string();
-        assert!(error.contains("log is a link of user 1"), "{error}");
+        assert!(error.contains("log is a symbolic link owned by user 1"), "{error}");
         assert_eq!((output.tail(0), fs::metadata(&secret).unwrap().len()), (None, 5 << 20));
     }
 

@@ -41,8 +41,8 @@ impl Answer {
     /// In words: how it ended, and what it said last.
     pub fn words(&self) -> String {
         match &self.output {
-            Some(output) => format!("{}: {}", self.ended, shown::quoted(output)),
-            None => format!("{}, and said nothing", self.ended),
+            Some(output) => format!("{}, output {}", self.ended, shown::quoted(output)),
+            None => format!("{}, no output", self.ended),
         }
     }
 }
@@ -167,7 +167,7 @@ impl Shared {
         *seat = Some(Arc::clone(&process));
         // Without it only an agent that ends just now, and the next one, would not know of it.
         if let Err(error) = process.identity().and_then(|i| save_state(&self.record, &i)) {
-            warn!(record = %self.record.display(), %error, "what runs cannot be remembered");
+            warn!(file = %self.record.display(), %error, "cannot record the running command");
         }
         Ok((process, from))
     }
@@ -183,7 +183,7 @@ impl Shared {
             wait(&[std::os::fd::AsFd::as_fd(&*before)], Some(KILLED_LIMIT))?;
         }
         if !before.ended() {
-            let words = format!("process {} was killed and does not end; see /proc/{0}/stack", before.pid());
+            let words = format!("process {} did not exit after SIGKILL; see /proc/{0}/stack", before.pid());
             *seat = Some(before);
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, words));
         }
@@ -207,5 +207,5 @@ pub(super) fn own_environment(account: &Account) -> [(String, String); 3] {
 
 /// What a program says in an answer that is not in a file.
 pub fn said(bytes: &[u8]) -> String {
-    output::last_lines(bytes).unwrap_or_else(|| "nothing".to_owned())
+    output::last_lines(bytes).unwrap_or_else(|| "no output".to_owned())
 }

@@ -40,7 +40,7 @@ pub fn missing(config: &Config) -> Vec<String> {
     for alert in &config.this.alerts {
         if let AlertTo::Command { words, user } = &alert.to {
             let problems = of_command(words, user.as_ref()).into_iter().filter_map(|need| need.problem());
-            found.extend(problems.map(|problem| format!("the alert command: {problem}")));
+            found.extend(problems.map(|problem| format!("alert command: {problem}")));
         }
     }
     for group in local_groups(config) {
@@ -84,13 +84,15 @@ fn of_watchdog(device: &Path) -> impl Iterator<Item = String> {
     let shown = device.display();
     let says = |path: &str, word: &str| fs::read_to_string(path).is_ok_and(|text| text.contains(word));
     let is_virtual = says("/proc/cpuinfo", " hypervisor").then(|| {
-        "this is a virtual machine, whose watchdog stands still while it is paused: `fence = [\"device\"]` is safe there".to_owned()
+        "this is a virtual machine, and its watchdog stops while the VM is \
+         paused; use `fence = [\"device\"]` instead"
+            .to_owned()
     });
     let real = fs::canonicalize(device).unwrap_or_default();
     let name = real.file_name().and_then(|name| name.to_str()).unwrap_or_default().replace("watchdog", "");
     let number = if name.is_empty() { "0".to_owned() } else { name };
     let unstoppable = says(&format!("/sys/class/watchdog/watchdog{number}/nowayout"), "1")
-        .then(|| format!("{shown} cannot be stopped (`nowayout`): each stop of the agent resets this machine"));
+        .then(|| format!("{shown} cannot be disarmed (`nowayout`), so stopping the agent resets this machine"));
     [is_virtual, unstoppable].into_iter().flatten()
 }
 
@@ -155,8 +157,9 @@ impl Need {
     /// Why the need is not met, and what to do.
     fn problem(&self) -> Option<String> {
         match self {
-            Self::Program(path) => cannot_run(Path::new(path))
-                .map(|why| format!("the program {path} {why}; install it, or correct the path")),
+            Self::Program(path) => {
+                cannot_run(Path::new(path)).map(|why| format!("{path} {why}; install it, or correct the path"))
+            }
             Self::Account(user, group) => Account::find(user, group.as_deref())
                 .err()
                 .map(|error| format!("{error}; create it, or correct the name")),
@@ -176,9 +179,9 @@ impl Need {
                         "systemd cannot load {name} ({}); install it, or correct the name",
                         done.output.trim()
                     )),
-                    _ => {
-                        Some(format!("cannot ask systemd about {name}; this kind of resource needs a running systemd"))
-                    }
+                    _ => Some(format!(
+                        "cannot query systemd about {name}; this resource kind requires a running systemd"
+                    )),
                 }
             }
         }
@@ -213,7 +216,7 @@ fn not_executable(program: &Path) -> Option<String> {
     match fs::metadata(program) {
         Err(error) => Some(format!("cannot be found ({error})")),
         Ok(found) if !found.is_file() => Some("is not a file".to_owned()),
-        Ok(found) if found.permissions().mode() & 0o111 == 0 => Some("is not executable (`chmod +x`)".to_owned()),
+        Ok(found) if found.permissions().mode() & 0o111 == 0 => Some("is not executable (run `chmod +x`)".to_owned()),
         Ok(_) => None,
     }
 }

@@ -20,7 +20,7 @@ pub(super) async fn link(device: &str) -> Result<(), String> {
 pub(super) async fn process(name: &str) -> Result<(), String> {
     let name = name.to_owned();
     aside(move || {
-        let all = fs::read_dir("/proc").map_err(|error| format!("/proc cannot be read: {error}"))?;
+        let all = fs::read_dir("/proc").map_err(|error| format!("cannot read /proc: {error}"))?;
         let runs = |pid: &Path| {
             // One that has ended meanwhile, or is a zombie, does not run.
             let zombie = || fs::read_to_string(pid.join("stat")).is_ok_and(|stat| stat.contains(") Z "));
@@ -28,7 +28,7 @@ pub(super) async fn process(name: &str) -> Result<(), String> {
         };
         let is_process = |pid: &Path| pid.file_name().is_some_and(|n| n.to_string_lossy().parse::<u32>().is_ok());
         let mut paths = all.flatten().map(|entry| entry.path()).filter(|path| is_process(path));
-        if paths.any(|pid| runs(&pid)) { Ok(()) } else { Err("there is none".to_owned()) }
+        if paths.any(|pid| runs(&pid)) { Ok(()) } else { Err("no such process".to_owned()) }
     })
     .await
 }
@@ -53,10 +53,10 @@ mod tests {
         block_on(async {
             let me = fs::read_to_string("/proc/self/comm").unwrap();
             process(me.trim_end()).await.unwrap();
-            assert_eq!(process("no such process").await.unwrap_err(), "there is none");
+            assert_eq!(process("no such process").await.unwrap_err(), "no such process");
             file(Path::new("/proc/self/stat")).await.unwrap();
             assert!(file(Path::new("/nonexistent/file")).await.unwrap_err().contains("No such file"));
-            assert!(link("nonexistent").await.unwrap_err().contains("device nonexistent"));
+            assert!(link("nonexistent").await.unwrap_err().contains("interface nonexistent"));
         });
     }
 }

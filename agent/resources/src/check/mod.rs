@@ -13,7 +13,7 @@ mod prober;
 mod state;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tls;
+pub mod tls;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -102,7 +102,7 @@ impl Shared {
     /// Probes until one succeeds or the start timeout is nearly over: the checked service may still be starting.
     async fn wait_for_success(&self) -> Result<(), String> {
         let deadline = Instant::now() + part(self.prober.common.timeouts.start, OWN_PART);
-        let (mut failures, mut last) = (0, "no answer within `start_timeout`".to_owned());
+        let (mut failures, mut last) = (0, "no response within `start_timeout`".to_owned());
         let probes = async {
             while let Err(why) = self.prober.probe().await {
                 (failures, last) = (failures + 1, why);
@@ -151,7 +151,7 @@ impl Check {
         self.shared.set_state(result.clone().map_or_else(CheckState::Failing, |()| CheckState::Passing));
         self.resume_probing();
         let remedy = "check the service, or raise `start_timeout` if it starts slowly";
-        result.map_err(|why| self.shared.prober.common.failed(Operation::Start, "the health check", why, remedy))
+        result.map_err(|why| self.shared.prober.common.failed(Operation::Start, "health check", why, remedy))
     }
 }
 
@@ -210,9 +210,9 @@ impl Resource for Check {
         Work::pending(async {
             self.suspend_probing().await;
             let Prober { caller, common, .. } = &self.shared.prober;
-            let remedy = "find out what the command is waiting for";
+            let remedy = "find out what is blocking the command";
             let cleared = caller.clear().await;
-            cleared.map_err(|e| common.refused(Operation::Stop, "its command", "it cannot be killed", &e, remedy))
+            cleared.map_err(|e| common.refused(Operation::Stop, "check command", "cannot kill the command", &e, remedy))
         })
     }
 

@@ -36,7 +36,7 @@ impl Prober {
     /// The reason for the failure.
     pub async fn probe(&self) -> Result<(), String> {
         let limit = Duration::from_nanos(self.spec.timeout_ns);
-        timeout(limit, self.run()).await.unwrap_or_else(|_| Err(format!("no answer within {limit:?}")))
+        timeout(limit, self.run()).await.unwrap_or_else(|_| Err(format!("no response within {limit:?}")))
     }
 
     /// Describes consecutive failures. Command arguments and URL paths are omitted, because they may contain secrets.
@@ -46,7 +46,7 @@ impl Prober {
             Probe::Tcp(address) => format!("connection to {address}"),
             Probe::Http(page) if page.tls.is_some() => format!("HTTPS request to {}", page.address),
             Probe::Http(page) => format!("HTTP request to {}", page.address),
-            Probe::Command(words) => format!("the command {}", words.first().map_or("", |program| program)),
+            Probe::Command(words) => format!("command {}", words.first().map_or("", |program| program)),
             Probe::Link(device) => format!("check of interface {device}"),
             Probe::Process(name) => format!("check for process {name}"),
             Probe::File(path) => format!("check for {}", path.display()),
@@ -73,7 +73,7 @@ impl Prober {
                 match self.caller.call(words.clone(), environment).await {
                     Ok(answer) if answer.ended == Ended::Code(0) => Ok(()),
                     Ok(answer) => Err(answer.words()),
-                    Err(e) => Err(format!("it cannot be run: {e}")),
+                    Err(e) => Err(format!("cannot run the command ({e})")),
                 }
             }
         }

@@ -226,7 +226,7 @@ fn what_a_command_is_given_and_repeats_stays_secret() {
         let words =
             ["/bin/sh", "-c", script, "mysql", "x", "-ps3cret", "--password=tiger99"].map(str::to_owned).to_vec();
         let why = verdict(dir.path(), Probe::Command(words)).await.unwrap_err();
-        assert!(why.contains("the command /bin/sh failed 2 times in a row: exited with 1: “login with"), "{why}");
+        assert!(why.contains("command /bin/sh failed 2 times in a row: exited with 1, output “login with"), "{why}");
         assert!(!why.contains("s3cret") && !why.contains("tiger99") && !why.contains("abc"), "{why}");
     });
 }
@@ -238,7 +238,7 @@ fn a_command_that_hangs_is_killed_and_named() {
         let words = ["/bin/sleep", "600"].map(str::to_owned).to_vec();
         let (mut check, _) = check(dir.path(), Probe::Command(words), Scope::Group, 50);
         let error = done(check.start(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains("the command /bin/sleep failed") && error.contains("no answer within 50ms"), "{error}");
+        assert!(error.contains("command /bin/sleep failed") && error.contains("no response within 50ms"), "{error}");
         done(check.stop(&context(1))).await.unwrap();
     });
 }

@@ -25,7 +25,7 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
             let name = format!("{}/{}", group.id, resource.name);
             match dump.get_or_insert_with(read) {
                 Ok(text) => mistakes.extend(wrong(text, &spec.resource).into_iter().map(|m| format!("{name}: {m}"))),
-                Err(why) => doubts.push(format!("{name}: DRBD's configuration was not checked: {why}")),
+                Err(why) => doubts.push(format!("{name}: could not check the DRBD configuration ({why})")),
             }
         }
     }
@@ -35,7 +35,7 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
 /// All of DRBD's configuration.
 fn read() -> Result<String, String> {
     let done = process::run(Path::new(DRBDADM), &["dump-xml"], LIMIT).map_err(|e| format!("{DRBDADM}: {e}"))?;
-    if done.success { Ok(done.output) } else { Err(format!("{DRBDADM} dump-xml: {}", done.output.trim())) }
+    if done.success { Ok(done.output) } else { Err(format!("`{DRBDADM} dump-xml` failed: {}", done.output.trim())) }
 }
 
 /// What is wrong with a resource.
@@ -45,11 +45,11 @@ fn wrong(dump: &str, name: &str) -> Vec<String> {
     let end = "</config>";
     let body = body.rfind(end).and_then(|at| body.get(..at + end.len())).unwrap_or_default();
     let Ok(document) = Document::parse(body) else {
-        return vec!["what `drbdadm dump-xml` says cannot be understood; is this another version of DRBD?".to_owned()];
+        return vec!["cannot parse the output of `drbdadm dump-xml`; check the DRBD version".to_owned()];
     };
     let tagged = |tag: &'static str| document.root_element().children().filter(move |n| n.has_tag_name(tag));
     let Some(resource) = tagged("resource").find(|n| n.attribute("name") == Some(name)) else {
-        return vec![format!("DRBD's configuration here has no resource \"{name}\"; see /etc/drbd.d")];
+        return vec![format!("DRBD resource \"{name}\" is not configured on this node; see /etc/drbd.d")];
     };
     let common = tagged("common").next();
     let option = |key: &str| option(resource, key).or_else(|| option(common?, key));
@@ -57,22 +57,27 @@ fn wrong(dump: &str, name: &str) -> Vec<String> {
     if option("fencing") != Some("resource-and-stonith") {
         let now = option("fencing").unwrap_or("dont-care");
         wrong.push(format!(
-            "a primary of \"{name}\" writes on without its peer (`fencing {now};`); set `fencing resource-and-stonith;`"
+            "the primary of \"{name}\" keeps writing after it loses its peer (`fencing {now};`); set `fencing \
+             resource-and-stonith;`"
         ));
     }
     if !option("fence-peer").is_some_and(|handler| handler.contains(HANDLER)) {
         wrong.push(format!(
-            "nobody asks the cluster when \"{name}\" loses its peer; set `fence-peer \"/usr/bin/baton {HANDLER}\";`"
+            "\"{name}\" does not consult the cluster when it loses its peer; set `fence-peer \"/usr/bin/baton \
+             {HANDLER}\";`"
         ));
     }
     if let Some(protocol) = option("protocol").filter(|p| *p != "C") {
         wrong.push(format!(
-            "\"{name}\" acknowledges writes that only one side has (`protocol {protocol};`); set `protocol C;`"
+            "\"{name}\" acknowledges writes before both nodes have stored them (`protocol {protocol};`); set \
+             `protocol C;`"
         ));
     }
     for policy in ["after-sb-0pri", "after-sb-1pri", "after-sb-2pri"] {
         if let Some(value) = option(policy).filter(|value| *value != "disconnect") {
-            wrong.push(format!("after a split brain \"{name}\" discards by itself (`{policy} {value};`); take it out"));
+            wrong.push(format!(
+                "\"{name}\" discards data automatically after a split brain (`{policy} {value};`); remove this setting"
+            ));
         }
     }
     wrong
@@ -102,14 +107,14 @@ mod tests {
         let disk = "<section name=\"disk\"><option name=\"fencing\" value=\"resource-and-stonith\"/></section>";
         assert_eq!(wrong(&dump(handlers, disk), "r0"), Vec::<String>::new());
         assert_eq!(wrong(&dump("", &format!("{handlers}{disk}")), "r0"), Vec::<String>::new());
-        assert!(wrong(&dump(handlers, disk), "r1")[0].contains("no resource \"r1\""));
+        assert!(wrong(&dump(handlers, disk), "r1")[0].contains("resource \"r1\" is not configured"));
     }
 
     #[test]
     fn each_mistake_is_told_with_its_remedy() {
         let net = "<section name=\"net\"><option name=\"protocol\" value=\"A\"/><option name=\"after-sb-0pri\" value=\"discard-zero-changes\"/></section>";
         let found = wrong(&dump("", net), "r0");
-        let expected = ["fencing resource-and-stonith", "baton drbd-fence-peer", "protocol C", "take it out"];
+        let expected = ["fencing resource-and-stonith", "baton drbd-fence-peer", "protocol C", "remove this setting"];
         assert_eq!(found.len(), expected.len(), "{found:?}");
         assert!(found.iter().zip(expected).all(|(said, part)| said.contains(part)), "{found:?}");
     }

@@ -48,25 +48,28 @@ impl Cut {
             done = self.leave().await;
         }
         let failed = |cause: String, remedy: &str| {
-            let object = format!("DRBD's {}", shared.side.name);
+            let object = format!("DRBD resource {}", shared.side.name);
             Err(FenceError::Failed { object, cause, remedy: remedy.to_owned() })
         };
         match done {
             Ok((_, None)) | Err(Trouble::Refused(DrbdError::Missing)) => {
                 let why = lock(&shared.seen).adjusting.clone();
-                let why = why
-                    .map_or_else(|| "operators have it in hand".to_owned(), |why| format!("`drbdadm adjust`: {why}"));
-                failed(format!("it is not up here; {why}"), "bring it up; it is tried again")
+                let why = why.map_or_else(
+                    || "it is in maintenance or unmanaged".to_owned(),
+                    |why| format!("`drbdadm adjust` failed ({why})"),
+                );
+                failed(format!("not up on this node, and {why}"), "bring it up, and Baton will retry")
             }
             Ok((Some(Fencing::DontCare | Fencing::ResourceOnly), _)) => failed(
-                "a primary that loses its peer writes on".to_owned(),
-                "set `fencing resource-and-stonith` on all nodes, and `drbdadm adjust`; docs/reference/resources/drbd.md",
+                "the primary keeps writing after it loses its peer".to_owned(),
+                "set `fencing resource-and-stonith` on all nodes and run `drbdadm adjust` (see \
+                 docs/reference/resources/drbd.md)",
             ),
             Ok((_, Some(resource))) if resource.peers.values().any(|p| p.connection != Connection::StandAlone) => {
-                failed(format!("its connection did not end: {resource}"), "it is tried again")
+                failed(format!("could not disconnect from the peer ({resource})"), "Baton will retry")
             }
             Ok(_) => Ok(()),
-            Err(trouble) => failed(trouble.to_string(), "it is tried again; see dmesg"),
+            Err(trouble) => failed(trouble.to_string(), "check dmesg; Baton will retry"),
         }
     }
 
@@ -82,6 +85,6 @@ impl Cut {
             role::leave(drbd, &side)?;
             Ok((fencing, side.look(drbd)?))
         };
-        self.0.call("ending its connection", Instant::now() + LIMIT, leave).await
+        self.0.call("the disconnect request", Instant::now() + LIMIT, leave).await
     }
 }

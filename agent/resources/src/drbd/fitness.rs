@@ -23,16 +23,16 @@ pub(super) fn unfit(side: &Side, resource: Option<&Resource>, split: Option<Spli
     let unfit = |cause: &str, remedy: String| Some(Unfit { cause: cause.to_owned(), remedy });
     let Some(resource) = resource else {
         return unfit(
-            "it is not up",
-            format!("see what `drbdadm adjust {name}` says, and whether its meta-data was created"),
+            "the DRBD resource is not up",
+            format!("run `drbdadm adjust {name}`, and check that the metadata has been created"),
         );
     };
     if split.is_some_and(|split| !split.served) {
         return unfit(
-            "split brain: both sides have writes that the other lacks, and Baton discards none",
+            "split brain detected, and Baton does not discard the writes of either node",
             format!(
-                "choose whose writes are given up: there `drbdadm connect --discard-my-data {name}`, \
-                 on the other side `drbdadm connect {name}`"
+                "run `drbdadm connect --discard-my-data {name}` on the node whose writes are to be discarded, and \
+                 `drbdadm connect {name}` on the other"
             ),
         );
     }
@@ -41,30 +41,35 @@ pub(super) fn unfit(side: &Side, resource: Option<&Resource>, split: Option<Spli
         Disk::UpToDate | Disk::Consistent => {
             let file = side.behind()?;
             unfit(
-                "its disk was away while its peer went on, and lacks what was written meanwhile",
+                "the local disk missed writes while it was detached",
                 format!(
-                    "bring that peer back, and it follows; only if the peer is lost for good, and its last writes are to be given up: \
-                     `rm {}`",
+                    "bring the peer back to resynchronize; only if the peer is permanently lost and you accept \
+                     losing its last writes, run `rm {}`",
                     file.display()
                 ),
             )
         }
-        _ if syncing => unfit("it is still getting what it missed from its peer", "wait until it has all".to_owned()),
+        _ if syncing => unfit(
+            "the local disk is still resynchronizing from the peer",
+            "wait for the resynchronization to finish".to_owned(),
+        ),
         Disk::Inconsistent => unfit(
-            "its data is inconsistent, a mixture of old and new",
+            "the local data is inconsistent",
             format!(
-                "connect it to a peer that is up to date; a new pair needs its first synchronisation (see docs/reference/resources/drbd.md); `drbdadm status {name}`"
+                "connect to an up-to-date peer and check `drbdadm status {name}`; a new pair needs an initial \
+                 synchronization (see docs/reference/resources/drbd.md)"
             ),
         ),
         Disk::Outdated => unfit(
-            "its data is outdated: a peer has been written to without it",
-            format!("bring that peer back, and it follows; see `drbdadm status {name}`"),
+            "the local data is outdated because a peer has newer writes",
+            format!("bring that peer back to resynchronize, and check `drbdadm status {name}`"),
         ),
-        Disk::Attaching | Disk::Negotiating => unfit("its disk is being attached", "wait".to_owned()),
+        Disk::Attaching | Disk::Negotiating => unfit("the local disk is being attached", "wait".to_owned()),
         Disk::Diskless | Disk::Detaching | Disk::Failed | Disk::Unknown => unfit(
-            "it has no disk here",
+            "no local disk is attached",
             format!(
-                "see dmesg for errors of the disk, then `drbdadm attach {name}`: it gets what it missed once its peer is connected"
+                "check dmesg for disk errors, then run `drbdadm attach {name}`; the disk resynchronizes once the \
+                 peer is connected"
             ),
         ),
     }
@@ -114,7 +119,7 @@ mod tests {
             assert_eq!(unfit(&side(), Some(&with(disk, Connection::Connecting, Replication::Off)), None), None);
         }
         let syncing = with(Inconsistent, Connection::Connected, Replication::Target);
-        assert!(unfit(&side(), Some(&syncing), None).unwrap().cause.contains("still getting"));
+        assert!(unfit(&side(), Some(&syncing), None).unwrap().cause.contains("still resynchronizing"));
         assert!(unfit(&side(), None, None).unwrap().remedy.contains("drbdadm adjust r0"));
     }
 
@@ -125,10 +130,7 @@ mod tests {
         side.follow(Some(&with(Disk::Diskless, Connection::Connected, Replication::Established)));
         for disk in [Disk::Consistent, Disk::UpToDate] {
             let found = unfit(&side, Some(&with(disk, Connection::Connecting, Replication::Off)), None).unwrap();
-            assert!(
-                found.cause.contains("lacks what was written") && found.remedy.contains("drbd-r0.behind"),
-                "{found:?}"
-            );
+            assert!(found.cause.contains("missed writes") && found.remedy.contains("drbd-r0.behind"), "{found:?}");
         }
     }
 

@@ -102,9 +102,9 @@ impl Drbd {
             Ok(Some(_)) => Ok(()),
             Ok(None) => {
                 let why = lock(&shared.seen).adjusting.clone();
-                let why = why.unwrap_or_else(|| "it is not in the kernel".to_owned());
+                let why = why.unwrap_or_else(|| "the DRBD resource is not up".to_owned());
                 let remedy =
-                    format!("see `drbdadm adjust {}`; its meta-data must have been created once", shared.side.name);
+                    format!("run `drbdadm adjust {}`, and check that the metadata has been created", shared.side.name);
                 Err(shared.common.failed(Operation::Attend, &shared.side.name, why, remedy))
             }
             Err(trouble) => Err(shared.silent(Operation::Attend, &trouble)),
@@ -129,7 +129,7 @@ impl Drbd {
         let split = lock(&shared.seen).split;
         let side = Arc::clone(&shared.side);
         let promote = move |kernel: &mut Kernel| Ok(role::promote(kernel, &side, split, deadline));
-        let refusal = match shared.call("the change to primary", until, promote).await {
+        let refusal = match shared.call("the promotion to primary", until, promote).await {
             Ok(Ok(())) => {
                 {
                     let mut seen = lock(&shared.seen);
@@ -143,7 +143,7 @@ impl Drbd {
             Ok(Err(refusal)) => refusal,
             Err(Trouble::Refused(error)) => Refusal::Drbd(error),
             Err(Trouble::Hung(hung)) => {
-                let remedy = "its handler `fence-peer` may wait for the cluster: see `baton status`, and dmesg";
+                let remedy = "the `fence-peer` handler may be waiting for the cluster; check `baton status` and dmesg";
                 return Err(shared.common.failed(operation, &shared.side.name, hung.to_string(), remedy));
             }
         };
@@ -160,9 +160,9 @@ impl Drbd {
         let (until, deadline) = limits(shared.common.timeouts.demote);
         let side = Arc::clone(&shared.side);
         let give_up = move |kernel: &mut Kernel| role::give_up(kernel, &side, deadline);
-        match shared.call("taking its disk away", until, give_up).await {
+        match shared.call("the disk detach", until, give_up).await {
             Err(trouble) if !trouble.is_missing() => {
-                let remedy = "see dmesg; its frozen writes are ended when they have waited";
+                let remedy = "check dmesg; suspended writes are aborted after a delay";
                 Err(shared.common.failed(Operation::Stop, &shared.side.name, trouble.to_string(), remedy))
             }
             Ok(()) | Err(_) => Ok(()),
@@ -185,12 +185,12 @@ impl Drbd {
         let (until, deadline) = limits(shared.common.timeouts.demote);
         let side = Arc::clone(&shared.side);
         let demote = move |kernel: &mut Kernel| role::demote(kernel, &side, deadline);
-        match shared.call("the change to secondary", until, demote).await {
+        match shared.call("the demotion to secondary", until, demote).await {
             // What is not in the kernel is nowhere primary.
             Err(trouble) if !trouble.is_missing() => {
                 let remedy = match &trouble {
                     Trouble::Refused(error) => remedy(error, &shared.side.name),
-                    Trouble::Hung(_) => "see dmesg".to_owned(),
+                    Trouble::Hung(_) => "check dmesg".to_owned(),
                 };
                 Err(shared.common.failed(Operation::Demote, &shared.side.name, trouble.to_string(), remedy))
             }
@@ -241,10 +241,10 @@ impl Drbd {
         let frozen = lock(&self.shared.seen).frozen_since.map_or(Duration::ZERO, |since| since.elapsed());
         if frozen >= FROZEN_MAX {
             let seconds = frozen.as_secs();
-            return Health::Failed(format!("its writes have been frozen for {seconds} s: {resource}"));
+            return Health::Failed(format!("writes have been suspended for {seconds} s ({resource})"));
         }
         let reachable = resource.disk() == state::Disk::UpToDate || resource.connected();
-        if reachable { Health::Running } else { Health::Failed(format!("no data can be reached: {resource}")) }
+        if reachable { Health::Running } else { Health::Failed(format!("no usable data is accessible ({resource})")) }
     }
 }
 
@@ -252,12 +252,14 @@ impl Drbd {
 fn remedy(error: &DrbdError, name: &str) -> String {
     match error.code() {
         Some(error::NOT_FENCED) => {
-            "see why `baton drbd-fence-peer` said no: the agent's log; docs/reference/resources/drbd.md".to_owned()
+            "check the agent log for why `baton drbd-fence-peer` refused (see docs/reference/resources/drbd.md)"
+                .to_owned()
         }
         Some(error::IN_USE) => format!(
-            "unmount it, and end who has it open: `fuser -v /dev/drbd*`, `lsblk`; {name} stays primary until then"
+            "unmount the device and stop the processes that use it (`fuser -v /dev/drbd*`, `lsblk`); {name} stays \
+             primary until then"
         ),
-        _ => format!("see `drbdadm status {name}` and dmesg"),
+        _ => format!("check `drbdadm status {name}` and dmesg"),
     }
 }
 

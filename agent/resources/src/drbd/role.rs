@@ -73,7 +73,7 @@ fn fit(side: &Side, resource: Option<Resource>, split: Option<SplitBrain>) -> Re
 pub(super) fn leave(drbd: &mut Drbd, side: &Side) -> Result<(), DrbdError> {
     let Some(resource) = side.look(drbd)? else { return Ok(()) };
     for (node, peer) in resource.peers.iter().filter(|(_, peer)| peer.connection != Connection::StandAlone) {
-        info!(resource = side.name, peer = ?peer.ips().next(), "the connection to a peer is ended");
+        info!(resource = side.name, peer = ?peer.ips().next(), "disconnected from DRBD peer");
         drbd.disconnect(&side.name, *node, peer)?;
     }
     Ok(())
@@ -124,7 +124,7 @@ pub(super) fn cut_off(drbd: &mut Drbd, side: &Side, until: Instant) -> Result<()
     let name = &side.name;
     let frozen = |r: &Resource| r.role == Role::Primary && r.suspended.any();
     let Some(resource) = side.look(drbd)?.filter(frozen) else { return Ok(()) };
-    info!(resource = name, "its writes are frozen: its disk is taken away, so that whoever waits for them can end");
+    info!(resource = name, "detaching DRBD disk to abort suspended writes");
     drbd.detach(name, &resource)?;
     while side.look(drbd)?.is_some_and(|r| r.devices.values().any(|d| d.disk != Disk::Diskless)) {
         if Instant::now() >= until {

@@ -89,8 +89,8 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Shared {
     /// The kernel gave no answer.
     pub(super) fn silent(&self, operation: Operation, trouble: &Trouble<DrbdError>) -> ResourceError {
-        let remedy = "see dmesg, and whether another resource of DRBD waits for its handler `fence-peer`";
-        self.common.failed(operation, &self.side.name, format!("its state is not known: {trouble}"), remedy)
+        let remedy = "check dmesg, and whether another DRBD resource is waiting for its `fence-peer` handler";
+        self.common.failed(operation, &self.side.name, format!("cannot read the DRBD state ({trouble})"), remedy)
     }
 
     /// Its connection stays ended, or may be made again.
@@ -104,7 +104,12 @@ impl Shared {
         let file = self.common.file(word);
         let done = if on { fs::write(&file, "") } else { fs::remove_file(&file) };
         if let Err(error) = done.or_else(|e| if !on && e.kind() == ErrorKind::NotFound { Ok(()) } else { Err(e) }) {
-            warn!(resource = self.label, file = %file.display(), %error, "an agent after this one may not know whether it is to be connected");
+            warn!(
+                resource = self.label,
+                file = %file.display(),
+                %error,
+                "cannot save the intended DRBD connection state for the next agent start"
+            );
         }
     }
 

@@ -61,10 +61,7 @@ impl Side {
             Some(true) => self.mark(),
             Some(false) => self.clear(),
             None if self.written.load(SeqCst) && !is_there(&self.file) => {
-                warn!(
-                    resource = self.name,
-                    "somebody took away the mark that its disk lacks writes: it may be used as it is"
-                );
+                warn!(resource = self.name, "stale-disk marker was removed; the DRBD disk may now be used as it is");
                 self.behind.store(false, SeqCst);
                 self.written.store(false, SeqCst);
             }
@@ -82,15 +79,15 @@ impl Side {
         if !before {
             warn!(
                 resource = self.name,
-                "its disk is away, and its peer goes on: it is not used again before it has what it missed"
+                "DRBD disk lost and missing writes; it is not used until it has resynchronized"
             );
         }
-        let text = format!("The disk of DRBD's {} was away while its peer went on: it lacks writes.\n", self.name);
+        let text = format!("The local disk of DRBD resource {} missed writes while it was detached.\n", self.name);
         match write_atomic(&self.file, text.as_bytes()) {
             Ok(()) => self.written.store(true, SeqCst),
             Err(error) => {
                 let file = self.file.display();
-                error!(resource = self.name, %file, %error, "an agent after this one may not know that the disk lacks writes; it is tried again");
+                error!(resource = self.name, %file, %error, "cannot write the DRBD stale-disk marker; retrying");
             }
         }
     }
@@ -103,10 +100,10 @@ impl Side {
             && is_there(&self.file)
         {
             let file = self.file.display();
-            error!(resource = self.name, %file, %error, "its disk has all writes again, and the file that denies it stays; it is tried again");
+            error!(resource = self.name, %file, %error, "cannot remove the DRBD stale-disk marker; retrying");
             return;
         }
-        info!(resource = self.name, "its disk has all writes again");
+        info!(resource = self.name, "DRBD disk is up to date again");
         self.behind.store(false, SeqCst);
         self.written.store(false, SeqCst);
     }

@@ -45,7 +45,7 @@ async fn without_an_answer_no_replica_has_caught_up() {
 async fn an_owner_that_nobody_can_look_at_fails_only_after_a_while() {
     let dir = tempfile::tempdir().unwrap();
     let (mut drbd, _hangs) = unanswered(dir.path()).await;
-    assert!(done(drbd.probe()).await.unwrap_err().to_string().contains("another call has not come back"));
+    assert!(done(drbd.probe()).await.unwrap_err().to_string().contains("another call has been blocked"));
     assert_eq!(done(drbd.monitor()).await, Ok(Health::Running));
     lock(&drbd.shared.seen).silent_since = Some(Instant::now() - SILENT_MAX);
     assert!(done(drbd.monitor()).await.is_err());

@@ -76,7 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>, notifier: Notifier) {
                 Ok(Event::Disk(_)) => break,
                 Ok(_) => {}
                 Err(error) => {
-                    warn!(resource = shared.label, %error, "DRBD cannot be watched; it is tried again");
+                    warn!(resource = shared.label, %error, "cannot watch DRBD events; retrying");
                     watch = None;
                     break;
                 }
@@ -91,7 +91,7 @@ impl Shared {
     pub(super) async fn look(&self) -> Result<Option<Resource>, Trouble<DrbdError>> {
         let side = Arc::clone(&self.side);
         let until = blocking_calls::limit(CALL_LIMIT.min(self.common.timeouts.monitor));
-        let looked = match self.call("the look at its state", until, move |drbd| side.look(drbd)).await {
+        let looked = match self.call("the state query", until, move |drbd| side.look(drbd)).await {
             Err(trouble) if trouble.is_missing() => {
                 self.side.follow(None);
                 Ok(None)
@@ -125,17 +125,22 @@ impl Shared {
         let words = [DRBDADM, "adjust", &self.side.name].map(str::to_owned).to_vec();
         let why = match timeout(ADJUST_LIMIT, self.drbdadm.call(words, Vec::new())).await {
             Ok(Ok(answer)) if answer.ended == Ended::Code(0) => {
-                info!(resource = self.label, "`drbdadm adjust {}`: it is as its configuration says", self.side.name);
+                info!(resource = self.label, drbd_resource = self.side.name, "drbdadm adjust succeeded");
                 lock(&self.seen).adjusting = None;
                 return true;
             }
             Ok(Ok(answer)) => answer.words(),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {ADJUST_LIMIT:?}"),
+            Err(_) => format!("no response within {ADJUST_LIMIT:?}"),
         };
         let told = &mut lock(&self.seen).adjusting;
         if told.as_ref() != Some(&why) {
-            error!(resource = self.label, why, "`drbdadm adjust {}` failed; it is tried again", self.side.name);
+            error!(
+                resource = self.label,
+                drbd_resource = self.side.name,
+                error = why,
+                "drbdadm adjust failed; retrying"
+            );
             *told = Some(why);
         }
         false
@@ -155,8 +160,12 @@ impl Shared {
         }
         let (side, until) = (Arc::clone(&self.side), std::time::Instant::now() + CALL_LIMIT);
         let cut = move |drbd: &mut baton_netlink::drbd::Drbd| role::cut_off(drbd, &side, until);
-        if let Err(error) = self.call("taking its disk away", Instant::now() + CALL_LIMIT, cut).await {
-            error!(resource = self.label, %error, "writes that are frozen cannot be ended; whoever waits for them hangs");
+        if let Err(error) = self.call("the disk detach", Instant::now() + CALL_LIMIT, cut).await {
+            error!(
+                resource = self.label,
+                %error,
+                "cannot abort suspended DRBD writes; processes waiting for them will hang"
+            );
         }
     }
 
@@ -166,8 +175,8 @@ impl Shared {
         seen.split = Some(SplitBrain { served });
         error!(
             resource = self.label,
-            served,
-            "split brain: both sides have writes that the other lacks; nothing is discarded, and they stay apart"
+            primary = served,
+            "DRBD split brain detected; the replicas stay disconnected and no data is discarded"
         );
     }
 
@@ -176,7 +185,7 @@ impl Shared {
         let mut seen = lock(&self.seen);
         if seen.wanted && seen.resource.as_ref().is_none_or(|r| r.role != Role::Primary) {
             seen.wanted = false;
-            let status = "somebody else took the primary role from it".to_owned();
+            let status = "demoted to secondary outside Baton".to_owned();
             notifier.tell(self.common.event(What::Died { status, release: false }));
         }
         let ill = unfit(&self.side, seen.resource.as_ref(), seen.split).map(|unfit| unfit.cause);

@@ -22,10 +22,10 @@ impl Fence for Manual {
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
         let error = FenceError::Failed {
             object: target.name.to_string(),
-            cause: "nobody has confirmed that it is off".to_owned(),
+            cause: "it has not been confirmed as powered off".to_owned(),
             remedy: format!(
-                "it says so itself once its agent runs and has stopped the group; if the machine is off, say \
-                 `baton fence confirm {}`",
+                "its agent confirms automatically once it is running and has stopped the group; if the machine is \
+                 off, run `baton fence confirm {}`",
                 target.name
             ),
         };

@@ -44,7 +44,7 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FenceError {
     /// It failed.
-    #[error("{object}: {cause}; {remedy}")]
+    #[error("cannot fence {object}: {cause}; {remedy}")]
     Failed {
         /// What was to be done, and to what.
         object: String,
@@ -54,7 +54,9 @@ pub enum FenceError {
         remedy: String,
     },
     /// The time limit ran out.
-    #[error("the fence \"{fence}\" took longer than {limit:?}; see whether what it talks to answers")]
+    #[error(
+        "fencing with \"{fence}\" timed out after {limit:?}; check that the device or service it uses is reachable"
+    )]
     TimedOut {
         /// The fence's word.
         fence: &'static str,
@@ -62,7 +64,7 @@ pub enum FenceError {
         limit: Duration,
     },
     /// The node could not be switched off.
-    #[error("{0}; if the machine is off, `baton fence confirm` says so")]
+    #[error("{0}; if the machine is off, run `baton fence confirm`")]
     Device(#[from] device::DeviceError),
 }
 
@@ -119,8 +121,8 @@ pub async fn fence_all(fences: &mut [Box<dyn Fence>], target: &Target) -> Result
     if words.is_empty() {
         return Err(FenceError::Failed {
             object: format!("group {}", target.group),
-            cause: "the configuration of this node names no fence for it".to_owned(),
-            remedy: "give all nodes the same configuration, and restart their agents".to_owned(),
+            cause: "no fence method is configured on this node".to_owned(),
+            remedy: "use the same configuration on all nodes, then run `baton reload` on each".to_owned(),
         });
     }
     Ok(words.join(", "))

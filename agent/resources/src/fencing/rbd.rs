@@ -39,14 +39,14 @@ impl Rbd {
     /// The claim of a resource, with all that is needed to shut its client out.
     fn client(&self, resource: &str, claim: &str) -> Result<(Arc<kinds::Rbd>, Client), FenceError> {
         let failed = |cause: String| FenceError::Failed {
-            object: format!("the client of \"{resource}\""),
+            object: format!("Ceph client of \"{resource}\""),
             cause,
-            remedy: "give all nodes the same configuration; if the machine is off, `baton fence confirm` says so"
+            remedy: "use the same configuration on all nodes; if the machine is off, run `baton fence confirm`"
                 .to_owned(),
         };
         let client: Client = claim.parse().map_err(failed)?;
         let known = self.images.iter().find(|(name, _)| name == resource).or_else(|| self.images.first());
-        let (_, image) = known.ok_or_else(|| failed("the configuration has no image of Ceph any more".to_owned()))?;
+        let (_, image) = known.ok_or_else(|| failed("the configuration no longer contains an RBD image".to_owned()))?;
         Ok((Arc::clone(image), client))
     }
 }
@@ -67,8 +67,8 @@ impl Fence for Rbd {
             try_join_all(clients.into_iter().map(|(image, client)| async move {
                 let ended = FenceError::Failed {
                     object: client.image.clone(),
-                    cause: "the agent ends".to_owned(),
-                    remedy: "the next one fences again".to_owned(),
+                    cause: "the agent is shutting down".to_owned(),
+                    remedy: "fencing is repeated when the agent starts again".to_owned(),
                 };
                 tokio::task::spawn_blocking(move || shut_out(&image, &client)).await.unwrap_or(Err(ended))
             }))
@@ -83,16 +83,17 @@ impl Fence for Rbd {
 fn shut_out(image: &kinds::Rbd, client: &Client) -> Result<(), FenceError> {
     let name = client.image.as_str();
     let list = call(image, client, &["lock", "list", name, "--format", "json"])?;
-    let holders = holders(&list)
-        .ok_or_else(|| refused(image, client, format!("what `rbd lock list` says cannot be read: {}", said(&list))))?;
+    let holders = holders(&list).ok_or_else(|| {
+        refused(image, client, format!("cannot parse the output of `rbd lock list` ({})", said(&list)))
+    })?;
     let Some(holder) = holders.iter().find(|holder| holder.address == client.address) else {
-        info!(image = name, client = client.address, "the client holds no lock any more");
+        info!(image = name, client = client.address, "Ceph client no longer holds the image lock");
         return Ok(());
     };
     let expires = format!("--rbd_blocklist_expire_seconds={SHUT_OUT_SECONDS}");
     let order = ["--rbd_blocklist_on_break_lock=true", &expires, "lock", "remove", name, &holder.id, &holder.locker];
     call(image, client, &order)?;
-    info!(image = name, client = client.address, "shut out, and its lock is free");
+    info!(image = name, client = client.address, "Ceph client blocklisted and image lock released");
     Ok(())
 }
 
@@ -103,23 +104,23 @@ fn call(image: &kinds::Rbd, client: &Client, words: &[&str]) -> Result<String, F
     match run(Path::new(TOOL), &all, CALL) {
         Ok(done) if done.success => Ok(done.output),
         Ok(done) => {
-            Err(refused(image, client, format!("`rbd {}` {}: {}", words.join(" "), done.status, said(&done.output))))
+            Err(refused(image, client, format!("`rbd {}` {} ({})", words.join(" "), done.status, said(&done.output))))
         }
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            Err(refused(image, client, format!("`rbd` had no answer of the cluster within {CALL:?}")))
+            Err(refused(image, client, format!("`rbd` got no response from the Ceph cluster within {CALL:?}")))
         }
-        Err(error) => Err(refused(image, client, format!("{TOOL} cannot be called: {error}"))),
+        Err(error) => Err(refused(image, client, format!("cannot run {TOOL} ({error})"))),
     }
 }
 
 fn refused(image: &kinds::Rbd, client: &Client, cause: String) -> FenceError {
     let monitors: Vec<String> = image.monitors.iter().map(ToString::to_string).collect();
     FenceError::Failed {
-        object: format!("the client {} of {}", client.address, client.image),
+        object: format!("Ceph client {} of {}", client.address, client.image),
         cause,
         remedy: format!(
-            "see `ceph -s`, whether the monitors ({}) can be reached, and that client.{} has the capabilities mon 'profile rbd' \
-             osd 'profile rbd'",
+            "check `ceph -s`, that the monitors ({}) are reachable, and that client.{} has the capabilities mon \
+             'profile rbd' osd 'profile rbd'",
             monitors.join(", "),
             image.user
         ),

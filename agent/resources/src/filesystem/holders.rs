@@ -125,7 +125,7 @@ pub fn holders(wanted: &Wanted) -> io::Result<Vec<Holder>> {
 /// How a process holds it; empty if it does not.
 pub fn uses_of(pid: u32, wanted: &Wanted) -> Vec<&'static str> {
     let mut uses = Vec::new();
-    for (link, meaning) in [("cwd", "working folder"), ("root", "root folder"), ("exe", "program")] {
+    for (link, meaning) in [("cwd", "working directory"), ("root", "root directory"), ("exe", "executable")] {
         if wanted.has_link(Path::new(&format!("/proc/{pid}/{link}"))) {
             uses.push(meaning);
         }
@@ -147,7 +147,7 @@ pub fn others(wanted: &Wanted) -> Vec<String> {
     for line in fs::read_to_string("/proc/swaps").unwrap_or_default().lines().skip(1) {
         let path = line.split_ascii_whitespace().next().unwrap_or_default();
         if beneath(Path::new(path)) {
-            found.push(format!("swap on {path} (end it by `swapoff {path}`)"));
+            found.push(format!("swap on {path} (run `swapoff {path}`)"));
         }
     }
     for device in fs::read_dir("/sys/block").into_iter().flatten().flatten() {
@@ -155,13 +155,13 @@ pub fn others(wanted: &Wanted) -> Vec<String> {
         let backing = fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
         let backing = backing.trim_end_matches('\n');
         if !backing.is_empty() && beneath(Path::new(backing)) {
-            found.push(format!("/dev/{name}, which is made of {backing} (end it by `losetup -d /dev/{name}`)"));
+            found.push(format!("/dev/{name}, which is backed by {backing} (run `losetup -d /dev/{name}`)"));
         }
     }
     for line in fs::read_to_string("/proc/fs/nfsd/exports").unwrap_or_default().lines() {
         let path = line.split_ascii_whitespace().next().unwrap_or_default();
         if path.starts_with('/') && wanted.points.iter().any(|p| Path::new(path).starts_with(p)) {
-            found.push(format!("the kernel's NFS server, which exports {path} (end it by `exportfs -u`)"));
+            found.push(format!("the kernel NFS server, which exports {path} (run `exportfs -u`)"));
         }
     }
     found
@@ -177,7 +177,7 @@ pub fn named(holders: &[Holder], others: &[String]) -> String {
     for (name, same) in by_name {
         match same.as_slice() {
             [one] => words.push(one.to_string()),
-            [first, ..] => words.push(format!("{name} ({} processes, {} among them)", same.len(), first.pid)),
+            [first, ..] => words.push(format!("{name} ({} processes, including {})", same.len(), first.pid)),
             [] => {}
         }
     }

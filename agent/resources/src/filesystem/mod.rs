@@ -84,9 +84,9 @@ impl Filesystem {
         }
         let (common, spec) = (self.common.clone(), self.spec.clone());
         let look = move || named::learn(&common, &spec);
-        let named = self.call(operation, "the look at the mount", until, look).await?.map_err(|e| {
-            let remedy = "see /proc, and that the run directory can be written";
-            self.failed(operation, Failure::kernel(&self.spec.device, "its name cannot be kept", &e, remedy))
+        let named = self.call(operation, "the mount check", until, look).await?.map_err(|e| {
+            let remedy = "check that /proc is mounted and the run directory is writable";
+            self.failed(operation, Failure::kernel(&self.spec.device, "cannot record the mount source", &e, remedy))
         })?;
         if let Some(target) = named {
             (self.known, self.unnamed) = (Some(target), false);
@@ -102,7 +102,7 @@ impl Filesystem {
     /// The error of a call that does not come back.
     fn hung(&self, operation: Operation, hung: &super::blocking_calls::Hung) -> ResourceError {
         let object = format!("{} on {}", self.spec.device, self.spec.mount.display());
-        let remedy = "see whether its server or device answers, and what the kernel says (dmesg)";
+        let remedy = "check that the server or device responds, and check dmesg";
         self.common.failed(operation, object, hung.to_string(), remedy)
     }
 
@@ -125,7 +125,7 @@ impl Filesystem {
         let target = loop {
             let (spec, named) = (self.spec.clone(), named::recall(&self.common, &self.spec));
             let look = move || before(&spec, named.as_ref());
-            let found = self.call(failed, "the look at the device", until, look).await;
+            let found = self.call(failed, "the device check", until, look).await;
             // The last look had little time left: what the one before it found says more.
             let found = found.map_err(|hung| missing.take().unwrap_or(hung))?;
             match found.map_err(|f| self.failed(failed, f))? {
@@ -135,8 +135,8 @@ impl Filesystem {
                 }
                 Before::Free(target) => break target,
                 Before::Wait(path) => {
-                    let cause = format!("no such device appeared within {:?}", self.common.timeouts.start);
-                    let remedy = "see that the disk is attached and udev runs, or correct `device`";
+                    let cause = format!("the device did not appear within {:?}", self.common.timeouts.start);
+                    let remedy = "check that the disk is attached and udev is running, or correct `device`";
                     let error = self.failed(failed, Failure::new(path, cause, remedy));
                     if Instant::now() + APPEARS >= until {
                         return Err(error);
@@ -167,14 +167,14 @@ impl Filesystem {
             }
             (None, Target::Network(_)) => {
                 let helper = format!("mount.{}", self.spec.fs_type);
-                let remedy = "install what has it (nfs-common, cifs-utils, glusterfs-client)";
-                Err(Failure::new(helper, "there is no such program in /sbin", remedy))
+                let remedy = "install the package that provides it (nfs-common, cifs-utils, glusterfs-client)";
+                Err(Failure::new(helper, "mount helper not found in /sbin", remedy))
             }
         };
         mounted.map_err(|f| self.failed(failed, f))?;
         self.learn_name(failed, until).await?;
         self.verify(until).await?;
-        info!(resource = self.label, device = name, mount = %self.spec.mount.display(), "mounted");
+        info!(resource = self.label, device = name, mount = %self.spec.mount.display(), "filesystem mounted");
         Ok(())
     }
 
@@ -183,11 +183,11 @@ impl Filesystem {
         match self.look(Operation::Start, until).await? {
             Health::Running => Ok(()),
             Health::Stopped => {
-                let failure = Failure::new(self.spec.mount.display().to_string(), "nothing is mounted", "see dmesg");
+                let failure = Failure::new(self.spec.mount.display().to_string(), "nothing is mounted", "check dmesg");
                 Err(self.failed(Operation::Start, failure))
             }
             Health::Failed(cause) => {
-                let remedy = "see what the kernel says (dmesg); stop the group, and repair the filesystem";
+                let remedy = "check dmesg, then stop the group and repair the filesystem";
                 let failure = Failure::new(self.spec.mount.display().to_string(), cause, remedy);
                 Err(self.failed(Operation::Start, failure))
             }
@@ -197,13 +197,9 @@ impl Filesystem {
     /// What is mounted at the folder.
     async fn look(&mut self, operation: Operation, until: Instant) -> Result<Health, ResourceError> {
         let (spec, known) = (self.spec.clone(), self.known());
-        let seen =
-            self.call(operation, "the look at the mount", until, move || Seen::look(&spec, known.as_ref())).await?;
+        let seen = self.call(operation, "the mount check", until, move || Seen::look(&spec, known.as_ref())).await?;
         let seen = seen.map_err(|e| {
-            self.failed(
-                operation,
-                Failure::kernel("/proc", "the mount table cannot be read", &e, "mount proc on /proc"),
-            )
+            self.failed(operation, Failure::kernel("/proc", "cannot read the mount table", &e, "mount proc on /proc"))
         })?;
         if seen.runs(&self.spec) {
             self.mine = true;
@@ -220,13 +216,13 @@ impl Filesystem {
         if health == Health::Stopped && (self.mine || self.known.is_some()) {
             let (spec, known) = (self.spec.clone(), self.known());
             let look = move || unmount::is_gone(&spec, known.as_ref());
-            match self.call(Operation::Probe, "the look for copies of the mount", until, look).await? {
+            match self.call(Operation::Probe, "the search for copies of the mount", until, look).await? {
                 Ok(true) => self.forget(),
                 Ok(false) => {
                     let mount = self.spec.mount.display();
-                    return Ok(Health::Failed(format!("it is unmounted from {mount}, and something has it still")));
+                    return Ok(Health::Failed(format!("unmounted from {mount}, but still in use")));
                 }
-                Err(error) => return Ok(Health::Failed(format!("the kernel does not tell what is mounted: {error}"))),
+                Err(error) => return Ok(Health::Failed(format!("cannot read the mount table ({error})"))),
             }
         }
         Ok(health)
@@ -245,7 +241,7 @@ impl Filesystem {
         }
         let (folder, write) = (self.spec.mount.clone(), self.spec.monitor_write);
         let name = format!(".baton-{}-{}", self.common.group, self.common.name);
-        let what = if write { "writing a file there" } else { "looking at the folder" };
+        let what = if write { "the write test" } else { "the mount point check" };
         let tried = self.calls.run(what, until, move || write::touch(&folder, write.then_some(&name))).await;
         Ok(match tried {
             Ok(Ok(())) => Health::Running,
@@ -266,7 +262,7 @@ fn health(seen: &Seen, spec: &kinds::Filesystem) -> Health {
     }
     match ["ro", "emergency_ro", "shutdown"].iter().find(|o| top.has(o)) {
         Some(option) => Health::Failed(format!(
-            "{} on {} is read-only ({option}): the kernel found errors on it, see dmesg",
+            "{} on {} is read-only ({option}) because the kernel found errors; check dmesg",
             describe(top),
             spec.mount.display()
         )),

@@ -59,17 +59,17 @@ pub enum Before {
 /// [`Failure`].
 pub fn before(spec: &Filesystem, named: Option<&Target>) -> Result<Before, Failure> {
     let point = spec.mount.display().to_string();
-    let tables = |e: io::Error| Failure::kernel("/proc", "the mount table cannot be read", &e, "mount proc on /proc");
+    let tables = |e: io::Error| Failure::kernel("/proc", "cannot read the mount table", &e, "mount proc on /proc");
     let seen = Seen::look(spec, named).map_err(tables)?;
     let target = match &seen.target {
         Ok(target) => target.clone(),
         Err(Unusable::Missing(path)) => return Ok(Before::Wait(path.display().to_string())),
         Err(Unusable::NoDevice(path)) => {
-            let help = "name a block device; an image must be attached to a loop device first (losetup)";
-            return Err(Failure::new(path.display().to_string(), "it is no block device", help));
+            let help = "specify a block device; attach an image file to a loop device first (losetup)";
+            return Err(Failure::new(path.display().to_string(), "not a block device", help));
         }
         Err(Unusable::Unreadable(path, cause, errno)) => {
-            let failure = Failure::new(path.display().to_string(), cause, "correct the permissions, or `device`");
+            let failure = Failure::new(path.display().to_string(), cause, "correct the permissions or `device`");
             return Err(Failure { errno: *errno, ..failure });
         }
     };
@@ -77,8 +77,8 @@ pub fn before(spec: &Filesystem, named: Option<&Target>) -> Result<Before, Failu
         if let Some(found) = seen.found() {
             return Ok(Before::Runs(found.clone()));
         }
-        let remedy = format!("unmount it (`umount {point}`), or choose another folder");
-        return Err(Failure::new(&point, format!("{} is mounted there", describe(top)), remedy));
+        let remedy = format!("run `umount {point}`, or choose another mount point");
+        return Err(Failure::new(&point, format!("{} is already mounted there", describe(top)), remedy));
     }
     let device = match &target {
         Target::Block { path, .. } => path.display().to_string(),
@@ -87,14 +87,13 @@ pub fn before(spec: &Filesystem, named: Option<&Target>) -> Result<Before, Failu
     let namespaces = mountinfo::elsewhere().map_err(tables)?;
     if let Some(mount) = seen.copies(spec).next() {
         let at = mount.point.display();
-        let cause = format!("it is mounted already, on {at}");
-        return Err(Failure::new(device, cause, format!("unmount it there: `umount {at}`")));
+        let cause = format!("already mounted on {at}");
+        return Err(Failure::new(device, cause, format!("run `umount {at}`")));
     }
     if let Some((namespace, mount)) = seen.abroad(spec, &namespaces).next() {
         let (at, pid) = (mount.point.display(), namespace.pid);
-        let cause =
-            format!("it is mounted already, on {at} in the mount namespace of {} (process {pid})", namespace.name);
-        return Err(Failure::new(device, cause, format!("unmount it there: `nsenter -m -t {pid} umount {at}`")));
+        let cause = format!("already mounted on {at} in the mount namespace of {} (process {pid})", namespace.name);
+        return Err(Failure::new(device, cause, format!("run `nsenter -m -t {pid} umount {at}`")));
     }
     match target.is_claimed() {
         Ok(false) => Ok(Before::Free(target)),
@@ -106,27 +105,27 @@ pub fn before(spec: &Filesystem, named: Option<&Target>) -> Result<Before, Failu
 fn claimed(target: &Target, device: &str) -> Failure {
     let claimants = target.claimants();
     if !claimants.is_empty() {
-        let cause = format!("it is part of {}", claimants.join(", "));
-        return Failure::new(device, cause, "mount that instead, or take it apart");
+        let cause = format!("the device is part of {}", claimants.join(", "));
+        return Failure::new(device, cause, "mount that device instead, or remove it");
     }
     let hidden = match target {
         Target::Block { dev, .. } => holders(&Wanted::hidden(*dev)).unwrap_or_default(),
         Target::Network(_) => Vec::new(),
     };
-    let cause = "the kernel has it claimed, although no mount of it is to be seen: a lazy unmount, a program that has it \
-                 for itself, or a mount namespace without a process";
+    let cause = "the device is busy but no mount is visible, which suggests a lazy unmount, an exclusive open, or a \
+        mount namespace without a process";
     let remedy = match hidden.as_slice() {
-        [] => "find who has it open (`lsof`), or restart the machine".to_owned(),
-        found => format!("end these: {}", named(found, &[])),
+        [] => "find what has it open (`lsof`), or reboot the machine".to_owned(),
+        found => format!("stop {}", named(found, &[])),
     };
     Failure::new(device, cause, remedy)
 }
 
 fn unopened(error: &io::Error) -> String {
     match error.raw_os_error() {
-        Some(libc::EMEDIUMTYPE) => "a replica of DRBD must be primary first".to_owned(),
-        Some(libc::ENOMEDIUM | libc::ENXIO | libc::ENODEV) => "the device has no medium, or is gone".to_owned(),
-        _ => "see what the kernel says of the device (dmesg)".to_owned(),
+        Some(libc::EMEDIUMTYPE) => "promote the DRBD resource to primary first".to_owned(),
+        Some(libc::ENOMEDIUM | libc::ENXIO | libc::ENODEV) => "the device has no medium or was removed".to_owned(),
+        _ => "check dmesg for device errors".to_owned(),
     }
 }
 
@@ -139,19 +138,19 @@ pub fn folder(spec: &Filesystem) -> Result<(), Failure> {
     match fs::symlink_metadata(&spec.mount) {
         Ok(metadata) if metadata.is_dir() => Ok(()),
         Ok(metadata) if metadata.is_symlink() => {
-            let help = "name the folder to which it leads";
-            Err(Failure::new(point, "it is a symbolic link", help))
+            let help = "set `mount` to the target of the link";
+            Err(Failure::new(point, "the mount point is a symbolic link", help))
         }
-        Ok(_) => Err(Failure::new(point, "it is no folder", "choose another one")),
+        Ok(_) => Err(Failure::new(point, "the mount point is not a directory", "choose another mount point")),
         Err(e) if e.kind() == io::ErrorKind::NotFound && spec.create => {
             let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(&spec.mount);
-            made.map_err(|e| Failure::kernel(&point, "it cannot be made", &e, "make it by hand"))
+            made.map_err(|e| Failure::kernel(&point, "cannot create the mount point", &e, "create it manually"))
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let remedy = format!("make it on every node (`mkdir -p {point}`), or write `create = true`");
-            Err(Failure::kernel(&point, "there is no such folder", &e, remedy))
+            let remedy = format!("run `mkdir -p {point}` on every node, or set `create = true`");
+            Err(Failure::kernel(&point, "the mount point does not exist", &e, remedy))
         }
-        Err(e) => Err(Failure::kernel(&point, "it cannot be looked at", &e, "see its permissions")),
+        Err(e) => Err(Failure::kernel(&point, "cannot access the mount point", &e, "check its permissions")),
     }
 }
 
@@ -162,7 +161,7 @@ pub fn folder(spec: &Filesystem) -> Result<(), Failure> {
 pub fn mount_block(spec: &Filesystem, device: &Path) -> Result<(), Failure> {
     let object = format!("{} on {}", device.display(), spec.mount.display());
     let options = Options::read(&spec.options)
-        .map_err(|e| Failure::new(&object, format!("an option cannot be given: {e}"), "correct `options`"))?;
+        .map_err(|e| Failure::new(&object, format!("invalid mount option ({e})"), "correct `options`"))?;
     mount(device, &spec.mount, spec.fs_type.as_str(), options.flags, options.data.as_deref()).map_err(|errno| {
         let remedy = remedy(errno, spec, device, options.flags);
         Failure { errno: Some(errno.raw_os_error()), ..Failure::new(object, format!("mount(2): {errno}"), remedy) }
@@ -172,22 +171,24 @@ pub fn mount_block(spec: &Filesystem, device: &Path) -> Result<(), Failure> {
 fn remedy(errno: Errno, spec: &Filesystem, device: &Path, flags: MountFlags) -> String {
     let (kind, device) = (&spec.fs_type, device.display());
     match errno {
-        Errno::INVAL => format!(
-            "there is no {kind} on it, or an option is unknown: see `blkid -p {device}` and what the kernel says (dmesg)"
-        ),
-        Errno::NODEV => format!("the kernel knows no {kind}: `modprobe {kind}`, or correct `type`"),
-        Errno::BUSY => "the device or the folder is in use".to_owned(),
+        Errno::INVAL => {
+            format!("the device has no {kind} filesystem, or an option is unknown; check `blkid -p {device}` and dmesg")
+        }
+        Errno::NODEV => format!("the kernel does not support {kind}; run `modprobe {kind}`, or correct `type`"),
+        Errno::BUSY => "the device or the mount point is in use".to_owned(),
         Errno::ROFS | Errno::ACCESS if !flags.contains(MountFlags::RDONLY) => {
-            "the device is write-protected: mount it with the option \"ro\", or make it writable".to_owned()
+            "the device is write-protected; add the option \"ro\", or make it writable".to_owned()
         }
         Errno::UCLEAN | Errno::BADMSG | Errno::IO => match kind.as_str() {
-            "xfs" => format!("the filesystem is damaged or the device fails: see dmesg, then `xfs_repair {device}`"),
-            _ => format!("the filesystem is damaged or the device fails: see dmesg, then `fsck.{kind} {device}`"),
+            "xfs" => format!(
+                "the filesystem is damaged or the device is failing; check dmesg, then run `xfs_repair {device}`"
+            ),
+            _ => format!(
+                "the filesystem is damaged or the device is failing; check dmesg, then run `fsck.{kind} {device}`"
+            ),
         },
-        Errno::PERM => {
-            "the agent may not mount: it needs CAP_SYS_ADMIN, and a unit without restrictions on mounts".to_owned()
-        }
-        Errno::NOTBLK => "name a block device".to_owned(),
-        _ => "see what the kernel says (dmesg)".to_owned(),
+        Errno::PERM => "the agent needs CAP_SYS_ADMIN and a systemd unit that does not restrict mounts".to_owned(),
+        Errno::NOTBLK => "specify a block device".to_owned(),
+        _ => "check dmesg".to_owned(),
     }
 }

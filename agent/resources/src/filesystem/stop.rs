@@ -37,7 +37,8 @@ impl Filesystem {
         // A start may have been given up while a check or a helper ran: it was killed, and must have ended.
         let cleared = timeout_at(until, self.tools.clear()).await.unwrap_or(Err(std::io::ErrorKind::TimedOut.into()));
         cleared.map_err(|e| {
-            let failure = Failure::kernel(&self.spec.device, "what was started for it does not end", &e, "see dmesg");
+            let failure =
+                Failure::kernel(&self.spec.device, "an earlier fsck or mount helper did not exit", &e, "check dmesg");
             self.failed(stop, failure)
         })?;
         // Its helper may have mounted it before it was killed.
@@ -65,26 +66,27 @@ impl Filesystem {
                     // The forced one may have unmounted it, and still be writing what was left.
                     self.beside.run("umount(2)", until, || ()).await.map_err(|hung| self.hung(stop, &hung))?;
                     if self.mine {
-                        info!(resource = self.label, mount = %self.spec.mount.display(), "unmounted");
+                        info!(resource = self.label, mount = %self.spec.mount.display(), "filesystem unmounted");
                     }
                     self.forget();
                     return Ok(());
                 }
                 Ok(Attempt::InUse(report)) => report,
                 Ok(Attempt::Foreign(cause)) => {
-                    let remedy = "it was not mounted by Baton: unmount it by hand";
+                    let remedy = "Baton did not mount it, so unmount it manually";
                     return Err(self.failed(stop, Failure::new(&self.spec.device, cause, remedy)));
                 }
                 Ok(Attempt::Other(cause)) => {
-                    let remedy = "it may be the group's from before `device` was changed: unmount it by hand";
+                    let remedy =
+                        "this may be the group's mount from before `device` was changed, so unmount it manually";
                     return Err(self.failed(stop, Failure::new(&self.spec.device, cause, remedy)));
                 }
                 Ok(Attempt::Refused { what, errno }) => {
-                    let failure = Failure::new(&self.spec.device, what, "see what the kernel says (dmesg)");
+                    let failure = Failure::new(&self.spec.device, what, "check dmesg");
                     return Err(self.failed(stop, Failure { errno: Some(errno), ..failure }));
                 }
                 Err(e) => {
-                    let failure = Failure::kernel(&self.spec.device, "it cannot be unmounted", &e, "see dmesg");
+                    let failure = Failure::kernel(&self.spec.device, "cannot unmount", &e, "check dmesg");
                     return Err(self.failed(stop, failure));
                 }
             };
@@ -108,7 +110,7 @@ impl Filesystem {
             let folder = self.spec.mount.clone();
             let force = move || unmount(&folder, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW);
             // Whether it is unmounted by that, the next attempt finds out.
-            drop(self.beside.run("umount(2) by force", Instant::now() + FORCE_EVERY, force).await);
+            drop(self.beside.run("the forced unmount", Instant::now() + FORCE_EVERY, force).await);
             sleep(FORCE_EVERY).await;
         }
     }
@@ -125,9 +127,9 @@ impl Filesystem {
         warn!(
             resource = self.label,
             mount = %self.spec.mount.display(),
-            holders = named(&fresh, &[]),
+            processes = named(&fresh, &[]),
             signal = if signal == Signal::KILL { "SIGKILL" } else { "SIGTERM" },
-            "the filesystem is busy: ending those who hold it"
+            "filesystem busy; terminating the processes that use it"
         );
         let wanted = report.wanted;
         let send = move || {
@@ -142,7 +144,7 @@ impl Filesystem {
             }
         };
         let until = limit(self.common.timeouts.stop);
-        self.call(Operation::Stop, "the search for those who hold it", until, send).await
+        self.call(Operation::Stop, "the search for processes using the filesystem", until, send).await
     }
 }
 
@@ -155,11 +157,12 @@ fn in_use(mount: &str, report: &Report) -> Failure {
     let who = named(&report.holders, &report.others);
     let (cause, remedy) = if who.is_empty() {
         (
-            "it is in use, and by whom is not to be seen".to_owned(),
-            "look for a mount namespace without a process, or kernel services that use it; restart the machine if need be",
+            "in use by an unknown holder".to_owned(),
+            "look for a mount namespace without a process or a kernel service that uses it, and reboot the machine \
+             if necessary",
         )
     } else {
-        (format!("it is in use by {who}"), "end these, or stop what starts them before this resource")
+        (format!("in use by {who}"), "stop them, or make sure that whatever starts them stops before this resource")
     };
     Failure { errno: Some(libc::EBUSY), ..Failure::new(mount, cause, remedy) }
 }

@@ -26,7 +26,7 @@ async fn run(tools: &Caller, words: Vec<String>, until: Instant) -> Result<Answe
     match timeout_at(until, tools.call(words, Vec::new())).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(e)) => Err(e.to_string()),
-        Err(_) => Err(format!("it did not end in time and was killed; see {}", tools.output().display())),
+        Err(_) => Err(format!("timed out and was killed (output in {})", tools.output().display())),
     }
 }
 
@@ -42,8 +42,8 @@ pub async fn check(tools: &Caller, spec: &Filesystem, device: &Path, until: Inst
     let name = if ext { "e2fsck".to_owned() } else { format!("fsck.{}", spec.fs_type) };
     let object = device.display().to_string();
     let Some(path) = find(&name) else {
-        let remedy = "install it (e2fsprogs, dosfstools and the like), or write `fsck = \"never\"`";
-        return Err(Failure::new(name, "there is no such program", remedy));
+        let remedy = "install it (for example e2fsprogs or dosfstools), or set `fsck = \"never\"`";
+        return Err(Failure::new(name, "command not found", remedy));
     };
     let mut words = vec![path.display().to_string(), "-p".to_owned()];
     // The others look at everything anyway.
@@ -52,28 +52,26 @@ pub async fn check(tools: &Caller, spec: &Filesystem, device: &Path, until: Inst
     }
     words.push(object.clone());
     let answer = run(tools, words, until).await.map_err(|cause| {
-        let remedy = format!("raise `start_timeout`, or check it by hand: `{name} {object}`");
+        let remedy = format!("increase `start_timeout`, or run `{name} {object}` manually");
         Failure::new(&object, format!("{name}: {cause}"), remedy)
     })?;
     let Some((cause, remedy)) = meaning(answer.ended, &name, &object) else { return Ok(()) };
-    Err(Failure::new(&object, format!("{name}: {cause} ({})", answer.words()), remedy))
+    Err(Failure::new(&object, format!("{name} {cause} ({})", answer.words()), remedy))
 }
 
 /// What an exit code of fsck(8) means, and what to do; `None`: it may be mounted.
 fn meaning(ended: Ended, name: &str, device: &str) -> Option<(&'static str, String)> {
-    let Ended::Code(bits) = ended else { return Some(("it was ended", "see who ended it".to_owned())) };
+    let Ended::Code(bits) = ended else { return Some(("was killed", "find out what killed it".to_owned())) };
     Some(match bits {
         0 | 1 => return None,
         _ if bits & 4 != 0 => {
-            ("it has errors that are not repaired without asking", format!("repair it by hand: `{name} {device}`"))
+            ("found errors that it cannot repair automatically", format!("run `{name} {device}` manually"))
         }
-        _ if bits & 2 != 0 => {
-            ("it was repaired, and the machine should be restarted", "restart the machine".to_owned())
-        }
-        _ if bits & 8 != 0 => ("it could not be checked", "see what it said, and dmesg".to_owned()),
-        _ if bits & 16 != 0 => ("it does not know how it was called", "write `fsck = \"never\"`".to_owned()),
-        _ if bits & 32 != 0 => ("it was cancelled", "see who ended it".to_owned()),
-        _ => ("it failed", "see what it said".to_owned()),
+        _ if bits & 2 != 0 => ("repaired the filesystem and requires a reboot", "reboot the machine".to_owned()),
+        _ if bits & 8 != 0 => ("could not check the filesystem", "check its output and dmesg".to_owned()),
+        _ if bits & 16 != 0 => ("rejected its arguments", "set `fsck = \"never\"`".to_owned()),
+        _ if bits & 32 != 0 => ("was canceled", "find out what canceled it".to_owned()),
+        _ => ("failed", "check its output".to_owned()),
     })
 }
 
@@ -96,15 +94,15 @@ pub async fn mount_by_helper(
     }
     let object = format!("{device} on {}", spec.mount.display());
     let answer = run(tools, words, until).await.map_err(|cause| {
-        let remedy = "see that its server is there and answers, or raise `start_timeout`";
+        let remedy = "check that the server is reachable, or increase `start_timeout`";
         Failure::new(&object, format!("{name}: {cause}"), remedy)
     })?;
     let remedy = match answer.ended {
         Ended::Code(0) => return Ok(()),
         Ended::Code(1) => "correct `device` or `options`, or the agent's permissions",
-        Ended::Code(2) => "see what it said: a system error",
-        Ended::Code(32) => "see that the server is there and exports it to this node",
-        _ => "see what it said",
+        Ended::Code(2) => "check the mount helper's output for the system error",
+        Ended::Code(32) => "check that the server is reachable and exports the filesystem to this node",
+        _ => "check the mount helper's output",
     };
     Err(Failure::new(object, format!("{name} {}", answer.words()), remedy))
 }
@@ -116,7 +114,7 @@ mod tests {
     #[test]
     fn bits_of_a_check_are_told_in_the_order_of_their_weight() {
         for (code, words) in
-            [(2, "restarted"), (3, "restarted"), (6, "not repaired"), (8, "checked"), (32, "cancelled")]
+            [(2, "reboot"), (3, "reboot"), (6, "cannot repair"), (8, "could not check"), (32, "canceled")]
         {
             let (cause, _) = meaning(Ended::Code(code), "e2fsck", "/dev/x").unwrap();
             assert!(cause.contains(words), "{code}: {cause}");

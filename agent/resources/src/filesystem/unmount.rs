@@ -62,11 +62,11 @@ pub fn attempt(spec: &Filesystem, known: Option<&Target>, mine: bool, force: boo
     let namespaces = mountinfo::elsewhere()?;
     let runs = seen.runs(spec);
     if seen.is_root(spec) {
-        return Ok(Attempt::Foreign("it is the filesystem on which this machine runs".to_owned()));
+        return Ok(Attempt::Foreign("this is the machine's root filesystem".to_owned()));
     }
     if let (Err(Unusable::NoDevice(path)), Some(_)) = (&seen.target, &seen.top) {
         return Ok(Attempt::Foreign(format!(
-            "{} is no block device, so what is mounted cannot be told",
+            "cannot identify the mount because {} is not a block device",
             path.display()
         )));
     }
@@ -82,8 +82,8 @@ pub fn attempt(spec: &Filesystem, known: Option<&Target>, mine: bool, force: boo
         {
             let at = mount.point.display();
             return Ok(Attempt::Foreign(match namespace {
-                Some(n) => format!("it is mounted on {at} in the mount namespace of {} (process {})", n.name, n.pid),
-                None => format!("it is mounted on {at}"),
+                Some(n) => format!("mounted on {at} in the mount namespace of {} (process {})", n.name, n.pid),
+                None => format!("mounted on {at}"),
             }));
         }
     }
@@ -104,7 +104,7 @@ pub fn attempt(spec: &Filesystem, known: Option<&Target>, mine: bool, force: boo
         if let Err(error) = unmount_abroad(namespace.pid, points) {
             let at = mount.point.display();
             report.others.push(format!(
-                "{} (process {}), in whose mount namespace it is mounted on {at} ({error})",
+                "{} (process {}), which has it mounted on {at} in its mount namespace ({error})",
                 namespace.name, namespace.pid
             ));
         }
@@ -116,7 +116,7 @@ pub fn attempt(spec: &Filesystem, known: Option<&Target>, mine: bool, force: boo
         match take.then(|| unmount(&mount.point, UnmountFlags::NOFOLLOW)) {
             Some(Ok(()) | Err(Errno::INVAL | Errno::NOENT)) => {}
             Some(Err(error)) => report.others.push(format!("the mount of {} on {at} ({error})", describe(mount))),
-            None => report.others.push(format!("the mount of {} on {at} (end it by `umount {at}`)", describe(mount))),
+            None => report.others.push(format!("the mount of {} on {at} (run `umount {at}`)", describe(mount))),
         }
     }
     if report.others.is_empty()

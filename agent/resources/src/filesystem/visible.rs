@@ -15,7 +15,7 @@ pub(super) fn to_all(folder: &Path) -> Result<(), Failure> {
     share_a_mount(&table("1"), &table("self")).then_some(()).ok_or_else(|| {
         Failure::new(
             folder.display().to_string(),
-            "nobody but the agent would see the filesystem, since it has a mount namespace of its own",
+            "the agent has a private mount namespace, so other processes would not see the filesystem",
             "remove PrivateTmp=, ProtectSystem= and similar settings from baton.service (see `systemctl cat baton`)",
         )
     })

@@ -13,10 +13,11 @@ use std::{
 /// What failed, in words.
 pub fn touch(folder: &Path, file: Option<&str>) -> Result<(), String> {
     // A filesystem that has shut down answers this with an error.
-    fs::metadata(folder).map_err(|e| format!("{} cannot be looked at: {e}; see dmesg", folder.display()))?;
+    fs::metadata(folder).map_err(|e| format!("cannot access {}: {e}; check dmesg", folder.display()))?;
     let Some(file) = file else { return Ok(()) };
     let path = folder.join(file);
-    let failed = |what: &str, e: io::Error| Err(format!("{} cannot be {what}: {e}; see dmesg", path.display()));
+    let failed =
+        |what: &str, e: io::Error| Err(format!("test file {} cannot be {what}: {e}; check dmesg", path.display()));
     let text = format!("{}\n", baton_host::clock::now());
     if let Err(e) = write(&path, &text) {
         return failed("written", e);
@@ -24,7 +25,7 @@ pub fn touch(folder: &Path, file: Option<&str>) -> Result<(), String> {
     let mut back = String::new();
     match File::open(&path).and_then(|mut f| f.read_to_string(&mut back)) {
         Ok(_) if back == text => {}
-        Ok(_) => return Err(format!("{} does not hold what was written to it", path.display())),
+        Ok(_) => return Err(format!("test file {} does not contain the data that was written", path.display())),
         Err(e) => return failed("read", e),
     }
     fs::remove_file(&path).or_else(|e| failed("removed", e))

@@ -32,7 +32,7 @@ pub enum ApplyError {
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
     /// It all went well, by its answers, and yet something differs.
-    #[error("after the import this still differs: {0}")]
+    #[error("the state still differs after the import ({0})")]
     Differs(String),
 }
 
@@ -81,7 +81,7 @@ impl Plan<'_> {
         for command in &self.commands {
             let answer = client.ask(command)?;
             if !answer.trim().is_empty() {
-                said.push(format!("HAProxy said to `{command}`: {}", answer.trim()));
+                said.push(format!("HAProxy responded to `{command}` with: {}", answer.trim()));
             }
         }
         self.maps.iter().try_for_each(|list| replace_map(client, list))?;

@@ -18,11 +18,11 @@ pub fn check(binary: &Path, config: &Path, peer: Option<&str>) -> Result<(), Str
     arguments.extend(peer.into_iter().flat_map(|p| ["-L".into(), p.into()]));
     match process::run(binary, &arguments, CHECK_LIMIT) {
         Ok(done) if done.success => Ok(()),
-        Ok(done) => Err(format!("HAProxy refuses {}: {}", config.display(), message(&done.output, &done.status))),
+        Ok(done) => Err(format!("HAProxy rejected {}: {}", config.display(), message(&done.output, &done.status))),
         Err(e) if e.kind() == io::ErrorKind::TimedOut => {
-            Err(format!("HAProxy did not finish to check {} within {CHECK_LIMIT:?}", config.display()))
+            Err(format!("the HAProxy configuration check of {} timed out after {CHECK_LIMIT:?}", config.display()))
         }
-        Err(e) => Err(format!("{} cannot be run: {e}", binary.display())),
+        Err(e) => Err(format!("cannot run {}: {e}", binary.display())),
     }
 }
 

@@ -30,7 +30,7 @@ impl Early {
         let watched: io::Result<_> =
             exits.into_iter().flat_map(|exits| processes.map(|process| exits.watch(process))).collect();
         self.watches = watched.unwrap_or_else(|error| {
-            warn!(resource = setup.name, %error, "the end of HAProxy's processes is noticed late");
+            warn!(resource = setup.name, %error, "HAProxy process exits will be detected with a delay");
             Vec::new()
         });
     }
@@ -50,10 +50,10 @@ pub(super) fn death(master: &Process, worker: &Process, replaced: impl FnOnce(En
     let name = |who, process: &Process, how| format!("{who} (process {}) {how}", process.pid());
     match (master.ending(), worker.ending()) {
         (Some(first), Some(second)) => {
-            Some(format!("HAProxy's {}, its {}", name("worker", worker, second), name("master", master, first)))
+            Some(format!("HAProxy {}, {}", name("worker", worker, second), name("master", master, first)))
         }
-        (Some(how), None) => Some(format!("HAProxy's {}", name("master", master, how))),
-        (None, Some(how)) => (!replaced(how)).then(|| format!("HAProxy's {}", name("worker", worker, how))),
+        (Some(how), None) => Some(format!("HAProxy {}", name("master", master, how))),
+        (None, Some(how)) => (!replaced(how)).then(|| format!("HAProxy {}", name("worker", worker, how))),
         (None, None) => None,
     }
 }
@@ -107,9 +107,8 @@ mod tests {
         };
         let ((_master, master), (_worker, worker)) = (ended("read x; exit 137"), ended("read x; kill -9 $$"));
         let (first, second) = (worker.pid(), master.pid());
-        let said = format!(
-            "HAProxy's worker (process {first}) killed by signal 9, its master (process {second}) exited with 137"
-        );
+        let said =
+            format!("HAProxy worker (process {first}) killed by signal 9, master (process {second}) exited with 137");
         assert_eq!(death(&master, &worker, |_| true), Some(said));
     }
 

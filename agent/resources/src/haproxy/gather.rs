@@ -86,14 +86,14 @@ fn lists(
     let mut lists = Vec::new();
     for listed in parse_lists(&client.ask(&format!("show {kind}"))?) {
         if !is_file(&listed.file) {
-            left_out.push(format!("the {kind} {} has a name that no command can hold", listed.file));
+            left_out.push(format!("the name of {kind} {} cannot be used in a runtime API command", listed.file));
             continue;
         }
         let mut entries = parse_entries(&client.ask(&format!("show {kind} {}", listed.reference))?);
         let all = entries.len();
         entries.retain(|e| good(e));
         if entries.len() < all {
-            left_out.push(format!("{} entries of {kind} {} cannot go over", all - entries.len(), listed.file));
+            left_out.push(format!("{} entries of {kind} {} cannot be transferred", all - entries.len(), listed.file));
         }
         lists.push(List { file: listed.file, entries });
     }

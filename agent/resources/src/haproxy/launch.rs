@@ -84,7 +84,7 @@ pub fn peer_name<'a>(setup: &'a Setup, cfg: &Cfg) -> Option<&'a str> {
 /// In words.
 pub fn read(setup: &Setup) -> Result<(Cfg, Client), String> {
     let file = &setup.config;
-    let cfg = Cfg::read(file).map_err(|e| format!("HAProxy's configuration {} cannot be read: {e}", file.display()))?;
+    let cfg = Cfg::read(file).map_err(|e| format!("cannot read the HAProxy configuration {}: {e}", file.display()))?;
     let socket = setup.spec.socket.clone().or_else(|| cfg.socket()).ok_or_else(|| {
         format!(
             "{} has no `stats socket` with a plain path in its `global` section; add \
@@ -107,7 +107,7 @@ pub fn bring_up(setup: &Setup, may_start: bool, ending: &dyn Fn() -> bool) -> Re
     };
     if let Some(master) = &replaced {
         // It finishes what it has; both may listen meanwhile (SO_REUSEPORT).
-        warn!(resource = setup.name, pid = master.pid(), "HAProxy runs with another configuration file");
+        warn!(resource = setup.name, pid = master.pid(), "running HAProxy uses a different configuration file");
         stop_softly(setup, master);
     }
     let answers =
@@ -115,13 +115,12 @@ pub fn bring_up(setup: &Setup, may_start: bool, ending: &dyn Fn() -> bool) -> Re
     let master = match (answers.or(recorded), &setup.spec.managed) {
         (Some(master), _) => {
             info!(resource = setup.name, pid = master.pid(), "adopted the running HAProxy");
-            remember(setup, &master)
-                .map_err(|e| format!("{} cannot be written: {e}", place(setup, "json").display()))?;
+            remember(setup, &master).map_err(|e| format!("cannot write {}: {e}", place(setup, "json").display()))?;
             master
         }
         (None, Managed::Systemd(unit)) => unit::main_process(unit)?,
         (None, Managed::Process) if may_start => start(setup, &cfg)?,
-        (None, Managed::Process) => return Err("HAProxy's systemd unit has not restarted it".to_owned()),
+        (None, Managed::Process) => return Err("systemd has not restarted the HAProxy unit".to_owned()),
     };
     let (worker, release) = answering(setup, &client, &master, ending)?;
     let unit = unit::of(&master);
@@ -146,7 +145,7 @@ pub fn is_haproxy(setup: &Setup, process: &Process) -> bool {
 pub fn successor(setup: &Setup, before: &Running) -> Option<Running> {
     let master = discover(setup, &before.client).filter(|master| master.pid() != before.master.pid())?;
     let (worker, release) = ask_worker(&before.client, &master).ok()?;
-    info!(resource = setup.name, pid = master.pid(), "adopted a HAProxy that has replaced the previous one");
+    info!(resource = setup.name, pid = master.pid(), "adopted a replacement HAProxy process");
     if let Err(error) = remember(setup, &master) {
         warn!(resource = setup.name, %error, "cannot record the adopted HAProxy");
     }
@@ -182,7 +181,7 @@ fn start(setup: &Setup, cfg: &Cfg) -> Result<Process, String> {
     check::check(&setup.spec.binary, &setup.config, peer)?;
     let log = log_file(setup);
     let prepared = fs::create_dir_all(&setup.run_dir).and_then(|()| emptied(&log));
-    prepared.map_err(|e| format!("{} cannot be written: {e}", log.display()))?;
+    prepared.map_err(|e| format!("cannot write {}: {e}", log.display()))?;
     let mut arguments: Vec<&std::ffi::OsStr> = ["-W", "-db", "-f"].map(AsRef::as_ref).to_vec();
     arguments.push(setup.config.as_ref());
     if let Some(peer) = peer {
@@ -190,17 +189,17 @@ fn start(setup: &Setup, cfg: &Cfg) -> Result<Process, String> {
     }
     let binary = &setup.spec.binary;
     let master =
-        process::spawn(binary, &arguments, &log).map_err(|e| format!("{} cannot be started: {e}", binary.display()))?;
+        process::spawn(binary, &arguments, &log).map_err(|e| format!("cannot start {}: {e}", binary.display()))?;
     if let Err(e) = remember(setup, &master) {
         // One that the next agent could not find would be in its way for ever.
         let stopped = master.signal(Signal::TERM);
         return Err(format!(
-            "{} cannot be written: {e} (HAProxy stopped: {})",
+            "cannot write {}: {e} (haproxy_stopped={})",
             place(setup, "json").display(),
             stopped.is_ok()
         ));
     }
-    info!(resource = setup.name, pid = master.pid(), config = %setup.config.display(), "HAProxy is started");
+    info!(resource = setup.name, pid = master.pid(), config = %setup.config.display(), "HAProxy started");
     Ok(master)
 }
 
@@ -223,11 +222,11 @@ fn answering(
             Err(why) => why,
         };
         if master.ended() {
-            let status = master.status().unwrap_or_else(|| "ended".to_owned());
-            return Err(format!("HAProxy {status}: {}", check::message(&log_tail(setup), "it says no reason")));
+            let status = master.status().unwrap_or_else(|| "exited".to_owned());
+            return Err(format!("HAProxy {status}: {}", check::message(&log_tail(setup), "no reason given")));
         }
         if Instant::now() > deadline || ending() {
-            return Err(format!("HAProxy (process {}) does not serve within {START_LIMIT:?}: {why}", master.pid()));
+            return Err(format!("HAProxy (process {}) was not ready within {START_LIMIT:?} ({why})", master.pid()));
         }
         std::thread::sleep(ASK_AGAIN);
     }
@@ -243,22 +242,24 @@ pub fn ask_worker(client: &Client, master: &Process) -> Result<(Process, (u32, u
 }
 
 fn worker_of(info: &Info, client: &Client, master: &Process) -> Result<(Process, (u32, u32)), String> {
-    let worker =
-        Process::open(info.pid).map_err(|e| format!("HAProxy's worker {} cannot be watched: {e}", info.pid))?;
+    let worker = Process::open(info.pid).map_err(|e| format!("cannot watch HAProxy worker {}: {e}", info.pid))?;
     if worker.pid() != master.pid() && worker.parent().ok() != Some(master.pid()) {
         return Err(format!(
-            "process {} answers on {}, which is no worker of process {}",
+            "process {} responds on {}, but is not a worker of process {}",
             info.pid,
             client.path().display(),
             master.pid()
         ));
     }
     if info.stopping {
-        return Err(format!("HAProxy's worker {} is stopping", info.pid));
+        return Err(format!("HAProxy worker {} is stopping", info.pid));
     }
     let release = info.release().unwrap_or((0, 0));
     if release < RELEASE_MIN {
-        return Err(format!("HAProxy is {:?}; {}.{} or later is needed", info.version, RELEASE_MIN.0, RELEASE_MIN.1));
+        return Err(format!(
+            "HAProxy version {:?} is not supported; {}.{} or later is required",
+            info.version, RELEASE_MIN.0, RELEASE_MIN.1
+        ));
     }
     Ok((worker, release))
 }
@@ -275,6 +276,6 @@ pub fn bound_log(log: &Path, bytes_max: u64) {
     if fs::metadata(log).is_ok_and(|m| m.len() > bytes_max)
         && let Err(error) = fs::OpenOptions::new().write(true).open(log).and_then(|f| f.set_len(0))
     {
-        warn!(log = %log.display(), %error, "HAProxy's output cannot be emptied");
+        warn!(log = %log.display(), %error, "cannot truncate the HAProxy output file");
     }
 }

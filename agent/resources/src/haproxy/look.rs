@@ -58,11 +58,12 @@ fn info_troubles(info: &Info) -> Vec<String> {
     let (major, minor) = RELEASE_MIN;
     match info.release() {
         Some(release) if release >= RELEASE_MIN => {}
-        Some(_) => missing.push(format!("HAProxy is {}; {major}.{minor} or later is needed", info.version)),
-        None => missing.push("what answers on the stats socket does not say which HAProxy it is".to_owned()),
+        Some(_) => missing
+            .push(format!("HAProxy version {} is not supported; {major}.{minor} or later is required", info.version)),
+        None => missing.push("the stats socket did not report an HAProxy version".to_owned()),
     }
     if info.stopping {
-        missing.push(format!("HAProxy's worker {} is stopping", info.pid));
+        missing.push(format!("HAProxy worker {} is stopping", info.pid));
     }
     missing
 }
@@ -80,7 +81,7 @@ fn proxy_troubles(stat: &str, backends_min: u32, drained: &Servers) -> Vec<Strin
                 frontends += 1;
                 // A full one is bound, and queues.
                 if !matches!(status, "OPEN" | "FULL") {
-                    missing.push(format!("frontend {} is {status}, and accepts nothing", row.get("pxname")));
+                    missing.push(format!("frontend {} is {status} and does not accept connections", row.get("pxname")));
                 }
             }
             "2" => {
@@ -106,7 +107,7 @@ fn proxy_troubles(stat: &str, backends_min: u32, drained: &Servers) -> Vec<Strin
     let more = short.len().saturating_sub(NAMED_MAX);
     missing.extend(short.into_iter().take(NAMED_MAX));
     if more > 0 {
-        missing.push(format!("and {more} more backends lack servers"));
+        missing.push(format!("and {more} more backends have too few servers up"));
     }
     missing
 }
@@ -141,7 +142,7 @@ mod tests {
             "{HEAD}f,FRONTEND,STOP,,0,\nb,s1,DOWN 1/2,1,2,L4CON\nb,s2,UP,1,2,* INI\nc,s1,MAINT (resolution),1,2,\nd,s1,no check,1,2,\n"
         );
         let expected = [
-            "frontend f is STOP, and accepts nothing",
+            "frontend f is STOP and does not accept connections",
             "backend b has 0 of 2 servers up",
             "backend c has 0 of 1 servers up",
         ];
@@ -154,8 +155,8 @@ mod tests {
     fn an_old_or_a_stopping_one_is_not_fit() {
         let info = |text| info_troubles(&Info::parse(text));
         assert_eq!(info("Version: 2.4.0\nPid: 1\n"), Vec::<String>::new());
-        assert_eq!(info("Version: 2.2.9\n"), ["HAProxy is 2.2.9; 2.4 or later is needed"]);
-        assert_eq!(info("Version: 3.0.1\nPid: 7\nStopping: 1\n"), ["HAProxy's worker 7 is stopping"]);
+        assert_eq!(info("Version: 2.2.9\n"), ["HAProxy version 2.2.9 is not supported; 2.4 or later is required"]);
+        assert_eq!(info("Version: 3.0.1\nPid: 7\nStopping: 1\n"), ["HAProxy worker 7 is stopping"]);
         assert_eq!(info("").len(), 1);
     }
 }

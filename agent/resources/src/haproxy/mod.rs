@@ -92,18 +92,24 @@ impl Haproxy {
         let file = self.setup.config.display();
         let socket = running.client.path();
         if running.cfg.sockets.iter().any(|s| s.path().as_deref() == Some(socket) && !s.admin) {
-            notes.push(format!("{file}: the stats socket lacks `level admin`: no state can be handed to this node"));
+            notes.push(format!(
+                "{file}: the stats socket is missing `level admin`, so runtime state cannot be transferred to this node"
+            ));
         }
         if self.setup.spec.drain == DrainMode::Soft {
-            notes.extend(reload::obstacle(&running).map(|o| format!("{file}: no soft stop after a move: {o}")));
+            notes.extend(
+                reload::obstacle(&running).map(|o| format!("{file}: soft stop after a move is disabled because {o}")),
+            );
             if !running.cfg.idle_close_on_response {
                 notes.push(format!(
-                    "{file}: without `option idle-close-on-response` a soft stop closes idle connections at once, which \
-                     may meet a request on its way"
+                    "{file}: without `option idle-close-on-response`, a soft stop closes idle connections \
+                     immediately and may drop a request in flight"
                 ));
             }
             if let Some(time) = &running.cfg.hard_stop_after {
-                notes.push(format!("{file}: `hard-stop-after {time}` breaks connections that drain longer than that"));
+                notes.push(format!(
+                    "{file}: `hard-stop-after {time}` closes connections that take longer than that to drain"
+                ));
             }
         }
         notes
@@ -112,9 +118,9 @@ impl Haproxy {
     fn running(&self) -> Result<Arc<Running>, String> {
         match self.supervisor.as_ref().map(|s| s.shared.phase()) {
             Some(Phase::Up(running)) => Ok(running),
-            Some(Phase::Coming) => Err("HAProxy is being started".to_owned()),
+            Some(Phase::Coming) => Err("HAProxy is starting".to_owned()),
             Some(Phase::Down(reason)) => Err(reason),
-            None => Err("HAProxy is not looked after yet".to_owned()),
+            None => Err("HAProxy is not supervised yet".to_owned()),
         }
     }
 
@@ -157,7 +163,7 @@ impl Haproxy {
         async move {
             let running = running.map_err(&failure)?;
             let done = tokio::task::spawn_blocking(move || work(&setup, &running)).await;
-            done.map_err(|e| failure(format!("the work did not end: {e}")))?.map_err(failure)
+            done.map_err(|e| failure(format!("the background task did not finish ({e})")))?.map_err(failure)
         }
     }
 }
@@ -170,7 +176,7 @@ fn failure(setup: &Setup, operation: Operation, cause: String) -> ResourceError 
         cause,
         errno: None,
         remedy: match &setup.spec.managed {
-            Managed::Process => format!("HAProxy's output is in {}", launch::log_file(setup).display()),
+            Managed::Process => format!("see the HAProxy output in {}", launch::log_file(setup).display()),
             Managed::Systemd(unit) => format!("see `journalctl -u {unit}`"),
         },
     }
@@ -218,7 +224,7 @@ impl Resource for Haproxy {
         if self.supervisor.is_none() {
             match Supervisor::start(Arc::clone(&self.setup), self.notifier.clone(), self.exits.clone()) {
                 Ok(supervisor) => self.supervisor = Some(supervisor),
-                Err(e) => return Work::Done(Err(failure(format!("no thread can be started: {e}")))),
+                Err(e) => return Work::Done(Err(failure(format!("cannot start a thread ({e})")))),
             }
         } else if let Some(supervisor) = &self.supervisor {
             supervisor.shared.again();
@@ -229,11 +235,11 @@ impl Resource for Haproxy {
             match settled {
                 Ok(Phase::Up(_)) => {}
                 Ok(Phase::Down(reason)) => return Err(failure(reason)),
-                Ok(Phase::Coming) => return Err(failure("HAProxy is still being started".to_owned())),
-                Err(e) => return Err(failure(format!("the wait did not end: {e}"))),
+                Ok(Phase::Coming) => return Err(failure("HAProxy is still starting".to_owned())),
+                Err(e) => return Err(failure(format!("the wait for HAProxy did not finish ({e})"))),
             }
             for note in self.notes() {
-                warn!(resource = self.setup.name, "{note}");
+                warn!(resource = self.setup.name, problem = %note, "HAProxy configuration warning");
             }
             Ok(())
         })
@@ -248,7 +254,7 @@ impl Resource for Haproxy {
         };
         Work::pending(async move {
             let looked = tokio::task::spawn_blocking(move || look::look(&running.client, min)).await;
-            Ok(match looked.map_err(|e| failure(format!("the look did not end: {e}")))? {
+            Ok(match looked.map_err(|e| failure(format!("the readiness query did not finish ({e})")))? {
                 Ok((_, missing)) if missing.is_empty() => Readiness::Ready,
                 Ok((_, missing)) => Readiness::NotReady(missing.join("; ")),
                 Err(error) => Readiness::NotReady(worded(error)),
@@ -286,7 +292,7 @@ impl Resource for Haproxy {
             })?;
             let (state, left_out) = gather::gather(&running.client).map_err(worded)?;
             for left_out in left_out {
-                warn!(resource = setup.name, "not handed over: {left_out}");
+                warn!(resource = setup.name, reason = %left_out, "some HAProxy state was not transferred");
             }
             state.encode()
         }))
@@ -300,15 +306,19 @@ impl Resource for Haproxy {
                     resource: self.setup.name.clone(),
                     operation: Operation::Import,
                     cause,
-                    remedy: "run the same version of Baton, with the same configuration, on both nodes".to_owned(),
+                    remedy: "run the same Baton version and configuration on both nodes".to_owned(),
                 }));
             }
         };
         Work::pending(self.with_running(Operation::Import, move |setup, running| {
             let applied = apply::apply(&running.client, &state).map_err(|e| e.to_string())?;
-            info!(resource = setup.name, changes = applied.changes, "the other HAProxy's state is taken over");
+            info!(resource = setup.name, changes = applied.changes, "HAProxy runtime state imported");
             for unknown in applied.unknown {
-                warn!(resource = setup.name, "the other node's HAProxy has {unknown}, which this one has not");
+                warn!(
+                    resource = setup.name,
+                    object = %unknown,
+                    "skipped HAProxy state that exists only on the other node"
+                );
             }
             Ok(())
         }))
@@ -319,7 +329,7 @@ impl Resource for Haproxy {
         Work::Done(match self.running() {
             // A worker may have just been replaced. If it has crashed, the supervisor reports that.
             Ok(running) if !running.master.ended() => Ok(()),
-            Ok(_) => Err(failure("HAProxy has just died".to_owned())),
+            Ok(_) => Err(failure("HAProxy has just exited".to_owned())),
             Err(reason) => Err(failure(reason)),
         })
     }
@@ -339,7 +349,7 @@ impl Resource for Haproxy {
             self.attend().done().await?;
             match (before, self.running()) {
                 (Some(before), Ok(now)) if before.master.pid() == now.master.pid() => {
-                    Err(self.failure(Operation::Restart)("the same HAProxy is still running".to_owned()))
+                    Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()))
                 }
                 _ => Ok(()),
             }
@@ -364,7 +374,7 @@ impl Resource for Haproxy {
         let failure = self.failure(Operation::Monitor);
         Work::pending(async move {
             let asked = tokio::task::spawn_blocking(move || launch::ask_worker(&running.client, &running.master)).await;
-            Ok(match asked.map_err(|e| failure(format!("the question did not end: {e}")))? {
+            Ok(match asked.map_err(|e| failure(format!("the drain query did not finish ({e})")))? {
                 Ok(_) => Health::Running,
                 Err(reason) => Health::Failed(reason.to_string()),
             })
@@ -384,7 +394,7 @@ impl Resource for Haproxy {
         if workers > 0 {
             info!(
                 resource = self.setup.name,
-                workers, "the drain is over, and old workers of HAProxy finish other connections"
+                workers, "drain complete; old HAProxy workers are finishing other connections"
             );
         }
         Work::ok(())

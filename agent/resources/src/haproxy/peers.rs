@@ -102,7 +102,7 @@ impl Peers {
         for section in self.counting(only)? {
             section.connected().map(drop)?;
             if section.flags.is_some_and(|f| f & LEARNT != LEARNT) {
-                return Err(format!("peers {}: the stick tables are still being learnt", section.name));
+                return Err(format!("peers {}: stick tables are still synchronizing", section.name));
             }
         }
         Ok(())
@@ -127,7 +127,7 @@ impl Peers {
                     // Ahead reads as a number in the upper half.
                     if behind != 0 && behind <= u32::MAX / 2 {
                         return Err(format!(
-                            "peers {}: {} is {behind} updates of table {} behind",
+                            "peers {}: {} is {behind} updates behind on table {}",
                             section.name, remote.name, table.name
                         ));
                     }
@@ -193,11 +193,11 @@ mod tests {
         assert_eq!((peers.learnt(None), peers.told(Some("mesh"), &peers.marks())), (Ok(()), Ok(())));
         let behind = Peers::parse(&ANSWER.replace("origin=0 update=4", "origin=0 update=1"));
         let words = behind.told(None, &behind.marks()).unwrap_err();
-        assert_eq!(words, "peers mesh: lb2 is 3 updates of table t behind");
+        assert_eq!(words, "peers mesh: lb2 is 3 updates behind on table t");
         let gone = Peers::parse(&ANSWER.replace("ESTA", "CONN"));
         assert_eq!(gone.learnt(None).unwrap_err(), "peers mesh: no session with another node (lb2 is CONN)");
         let fresh = Peers::parse(&ANSWER.replace("0x6833", "0x6831"));
-        assert!(fresh.learnt(None).unwrap_err().contains("still being learnt"));
+        assert!(fresh.learnt(None).unwrap_err().contains("still synchronizing"));
         assert!(peers.learnt(Some("other")).unwrap_err().contains("no section \"peers other\""));
         assert_eq!(Peers::parse("").learnt(None), Ok(()));
     }

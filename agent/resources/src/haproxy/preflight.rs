@@ -30,7 +30,8 @@ fn examine(setup: &Setup) -> Result<(), String> {
     };
     match (unreachable, client.path().parent()) {
         (Some(process), _) => Err(format!(
-            "HAProxy (process {}) runs, but does not answer on {socket}; reload it so that it opens this stats socket",
+            "HAProxy (process {}) is running but does not respond on {socket}; reload it so that it opens this stats \
+             socket",
             process.pid()
         )),
         (None, Some(directory)) if !directory.is_dir() && !directory.starts_with(&setup.run_dir) => {

@@ -29,11 +29,11 @@ const HANDS_LISTENERS_OVER: (u32, u32) = (2, 6);
 /// What stands in the way of a soft stop that loses nothing.
 pub fn obstacle(running: &Running) -> Option<String> {
     if !running.has_master() {
-        return Some("HAProxy has no master process: start it with -W or -Ws, for its reload to be hitless".to_owned());
+        return Some("HAProxy has no master process (a hitless reload requires -W or -Ws)".to_owned());
     }
     if running.release < HANDS_LISTENERS_OVER && !running.cfg.sockets.iter().any(|s| s.exposes_listeners) {
         return Some(
-            "its stats socket lacks `expose-fd listeners`: this release would lose connections that wait to be accepted"
+            "the stats socket is missing `expose-fd listeners` (this HAProxy version would drop pending connections)"
                 .to_owned(),
         );
     }
@@ -47,7 +47,9 @@ pub fn obstacle(running: &Running) -> Option<String> {
 pub fn validate(setup: &Setup, running: &Running) -> Result<(), String> {
     obstacle(running).map_or(Ok(()), Err)?;
     if outdated::loads(&running.master, &setup.config) == Some(false) {
-        return Err("HAProxy was started with another file; correct `config`, or restart HAProxy".to_owned());
+        return Err(
+            "HAProxy was started with a different configuration file; correct `config`, or restart HAProxy".to_owned()
+        );
     }
     check::check(&setup.spec.binary, &setup.config, peer_name(setup, &running.cfg))
 }
@@ -63,8 +65,7 @@ pub fn soft_stop(setup: &Setup, running: &Running) -> Result<Running, String> {
     validate(setup, running)?;
     let (state, _) = gather(&running.client).map_err(|e| e.to_string())?;
     let fresh = replace_worker(setup, running)?;
-    apply(&running.client, &state)
-        .map_err(|e| format!("the fresh worker has not got all of the old one's state: {e}"))?;
+    apply(&running.client, &state).map_err(|e| format!("cannot transfer all runtime state to the new worker ({e})"))?;
     Ok(fresh)
 }
 
@@ -77,7 +78,7 @@ pub fn load_files(setup: &Setup, running: &Running) -> Result<Running, String> {
     let before = out_of_service(&running.client).map_err(|e| e.to_string())?;
     let fresh = replace_worker(setup, running)?;
     keep_out_of_service(&running.client, &before)
-        .map_err(|e| format!("HAProxy was reloaded, but drained servers may be back in service: {e}"))?;
+        .map_err(|e| format!("HAProxy was reloaded, but drained servers may be back in service ({e})"))?;
     Ok(fresh)
 }
 
@@ -100,7 +101,7 @@ fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
 }
 
 fn reload(master: &Process) -> Result<(), String> {
-    master.signal(Signal::USR2).map_err(|e| format!("HAProxy's master cannot be told to reload: {e}"))
+    master.signal(Signal::USR2).map_err(|e| format!("cannot send the reload signal to the HAProxy master: {e}"))
 }
 
 /// The worker that serves after the reload.
@@ -112,12 +113,12 @@ fn fresh_worker(setup: &Setup, running: &Running, old: u32) -> Result<(Process, 
         begun |= reloads(&running.master, old);
         match ask_worker(&running.client, &running.master) {
             Ok((worker, release)) if worker.pid() != old => return Ok((worker, release)),
-            _ if running.master.ended() => return Err("HAProxy's master ended while it reloaded".to_owned()),
+            _ if running.master.ended() => return Err("the HAProxy master exited during the reload".to_owned()),
             _ if Instant::now() > deadline => {
                 let log = log_tail(setup);
                 let start = log.rfind("Reloading HAProxy").unwrap_or(0);
-                let said = check::message(log.get(start..).unwrap_or(""), "it says no reason");
-                return Err(format!("HAProxy has no fresh worker {START_LIMIT:?} after its reload: {said}"));
+                let said = check::message(log.get(start..).unwrap_or(""), "no reason given");
+                return Err(format!("HAProxy started no new worker within {START_LIMIT:?} of the reload: {said}"));
             }
             _ => {}
         }

@@ -19,7 +19,7 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
     /// Nobody listens.
-    #[error("HAProxy's stats socket {} cannot be reached: {source}", path.display())]
+    #[error("cannot connect to the HAProxy stats socket {}: {source}", path.display())]
     Unreachable {
         /// The socket.
         path: PathBuf,
@@ -27,7 +27,7 @@ pub enum RuntimeError {
         source: io::Error,
     },
     /// No answer in time, or half of one.
-    #[error("HAProxy did not answer `{command}` on {}: {source}", path.display())]
+    #[error("HAProxy did not respond to `{command}` on {}: {source}", path.display())]
     Silent {
         /// The socket.
         path: PathBuf,
@@ -37,7 +37,7 @@ pub enum RuntimeError {
         source: io::Error,
     },
     /// An answer without an end.
-    #[error("HAProxy's answer to `{command}` is longer than {ANSWER_BYTES_MAX} bytes")]
+    #[error("the HAProxy response to `{command}` exceeds {ANSWER_BYTES_MAX} bytes")]
     TooLong {
         /// The command.
         command: String,
@@ -56,13 +56,13 @@ impl RuntimeError {
     /// What to do about it.
     pub fn remedy(&self) -> &'static str {
         match self {
-            Self::Unreachable { .. } => "see whether HAProxy runs, and whether `socket` is its stats socket",
-            Self::Silent { .. } => "see what HAProxy does; a stopped one answers nothing",
-            Self::TooLong { .. } => "HAProxy has more servers or map entries than can be handed over",
+            Self::Unreachable { .. } => "check that HAProxy is running and that `socket` is its stats socket",
+            Self::Silent { .. } => "check whether HAProxy is hung or suspended",
+            Self::TooLong { .. } => "HAProxy has too many servers or map entries to transfer",
             Self::Refused { answer, .. } if answer.contains("ermission denied") => {
-                "give the stats socket `level admin` in HAProxy's `global` section"
+                "add `level admin` to the stats socket in HAProxy's `global` section"
             }
-            Self::Refused { .. } => "HAProxy 2.4 or later is needed, with the same configuration on both nodes",
+            Self::Refused { .. } => "use HAProxy 2.4 or later with the same configuration on both nodes",
         }
     }
 }

@@ -99,10 +99,10 @@ impl State {
     /// # Errors
     /// When it is too large, in words.
     pub fn encode(&self) -> Result<Vec<u8>, String> {
-        let bytes = serde_json::to_vec(self).map_err(|e| format!("it cannot be written: {e}"))?;
+        let bytes = serde_json::to_vec(self).map_err(|e| format!("cannot serialize the HAProxy state ({e})"))?;
         if bytes.len() > EXPORT_BYTES_MAX {
             return Err(format!(
-                "servers and map entries take {} bytes; at most {EXPORT_BYTES_MAX} go over",
+                "servers and map entries take {} bytes, but at most {EXPORT_BYTES_MAX} can be transferred",
                 bytes.len()
             ));
         }
@@ -115,33 +115,36 @@ impl State {
     /// What is wrong with it, in words. Nothing that could be read as another command passes.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > EXPORT_BYTES_MAX {
-            return Err(format!("it has {} bytes; at most {EXPORT_BYTES_MAX} are taken", bytes.len()));
+            return Err(format!("the state has {} bytes, but the limit is {EXPORT_BYTES_MAX}", bytes.len()));
         }
-        let garbage = |e: serde_json::Error| format!("it is no state of a HAProxy: {e}");
+        let garbage = |e: serde_json::Error| format!("invalid HAProxy state ({e})");
         let Versioned { version } = serde_json::from_slice(bytes).map_err(garbage)?;
         if version != VERSION {
-            return Err(format!("it has version {version}; this Baton takes version {VERSION}"));
+            return Err(format!("the state has version {version}, but this agent supports version {VERSION}"));
         }
         let state: Self = serde_json::from_slice(bytes).map_err(garbage)?;
         for server in &state.servers {
             for name in [&server.backend, &server.name] {
                 if !is_name(name) {
-                    return Err(format!("{name:?} is no name of a backend or server"));
+                    return Err(format!("invalid backend or server name {name:?}"));
                 }
             }
             if server.weight > WEIGHT_MAX {
-                return Err(format!("the weight of {}/{} is {}", server.backend, server.name, server.weight));
+                return Err(format!(
+                    "server {}/{} has the invalid weight {}",
+                    server.backend, server.name, server.weight
+                ));
             }
         }
         for list in state.maps.iter().chain(&state.acls) {
             if !is_file(&list.file) {
-                return Err(format!("{:?} is no file of a map or ACL", list.file));
+                return Err(format!("invalid map or ACL file name {:?}", list.file));
             }
         }
         let maps = state.maps.iter().flat_map(|l| l.entries.iter().map(move |e| (l, e, is_map_entry(e))));
         let acls = state.acls.iter().flat_map(|l| l.entries.iter().map(move |e| (l, e, is_entry(e))));
         if let Some((list, entry, _)) = maps.chain(acls).find(|(_, _, good)| !good) {
-            return Err(format!("{entry:?} is no entry of {}", list.file));
+            return Err(format!("invalid entry {entry:?} in {}", list.file));
         }
         Ok(state)
     }
@@ -200,16 +203,18 @@ mod tests {
             State::decode(&bad.encode().unwrap()).unwrap_err()
         };
         assert!(refuse(|s| s.version = 2).contains("version 2"));
-        assert!(refuse(|s| s.servers[0].name = "s1;disable frontend f".into()).contains("no name"));
-        assert!(refuse(|s| s.servers[0].backend = "a/b".into()).contains("no name"));
+        assert!(
+            refuse(|s| s.servers[0].name = "s1;disable frontend f".into()).contains("invalid backend or server name")
+        );
+        assert!(refuse(|s| s.servers[0].backend = "a/b".into()).contains("invalid backend or server name"));
         assert!(refuse(|s| s.servers[0].weight = 257).contains("weight"));
-        assert!(refuse(|s| s.maps[0].file = "/x;show info".into()).contains("no file"));
-        assert!(refuse(|s| s.maps[0].entries[0] = "k v\nshow info".into()).contains("no entry"));
-        assert!(refuse(|s| s.maps[0].entries[0] = "key".into()).contains("no entry"));
-        assert!(refuse(|s| s.acls[0].entries[0] = String::new()).contains("no entry"));
-        assert!(State::decode(b"\xff\x00").unwrap_err().contains("no state"));
-        assert!(State::decode(b"{\"version\":1,\"more\":2}").unwrap_err().contains("no state"));
-        assert!(State::decode(&vec![b' '; EXPORT_BYTES_MAX + 1]).unwrap_err().contains("at most"));
+        assert!(refuse(|s| s.maps[0].file = "/x;show info".into()).contains("invalid map or ACL file name"));
+        assert!(refuse(|s| s.maps[0].entries[0] = "k v\nshow info".into()).contains("invalid entry"));
+        assert!(refuse(|s| s.maps[0].entries[0] = "key".into()).contains("invalid entry"));
+        assert!(refuse(|s| s.acls[0].entries[0] = String::new()).contains("invalid entry"));
+        assert!(State::decode(b"\xff\x00").unwrap_err().contains("invalid HAProxy state"));
+        assert!(State::decode(b"{\"version\":1,\"more\":2}").unwrap_err().contains("invalid HAProxy state"));
+        assert!(State::decode(&vec![b' '; EXPORT_BYTES_MAX + 1]).unwrap_err().contains("the limit is"));
         let huge = State::new(vec![], vec![List { file: "/x".into(), entries: vec!["k v".into(); 1 << 20] }], vec![]);
         assert!(huge.encode().unwrap_err().contains("at most"));
     }

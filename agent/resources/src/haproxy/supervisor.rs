@@ -76,7 +76,7 @@ impl Supervisor {
             if work.setup.realtime
                 && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY)
             {
-                warn!(%error, "HAProxy is watched without realtime priority");
+                warn!(%error, "HAProxy supervisor is running without real-time priority");
             }
             work.run();
         })?;
@@ -165,7 +165,7 @@ impl Loop {
     fn load_updated_libraries(&self, running: &Running) {
         let due = running.unit.is_none() && outdated::uses_deleted_code(&running.master);
         if due && outdated::changed_file(&self.setup, running).is_none() {
-            info!(resource = self.setup.name, "reloading HAProxy, because its program or a library was updated");
+            info!(resource = self.setup.name, "reloading HAProxy because its binary or a library was updated");
             match reload::soft_stop(&self.setup, running) {
                 Ok(fresh) => self.shared.replace(running, fresh),
                 Err(error) => warn!(resource = self.setup.name, error, "cannot reload HAProxy"),
@@ -179,7 +179,7 @@ impl Loop {
         if self.died && !by_systemd && self.unit.is_none() {
             if let Some(left) = self.budget_spent() {
                 let reason = format!(
-                    "HAProxy died, and was started again {} times already within {}; see {}",
+                    "HAProxy exited and has already been restarted {} times within {}; see {}",
                     self.restarts.len(),
                     baton_config::duration::show(self.setup.spec.restart_window),
                     log_file(&self.setup).display()
@@ -225,7 +225,7 @@ impl Loop {
                 Ok(ready) => ready,
                 Err(error) => {
                     // Without it only regular looks are left.
-                    error!(resource = self.setup.name, %error, "HAProxy's processes cannot be watched");
+                    error!(resource = self.setup.name, %error, "cannot watch the HAProxy processes");
                     std::thread::sleep(LOOK_EVERY);
                     vec![false; fds.len()]
                 }
@@ -246,7 +246,7 @@ impl Loop {
             }
             if ready[1] || (ready[2] && !self.follow(&running)) {
                 let death = death(&running.master, &running.worker, |_| false);
-                return self.bury(&running, death.unwrap_or_else(|| "HAProxy serves no more".to_owned()));
+                return self.bury(&running, death.unwrap_or_else(|| "HAProxy is no longer serving".to_owned()));
             }
             if Instant::now() >= due {
                 self.look(&running);
@@ -270,7 +270,7 @@ impl Loop {
         loop {
             if let Ok((worker, release)) = ask_worker(&before.client, &before.master) {
                 if worker.pid() != before.worker.pid() {
-                    info!(resource = self.setup.name, pid = worker.pid(), "HAProxy has a fresh worker");
+                    info!(resource = self.setup.name, pid = worker.pid(), "new HAProxy worker started");
                     self.shared.replace(before, before.with_worker(&self.setup, worker, release));
                 }
                 return true;
@@ -293,7 +293,7 @@ impl Loop {
         let release = self.setup.spec.on_failure == OnFailure::Move || spent;
         self.down(status.clone());
         self.tell(What::Died { status: status.clone(), release });
-        error!(resource = self.setup.name, status, release, "HAProxy has died");
+        error!(resource = self.setup.name, status, release, "HAProxy exited unexpectedly");
         (self.died, self.released, self.ill) = (true, release, false);
         self.unit.clone_from(&running.unit);
         if is_own {

@@ -28,7 +28,7 @@ fn main_process_in(unit: &str, roots: &[PathBuf]) -> Result<Process, String> {
     let pids: Vec<u32> = lists.flat_map(|l| l.lines().filter_map(|p| p.parse().ok()).collect::<Vec<_>>()).collect();
     let processes = pids.iter().filter_map(|pid| Process::open(*pid).ok());
     let mut roots = processes.filter(|process| process.parent().is_ok_and(|parent| !pids.contains(&parent)));
-    roots.next().ok_or_else(|| format!("{unit} does not run; run `systemctl enable --now {unit}`"))
+    roots.next().ok_or_else(|| format!("{unit} is not running; run `systemctl enable --now {unit}`"))
 }
 
 /// The unit whose main process is `master`. A HAProxy that merely inherited a unit's control group, such as Baton's, has none.
@@ -41,9 +41,9 @@ pub fn of(master: &Process) -> Option<String> {
 pub fn restart(unit: &str) {
     systemctl("reset-failed", unit);
     match process::run(Path::new(SYSTEMCTL), &["restart", "--", unit], SYSTEMCTL_LIMIT) {
-        Ok(done) if done.success => info!(unit, "restarted the unit"),
-        Ok(done) => warn!(unit, output = done.output.trim(), "cannot restart the unit"),
-        Err(error) => warn!(unit, %error, "cannot restart the unit"),
+        Ok(done) if done.success => info!(unit, "systemd unit restarted"),
+        Ok(done) => warn!(unit, output = done.output.trim(), "cannot restart systemd unit"),
+        Err(error) => warn!(unit, %error, "cannot restart systemd unit"),
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
         let unit = root.path().join("system.slice/system-haproxy.slice/haproxy@web.service");
         fs::create_dir_all(&unit).unwrap();
         let roots = [root.path().join("nowhere"), root.path().to_owned()];
-        assert!(main_process_in("haproxy@web.service", &roots).unwrap_err().contains("does not run"));
+        assert!(main_process_in("haproxy@web.service", &roots).unwrap_err().contains("is not running"));
         let me = std::process::id();
         let mut child = std::process::Command::new("/bin/sleep").arg("60").spawn().unwrap();
         fs::write(unit.join("cgroup.procs"), format!("{}\n{me}\n", child.id())).unwrap();

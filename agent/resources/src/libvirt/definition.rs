@@ -36,7 +36,7 @@ pub fn check_here(config: &Config) -> Vec<String> {
                 Ok(bytes) => memory += bytes,
                 Err(why) => {
                     doubts.push(format!(
-                        "{}/{}: its memory was not compared with `needs`: {why}",
+                        "{}/{}: could not compare the guest's memory with `needs` ({why})",
                         group.id, resource.name
                     ));
                 }
@@ -45,8 +45,8 @@ pub fn check_here(config: &Config) -> Vec<String> {
         if memory > group.constraints.needs.memory {
             let memory = bytes::show(memory);
             doubts.push(format!(
-                "{}: its guests have {memory} of memory, and `needs` says less: nodes may get more than they have room for; write \
-                 `needs = {{ memory = \"{memory}\" }}`",
+                "{}: the guests have {memory} of memory, but `needs` specifies less, so nodes may be overcommitted; \
+                 set `needs = {{ memory = \"{memory}\" }}`",
                 group.id
             ));
         }
@@ -67,7 +67,7 @@ fn read<T>(text: &str, what: impl FnOnce(Node<'_, '_>) -> Option<T>) -> Result<T
     let document = Document::parse(text).map_err(|e| e.to_string())?;
     let domain = document.root_element();
     let found = domain.has_tag_name("domain").then(|| what(domain)).flatten();
-    found.ok_or_else(|| "it is no definition of a guest (see `virsh dumpxml`)".to_owned())
+    found.ok_or_else(|| "not a valid domain definition (see `virsh dumpxml`)".to_owned())
 }
 
 fn child<'a>(domain: Node<'a, '_>, name: &str) -> Option<&'a str> {
@@ -110,7 +110,9 @@ mod tests {
         assert_eq!(read(text, |domain| child(domain, "name").map(str::to_owned)).unwrap(), "web1");
         assert_eq!(read(text, memory), Ok(2 << 30));
         assert_eq!(read(&text.replace(" unit='GiB'", ""), memory), Ok(2 << 10));
-        assert!(read("<network><name>n</name></network>", memory).unwrap_err().starts_with("it is no definition"));
+        assert!(
+            read("<network><name>n</name></network>", memory).unwrap_err().starts_with("not a valid domain definition")
+        );
         assert!(read("web1", memory).is_err());
     }
 
@@ -135,6 +137,6 @@ mod tests {
         assert!(said.len() == 4 && said.iter().all(|doubt| doubt.contains("memory = \"4GiB\"")), "{said:?}");
         fs::remove_file(place("db1.xml")).unwrap();
         let said = doubts(&shipped);
-        assert!(said.len() == 1 && said[0].starts_with("db1/guest: its memory was not compared"), "{said:?}");
+        assert!(said.len() == 1 && said[0].starts_with("db1/guest: could not compare the guest's memory"), "{said:?}");
     }
 }

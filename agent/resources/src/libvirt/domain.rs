@@ -290,7 +290,7 @@ impl Domain {
 
     /// `virsh` could not be run.
     pub fn unable(&self, operation: Operation, error: &io::Error) -> ResourceError {
-        self.refused(operation, "virsh cannot be run", error, "see /usr/bin/virsh")
+        self.refused(operation, "cannot run virsh", error, "check /usr/bin/virsh")
     }
 
     fn object(&self) -> String {

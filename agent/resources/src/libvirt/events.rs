@@ -42,7 +42,7 @@ pub fn follow(guest: &Guest) -> Arc<Notify> {
     let uri = guest.uri.clone();
     match thread::Builder::new().name("libvirt-events".into()).spawn(move || listen(&uri)) {
         Ok(_) => drop(listeners.insert(guest.uri.clone(), vec![(guest.domain.clone(), Arc::downgrade(&news))])),
-        Err(error) => warn!(%error, "guests are looked at by interval alone"),
+        Err(error) => warn!(%error, "libvirt events unavailable; falling back to polling"),
     }
     news
 }
@@ -53,7 +53,7 @@ fn listen(uri: &str) {
             Ok(true) => {}
             Ok(false) => thread::sleep(AGAIN),
             Err(error) => {
-                debug!(%error, uri, "libvirt's events cannot be read");
+                debug!(%error, uri, "cannot read libvirt events");
                 thread::sleep(AGAIN);
             }
         }

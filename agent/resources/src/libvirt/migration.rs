@@ -43,11 +43,11 @@ impl Libvirt {
     pub(super) async fn send(&mut self, to: VoterId) -> Result<(), ResourceError> {
         let (domain, operation) = (Arc::clone(&self.domain), Operation::Migrate);
         let (Some(uri), Some(other)) = (&domain.spec.migrate, domain.common.others.0.get(&to)) else {
-            let cause = format!("node {to} is none of its group's others");
-            return Err(domain.failed(operation, cause, "have the same configuration on all machines"));
+            let cause = format!("the target (member ID {to}) is not another node of this group");
+            return Err(domain.failed(operation, cause, "use the same configuration on all members"));
         };
         let Found::Running(running) = self.find(operation).await? else {
-            return Err(domain.failed(operation, "it does not run", "see `baton group show`"));
+            return Err(domain.failed(operation, "the guest is not running", "see `baton group show`"));
         };
         let address = other.addresses.first().copied();
         let uri = target(uri, other, address);
@@ -59,17 +59,18 @@ impl Libvirt {
             said = self.try_to_send(&running, words, operation).await?;
         }
         let Some(why) = said else {
-            info!(resource = self.label, to = other.name, "the guest has gone as it ran");
-            domain
-                .forget()
-                .map_err(|e| domain.refused(operation, "it cannot be forgotten", &e, "see the run directory"))?;
+            info!(resource = self.label, to = other.name, "live migration complete");
+            domain.forget().map_err(|e| {
+                domain.refused(operation, "cannot remove the guest's state file", &e, "check the run directory")
+            })?;
             self.gone = true;
             return Ok(());
         };
         let remedy = format!(
-            "see that `virsh --connect {uri} list` works here; or take `migrate` out, and the guest shuts down for a move"
+            "check that `virsh --connect {uri} list` works on this node, or remove `migrate` so that the guest shuts \
+             down for a move"
         );
-        Err(domain.failed(operation, format!("{} does not get it: {why}", other.name), remedy))
+        Err(domain.failed(operation, format!("live migration to {} failed ({why})", other.name), remedy))
     }
 
     /// Returns what libvirt said, if it did not work.
@@ -91,7 +92,7 @@ impl Libvirt {
         let there = Guest { uri: uri.to_owned(), domain: running.guest.domain.clone() };
         let stands = matches!(ask(&there, ANSWER_LIMIT).await, Ok(State::Paused(_)));
         if stands {
-            warn!(resource = self.label, uri, "what an earlier move has left there is ended first");
+            warn!(resource = self.label, uri, "destroying a paused guest left on the target by an earlier migration");
             self.order(&there, "destroy", ANSWER_LIMIT).await;
         }
         stands
@@ -107,7 +108,7 @@ impl Libvirt {
         Ok(if !running.stray && self.wake(&running).await {
             Health::Running
         } else {
-            Health::Failed("it stands still".to_owned())
+            Health::Failed("the guest is paused".to_owned())
         })
     }
 
@@ -118,7 +119,7 @@ impl Libvirt {
         let Some(sending) = blocking(move || domain.sending()).await.ok().flatten() else { return Ok(false) };
         let domain = &self.domain;
         if !sending.ended() {
-            warn!(resource = self.label, "the guest was on its way to another node: that is called off");
+            warn!(resource = self.label, "aborting a live migration in progress");
             let deadline = Instant::now() + CALL_OFF_LIMIT;
             // As long as it still looks for the other node, libvirt knows of no migration that could be called off.
             while !sending.ended() && Instant::now() < deadline {
@@ -137,7 +138,7 @@ impl Libvirt {
         }
         sending.outcome();
         let unable = |e: io::Error| {
-            domain.refused(operation, "what is remembered of it cannot be removed", &e, "see the run directory")
+            domain.refused(operation, "cannot remove the guest's state file", &e, "check the run directory")
         };
         domain.sent().map(|()| true).map_err(unable)
     }

@@ -116,8 +116,8 @@ impl Libvirt {
         let domain = Arc::clone(&self.domain);
         let found = blocking(move || domain.find()).await.and_then(|found| found);
         found.map_err(|e| {
-            let remedy = "see that the run directory can be written";
-            self.domain.refused(operation, "its processes cannot be looked at", &e, remedy)
+            let remedy = "check that the run directory is writable";
+            self.domain.refused(operation, "cannot inspect the guest's processes", &e, remedy)
         })
     }
 
@@ -144,7 +144,7 @@ impl Libvirt {
     }
 
     fn unremembered(&self, operation: Operation, error: &io::Error) -> ResourceError {
-        self.domain.refused(operation, "it cannot be remembered", error, "see the run directory")
+        self.domain.refused(operation, "cannot write the guest's state file", error, "check the run directory")
     }
 
     /// Its end is no news from now on.
@@ -168,7 +168,7 @@ impl Libvirt {
         let running = match self.find(operation).await? {
             Found::Running(running) => running,
             Found::Former(running) => return Ok(Health::Failed(former(&running))),
-            Found::Starting(_) => return Ok(Health::Failed("it is being started".to_owned())),
+            Found::Starting(_) => return Ok(Health::Failed("the guest is starting".to_owned())),
             Found::Nothing => return Ok(Health::Stopped),
         };
         self.watch(false);
@@ -177,7 +177,7 @@ impl Libvirt {
             // What a migration that was given up has held. While one is under way, libvirt does not let it go on.
             Ok(State::Paused(state)) if (self.held || state.contains("migrating")) && !running.stray => {
                 self.order(&running.guest, "resume", ANSWER_LIMIT).await;
-                Some("the guest stood still after a migration that was given up".to_owned())
+                Some("the guest was left paused by an aborted migration".to_owned())
             }
             Ok(State::Running) => {
                 self.held = false;
@@ -187,11 +187,13 @@ impl Libvirt {
             Ok(State::Paused(_) | State::Other(_)) => None,
             // It may have ended just now.
             Ok(State::Off(_) | State::Unknown) if running.qemu.ended() => return Ok(Health::Stopped),
-            Ok(State::Off(_) | State::Unknown) => Some("libvirt takes the guest for stopped, and it runs".to_owned()),
-            Err(e) => Some(format!("libvirt does not tell how the guest is: {e}")),
+            Ok(State::Off(_) | State::Unknown) => {
+                Some("libvirt reports the guest as stopped, but it is running".to_owned())
+            }
+            Err(e) => Some(format!("cannot get the guest's state from libvirt ({e})")),
         };
         if let Some(doubt) = doubt.as_ref().filter(|doubt| self.warned.as_ref() != Some(doubt)) {
-            warn!(resource = self.label, "{doubt}");
+            warn!(resource = self.label, reason = %doubt, "unexpected guest state");
         }
         self.warned = doubt;
         Ok(Health::Running)
@@ -208,53 +210,49 @@ impl Libvirt {
                 if self.goes_on(&running, arrived, held).await {
                     let adopted = domain.adopt(&running).and_then(|()| domain.is_back(&running));
                     adopted.map_err(|e| self.unremembered(operation, &e))?;
-                    info!(
-                        resource = self.label,
-                        pid = running.qemu.pid(),
-                        arrived,
-                        "the guest runs already, and is adopted"
-                    );
+                    info!(resource = self.label, pid = running.qemu.pid(), migrated = arrived, "adopted running guest");
                     self.watch(true);
                     return Ok(());
                 }
                 warn!(
                     resource = self.label,
-                    "a guest that another node has sent stands still here, and is ended: it may have gone on there"
+                    "destroying a paused incoming guest because it may have resumed on the source node"
                 );
                 self.end(operation).await?;
             }
             // Its memory is lost, as by a power cut.
-            Found::Nothing if arrived => warn!(resource = self.label, "the guest that came is gone, and boots anew"),
+            Found::Nothing if arrived => warn!(resource = self.label, "migrated guest is gone; booting it again"),
             Found::Former(running) => {
-                warn!(resource = self.label, "{}, and is stopped first", former(&running));
+                warn!(resource = self.label, reason = former(&running), "stopping the previous guest first");
                 self.end(operation).await?;
             }
             Found::Starting(_) => {
-                warn!(resource = self.label, "a start that was given up is ended before the guest is started anew");
+                warn!(resource = self.label, "cleaning up an aborted start before starting the guest");
                 self.end(operation).await?;
             }
             Found::Nothing => {}
         }
         if has_left {
-            let cause = "somebody has migrated it to another machine, where it may run";
+            let cause = "the guest was migrated outside Baton and may be running on another machine";
             let remedy = format!(
-                "migrate it back, or end it there and start it here by hand (`virsh start {name}`); `baton move` is the way to move it"
+                "migrate it back, or stop it there and run `virsh start {name}` here; use `baton move` to move guests"
             );
             return Err(domain.failed(operation, cause, remedy));
         }
         if !virsh::installed() {
             return Err(domain.failed(
                 operation,
-                "/usr/bin/virsh is not there",
-                "install libvirt's clients on this node",
+                "/usr/bin/virsh not found",
+                "install the libvirt client tools on this node",
             ));
         }
         if let Some(file) = domain.spec.definition.clone() {
             let checked = blocking(move || definition::name(&file)).await.map_err(|e| e.to_string()).and_then(|n| n);
-            let wrong = checked.map_or_else(Some, |other| (other != name).then(|| format!("it describes \"{other}\"")));
+            let wrong =
+                checked.map_or_else(Some, |other| (other != name).then(|| format!("the file defines \"{other}\"")));
             if let Some(wrong) = wrong {
-                let remedy = format!("see that the file is there, and has `<name>{name}</name>`");
-                return Err(domain.failed(operation, format!("its definition is of no use: {wrong}"), remedy));
+                let remedy = format!("check that the file exists and contains `<name>{name}</name>`");
+                return Err(domain.failed(operation, format!("invalid domain definition ({wrong})"), remedy));
             }
         }
         self.standby.keep_from_booting();
@@ -262,10 +260,10 @@ impl Libvirt {
         let deadline = Instant::now() + part(domain.common.timeouts.start, OWN_PART);
         while let Ok(Some(state)) = self.unfinished(deadline, false).await {
             if Instant::now() > deadline {
-                let remedy = "see the log of libvirtd, and `virsh destroy`";
+                let remedy = "check the libvirtd log, and run `virsh destroy`";
                 return Err(domain.failed(
                     operation,
-                    format!("libvirt calls it {state}, and it has no process"),
+                    format!("libvirt reports the guest as {state}, but it has no QEMU process"),
                     remedy,
                 ));
             }
@@ -275,13 +273,13 @@ impl Libvirt {
         match self.find(operation).await? {
             Found::Running(running) => {
                 domain.adopt(&running).map_err(|e| domain.unable(operation, &e))?;
-                info!(resource = self.label, pid = running.qemu.pid(), "the guest is started");
+                info!(resource = self.label, pid = running.qemu.pid(), "guest started");
                 self.watch(true);
                 Ok(())
             }
             Found::Former(_) | Found::Starting(_) | Found::Nothing => {
                 let cause = match start.ended {
-                    Some(Ended::Code(0)) => "it was started, and ended at once".to_owned(),
+                    Some(Ended::Code(0)) => "the guest exited immediately after starting".to_owned(),
                     _ => start.why(),
                 };
                 let file = start.log.path().display();
@@ -299,12 +297,12 @@ async fn ask(guest: &Guest, limit: Duration) -> io::Result<State> {
 
 /// Why a guest counts as failed that has a process.
 fn called(state: &str) -> String {
-    format!("libvirt calls it {state}")
+    format!("libvirt reports the guest as {state}")
 }
 
 /// One that runs although the configuration names another one by now.
 fn former(running: &Running) -> String {
-    format!("the guest {}, which the configuration named before, runs still", running.guest.domain)
+    format!("the previously configured guest {} is still running", running.guest.domain)
 }
 
 impl Build for kinds::Libvirt {

@@ -128,7 +128,7 @@ fn one_that_was_migrated_by_hand_while_libvirt_was_silent_is_not_started_again()
         way.mend();
         done(resource.stop(&context(1))).await.unwrap();
         let error = done(resource.start(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains("migrated it to another machine"), "{error}");
+        assert!(error.contains("migrated outside Baton"), "{error}");
     });
 }
 

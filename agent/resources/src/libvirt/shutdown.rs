@@ -49,12 +49,16 @@ impl Libvirt {
                     Ok(None) => break,
                     Ok(Some(state)) => {
                         self.destroy(&domain.spec.guest, None).await;
-                        format!("libvirt, which calls it {state},")
+                        format!("the guest (libvirt state {state})")
                     }
                     // Nothing of it runs, and no start is under way.
                     Err(error) => {
                         if virsh::installed() {
-                            warn!(resource = self.label, %error, "the guest has ended; whether libvirt has cleared up is not known");
+                            warn!(
+                                resource = self.label,
+                                %error,
+                                "guest stopped, but cannot confirm that libvirt has cleaned up"
+                            );
                         }
                         break;
                     }
@@ -72,7 +76,11 @@ impl Libvirt {
                         listens = Instant::now() < began + patience;
                     }
                     if !listens {
-                        warn!(resource = self.label, ?patience, "the guest does not shut down, and is destroyed");
+                        warn!(
+                            resource = self.label,
+                            timeout = ?patience,
+                            "guest did not shut down in time; destroying it"
+                        );
                     }
                     continue;
                 }
@@ -83,18 +91,18 @@ impl Libvirt {
                 Found::Starting(start) => {
                     self.destroy(&domain.spec.guest, None).await;
                     drop(timeout(NOTICE_LIMIT, start.gone()).await);
-                    format!("libvirt has not answered a start, and process {} (virsh)", start.pid())
+                    format!("a start request that libvirt has not answered (virsh process {})", start.pid())
                 }
             };
             if Instant::now() > deadline {
                 let remedy =
-                    "see `dmesg` and the log of libvirtd; a disk or a network file system that does not answer, mostly";
-                return Err(domain.failed(operation, format!("{left} does not end"), remedy));
+                    "check `dmesg` and the libvirtd log; the usual cause is an unresponsive disk or network filesystem";
+                return Err(domain.failed(operation, format!("{left} did not terminate"), remedy));
             }
             sleep(LOOK_AGAIN).await;
         }
         domain.forget().map_err(|e| {
-            domain.refused(operation, "what is remembered of it cannot be removed", &e, "see the run directory")
+            domain.refused(operation, "cannot remove the guest's state file", &e, "check the run directory")
         })
     }
 
@@ -117,7 +125,7 @@ impl Libvirt {
             // It came from another node, which may go on with it, and must not do anything here.
             Ok(State::Paused(_)) if running.stray => return false,
             Ok(State::Failed(state)) => {
-                warn!(resource = self.label, state, "the guest cannot shut down");
+                warn!(resource = self.label, state, "guest cannot shut down gracefully");
                 return false;
             }
             Ok(State::Paused(_)) => self.order(guest, "resume", ANSWER_LIMIT).await,
@@ -148,7 +156,7 @@ impl Libvirt {
             // It has ended meanwhile, or has not begun.
             && !["domain is not running", virsh::NO_DOMAIN].iter().any(|words| error.to_string().contains(words))
         {
-            warn!(resource = self.label, %error, "virsh {command} failed");
+            warn!(resource = self.label, command, %error, "virsh command failed");
         }
     }
 }

@@ -66,15 +66,12 @@ impl Standby {
             }
             let command = ["autostart", "--disable", "--domain", &guest.domain];
             match virsh::call(&guest.uri, &command, ANSWER_LIMIT) {
-                Ok(_) => warn!(
-                    resource = label,
-                    "libvirt would have started the guest at boot on this node, whoever has it: `virsh autostart` is off now"
-                ),
+                Ok(_) => warn!(resource = label, "disabled libvirt autostart so that the guest does not start at boot"),
                 Err(error) => warn!(
                     resource = label,
+                    domain = guest.domain,
                     %error,
-                    "libvirt starts the guest at boot on this node, whoever has it: `virsh autostart --disable {}`",
-                    guest.domain
+                    "cannot disable libvirt autostart; run `virsh autostart --disable` for this domain"
                 ),
             }
         }));
@@ -83,15 +80,15 @@ impl Standby {
 
 fn missing_here(spec: &kinds::Libvirt) -> Option<String> {
     if !virsh::installed() {
-        return Some("libvirt's clients are not installed on this node (/usr/bin/virsh)".to_owned());
+        return Some("the libvirt client tools are not installed on this node (/usr/bin/virsh)".to_owned());
     }
     match virsh::ask(&spec.guest, ANSWER_LIMIT) {
         // Its definition may be on a filesystem that only the owner has.
         Ok(State::Unknown) if spec.definition.is_none() => {
             let name = &spec.guest.domain;
-            Some(format!("libvirt on this node has no guest \"{name}\"; `virsh define` makes it known"))
+            Some(format!("guest \"{name}\" is not defined in libvirt on this node; run `virsh define`"))
         }
         Ok(_) => None,
-        Err(error) => Some(format!("libvirt on this node does not answer: {error}")),
+        Err(error) => Some(format!("libvirt on this node is not responding ({error})")),
     }
 }

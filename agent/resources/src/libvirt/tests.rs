@@ -241,7 +241,7 @@ fn what_happens_to_one_that_lives_on_is_told_by_libvirt() {
         assert_eq!(lab.died(), None);
         lab.daemon.virsh(&["shutdown", name]).unwrap();
         until(|| lab.died().is_some()).await;
-        assert_eq!(lab.died().unwrap(), "libvirt calls it crashed (panicked)");
+        assert_eq!(lab.died().unwrap(), "libvirt reports the guest as crashed (panicked)");
         done(resource.stop(&context(1))).await.unwrap();
     });
 }
@@ -387,7 +387,7 @@ fn one_that_was_migrated_by_hand_is_not_started_again() {
         // The next agent knows it as well.
         for mut resource in [resource, lab.resource(spec.clone())] {
             let error = done(resource.start(&context(1))).await.unwrap_err().to_string();
-            assert!(error.contains("migrated it to another machine"), "{error}");
+            assert!(error.contains("migrated outside Baton"), "{error}");
         }
         assert_eq!(there.virsh(&["domstate", name]).unwrap(), "running");
         // It is ended there, and started here by hand: from then on it is this node's again.
@@ -426,7 +426,7 @@ fn a_start_that_fails_says_why_and_so_does_a_node_without_the_guest() {
         let cases = [
             (spec, "Cannot access storage file"),
             (undefined.clone(), "failed to get domain"),
-            (other, "it describes \"broken-"),
+            (other, "the file defines \"broken-"),
             (missing, "/nowhere.xml: No such file"),
         ];
         for (spec, words) in cases {
@@ -439,7 +439,9 @@ fn a_start_that_fails_says_why_and_so_does_a_node_without_the_guest() {
         let deadline = Instant::now() + LIMIT;
         loop {
             match done(resource.readiness()).await.unwrap() {
-                Readiness::NotReady(why) => break assert!(why.contains("has no guest \"broken-"), "{why}"),
+                Readiness::NotReady(why) => {
+                    break assert!(why.contains("guest \"broken-") && why.contains("is not defined"), "{why}");
+                }
                 Readiness::Ready => assert!(Instant::now() < deadline),
             }
             sleep(LOOK_AGAIN).await;

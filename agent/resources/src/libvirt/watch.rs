@@ -26,7 +26,7 @@ impl Domain {
         let Some(running) = self.known() else { return };
         let died = |status: String| {
             notifier.tell(self.common.event(What::Died { status: status.clone(), release: false }));
-            error!(resource = self.common.name(), status, "the guest has failed");
+            error!(resource = self.common.name(), status, "guest failed");
         };
         let news = events::follow(&running.guest);
         let (mut suspended, mut pause) = (false, None);
@@ -39,7 +39,7 @@ impl Domain {
                 ended = running.qemu.gone() => match ended {
                     Ok(()) => break,
                     // Monitors notice its end.
-                    Err(error) => return error!(resource = self.common.name(), %error, "the guest cannot be watched"),
+                    Err(error) => return error!(resource = self.common.name(), %error, "cannot watch the guest"),
                 },
                 state = question => {
                     pause = state.is_err().then(|| longer(pause));
@@ -47,7 +47,7 @@ impl Domain {
                         Ok(State::Failed(state)) => return died(called(&state)),
                         Ok(State::Paused(state)) if !suspended => {
                             suspended = true;
-                            let why = format!("{}: `virsh resume {}` wakes it", called(&state), running.guest.domain);
+                            let why = format!("{}; run `virsh resume {}`", called(&state), running.guest.domain);
                             notifier.tell(self.common.event(What::Ill(why)));
                         }
                         Ok(State::Running) if std::mem::take(&mut suspended) => {
@@ -61,13 +61,17 @@ impl Domain {
         let status = match reason(&running.guest).await.as_deref() {
             Some(MIGRATED) => {
                 if let Err(error) = self.left() {
-                    warn!(resource = self.common.name(), %error, "the next agent may start it here again");
+                    warn!(
+                        resource = self.common.name(),
+                        %error,
+                        "cannot record that the guest migrated away; it may be started here after an agent restart"
+                    );
                 }
-                "somebody has migrated it to another machine".to_owned()
+                "the guest was migrated outside Baton to another machine".to_owned()
             }
-            Some("shutdown") => "it has shut down by itself".to_owned(),
-            Some(reason) => format!("its QEMU has ended; libvirt says: {reason}"),
-            None => "its QEMU has ended".to_owned(),
+            Some("shutdown") => "the guest shut itself down".to_owned(),
+            Some(reason) => format!("the QEMU process exited (libvirt reason: {reason})"),
+            None => "the QEMU process exited".to_owned(),
         };
         died(status);
     }

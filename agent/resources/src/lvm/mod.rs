@@ -76,7 +76,7 @@ impl Lvm {
         let tools = Arc::clone(&self.tools);
         let limit = until.saturating_duration_since(Instant::now());
         let done = self.calls.run(what, until + KILLING, move || call(&tools, limit)).await;
-        let remedy = "see what the kernel says of the disks (dmesg), and `vgs` and `lvs`";
+        let remedy = "check dmesg for disk errors, and run `vgs` and `lvs`";
         match done {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(refused)) => Err(self.common.failed(operation, refused.command, refused.cause, remedy)),
@@ -87,7 +87,7 @@ impl Lvm {
     /// What is active of the volume group here.
     fn all(&self, operation: Operation) -> Result<Vec<Active>, ResourceError> {
         active(&self.spec.vg).map_err(|error| {
-            self.common.refused(operation, "/sys/block", "it cannot be read", &error, "mount sysfs on /sys")
+            self.common.refused(operation, "/sys/block", "cannot read the directory", &error, "mount sysfs on /sys")
         })
     }
 
@@ -123,11 +123,11 @@ impl Lvm {
         if is_known || !all.iter().any(|device| device.volume.ends_with(POOL)) {
             return Ok(());
         }
-        match self.call(Operation::Stop, "the look at the volume group", until, Tools::report).await {
+        match self.call(Operation::Stop, "the volume group query", until, Tools::report).await {
             Ok(report) => self.pools = Some(self.pools_in(&report)),
             // The volumes have to go all the same.
             Err(error) if all.iter().any(|device| self.is_ours(device)) => {
-                warn!(resource = self.label, %error, "LVM does not tell in which pools the volumes are");
+                warn!(resource = self.label, %error, "cannot determine the pools of the logical volumes");
             }
             Err(error) => return Err(error),
         }
@@ -142,26 +142,31 @@ impl Lvm {
     async fn activate(&mut self) -> Result<(), ResourceError> {
         let failed = Operation::Start;
         let until = limit(self.common.timeouts.start);
-        let report = self.call(failed, "the look at the volume group", until, Tools::report).await?;
+        let report = self.call(failed, "the volume group query", until, Tools::report).await?;
         self.check_there(&report)?;
         self.pools = Some(self.pools_in(&report));
         self.take(&report, until).await?;
         let whole = report.volumes.iter().filter(|v| !v.skipped).map(|v| v.name.clone());
         self.wanted = if self.spec.volumes.is_empty() { whole.collect() } else { self.spec.volumes.clone() };
-        self.call(failed, "the activation", until, |tools, limit| tools.activate(true, limit)).await?;
+        self.call(failed, "the volume activation", until, |tools, limit| tools.activate(true, limit)).await?;
         // The effect, not the intent.
         match self.look(failed)? {
             Health::Running => {
-                info!(resource = self.label, vg = self.spec.vg, volumes = self.wanted.join(", "), "activated");
+                info!(
+                    resource = self.label,
+                    vg = self.spec.vg,
+                    volumes = self.wanted.join(", "),
+                    "logical volumes activated"
+                );
                 Ok(())
             }
             Health::Stopped => {
-                let cause = "LVM reports success, and nothing of it is active";
-                let remedy = "see `volume_list` in lvm.conf(5), and `lvs -o +lv_skip_activation`";
+                let cause = "LVM reported success, but no volume is active";
+                let remedy = "check `volume_list` in lvm.conf(5) and `lvs -o +lv_skip_activation`";
                 Err(self.common.failed(failed, self.spec.vg.clone(), cause, remedy))
             }
             Health::Failed(cause) => {
-                Err(self.common.failed(failed, self.spec.vg.clone(), cause, "see `lvs` and dmesg"))
+                Err(self.common.failed(failed, self.spec.vg.clone(), cause, "check `lvs` and dmesg"))
             }
         }
     }
@@ -169,15 +174,15 @@ impl Lvm {
     fn check_there(&self, report: &Report) -> Result<(), ResourceError> {
         let vg = self.spec.vg.clone();
         if report.volumes.is_empty() {
-            let remedy = format!("make one: `lvcreate -n db -L 10G {vg}`");
-            return Err(self.common.failed(Operation::Start, vg, "it has no volumes", remedy));
+            let remedy = format!("create one, for example with `lvcreate -n db -L 10G {vg}`");
+            return Err(self.common.failed(Operation::Start, vg, "the volume group has no logical volumes", remedy));
         }
         let missing = self.spec.volumes.iter().find(|name| !report.volumes.iter().any(|v| v.name == **name));
         match missing {
             Some(name) => {
                 let there: Vec<&str> = report.volumes.iter().map(|v| v.name.as_str()).collect();
-                let remedy = format!("correct `volumes`; there are {}", there.join(", "));
-                Err(self.common.failed(Operation::Start, format!("{vg}/{name}"), "there is no such volume", remedy))
+                let remedy = format!("correct `volumes` (available: {})", there.join(", "));
+                Err(self.common.failed(Operation::Start, format!("{vg}/{name}"), "no such logical volume", remedy))
             }
             None => Ok(()),
         }
@@ -193,20 +198,20 @@ impl Lvm {
         }
         if let Some(other) = owners.iter().find(|owner| *owner != me && !self.common.nodes.contains(owner)) {
             let vg = &self.spec.vg;
-            let cause = format!("it belongs to \"{other}\", which is no node of this group, and may be active there");
-            let remedy = format!(
-                "deactivate it there, and give it up: `vgchange -an {vg}`, then `vgchange --systemid \"\" {vg}`"
+            let cause = format!(
+                "the volume group belongs to \"{other}\", which is not a node of this group, and may be active there"
             );
+            let remedy = format!("release it there with `vgchange -an {vg}` and then `vgchange --systemid \"\" {vg}`");
             return Err(self.common.failed(Operation::Start, vg.clone(), cause, remedy));
         }
         if !owners.is_empty() {
-            info!(resource = self.label, vg = self.spec.vg, from = owners.join(", "), "taking the volume group over");
+            info!(resource = self.label, vg = self.spec.vg, from = owners.join(", "), "taking over volume group");
         }
         let take = move |tools: &Tools, limit| {
             let before: Vec<&str> = owners.iter().map(String::as_str).collect();
             tools.take(&before, limit)
         };
-        self.call(Operation::Start, "the change of the volume group's owner", until, take).await
+        self.call(Operation::Start, "the volume group ownership change", until, take).await
     }
 
     async fn deactivate(&mut self) -> Result<(), ResourceError> {
@@ -214,26 +219,35 @@ impl Lvm {
         let timeout = self.common.timeouts.stop;
         let until = limit(timeout);
         // A start that was dropped may have left LVM at work, and the kernel shows no volume before it is active.
-        self.call(failed, "the look at the volumes", until, |_, _| Ok(())).await?;
+        self.call(failed, "the logical volume query", until, |_, _| Ok(())).await?;
         self.find_pools(half(until)).await?;
         loop {
             if self.left()?.is_empty() {
                 return Ok(());
             }
-            let refused =
-                self.call(failed, "the deactivation", half(until), |tools, limit| tools.activate(false, limit)).await;
+            let refused = self
+                .call(failed, "the volume deactivation", half(until), |tools, limit| tools.activate(false, limit))
+                .await;
             let mut left = self.left()?;
             if let (Err(error), false) = (&refused, left.is_empty()) {
                 // LVM has to read its disks first. That they are out of reach is no reason to keep the volumes.
                 let remove = move |tools: &Tools, limit| tools.remove(left, limit);
-                match self.call(failed, "the removal of the volumes", until, remove).await {
-                    Ok(()) => warn!(resource = self.label, %error, "taken out of the device mapper without LVM"),
-                    Err(error) => debug!(resource = self.label, %error, "the device mapper keeps them"),
+                match self.call(failed, "the device-mapper removal", until, remove).await {
+                    Ok(()) => warn!(
+                        resource = self.label,
+                        %error,
+                        "LVM deactivation failed; removed the volumes from the device mapper directly"
+                    ),
+                    Err(error) => debug!(
+                        resource = self.label,
+                        %error,
+                        "cannot remove the volumes from the device mapper"
+                    ),
                 }
                 left = self.left()?;
             }
             if left.is_empty() {
-                info!(resource = self.label, vg = self.spec.vg, "deactivated");
+                info!(resource = self.label, vg = self.spec.vg, "logical volumes deactivated");
                 return Ok(());
             }
             if Instant::now() + AGAIN < until - timeout / 2 {
@@ -241,7 +255,7 @@ impl Lvm {
                 continue;
             }
             let search = move |_: &Tools, _| Ok(left.into_iter().map(|a| (users(&a), a.volume)).collect::<Vec<_>>());
-            let used = self.call(failed, "the search for those who use it", until, search).await?;
+            let used = self.call(failed, "the search for processes using the volumes", until, search).await?;
             let used: Vec<String> = used
                 .into_iter()
                 .filter(|(users, _)| !users.is_empty())
@@ -250,11 +264,11 @@ impl Lvm {
             return match (used.is_empty(), refused) {
                 (true, Err(error)) => Err(error),
                 (true, Ok(())) => {
-                    let cause = "LVM reports success, and some of it is still active";
-                    Err(self.common.failed(failed, self.spec.vg.clone(), cause, "see `dmsetup ls --tree`"))
+                    let cause = "LVM reported success, but some volumes are still active";
+                    Err(self.common.failed(failed, self.spec.vg.clone(), cause, "check `dmsetup ls --tree`"))
                 }
                 (false, _) => {
-                    let remedy = "end these, or stop what starts them before this resource";
+                    let remedy = "stop them, or make sure that whatever starts them stops before this resource";
                     Err(self.common.failed(failed, self.spec.vg.clone(), used.join("; "), remedy))
                 }
             };
@@ -271,7 +285,7 @@ impl Lvm {
             self.wanted.iter().filter(|name| !is_active(&active, name)).map(String::as_str).collect();
         Ok(match missing.as_slice() {
             [] => Health::Running,
-            names => Health::Failed(format!("{} of {} is not active", names.join(", "), self.spec.vg)),
+            names => Health::Failed(format!("{} in volume group {} is not active", names.join(", "), self.spec.vg)),
         })
     }
 
@@ -284,11 +298,11 @@ impl Lvm {
             return Ok(health);
         }
         let until = limit(self.common.timeouts.monitor);
-        let report = match self.call(Operation::Monitor, "the look at the volumes", until, Tools::report).await {
+        let report = match self.call(Operation::Monitor, "the logical volume query", until, Tools::report).await {
             Ok(report) => report,
             // The volumes are there; that LVM is slow, or another disk ill, is no failure of theirs.
             Err(error) => {
-                warn!(resource = self.label, %error, "LVM does not tell how the volumes are");
+                warn!(resource = self.label, %error, "cannot query logical volume health");
                 return Ok(health);
             }
         };
@@ -302,7 +316,7 @@ impl Lvm {
         }
         let mine = || report.volumes.iter().filter(|v| self.wanted.is_empty() || self.wanted.contains(&v.name));
         if let Some(ill) = mine().find(|v| v.is_ill()) {
-            return Ok(Health::Failed(format!("{}/{} is ill: {}", self.spec.vg, ill.name, ill.health)));
+            return Ok(Health::Failed(format!("{}/{} is unhealthy ({})", self.spec.vg, ill.name, ill.health)));
         }
         let degraded: Vec<String> = mine().filter(|v| v.is_degraded()).map(|v| v.name.clone()).collect();
         if let Some(lost) = self.unreadable(&degraded, until).await? {
@@ -312,7 +326,7 @@ impl Lvm {
         if let (Some((volume, Some(percent))), false) = (fullest, self.warned) {
             warn!(
                 resource = self.label,
-                volume, percent, "a thin volume or its pool is nearly full; writes fail when it is"
+                volume, percent, "thin volume or pool is nearly full; writes fail once it is full"
             );
         }
         self.warned = fullest.is_some();
@@ -320,7 +334,7 @@ impl Lvm {
             let volumes = degraded.join(", ");
             warn!(
                 resource = self.label,
-                volumes, "a disk is missing, and the others have all data; see `lvs -a -o +devices`"
+                volumes, "disk missing, but the remaining disks have all data; check `lvs -a -o +devices`"
             );
         }
         self.degraded = degraded;
@@ -338,8 +352,8 @@ impl Lvm {
             let lost = |device: &Active| Some((device.volume.clone(), device::read_block(&device.path).err()?));
             Ok(devices.iter().find_map(lost))
         };
-        let lost = self.call(Operation::Monitor, "the read of a volume that lacks a disk", until, read).await?;
-        Ok(lost.map(|(volume, error)| format!("{volume} lacks disks, and cannot be read: {error}")))
+        let lost = self.call(Operation::Monitor, "the read test of a degraded volume", until, read).await?;
+        Ok(lost.map(|(volume, error)| format!("{volume} is missing disks and cannot be read ({error})")))
     }
 }
 
@@ -420,7 +434,7 @@ mod tests {
             let usual = volumes.common.timeouts;
             volumes.common.timeouts = Timeouts::all(Duration::from_millis(50));
             let error = volumes.deactivate().await.unwrap_err().to_string();
-            assert!(error.contains("the activation has not come back"), "{error}");
+            assert!(error.contains("the activation has been blocked"), "{error}");
             free.send(()).unwrap();
             volumes.common.timeouts = usual;
             done(volumes.stop(&context(1))).await.unwrap();

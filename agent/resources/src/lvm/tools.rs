@@ -112,7 +112,7 @@ impl Tools {
             self.call("lvs", &["--foreign", "--reportformat", "json", "--nosuffix", "-o", FIELDS, vg], "", limit)?;
         read(&done.output).ok_or_else(|| Refused {
             command: format!("lvs {vg}"),
-            cause: format!("what it says is no report: {}", last_lines(done.output.as_bytes()).unwrap_or_default()),
+            cause: format!("cannot parse the report ({})", last_lines(done.output.as_bytes()).unwrap_or_default()),
         })
     }
 
@@ -216,11 +216,11 @@ fn finished(
         Ok(done) if done.success => return Ok(done),
         Ok(done) => format!("{}: {}", done.status, said(&done.output)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            format!("there is no {program}; install the package lvm2")
+            format!("{program} not found; install the lvm2 package")
         }
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             let seconds = limit.as_secs_f64();
-            format!("it did not end within {seconds:.1} s, and was killed: a disk does not answer, see dmesg")
+            format!("killed after {seconds:.1} s, probably because a disk is not responding")
         }
         Err(error) => error.to_string(),
     };

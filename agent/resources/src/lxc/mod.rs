@@ -74,8 +74,8 @@ impl Lxc {
         let container = Arc::clone(&self.container);
         let found = blocking(move || container.find()).await.and_then(|found| found);
         found.map_err(|e| {
-            let remedy = "see `lxc-info`, and that the run directory can be written";
-            self.container.refused(operation, "it cannot be asked about", &e, remedy)
+            let remedy = "check `lxc-info`, and that the run directory is writable";
+            self.container.refused(operation, "cannot query the container's state", &e, remedy)
         })
     }
 
@@ -96,17 +96,14 @@ impl Lxc {
         Ok(match self.find(operation).await? {
             Found::Running(running) => {
                 if !running.is_monitored() && !std::mem::replace(&mut self.warned, true) {
-                    warn!(
-                        resource = self.label,
-                        "LXC's monitor of the container is gone; the container runs on without it"
-                    );
+                    warn!(resource = self.label, "LXC monitor process is gone; the container keeps running");
                 }
                 self.watch();
                 Health::Running
             }
             Found::Former(running) => Health::Failed(former(&running)),
             Found::Between(_) if self.reboots() => Health::Running,
-            Found::Between(state) => Health::Failed(format!("LXC calls it {state}")),
+            Found::Between(state) => Health::Failed(format!("LXC reports the container as {state}")),
             Found::Nothing => Health::Stopped,
         })
     }
@@ -115,53 +112,49 @@ impl Lxc {
         let (container, operation) = (Arc::clone(&self.container), Operation::Start);
         match self.find(operation).await? {
             Found::Running(running) => {
-                info!(resource = self.label, pid = running.init.pid(), "the container runs already, and is adopted");
+                info!(resource = self.label, pid = running.init.pid(), "adopted running container");
                 self.watch();
                 return Ok(());
             }
             Found::Former(running) => {
-                warn!(resource = self.label, "{}, and is stopped first", former(&running));
+                warn!(resource = self.label, reason = former(&running), "stopping the previous container first");
                 self.end(operation).await?;
             }
             Found::Between(state) => {
-                warn!(resource = self.label, state, "it is ended before the container is started anew");
+                warn!(resource = self.label, state, "stopping the container before starting it again");
                 self.end(operation).await?;
             }
             Found::Nothing => {}
         }
         if !is_installed().await {
-            return Err(container.failed(operation, "/usr/bin/lxc-start is not there", "install LXC on this node"));
+            return Err(container.failed(operation, "/usr/bin/lxc-start not found", "install LXC on this node"));
         }
         let spec = container.spec.clone();
         if blocking(move || tools::starts_at_boot(&spec)).await.unwrap_or(false) {
-            warn!(
-                resource = self.label,
-                "it has `lxc.start.auto = 1`: LXC would start it at boot on every node beside Baton; remove that"
-            );
+            warn!(resource = self.label, "container would start at boot on every node; remove `lxc.start.auto = 1`");
         }
         let log = container.common.file("lxc.log");
         // What it says belongs to one start; it may not be there yet.
         drop(tokio::fs::remove_file(&log).await);
         let answer = self.caller.call(tools::start(&container.spec, &log, &container.mounts), Vec::new()).await;
-        let answer = answer.map_err(|e| {
-            container.refused(operation, "lxc-start cannot be run", &e, "see that LXC is installed as a whole")
-        })?;
+        let answer = answer
+            .map_err(|e| container.refused(operation, "cannot run lxc-start", &e, "check the LXC installation"))?;
         let file = log.display().to_string();
         if answer.ended != Ended::Code(0) {
             let by_hand = tools::words("lxc-start", &container.spec.place).join(" ");
-            let remedy = format!("see {file}, or start it by hand: {by_hand} -F");
+            let remedy = format!("see {file}, or run `{by_hand} -F` manually");
             let reason = blocking(move || tools::reason(&log)).await.ok().flatten();
             return Err(container.failed(operation, reason.unwrap_or_else(|| answer.words()), remedy));
         }
         match self.find(operation).await? {
             Found::Running(running) => {
-                info!(resource = self.label, pid = running.init.pid(), "the container is started");
+                info!(resource = self.label, pid = running.init.pid(), "container started");
                 self.watch();
                 Ok(())
             }
             Found::Former(_) | Found::Between(_) | Found::Nothing => {
-                let remedy = format!("see its own log, and {file}");
-                Err(container.failed(operation, "it was started, and ended at once", remedy))
+                let remedy = format!("see the container's log and {file}");
+                Err(container.failed(operation, "the container exited immediately after starting", remedy))
             }
         }
     }
@@ -178,7 +171,7 @@ impl Lxc {
         let patience = part(limits.stop, KILL_PART);
         let patience = container.spec.kill_after_ns.map_or(patience, |ns| patience.min(Duration::from_nanos(ns)));
         let unreachable = |e: io::Error| {
-            container.refused(operation, "lxc-start does not end", &e, "see what it waits for in /proc/PID/stack")
+            container.refused(operation, "lxc-start did not exit", &e, "check /proc/PID/stack for what is blocking it")
         };
         self.caller.clear().await.map_err(unreachable)?;
         let mut asked = false;
@@ -191,7 +184,11 @@ impl Lxc {
                     let config = container.spec.config.as_deref().filter(|_| running.place == container.spec.place);
                     self.ask_to_stop(tools::shut_down(&running.place, config), began + patience).await;
                     if timeout_at(began + patience, running.init.gone()).await.is_err() {
-                        warn!(resource = self.label, ?patience, "the container does not shut down, and is killed");
+                        warn!(
+                            resource = self.label,
+                            timeout = ?patience,
+                            "container did not shut down in time; killing it"
+                        );
                     }
                     continue;
                 }
@@ -204,17 +201,18 @@ impl Lxc {
                     if state == "STARTING" {
                         self.ask_to_stop(tools::kill(&container.spec.place), deadline).await;
                     }
-                    format!("LXC, which calls it {state},")
+                    format!("the container (LXC state {state})")
                 }
             };
             if Instant::now() > deadline {
-                let remedy = "see its hooks (`lxc.hook.post-stop`) and `dmesg`; a device or a network file system that does not answer, mostly";
-                return Err(container.failed(operation, format!("{state} does not end"), remedy));
+                let remedy = "check the container's hooks (`lxc.hook.post-stop`) and `dmesg`; the usual cause is an \
+                    unresponsive device or network filesystem";
+                return Err(container.failed(operation, format!("{state} did not terminate"), remedy));
             }
             sleep(LOOK_AGAIN).await;
         }
         container.forget().map_err(|e| {
-            container.refused(operation, "what is remembered of it cannot be removed", &e, "see the run directory")
+            container.refused(operation, "cannot remove the container's state file", &e, "check the run directory")
         })
     }
 
@@ -236,9 +234,9 @@ impl Lxc {
             Ok(Ok(answer)) if matches!(answer.ended, Ended::Code(0 | 2)) => return,
             Ok(Ok(answer)) => answer.words(),
             Ok(Err(e)) => e.to_string(),
-            Err(_) => "no answer".to_owned(),
+            Err(_) => "no response".to_owned(),
         };
-        error!(resource = self.label, refused, "{command} failed");
+        error!(resource = self.label, %command, error = refused, "LXC command failed");
     }
 }
 
@@ -248,22 +246,22 @@ impl Container {
         while let Some(running) = self.known() {
             if let Err(error) = running.init.gone().await {
                 // Monitors notice its end.
-                error!(resource = self.common.name(), %error, "the container cannot be watched");
+                error!(resource = self.common.name(), %error, "cannot watch the container");
                 return;
             }
             let status = match running.init.remains() {
                 // The kernel ends the first process so when the container asks for a reboot (reboot(2)).
-                Some(ended) if ended != Ended::Signal(libc::SIGHUP) => format!("its first process {ended}"),
+                Some(ended) if ended != Ended::Signal(libc::SIGHUP) => format!("init process {ended}"),
                 _ => match Arc::clone(&self).follow(&running).await {
                     Some(next) => {
-                        info!(resource = self.common.name(), pid = next.init.pid(), "the container has rebooted");
+                        info!(resource = self.common.name(), pid = next.init.pid(), "container rebooted");
                         continue;
                     }
-                    None => "it has shut down".to_owned(),
+                    None => "the container shut down".to_owned(),
                 },
             };
             notifier.tell(self.common.event(What::Died { status: status.clone(), release: false }));
-            error!(resource = self.common.name(), status, "the container has ended by itself");
+            error!(resource = self.common.name(), status, "container exited unexpectedly");
             return;
         }
     }
@@ -293,7 +291,7 @@ async fn is_installed() -> bool {
 
 /// One that runs although the configuration names another one by now.
 fn former(running: &Running) -> String {
-    format!("the container {}, which the configuration named before, runs still", running.place.container)
+    format!("the previously configured container {} is still running", running.place.container)
 }
 
 impl Build for kinds::Lxc {

@@ -17,7 +17,7 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
             }
             match MetaData::ask(spec) {
                 Ok(meta) => mistakes.extend(parameters::mistakes(spec, &meta).iter().map(|m| format!("{name}: {m}"))),
-                Err(e) => doubts.push(format!("{name}: {} was not checked: {e}", spec.full_name())),
+                Err(e) => doubts.push(format!("{name}: could not check {} ({e})", spec.full_name())),
             }
         }
     }

@@ -48,33 +48,33 @@ impl Code {
     /// What it means, and what to do.
     pub fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Success => ("it runs", "see why it is not stopped"),
-            Self::NotRunning => ("it does not run (7)", "see why it ended"),
-            Self::Promoted => ("it runs promoted (8)", "demote it by hand if it should not"),
-            Self::FailedPromoted => ("it has failed while promoted (9)", "see its log"),
-            Self::Degraded => ("it runs degraded (190)", "see its log"),
-            Self::DegradedPromoted => ("it runs promoted and degraded (191)", "see its log"),
-            Self::Error(Ended::Code(1)) => ("it failed (1, generic error)", "see its log"),
-            Self::Error(Ended::Code(2)) => {
-                ("its parameters do not fit this machine (2, invalid arguments)", "correct `parameters`")
+            Self::Success => ("OCF_SUCCESS (0)", "find out why it is still running"),
+            Self::NotRunning => ("OCF_NOT_RUNNING (7)", "find out why it stopped"),
+            Self::Promoted => ("OCF_RUNNING_PROMOTED (8)", "demote it manually if it should not be promoted"),
+            Self::FailedPromoted => ("OCF_FAILED_PROMOTED (9)", "check its log"),
+            Self::Degraded => ("OCF_DEGRADED (190)", "check its log"),
+            Self::DegradedPromoted => ("OCF_DEGRADED_PROMOTED (191)", "check its log"),
+            Self::Error(Ended::Code(1)) => ("OCF_ERR_GENERIC (1)", "check its log"),
+            Self::Error(Ended::Code(2)) => ("OCF_ERR_ARGS (2)", "correct `parameters` for this node"),
+            Self::Error(Ended::Code(3)) => {
+                ("OCF_ERR_UNIMPLEMENTED (3)", "choose a resource agent that implements this action, or another `role`")
             }
-            Self::Error(Ended::Code(3)) => (
-                "the agent does not know this action (3, unimplemented)",
-                "choose an agent that has it, or another `role`",
-            ),
             Self::Error(Ended::Code(4)) => {
-                ("the agent lacks a permission (4)", "run Baton as root, and see what its unit forbids")
+                ("OCF_ERR_PERM (4)", "run Baton as root, and check the restrictions of its systemd unit")
             }
-            Self::Error(Ended::Code(5)) => ("something that it needs is not installed (5)", "install it on this node"),
-            Self::Error(Ended::Code(6)) => {
-                ("the configuration is wrong on every node (6, not configured)", "correct `parameters`")
+            Self::Error(Ended::Code(5)) => {
+                ("OCF_ERR_INSTALLED (5)", "install the software that the resource agent requires on this node")
             }
-            Self::Error(Ended::Code(126 | 127)) => {
-                ("the agent, or what it calls, cannot be run", "see that it is executable, and its first line")
+            Self::Error(Ended::Code(6)) => ("OCF_ERR_CONFIGURED (6)", "correct `parameters`"),
+            Self::Error(Ended::Code(126 | 127)) => (
+                "an execution error (126 or 127)",
+                "check that the resource agent, its interpreter and the commands it calls are executable",
+            ),
+            Self::Error(Ended::Code(_)) => {
+                ("an exit code that OCF does not define", "check the source of the resource agent")
             }
-            Self::Error(Ended::Code(_)) => ("it ended with a code that OCF does not know", "see the agent's own text"),
             Self::Error(Ended::Signal(_) | Ended::Killed | Ended::Unknown) => {
-                ("the agent was killed", "see who killed it, and dmesg")
+                ("no exit code (killed)", "find out what killed the resource agent, and check dmesg")
             }
         }
     }
@@ -98,7 +98,7 @@ mod tests {
             assert!(!words.is_empty() && !remedy.is_empty());
         }
         assert!(Code::of(Ended::Code(191)).is_promoted() && !Code::of(Ended::Code(0)).is_promoted());
-        assert_eq!(Code::of(Ended::Signal(9)).words().0, "the agent was killed");
+        assert_eq!(Code::of(Ended::Signal(9)).words().0, "no exit code (killed)");
         assert_eq!(reason("x | ocf-exit-reason:no such file | y"), Some("no such file"));
         assert_eq!(reason("ocf-exit-reason:a\nocf-exit-reason:b c\n"), Some("b c"));
         assert_eq!(reason("nothing"), None);

@@ -64,11 +64,11 @@ impl Ocf {
         let boot = process::boot().unwrap_or_default();
         let told = match self.peers.nodes.get(&self.peers.here) {
             Some(me) => memory.keep(Attribute::Booted { node: me.id, boot }).await,
-            None => Err("the other voters have not been found".to_owned()),
+            None => Err("the other members are not known yet".to_owned()),
         };
         if let Err(why) = told {
-            let cause = format!("the cluster cannot be told that it starts here: {why}");
-            return Err(self.failed(operation, cause, "see `baton status`; it is tried again"));
+            let cause = format!("cannot record the start in the cluster state ({why})");
+            return Err(self.failed(operation, cause, "check `baton status`; Baton will retry"));
         }
         self.joined = true;
         self.look_around().await;
@@ -87,8 +87,14 @@ impl Ocf {
         let what = Attribute::Set { node: Some(me.id), name, value, reboot: true };
         match timeout(DELAY_MAX, memory.keep(what)).await {
             Ok(Ok(())) => self.look_around().await,
-            Ok(Err(why)) => warn!(resource = self.label, why, "the other nodes hear of its role later"),
-            Err(_late) => warn!(resource = self.label, "the other nodes hear of its role later: the log is slow"),
+            Ok(Err(why)) => {
+                warn!(resource = self.label, reason = why, "role change not yet published to the other nodes")
+            }
+            Err(_late) => warn!(
+                resource = self.label,
+                reason = "Raft log is slow",
+                "role change not yet published to the other nodes"
+            ),
         }
     }
 
@@ -122,10 +128,24 @@ impl Ocf {
             Ok((Code::Success, _)) => {}
             Ok((code, answer)) => {
                 let error = self.refused(operation, "notify", code, &answer);
-                warn!(resource = self.label, %error, "the agent could not follow the {} of {} on {}", notice.when, notice.action, notice.node);
+                warn!(
+                    resource = self.label,
+                    when = %notice.when,
+                    action = %notice.action,
+                    node = %notice.node,
+                    %error,
+                    "OCF notify action failed"
+                );
             }
             Err(error) => {
-                warn!(resource = self.label, %error, "the agent could not follow the {} of {} on {}", notice.when, notice.action, notice.node)
+                warn!(
+                    resource = self.label,
+                    when = %notice.when,
+                    action = %notice.action,
+                    node = %notice.node,
+                    %error,
+                    "OCF notify action failed"
+                )
             }
         }
     }
@@ -141,11 +161,11 @@ impl Ocf {
             let other = self.peers.nodes.iter().find(|(name, peer)| peer.online && self.wants(name));
             if other.is_some() || Instant::now() + PAUSE >= until {
                 let cause = match other {
-                    Some((name, _)) => format!("the agent wants {name} to be promoted, and not this node"),
-                    None => "the agent wants no node to be promoted: it knows of none with all data".to_owned(),
+                    Some((name, _)) => format!("the resource agent prefers {name} for promotion"),
+                    None => "the resource agent knows of no node with complete data to promote".to_owned(),
                 };
                 let tool = tools::folder(&self.common.run_dir).join("crm_master");
-                let remedy = format!("see its log; if you know better: `{} -r {instance} -v 1`", tool.display());
+                let remedy = format!("check its log; to override, run `{} -r {instance} -v 1`", tool.display());
                 return Err(self.failed(Operation::Promote, cause, remedy));
             }
             let interval = self.common.monitor_interval.unwrap_or(PAUSE);
@@ -163,8 +183,10 @@ impl Ocf {
     pub(super) fn unwanted(&self) -> Option<String> {
         let node = &self.common.node;
         (self.notifies() && !self.wants(node)).then(|| match self.peers.score(&self.common.plain_name(), node) {
-            Some(score) => format!("its promotion score is {score}: the agent does not want it to be promoted here"),
-            None => "the agent has given it no promotion score yet".to_owned(),
+            Some(score) => {
+                format!("the resource agent does not allow promotion on this node (promotion score {score})")
+            }
+            None => "the resource agent has not set a promotion score yet".to_owned(),
         })
     }
 

@@ -55,13 +55,13 @@ pub struct Action {
 #[derive(Debug, thiserror::Error)]
 pub enum MetaDataError {
     /// The agent cannot be run.
-    #[error("it cannot be run: {0}")]
+    #[error("cannot run the agent: {0}")]
     Run(#[from] io::Error),
     /// It says no.
     #[error("`meta-data` {0}")]
     Refused(String),
     /// What it says is no XML of the kind.
-    #[error("what `meta-data` says cannot be read: {0}")]
+    #[error("cannot parse the `meta-data` output: {0}")]
     Xml(String),
 }
 
@@ -91,8 +91,7 @@ impl MetaData {
     /// # Errors
     /// [`MetaDataError::Xml`].
     pub fn parse(text: &str) -> Result<Self, MetaDataError> {
-        let begin =
-            text.find("<resource-agent").ok_or_else(|| MetaDataError::Xml("there is no XML in it".to_owned()))?;
+        let begin = text.find("<resource-agent").ok_or_else(|| MetaDataError::Xml("no XML found".to_owned()))?;
         let end = text.rfind("</resource-agent>").map_or(text.len(), |at| at + "</resource-agent>".len());
         let body = text.get(begin..end).unwrap_or_default();
         let document = roxmltree::Document::parse(body).map_err(|e| MetaDataError::Xml(e.to_string()))?;

@@ -163,15 +163,15 @@ impl Ocf {
         match called {
             Ok(Ok(answer)) => Ok((Code::of(answer.ended), answer)),
             Ok(Err(e)) => {
-                let remedy = "install the package that has it (resource-agents), or correct `agent`";
-                Err(self.failed(operation, format!("`{action}` cannot be called: {e}"), remedy))
+                let remedy = "install the package that provides it (resource-agents), or correct `agent`";
+                Err(self.failed(operation, format!("cannot run `{action}` ({e})"), remedy))
             }
             Err(_) => {
                 let cause = format!(
-                    "`{action}` did not end within {timeout:?}, and was killed with all that it started; its output is in {}",
+                    "`{action}` timed out after {timeout:?} and was killed with its child processes (output in {})",
                     self.caller.output().display()
                 );
-                Err(self.failed(operation, cause, "see what it waits for, or raise the timeout"))
+                Err(self.failed(operation, cause, "find out what is blocking it, or increase the timeout"))
             }
         }
     }
@@ -181,9 +181,9 @@ impl Ocf {
         let (meaning, remedy) = code.words();
         let said = answer.output.as_deref().unwrap_or_default();
         let cause = match reason(said) {
-            Some(reason) => format!("`{action}`: {meaning}: {}", shown::quoted(reason)),
-            None if said.is_empty() => format!("`{action}`: {meaning}, and said nothing"),
-            None => format!("`{action}`: {meaning}; it said: {}", shown::quoted(said)),
+            Some(reason) => format!("`{action}` returned {meaning}, reason {}", shown::quoted(reason)),
+            None if said.is_empty() => format!("`{action}` returned {meaning}, no output"),
+            None => format!("`{action}` returned {meaning}, output {}", shown::quoted(said)),
         };
         self.failed(operation, cause, format!("{remedy} ({})", self.caller.output().display()))
     }
@@ -206,17 +206,17 @@ impl Ocf {
         let meta = match self.learn().await {
             Ok(meta) => meta,
             Err(e) => {
-                let remedy = "install the package that has it (resource-agents), or correct `agent`";
+                let remedy = "install the package that provides it (resource-agents), or correct `agent`";
                 return Err(self.failed(start, e.to_string(), remedy));
             }
         };
         let mistakes = parameters::mistakes(&self.spec, &meta);
         if !mistakes.is_empty() {
-            return Err(self.failed(start, mistakes.join("; "), "correct `parameters`; `baton check` finds this, too"));
+            return Err(self.failed(start, mistakes.join("; "), "correct `parameters`, and verify with `baton check`"));
         }
         if self.promoted() && meta.action("promote", true).is_none() {
-            let cause = "the agent has no action `promote`".to_owned();
-            return Err(self.failed(start, cause, "write `role = \"started\"`, or choose a promotable agent"));
+            let cause = "the resource agent has no `promote` action".to_owned();
+            return Err(self.failed(start, cause, "set `role = \"started\"`, or choose a promotable resource agent"));
         }
         let until = limit(self.common.timeouts.start);
         // Agents expect it; without it they say themselves what they miss.
@@ -231,7 +231,7 @@ impl Ocf {
         match self.health(code, &answer) {
             Health::Running => Ok(()),
             Health::Stopped => {
-                let cause = "it was started, and does not run".to_owned();
+                let cause = "not running after a successful start".to_owned();
                 Err(self.failed(start, cause, format!("see {}", self.caller.output().display())))
             }
             Health::Failed(cause) => Err(self.failed(start, cause, format!("see {}", self.caller.output().display()))),
@@ -242,8 +242,8 @@ impl Ocf {
     async fn may_run(&mut self, operation: Operation, until: Instant) -> Result<bool, ResourceError> {
         let cleared = timeout_at(until, self.caller.clear()).await;
         cleared.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(|e| {
-            let cause = format!("an action that was killed does not end: {e}");
-            self.failed(operation, cause, "see what it waits for, and dmesg")
+            let cause = format!("an earlier action did not exit after being killed ({e})");
+            self.failed(operation, cause, "find out what is blocking it, and check dmesg")
         })?;
         if !self.started
             && tokio::fs::metadata(self.spec.path()).await.is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
@@ -253,7 +253,7 @@ impl Ocf {
         }
         // Without advice the usual times count.
         if let Err(error) = self.learn().await {
-            warn!(resource = self.label, %error, "the agent's meta-data cannot be had");
+            warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
         Ok(true)
     }
@@ -277,8 +277,8 @@ impl Ocf {
             (code, answer) => {
                 let (meaning, _) = code.words();
                 let said = shown::quoted(&answer.output.unwrap_or_default());
-                let cause = format!("`stop` says that it is done, but `monitor` afterwards: {meaning}; {said}");
-                Err(self.failed(stop, cause, "end it by hand; the agent may be at fault"))
+                let cause = format!("`stop` succeeded, but `monitor` then returned {meaning}, output {said}");
+                Err(self.failed(stop, cause, "stop it manually; the resource agent may be faulty"))
             }
         }
     }
@@ -290,7 +290,7 @@ impl Ocf {
             return Ok(Health::Stopped);
         }
         if let Err(error) = self.learn().await {
-            warn!(resource = self.label, %error, "the agent's meta-data cannot be had");
+            warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
         let until = limit(self.common.timeouts.of(operation));
         let (code, answer) = self.act(operation, "monitor", interval, until).await?;
@@ -315,7 +315,7 @@ impl Ocf {
     fn health(&mut self, code: Code, answer: &Answer) -> Health {
         let degraded = matches!(code, Code::Degraded | Code::DegradedPromoted);
         if degraded && !std::mem::replace(&mut self.degraded, degraded) {
-            warn!(resource = self.label, output = answer.output, "{}", code.words().0);
+            warn!(resource = self.label, status = code.words().0, output = answer.output, "resource is degraded");
         }
         self.degraded = degraded;
         match (code, self.promoted()) {
@@ -325,13 +325,13 @@ impl Ocf {
             }
             (Code::Success | Code::Degraded, true) => Health::Failed(roles::PASSIVE.to_owned()),
             (Code::Promoted | Code::DegradedPromoted, false) => {
-                Health::Failed("it is promoted, which the configuration does not ask for".to_owned())
+                Health::Failed("promoted, although the configuration does not specify that role".to_owned())
             }
             (Code::FailedPromoted | Code::Error(_), _) => {
                 let said = answer.output.as_deref().unwrap_or_default();
                 let (meaning, remedy) = code.words();
                 let detail = shown::quoted(reason(said).unwrap_or(said));
-                Health::Failed(format!("{meaning}: {detail}; {remedy}"))
+                Health::Failed(format!("`monitor` returned {meaning}, output {detail}; {remedy}"))
             }
         }
     }
@@ -361,10 +361,10 @@ impl Resource for Ocf {
         Work::pending(async move {
             let mistakes = match self.learn().await {
                 Ok(meta) => parameters::mistakes(&self.spec, &meta),
-                Err(e) => vec![format!("{} is not usable here: {e}", self.spec.full_name())],
+                Err(e) => vec![format!("{} is not usable on this node ({e})", self.spec.full_name())],
             };
             if !mistakes.is_empty() {
-                let remedy = "correct the configuration, or install the agent on this node";
+                let remedy = "correct the configuration, or install the resource agent on this node";
                 return Err(self.failed(Operation::Attend, mistakes.join("; "), remedy));
             }
             if self.spec.replicas { self.attend_replica().await } else { Ok(()) }
@@ -402,7 +402,7 @@ impl Resource for Ocf {
                     }
                     found => Readiness::NotReady(found.join("; ")),
                 },
-                Err(e) => Readiness::NotReady(format!("{} is not usable here: {e}", self.spec.full_name())),
+                Err(e) => Readiness::NotReady(format!("{} is not usable on this node ({e})", self.spec.full_name())),
             })
         })
     }
@@ -422,7 +422,7 @@ impl Resource for Ocf {
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         Work::pending(async move {
             if !self.learn().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
-                return Err(ResourceError::no_reload(&self.label, "its agent has no action `reload`"));
+                return Err(ResourceError::no_reload(&self.label, "its resource agent has no `reload` action"));
             }
             match step {
                 ReloadStep::Validate => Ok(()),

@@ -36,12 +36,12 @@ pub fn mistakes(spec: &Ocf, meta: &MetaData) -> Vec<String> {
                 let known: Vec<&str> = meta.parameters.iter().map(|p| p.name.as_str()).collect();
                 let hint = did_you_mean(name, known.iter().copied());
                 let known = known.join(", ");
-                found.push(format!("{agent} has no parameter `{name}`{hint}; it has: {known}"));
+                found.push(format!("{agent} has no parameter `{name}`{hint}; valid parameters are {known}"));
             }
         }
     }
     for parameter in meta.parameters.iter().filter(|p| p.required && !spec.parameters.contains_key(&p.name)) {
-        found.push(format!("{agent} needs the parameter `{}`", parameter.name));
+        found.push(format!("{agent} requires the parameter `{}`", parameter.name));
     }
     found
 }
@@ -49,7 +49,7 @@ pub fn mistakes(spec: &Ocf, meta: &MetaData) -> Vec<String> {
 /// What a value must be instead, if it does not fit.
 pub(crate) fn wrong(parameter: &Parameter, value: &str) -> Option<String> {
     match parameter.kind.as_str() {
-        "integer" if value.parse::<i64>().is_err() => Some("a whole number".to_owned()),
+        "integer" if value.parse::<i64>().is_err() => Some("an integer".to_owned()),
         "boolean" if !BOOLEANS.contains(&value.to_ascii_lowercase().as_str()) => Some("true or false".to_owned()),
         "select" if !parameter.options.is_empty() && !parameter.options.iter().any(|o| o == value) => {
             Some(format!("one of {}", parameter.options.join(", ")))
@@ -105,11 +105,12 @@ mod tests {
         assert_eq!(
             found,
             [
-                "the parameter `count` of ocf:p:X is \"many\", but must be a whole number",
-                "ocf:p:X has no parameter `cuont` (did you mean \"count\"?); it has: ip, count, flag, mode",
+                "the parameter `count` of ocf:p:X is \"many\", but must be an integer",
+                "ocf:p:X has no parameter `cuont` (did you mean \"count\"?); valid parameters are ip, count, flag, \
+                 mode",
                 "the parameter `flag` of ocf:p:X is \"maybe\", but must be true or false",
                 "the parameter `mode` of ocf:p:X is \"c\", but must be one of a, b",
-                "ocf:p:X needs the parameter `ip`",
+                "ocf:p:X requires the parameter `ip`",
             ]
         );
     }

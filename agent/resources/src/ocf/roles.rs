@@ -10,7 +10,7 @@ use baton_host::process::Ended;
 const NOT_INSTALLED: i32 = 5;
 
 /// What is wrong with one that runs on the owner in the passive role.
-pub(super) const PASSIVE: &str = "it runs, but is not promoted";
+pub(super) const PASSIVE: &str = "running, but not promoted";
 
 impl Ocf {
     /// Starts what runs in no role. What is promoted stays so: agents may refuse to start it.
@@ -49,7 +49,7 @@ impl Ocf {
                 self.record(Some(self.epoch)).await;
                 return Ok(());
             }
-            Health::Stopped => "it was promoted, and does not run".to_owned(),
+            Health::Stopped => "not running after a successful promotion".to_owned(),
             Health::Failed(cause) => cause,
         };
         Err(self.failed(promote, cause, format!("see {}", self.caller.output().display())))
@@ -72,8 +72,8 @@ impl Ocf {
             (code, answer) if code.is_promoted() => {
                 let said = answer.output.unwrap_or_default();
                 let cause =
-                    format!("`demote` says that it is done, but `monitor` afterwards: {}; {said}", code.words().0);
-                Err(self.failed(demote, cause, "demote it by hand; the agent may be at fault"))
+                    format!("`demote` succeeded, but `monitor` then returned {}, output {said}", code.words().0);
+                Err(self.failed(demote, cause, "demote it manually; the resource agent may be faulty"))
             }
             (code, _) => {
                 self.surely_passive(code, until).await?;

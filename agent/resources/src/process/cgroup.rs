@@ -105,7 +105,7 @@ impl Mounts {
                     made.folders.push(folder);
                     break;
                 }
-                Err(error) => tracing::debug!(folder = %folder.display(), %error, "no control group can be made"),
+                Err(error) => tracing::debug!(directory = %folder.display(), %error, "cannot create cgroup"),
             }
         }
         if let Some(bytes) = limits.memory {
@@ -148,7 +148,7 @@ impl Mounts {
         } else if let Some(root) = self.v1.get(controller) {
             (root.join(PARENT).join(name), false)
         } else {
-            return Err((format!("the controller {controller}"), io::ErrorKind::NotFound.into()));
+            return Err((format!("cgroup controller {controller}"), io::ErrorKind::NotFound.into()));
         };
         fs::create_dir_all(&folder).map_err(words(&folder))?;
         let file = folder.join(file(v2));
@@ -224,7 +224,7 @@ pub fn remove(folder: &Path) {
     let removed =
         each(folder, 0, &mut |folder| fs::remove_dir(folder).or_else(|e| if absent(&e) { Ok(()) } else { Err(e) }));
     if let Err(error) = removed {
-        tracing::debug!(folder = %folder.display(), %error, "the control group stays");
+        tracing::debug!(directory = %folder.display(), %error, "cannot remove cgroup");
     }
 }
 
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn a_limit_without_its_controller_is_refused_by_name() {
         let (what, error) = Mounts::default().make("x", Limits { memory: Some(1 << 20), pids: None }).unwrap_err();
-        assert_eq!((what.as_str(), error.kind()), ("the controller memory", io::ErrorKind::NotFound));
+        assert_eq!((what.as_str(), error.kind()), ("cgroup controller memory", io::ErrorKind::NotFound));
         assert_eq!(Mounts::default().make("x", Limits::default()).unwrap().holder, None);
     }
 }

@@ -100,8 +100,8 @@ impl Process {
     fn unreadable(&self, operation: Operation) -> impl Fn(io::Error) -> ResourceError + Send + 'static {
         let common = self.unit.common.clone();
         move |e| {
-            let remedy = "see /proc and the control groups, and that the run directory can be written";
-            common.refused(operation, "its processes", "they cannot be looked at or ended", &e, remedy)
+            let remedy = "check /proc and the cgroups, and that the run directory is writable";
+            common.refused(operation, "process", "cannot inspect or terminate the processes", &e, remedy)
         }
     }
 
@@ -114,13 +114,13 @@ impl Process {
         let task = tokio::spawn(async move {
             if let Err(error) = watched.main.gone().await {
                 // Monitors notice its end.
-                error!(resource = unit.common.name(), %error, "the process cannot be watched");
+                error!(resource = unit.common.name(), %error, "cannot watch the process");
                 return;
             }
             let status = format!("process {} {}", watched.main.pid(), watched.end());
             if watched.set(Phase::Ended(status.clone())) == Phase::Started {
                 notifier.tell(unit.common.event(What::Died { status: status.clone(), release: false }));
-                error!(resource = unit.common.name(), status, "the process has ended by itself");
+                error!(resource = unit.common.name(), status, "process exited unexpectedly");
             }
         });
         self.watch = Some(Watch { running: Arc::clone(running), task });
@@ -140,7 +140,7 @@ impl Process {
         Ok(match found.await.and_then(|found| found).map_err(unreadable)? {
             Found::Running(running, ready) => {
                 self.watch(&running);
-                if ready { Health::Running } else { Health::Failed("it has not been ready yet".to_owned()) }
+                if ready { Health::Running } else { Health::Failed("the process is not ready yet".to_owned()) }
             }
             Found::Remains(what) => Health::Failed(what),
             // A death that a start has not made good yet is told with its reason, where somebody expects it to run.
@@ -157,7 +157,7 @@ impl Process {
         match self.unit.output.tail(from) {
             Some(lines) => {
                 let lines = secrets::without(&secrets::of_command(&self.unit.spec.command), &lines);
-                format!("{status}: {}", shown::quoted(&lines))
+                format!("{status}, output {}", shown::quoted(&lines))
             }
             None => status.to_owned(),
         }
@@ -190,33 +190,34 @@ impl Process {
             match begun {
                 Ok(begun) => return Ok(begun),
                 Err(Refused::Remains(what)) => {
-                    warn!(resource = self.label, what, "it is ended before the process is started anew");
+                    warn!(resource = self.label, reason = what, "terminating leftover processes before starting");
                     remains = what;
                     self.end(Operation::Start).await?;
                 }
                 Err(Refused::Late) => {
                     let common = &self.unit.common;
-                    return Err(common.failed(
-                        Operation::Start,
-                        "the process",
-                        "it was stopped meanwhile",
-                        "start it again",
-                    ));
+                    return Err(common.failed(Operation::Start, "process", "stopped while starting", "start it again"));
                 }
                 Err(Refused::Failed(object, e)) => {
-                    let remedy = "see `command`, `user`, `directory`, `log`, `memory` and `pids` in the configuration; docs/reference/resources/process.md has more";
+                    let remedy = "check `command`, `user`, `directory`, `log`, `memory` and `pids` in the \
+                        configuration (see docs/reference/resources/process.md)";
                     return Err(self.unit.common.refused(
                         Operation::Start,
                         object,
-                        "the process cannot be started",
+                        "cannot start the process",
                         &e,
                         remedy,
                     ));
                 }
             }
         }
-        let remedy = "see who starts it beside Baton";
-        Err(self.unit.common.failed(Operation::Start, "the process", format!("it comes back: {remains}"), remedy))
+        let remedy = "find out what else starts it";
+        Err(self.unit.common.failed(
+            Operation::Start,
+            "process",
+            format!("the process keeps reappearing ({remains})"),
+            remedy,
+        ))
     }
 
     async fn wait_ready(
@@ -239,7 +240,7 @@ impl Process {
                     Ok(())
                 }
                 (Some(Ready::Notify), Some((socket, user))) => {
-                    why = "no READY=1 came on NOTIFY_SOCKET".to_owned();
+                    why = "no READY=1 received on NOTIFY_SOCKET".to_owned();
                     socket.ready(user).await
                 }
                 // It said so before this agent was started; `find` has seen to it.
@@ -257,13 +258,13 @@ impl Process {
             Some(Err(_)) => {
                 let object = format!("process {}", running.main.pid());
                 let remedy = format!(
-                    "its output is in {}; raise start_timeout if it needs longer",
+                    "see its output in {}, or increase `start_timeout` if it starts slowly",
                     unit.output.path().display()
                 );
                 Err(unit.common.failed(
                     Operation::Start,
                     object,
-                    self.told(&format!("it is not ready in time ({why})")),
+                    self.told(&format!("not ready in time ({why})")),
                     remedy,
                 ))
             }
@@ -279,16 +280,19 @@ impl Process {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        "it ended".to_owned()
+        "exited".to_owned()
     }
 
     fn died_early(&self, status: &str) -> ResourceError {
-        let remedy = format!("its output is in {}; it must stay in the foreground", self.unit.output.path().display());
+        let remedy = format!(
+            "see its output in {}, and make sure that it stays in the foreground",
+            self.unit.output.path().display()
+        );
         let program = self.unit.spec.command.first().map_or("", String::as_str);
         self.unit.common.failed(
             Operation::Start,
             program,
-            format!("it ended before it was ready: {}", self.told(status)),
+            format!("terminated before it was ready ({})", self.told(status)),
             remedy,
         )
     }
@@ -308,18 +312,19 @@ impl Process {
             running.set(Phase::Stopping);
             let signal = Signal::from_named_raw(unit.spec.stop_signal).unwrap_or(Signal::TERM);
             if let Err(error) = running.main.signal(signal) {
-                warn!(resource = self.label, %error, "the process cannot be asked to end");
+                warn!(resource = self.label, %error, "cannot send the stop signal");
             }
             match timeout(patience, running.main.gone()).await {
-                Ok(_) => info!(resource = self.label, status = running.end(), "the process has ended"),
-                Err(_) => warn!(resource = self.label, ?patience, "the process does not end, and is killed"),
+                Ok(_) => info!(resource = self.label, status = running.end(), "process stopped"),
+                Err(_) => warn!(resource = self.label, timeout = ?patience, "process did not stop in time; killing it"),
             }
         }
         let (unit, left) = (Arc::clone(&self.unit), limit.saturating_sub(began.elapsed()));
         let cleared = blocking(move || unit.clear(left)).await.and_then(|cleared| cleared);
         cleared.map_err(|e| {
-            let remedy = "see what it waits for: /proc/PID/stack and `dmesg`; a device or a network file system that does not answer, mostly";
-            self.unit.common.refused(operation, "its processes", "not all of them have ended", &e, remedy)
+            let remedy =
+                "check /proc/PID/stack and `dmesg`; the usual cause is an unresponsive device or network filesystem";
+            self.unit.common.refused(operation, "process", "some processes are still running", &e, remedy)
         })?;
         self.watch = None;
         Ok(())
@@ -364,8 +369,8 @@ impl Resource for Process {
             Some(_) => Ok(()),
             None => Err(rustix::io::Errno::SRCH.into()),
         };
-        let (what, remedy) = ("it cannot be signaled", "see `baton group show`");
-        Work::Done(sent.map_err(|e| self.unit.common.refused(Operation::Reload, "its process", what, &e, remedy)))
+        let (what, remedy) = ("cannot send the reload signal", "see `baton group show`");
+        Work::Done(sent.map_err(|e| self.unit.common.refused(Operation::Reload, "process", what, &e, remedy)))
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {

@@ -83,7 +83,7 @@ pub async fn connects(address: &str, why: &mut String) {
         match timeout(CONNECT_LIMIT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return,
             Ok(Err(e)) => *why = format!("{address}: {e}"),
-            Err(_) => *why = format!("{address}: no answer within {CONNECT_LIMIT:?}"),
+            Err(_) => *why = format!("no response from {address} within {CONNECT_LIMIT:?}"),
         }
         sleep(CONNECT_AGAIN).await;
     }
@@ -96,7 +96,7 @@ pub async fn answers(caller: &Caller, words: &[String], environment: &[(String, 
             Ok(Ok(answer)) if answer.ended == Ended::Code(0) => return,
             Ok(Ok(answer)) => *why = answer.words(),
             Ok(Err(e)) => *why = e.to_string(),
-            Err(_) => *why = format!("no answer within {CALL_LIMIT:?}"),
+            Err(_) => *why = format!("no response within {CALL_LIMIT:?}"),
         }
         sleep(CALL_AGAIN).await;
     }

@@ -35,7 +35,7 @@ impl Record {
         match serde_json::from_slice(&fs::read(file).ok()?) {
             Ok(record) => Some(record),
             Err(error) => {
-                tracing::warn!(file = %file.display(), %error, "this is no record of a process, and is passed over");
+                tracing::warn!(file = %file.display(), %error, "ignoring invalid process state file");
                 None
             }
         }

@@ -52,7 +52,7 @@ impl Scope {
                 Self::Session(_) => cgroup::signal_all(&left)?,
             }
             if Instant::now() > deadline {
-                let words = format!("{} was killed and does not end", named(&left));
+                let words = format!("{} did not exit after SIGKILL", named(&left));
                 return Err(io::Error::new(io::ErrorKind::TimedOut, words));
             }
             std::thread::sleep(pause);

@@ -131,7 +131,7 @@ fn a_start_after_a_stop_that_was_given_up_begins_anew() {
             () = until(|| lab.path("term").exists()) => {}
         }
         let Health::Failed(why) = done(process.monitor()).await.unwrap() else { panic!("it was asked to end") };
-        assert!(why.contains("was asked to end"), "{why}");
+        assert!(why.contains("is stopping"), "{why}");
         done(process.start(&context(2))).await.unwrap();
         assert!(!lives(before) && process.pid().is_some_and(|pid| pid != before));
         done(process.stop(&context(2))).await.unwrap();
@@ -182,7 +182,7 @@ fn one_that_ends_by_itself_fails_its_monitor_with_its_last_words() {
         let pid = process.pid().unwrap();
         fs::write(lab.path("go"), "").unwrap();
         assert_eq!(lab.told().await, What::Died { status: format!("process {pid} exited with 3"), release: false });
-        let why = format!("process {pid} exited with 3: “no disk”");
+        let why = format!("process {pid} exited with 3, output “no disk”");
         assert_eq!(done(process.monitor()).await, Ok(Health::Failed(why)));
         assert_eq!(done(process.probe()).await, Ok(Health::Stopped));
         done(process.stop(&context(1))).await.unwrap();
@@ -231,7 +231,7 @@ fn with_other_settings_it_is_replaced_and_without_a_start_only_reported() {
         spec.environment.insert("NEW".into(), "1".into());
         let mut process = lab.process(spec);
         let Health::Failed(why) = done(process.probe()).await.unwrap() else { panic!("it is another one") };
-        assert!(why.contains(&format!("process {pid} runs with settings that the configuration had before")), "{why}");
+        assert!(why.contains(&format!("process {pid} is running with outdated settings")), "{why}");
         assert!(lives(pid));
         done(process.start(&context(1))).await.unwrap();
         assert!(!lives(pid) && process.pid().is_some());
@@ -299,15 +299,15 @@ fn one_that_does_not_get_ready_fails_its_start_with_the_reason() {
         let mut process = lab.process(spec.clone());
         let error = done(process.start(&context(1))).await.unwrap_err().to_string();
         assert!(
-            error.contains("ended before it was ready: process")
-                && error.contains("exited with 78: “bad configuration”"),
+            error.contains("terminated before it was ready (process")
+                && error.contains("exited with 78, output “bad configuration”"),
             "{error}"
         );
         spec.command[2] = "exec sleep 600".into();
         let mut slow = lab.process(spec);
         Arc::get_mut(&mut slow.unit).unwrap().common.timeouts.start = Duration::from_millis(200);
         let error = done(slow.start(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains("not ready in time (no READY=1 came on NOTIFY_SOCKET)"), "{error}");
+        assert!(error.contains("not ready in time (no READY=1 received on NOTIFY_SOCKET)"), "{error}");
         done(slow.stop(&context(1))).await.unwrap();
         assert!(lab.told.lock().unwrap().is_empty(), "a start that fails is no death");
     });
@@ -319,7 +319,7 @@ fn what_cannot_be_started_is_named() {
     block_on(async {
         for (change, words) in [
             ((|s| s.command = vec!["/nonexistent/daemon".into()]) as fn(&mut kinds::Process), "/nonexistent/daemon"),
-            (|s| s.user = Some("nobody-at-all".into()), "there is no user \"nobody-at-all\""),
+            (|s| s.user = Some("nobody-at-all".into()), "user \"nobody-at-all\" does not exist"),
             (|s| s.directory = "/nonexistent".into(), "No such file or directory"),
             (|s| s.log = Some("/proc/nothing.log".into()), "/proc/nothing.log"),
         ] {
@@ -362,7 +362,7 @@ fn a_memory_limit_kills_and_the_reason_is_told_or_the_start_says_that_there_is_n
             Ok(()) => {
                 fs::write(lab.path("go"), "").unwrap();
                 let What::Died { status, .. } = lab.told().await else { panic!("it died") };
-                assert!(status.ends_with("killed by signal 9: its memory was used up"), "{status}");
+                assert!(status.ends_with("killed by signal 9 (out of memory)"), "{status}");
             }
             // A machine without the controller, or where it cannot be switched on.
             Err(error) => assert!(error.to_string().contains("memory"), "{error}"),
@@ -414,7 +414,7 @@ fn without_control_groups_its_session_is_what_belongs_to_it() {
         let mut limited = lab.spec("sleep 600");
         limited.pids = Some(5);
         let error = done(lab.process(limited).start(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains("the controller pids"), "{error}");
+        assert!(error.contains("cgroup controller pids"), "{error}");
     });
 }
 

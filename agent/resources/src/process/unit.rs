@@ -102,9 +102,9 @@ impl Running {
     /// How it ended, in words.
     pub fn end(&self) -> String {
         match self.main.outcome().unwrap_or(Ended::Unknown) {
-            Ended::Unknown => "ended; only the agent that started it was told how".to_owned(),
+            Ended::Unknown => "exited with an unknown status (started by an earlier agent)".to_owned(),
             Ended::Signal(libc::SIGKILL) if cgroup::killed_for_memory(&self.record.folders) => {
-                "killed by signal 9: its memory was used up".to_owned()
+                "killed by signal 9 (out of memory)".to_owned()
             }
             ended => ended.to_string(),
         }
@@ -141,7 +141,7 @@ impl Unit {
         {
             return Ok(match running.phase() {
                 // A stop that was given up: what comes of the signal is not known yet.
-                Phase::Stopping => Found::Remains(format!("process {} was asked to end", running.main.pid())),
+                Phase::Stopping => Found::Remains(format!("process {} is stopping", running.main.pid())),
                 phase => Found::Running(Arc::clone(running), phase == Phase::Started),
             });
         }
@@ -155,17 +155,15 @@ impl Unit {
         {
             if record.settings != settings(&self.spec) {
                 let pid = main.pid();
-                return Ok(Found::Remains(format!(
-                    "process {pid} runs with settings that the configuration had before"
-                )));
+                return Ok(Found::Remains(format!("process {pid} is running with outdated settings")));
             }
             if !record.ready && matches!(self.spec.ready, Some(kinds::Ready::Notify)) {
                 let pid = main.pid();
                 return Ok(Found::Remains(format!(
-                    "process {pid} was started by an agent that is gone, and was not ready"
+                    "process {pid} was started by an earlier agent and never became ready"
                 )));
             }
-            info!(resource = self.common.name(), pid = main.pid(), "the process runs already, and is adopted");
+            info!(resource = self.common.name(), pid = main.pid(), "adopted running process");
             let phase = if record.ready { Phase::Started } else { Phase::Starting };
             let ready = record.ready;
             let output_from = std::fs::metadata(self.output.path()).map_or(0, |m| m.len());
@@ -177,7 +175,7 @@ impl Unit {
         Ok(if left.is_empty() {
             Found::Nothing
         } else {
-            Found::Remains(format!("it has ended, but {} is left", named(&left)))
+            Found::Remains(format!("the main process exited, but {} is still running", named(&left)))
         })
     }
 
@@ -202,23 +200,23 @@ impl Unit {
         if self.stops.load(SeqCst) != stops {
             return Err(Refused::Late);
         }
-        match self.find_locked(&mut known).map_err(failed("its processes cannot be listed"))? {
+        match self.find_locked(&mut known).map_err(failed("process list"))? {
             Found::Running(running, ready) => return Ok((running, ready, None)),
             Found::Remains(what) => return Err(Refused::Remains(what)),
             Found::Nothing => *known = None,
         }
         let (spec, name) = (&self.spec, self.common.plain_name());
         let account = spec.user.as_ref().map(|user| Account::find(user, spec.group.as_deref())).transpose();
-        let account = account.map_err(failed("its user"))?;
+        let account = account.map_err(failed("user lookup"))?;
         let limits = Limits { memory: spec.memory, pids: spec.pids };
         let made = self.mounts.make(&name, limits).map_err(|(what, e)| Refused::Failed(what, e))?;
         if made.holder.is_none() {
             warn!(
                 resource = self.common.name(),
-                "no control group can be made: children that leave its session are not found"
+                "cannot create a cgroup; child processes that leave the session will not be tracked"
             );
         }
-        let doors = cgroup::doors(&made.folders).map_err(failed("its control group"))?;
+        let doors = cgroup::doors(&made.folders).map_err(failed("cgroup"))?;
         let notified = match spec.ready {
             Some(kinds::Ready::Notify) => Some(Notified::new().map_err(failed("NOTIFY_SOCKET"))?),
             Some(kinds::Ready::Tcp(_) | kinds::Ready::Command(_)) | None => None,
@@ -255,12 +253,7 @@ impl Unit {
                 return Err(Refused::Failed(file.display().to_string(), e));
             }
         };
-        info!(
-            resource = self.common.name(),
-            pid = main.pid(),
-            program = spec.command.first(),
-            "the process is started"
-        );
+        info!(resource = self.common.name(), pid = main.pid(), command = spec.command.first(), "process started");
         let running = Arc::new(Running { main, record, phase: Mutex::new(Phase::Starting), output_from });
         *known = Some(Arc::clone(&running));
         Ok((running, false, notified.map(|n| (n, account.map(|a| a.uid)))))

@@ -25,7 +25,7 @@ impl FromStr for Client {
             Some((image, address)) if image.contains('/') && !address.is_empty() => {
                 Ok(Self { image: image.to_owned(), address: address.to_owned() })
             }
-            _ => Err(format!("\"{}\" names no client of an image", text.escape_debug())),
+            _ => Err(format!("invalid RBD client \"{}\"", text.escape_debug())),
         }
     }
 }

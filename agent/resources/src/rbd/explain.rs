@@ -23,45 +23,44 @@ pub fn explain(spec: &Rbd, error: &io::Error) -> (String, String) {
         Some(libc::ETIMEDOUT | libc::EIO | libc::ECONNREFUSED) => {
             return match silent(&spec.monitors) {
                 Some(why) => (
-                    format!("no monitor can be reached: {why}"),
-                    "see whether they run, and this machine's way to them".to_owned(),
+                    format!("no Ceph monitor is reachable ({why})"),
+                    "check that the monitors are running and reachable from this machine".to_owned(),
                 ),
                 None => (
-                    "the monitors take connections, and did not serve this client in time".to_owned(),
+                    "the monitors accept connections, but the request timed out".to_owned(),
                     format!(
-                        "see `ceph -s`: is there a quorum, and are the storage daemons up? Who has the image: `rbd lock ls {name}`"
+                        "check the Ceph quorum and OSDs with `ceph -s`, and the lock holder with `rbd lock ls {name}`"
                     ),
                 ),
             };
         }
-        Some(libc::EROFS) => (
-            "another client has its lock, and does not give it up",
-            format!("see who has it mapped: `rbd status {name}`"),
-        ),
-        Some(libc::EBUSY) => ("it is locked by hand, or by another program", format!("see `rbd lock ls {name}`")),
-        Some(libc::ENOENT) => {
-            ("there is no such pool, namespace, image or snapshot", format!("see `rbd ls -l {}`", spec.pool))
+        Some(libc::EROFS) => {
+            ("another client holds the exclusive lock", format!("find that client with `rbd status {name}`"))
         }
+        Some(libc::EBUSY) => {
+            ("the image was locked manually or by other software", format!("see `rbd lock ls {name}`"))
+        }
+        Some(libc::ENOENT) => ("no such pool, namespace, image or snapshot", format!("see `rbd ls -l {}`", spec.pool)),
         Some(libc::EACCES | libc::EPERM | libc::ENOKEY) => {
             let caps = "mon 'profile rbd' osd 'profile rbd'";
             (
-                "the cluster does not let this user in",
-                format!("see `ceph auth get {user}`; it needs the capabilities {caps}"),
+                "Ceph denied access to this user",
+                format!("check that `ceph auth get {user}` shows the capabilities {caps}"),
             )
         }
         Some(libc::ENXIO) => {
-            let remedy = "disable the features that dmesg names: `rbd feature disable`".to_owned();
-            ("the image has features that this kernel does not know", remedy)
+            let remedy = "disable the features listed in dmesg with `rbd feature disable`".to_owned();
+            ("the image has features that this kernel does not support", remedy)
         }
         Some(libc::EINVAL) => {
-            let remedy = format!("see dmesg; the image needs its lock: `rbd feature enable {name} exclusive-lock`");
-            ("the kernel does not take an option, or the image has no exclusive lock", remedy)
+            let remedy = format!("check dmesg, and enable the lock with `rbd feature enable {name} exclusive-lock`");
+            ("the kernel rejected an option, or the image has no exclusive lock", remedy)
         }
         Some(libc::ESHUTDOWN) => (
-            "this machine was shut out by a fence",
-            "unmap what it still has of the cluster: `rbd device ls`".to_owned(),
+            "this machine was blocklisted by fencing",
+            "unmap its remaining images of this Ceph cluster (see `rbd device ls`)".to_owned(),
         ),
-        _ => ("the kernel cannot map it", "see dmesg".to_owned()),
+        _ => ("the kernel cannot map the image", "check dmesg".to_owned()),
     };
     (format!("{what} ({error})"), remedy)
 }

@@ -15,12 +15,12 @@ impl KeyringKey {
     /// # Errors
     /// In words, without the key.
     pub fn new(keyring: &Path, user: &str) -> Result<Self, String> {
-        let text = fs::read_to_string(keyring).map_err(|e| format!("{} cannot be read: {e}", keyring.display()))?;
-        let key = find(&text, user).ok_or_else(|| format!("{} has no key of [{user}]", keyring.display()))?;
+        let text = fs::read_to_string(keyring).map_err(|e| format!("cannot read {}: {e}", keyring.display()))?;
+        let key = find(&text, user).ok_or_else(|| format!("{} has no key for [{user}]", keyring.display()))?;
         let key = BASE64_STANDARD
             .decode(key)
-            .map_err(|_| format!("the key of [{user}] in {} is damaged", keyring.display()))?;
-        add(user, &key).map_err(|e| format!("the kernel does not take the key of [{user}]: {e}"))
+            .map_err(|_| format!("the key for [{user}] in {} is invalid", keyring.display()))?;
+        add(user, &key).map_err(|e| format!("the kernel rejected the key for [{user}] ({e})"))
     }
 }
 
@@ -72,10 +72,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("keyring");
         let error = |user: &str| KeyringKey::new(&file, user).unwrap_err();
-        assert!(error("client.baton").contains("cannot be read"));
+        assert!(error("client.baton").contains("cannot read"));
         fs::write(&file, TEXT).unwrap();
-        assert!(error("client.admin").ends_with("has no key of [client.admin]"));
+        assert!(error("client.admin").ends_with("has no key for [client.admin]"));
         let damaged = error("client.baton");
-        assert!(damaged.contains("damaged") && !damaged.contains("c2Vj"), "{damaged}");
+        assert!(damaged.contains("is invalid") && !damaged.contains("c2Vj"), "{damaged}");
     }
 }

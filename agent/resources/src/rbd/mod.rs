@@ -95,22 +95,18 @@ impl Rbd {
     ) -> Result<T, ResourceError> {
         let spec = Arc::clone(&self.spec);
         self.calls.run(what, until, move || call(&spec)).await.map_err(|hung| {
-            self.failed(
-                operation,
-                hung.to_string(),
-                "see `ceph -s`, and what the kernel says of libceph and rbd (dmesg)",
-            )
+            self.failed(operation, hung.to_string(), "check `ceph -s`, and dmesg for libceph and rbd messages")
         })
     }
 
     /// Waits for what a start that was dropped has left under way: the driver shows a mapping only when it is done.
     async fn settled(&self, operation: Operation, until: Instant) -> Result<(), ResourceError> {
-        self.call(operation, "the look at the driver", until, |_| ()).await
+        self.call(operation, "the RBD mapping query", until, |_| ()).await
     }
 
     fn find(&self, operation: Operation) -> Result<Option<Mapping>, ResourceError> {
         find(&self.spec)
-            .map_err(|e| self.common.refused(operation, "/sys/bus/rbd", "it cannot be read", &e, "see dmesg"))
+            .map_err(|e| self.common.refused(operation, "/sys/bus/rbd", "cannot read the directory", &e, "check dmesg"))
     }
 
     async fn map(&mut self) -> Result<(), ResourceError> {
@@ -124,10 +120,11 @@ impl Rbd {
             return self.link(&mapping);
         }
         if !mapping.exclusive {
-            let cause =
-                format!("it is mapped already as {}, and not for this client alone", mapping.device().display());
-            let remedy =
-                format!("unmap it: `rbd device unmap {}`; see that rbdmap does not map it", mapping.device().display());
+            let cause = format!("already mapped as {} without exclusive access", mapping.device().display());
+            let remedy = format!(
+                "run `rbd device unmap {}`, and make sure that rbdmap does not map it",
+                mapping.device().display()
+            );
             return Err(self.failed(Operation::Start, cause, remedy));
         }
         let client = match self.claim(&mapping, until).await {
@@ -136,18 +133,22 @@ impl Rbd {
                 // Of a new mapping nothing was written, and nothing must be. What was there before may be in use: a stop takes it away,
                 // once all that stands on it has ended.
                 let undo = move |spec: &_| unmap(spec, mapping.id, true);
-                if is_new && let Err(error) = self.call(Operation::Start, "the unmapping", until, undo).await? {
-                    warn!(resource = self.label, %error, "what must not be used cannot be unmapped; the next stop tries again");
+                if is_new && let Err(error) = self.call(Operation::Start, "the unmap request", until, undo).await? {
+                    warn!(
+                        resource = self.label,
+                        %error,
+                        "cannot unmap RBD image after a failed start; the next stop will retry"
+                    );
                 }
                 return Err(self.failed(
                     Operation::Start,
                     refused,
-                    "if it stays so, see `ceph -s` and `rbd lock list`",
+                    "if this persists, check `ceph -s` and `rbd lock list`",
                 ));
             }
         };
         self.link(&mapping)?;
-        info!(resource = self.label, device = %mapping.device().display(), client, "mapped");
+        info!(resource = self.label, device = %mapping.device().display(), client, "RBD image mapped");
         Ok(())
     }
 
@@ -155,7 +156,7 @@ impl Rbd {
     async fn claim(&self, mapping: &Mapping, until: Instant) -> Result<String, String> {
         let mapping = mapping.clone();
         let address =
-            self.call(Operation::Start, "the search for its client", until, move |spec| address(spec, &mapping));
+            self.call(Operation::Start, "the client address lookup", until, move |spec| address(spec, &mapping));
         let address = address.await.map_err(|hung| hung.to_string())??;
         let client = Client { image: self.spec.full_name(), address };
         let name = client.to_string();
@@ -170,28 +171,28 @@ impl Rbd {
             let left = until.saturating_duration_since(Instant::now());
             let monitors = MONITORS.min(left / 2);
             let attempt = move |spec: &kinds::Rbd| map(spec, monitors, left.saturating_sub(monitors + REST));
-            let error = match self.call(Operation::Start, "the mapping", until, attempt).await? {
+            let error = match self.call(Operation::Start, "the map request", until, attempt).await? {
                 Ok(()) => break,
                 Err(MapError::Kernel(error)) => error,
                 Err(MapError::Said(cause)) => {
-                    let remedy = format!("see `rbd info {}`, `ceph -s`, and dmesg", self.spec.full_name());
+                    let remedy = format!("check `rbd info {}`, `ceph -s` and dmesg", self.spec.full_name());
                     return Err(self.failed(Operation::Start, cause, remedy));
                 }
                 Err(MapError::Key(cause)) => {
-                    let remedy = format!("write it there: `ceph auth get client.{}`", self.spec.user);
+                    let remedy =
+                        format!("save the output of `ceph auth get client.{}` in the keyring file", self.spec.user);
                     return Err(self.failed(Operation::Start, cause, remedy));
                 }
             };
             if may_pass(&error) && Instant::now() + monitors + AGAIN < until {
-                warn!(resource = self.label, image = self.spec.full_name(), %error, "it cannot be mapped yet");
+                warn!(resource = self.label, image = self.spec.full_name(), %error, "cannot map RBD image yet");
                 sleep(AGAIN).await;
                 continue;
             }
             let errno = error.raw_os_error();
             let until = until + Duration::from_secs(1);
-            let (cause, remedy) = self
-                .call(Operation::Start, "the search for the cause", until, move |spec| explain(spec, &error))
-                .await?;
+            let (cause, remedy) =
+                self.call(Operation::Start, "the failure diagnosis", until, move |spec| explain(spec, &error)).await?;
             let mut failed = self.failed(Operation::Start, cause, remedy);
             if let ResourceError::Failed { errno: place, .. } = &mut failed {
                 *place = errno;
@@ -200,7 +201,7 @@ impl Rbd {
         }
         let found = self.find(Operation::Start)?;
         found.ok_or_else(|| {
-            self.failed(Operation::Start, "the kernel reports success, and it is not mapped", "see dmesg")
+            self.failed(Operation::Start, "the kernel reported success, but the image is not mapped", "check dmesg")
         })
     }
 
@@ -208,8 +209,8 @@ impl Rbd {
     fn link(&self, mapping: &Mapping) -> Result<(), ResourceError> {
         let link = self.spec.link();
         put_link(&link, &mapping.device()).map_err(|e| {
-            let remedy = "see that /dev can be written";
-            self.common.refused(Operation::Start, link.display().to_string(), "it cannot be made", &e, remedy)
+            let remedy = "check that /dev is writable";
+            self.common.refused(Operation::Start, link.display().to_string(), "cannot create the link", &e, remedy)
         })
     }
 
@@ -223,8 +224,9 @@ impl Rbd {
                 self.forget_link();
                 return Ok(());
             };
-            let done =
-                self.call(Operation::Stop, "the unmapping", until, move |spec| unmap(spec, mapping.id, force)).await?;
+            let done = self
+                .call(Operation::Stop, "the unmap request", until, move |spec| unmap(spec, mapping.id, force))
+                .await?;
             let error = match done {
                 Ok(()) => continue,
                 Err(error) => error,
@@ -237,29 +239,29 @@ impl Rbd {
             }
             let device = mapping.device();
             if !busy {
-                let cause = format!("{} cannot be unmapped: {error}", device.display());
-                return Err(self.failed(Operation::Stop, cause, "see what the kernel says (dmesg), and `ceph -s`"));
+                let cause = format!("cannot unmap {} ({error})", device.display());
+                return Err(self.failed(Operation::Stop, cause, "check dmesg and `ceph -s`"));
             }
             let search = move |_: &_| device::users(mapping.device(), mapping.dev).unwrap_or_default().join("; ");
-            let users = self.call(Operation::Stop, "the search for those who use it", until, search).await?;
+            let users = self.call(Operation::Stop, "the search for processes using the image", until, search).await?;
             if self.spec.force && !force {
                 warn!(
                     resource = self.label,
                     device = %device.display(),
                     users,
-                    "all of the group above it is stopped, and it is still in use: it is taken away from them"
+                    "RBD image still in use after its dependents stopped; forcing unmap"
                 );
                 force = true;
                 continue;
             }
             let cause = match users.as_str() {
-                "" => "it is in use, and by whom is not to be seen".to_owned(),
-                users => format!("it is in use by {users}"),
+                "" => "in use by an unknown holder".to_owned(),
+                users => format!("in use by {users}"),
             };
             return Err(self.failed(
                 Operation::Stop,
                 cause,
-                "end these, or stop what starts them before this resource",
+                "stop them, or make sure that whatever starts them stops before this resource",
             ));
         }
     }
@@ -277,19 +279,24 @@ impl Rbd {
         let Some(mapping) = self.find(Operation::Monitor)? else { return Ok(Health::Stopped) };
         let until = limit(self.common.timeouts.monitor.min(READ));
         let (device, shown) = (mapping.device(), mapping.device());
-        let read = self.reads.run("a read of the image", until, move || device::read_block(&device)).await;
+        let read = self.reads.run("the read test", until, move || device::read_block(&device)).await;
         match &read {
             // To stop what waits for its storage helps nobody: it goes on by itself when that is back.
             Err(hung) if !self.silent => {
-                warn!(resource = self.label, device = %shown.display(), "{hung}: the storage is silent; see `ceph -s`");
+                warn!(
+                    resource = self.label,
+                    device = %shown.display(),
+                    error = %hung,
+                    "Ceph storage is not responding; check `ceph -s`"
+                );
             }
-            Ok(_) if self.silent => info!(resource = self.label, "the storage answers again"),
+            Ok(_) if self.silent => info!(resource = self.label, "Ceph storage is responding again"),
             _ => {}
         }
         self.silent = read.is_err();
         Ok(match read {
             Ok(Err(error)) => Health::Failed(format!(
-                "{} cannot be read: {error}; the client may have been shut out (`ceph osd blocklist ls`), see dmesg",
+                "cannot read {}: {error}; the client may be blocklisted, so check `ceph osd blocklist ls` and dmesg",
                 shown.display()
             )),
             Ok(Ok(())) | Err(_) => Health::Running,
@@ -341,14 +348,17 @@ impl Resource for Rbd {
             let modprobe = Caller::new(self.common.file("log"), self.common.file("json"));
             let module = module(&self.spec);
             let words = ["modprobe", module].map(str::to_owned).to_vec();
-            let remedy = "install a kernel that has this module (Debian's have it), or choose another `driver`";
+            let remedy = "install a kernel that includes this module (Debian kernels do), or choose another `driver`";
             match modprobe.call(words, Vec::new()).await {
                 Ok(_) if is_loaded(&self.spec) => Ok(()),
-                Ok(answer) => {
-                    Err(self.common.failed(Operation::Attend, format!("the module {module}"), answer.words(), remedy))
-                }
+                Ok(answer) => Err(self.common.failed(
+                    Operation::Attend,
+                    format!("kernel module {module}"),
+                    answer.words(),
+                    remedy,
+                )),
                 Err(error) => {
-                    Err(self.common.refused(Operation::Attend, "modprobe", "it cannot be called", &error, remedy))
+                    Err(self.common.refused(Operation::Attend, "modprobe", "cannot run the command", &error, remedy))
                 }
             }
         })
@@ -358,16 +368,16 @@ impl Resource for Rbd {
         let not = |why: String| Work::ok(Readiness::NotReady(why));
         if !is_loaded(&self.spec) {
             let module = module(&self.spec);
-            return not(format!("the kernel's driver {module} is not loaded: `modprobe {module}`"));
+            return not(format!("kernel module {module} is not loaded; run `modprobe {module}`"));
         }
         if self.spec.driver == Driver::Nbd && !Path::new(SERVER).exists() {
-            return not(format!("there is no {SERVER}: install rbd-nbd"));
+            return not(format!("{SERVER} not found; install rbd-nbd"));
         }
         if let Err(error) = File::open(&self.spec.keyring) {
-            return not(format!("{} cannot be read: {error}", self.spec.keyring.display()));
+            return not(format!("cannot read {}: {error}", self.spec.keyring.display()));
         }
         if !self.spec.is_read_only() && !Path::new(TOOL).exists() {
-            return not(format!("there is no {TOOL}, by which the other nodes are fenced: install ceph-common"));
+            return not(format!("{TOOL} not found, but it is required for fencing; install ceph-common"));
         }
         Work::ok(Readiness::Ready)
     }
@@ -417,7 +427,7 @@ mod tests {
             let usual = image.common.timeouts;
             image.common.timeouts = Timeouts::all(Duration::from_millis(50));
             let error = image.unmap().await.unwrap_err().to_string();
-            assert!(error.contains("the mapping has not come back"), "{error}");
+            assert!(error.contains("the mapping has been blocked"), "{error}");
             free.send(()).unwrap();
             image.common.timeouts = usual;
             done(image.stop(&context(1))).await.unwrap();

@@ -70,7 +70,7 @@ pub fn map(spec: &Rbd, monitors: Duration, lock: Duration) -> Result<(), MapErro
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             Err(MapError::Kernel(io::Error::from_raw_os_error(libc::ETIMEDOUT)))
         }
-        Err(error) => Err(MapError::Said(format!("{SERVER} cannot be called: {error}"))),
+        Err(error) => Err(MapError::Said(format!("cannot run {SERVER} ({error})"))),
     }
 }
 
@@ -93,10 +93,11 @@ fn number(output: &str) -> Option<i32> {
 pub fn address(spec: &Rbd) -> Result<String, String> {
     let mut words = access(spec, tool::MONITORS_SECONDS);
     words.extend(["lock", "list", &spec.full_name(), "--format", "json"].map(str::to_owned));
-    let done = run(Path::new(TOOL), &words, ASK).map_err(|e| format!("{TOOL} cannot tell who has its lock: {e}"))?;
+    let done =
+        run(Path::new(TOOL), &words, ASK).map_err(|e| format!("cannot query the lock holder with {TOOL} ({e})"))?;
     match holders(&done.output).as_deref() {
         Some([holder]) => Ok(holder.address.clone()),
-        Some([]) => Err("its lock was lost at once".to_owned()),
+        Some([]) => Err("the exclusive lock was lost immediately after mapping".to_owned()),
         _ => Err(format!("`rbd lock list` {}: {}", done.status, done.output.trim_end())),
     }
 }

@@ -55,8 +55,8 @@ impl Script {
             .map(|(name, value)| (name.to_owned(), value)),
         );
         self.caller.call(words, environment).await.map_err(|e| {
-            let remedy = "see that the program is there and may be executed, and that the run directory can be written";
-            self.common.refused(operation, self.program(), &format!("it cannot be called with {action}"), &e, remedy)
+            let remedy = "check that the script exists and is executable, and that the run directory is writable";
+            self.common.refused(operation, self.program(), &format!("cannot run the {action} action"), &e, remedy)
         })
     }
 
@@ -76,7 +76,7 @@ impl Script {
     }
 
     fn failed(&self, operation: Operation, action: &str, answer: &Answer) -> ResourceError {
-        let remedy = format!("all that it said is in {}", self.caller.output().display());
+        let remedy = format!("see the full output in {}", self.caller.output().display());
         self.common.failed(operation, format!("{} {action}", self.program()), answer.words(), remedy)
     }
 
@@ -122,8 +122,8 @@ impl Resource for Script {
                 Health::Running => Err(self.common.failed(
                     Operation::Stop,
                     format!("{} stop", self.program()),
-                    "it exited with 0, and its monitor says that the service runs still",
-                    "make `stop` return only when the service has ended, and `monitor` exit with 7 then",
+                    "exited with 0, but `monitor` reports that the service is still running",
+                    "make `stop` return only after the service has stopped, and make `monitor` exit with 7 afterwards",
                 )),
                 Health::Stopped | Health::Failed(_) => {
                     self.started = false;

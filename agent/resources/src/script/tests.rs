@@ -57,7 +57,7 @@ fn what_fails_says_how_it_ended_and_what_it_said() {
         let mut script = script(&dir, "echo first; echo 'no such disk' >&2; exit 4");
         let error = done(script.start(&context(1))).await.unwrap_err().to_string();
         assert!(
-            error.contains("start of g/unit") && error.contains("exited with 4: “first | no such disk”"),
+            error.contains("start of g/unit") && error.contains("exited with 4, output “first | no such disk”"),
             "{error}"
         );
         assert!(error.contains("g@unit.log"), "{error}");
@@ -101,7 +101,7 @@ fn a_stop_that_stops_nothing_fails() {
     let (_keep, dir) = dir();
     block_on(async {
         let error = done(script(&dir, "exit 0").stop(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains("its monitor says that the service runs still"), "{error}");
+        assert!(error.contains("`monitor` reports that the service is still running"), "{error}");
     });
 }
 

@@ -63,19 +63,19 @@ trait Service {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BusError {
     /// Nobody answers: no bus, or one that refuses.
-    #[error("systemd cannot be reached over D-Bus: {0}")]
+    #[error("cannot reach systemd over D-Bus ({0})")]
     Unreachable(String),
     /// It did not answer in time.
-    #[error("systemd did not answer over D-Bus within {0:?}")]
+    #[error("systemd did not respond over D-Bus within {0:?}")]
     Silent(Duration),
     /// It answered with an error.
-    #[error("systemd refused: {0}")]
+    #[error("systemd refused the request ({0})")]
     Refused(String),
     /// The job did not end in time.
-    #[error("systemd's job has not ended within {0:?}")]
+    #[error("the systemd job did not finish within {0:?}")]
     Slow(Duration),
     /// The job ended otherwise than well.
-    #[error("systemd's job ended with \"{0}\"")]
+    #[error("the systemd job finished with result \"{0}\"")]
     Job(String),
 }
 
@@ -131,7 +131,7 @@ impl State {
             "" | "success" => String::new(),
             result => format!("; {result}, status {}", self.status),
         };
-        let ordered = if self.ordered { ", and a job waits (`systemctl list-jobs`)" } else { "" };
+        let ordered = if self.ordered { ", with a pending job (see `systemctl list-jobs`)" } else { "" };
         format!("{} ({}{ended}){ordered}", self.active, self.sub)
     }
 }
@@ -230,7 +230,7 @@ impl Bus {
                     return Ok(arguments.result().to_string());
                 }
             }
-            Err(BusError::Unreachable("the connection has ended".to_owned()))
+            Err(BusError::Unreachable("connection closed".to_owned()))
         };
         let mut ended = std::pin::pin!(ended);
         loop {
@@ -276,7 +276,7 @@ impl Bus {
             }
             if changes.next().await.is_none() {
                 self.connection.lock().await.take();
-                return Err(BusError::Unreachable("the connection has ended".to_owned()));
+                return Err(BusError::Unreachable("connection closed".to_owned()));
             }
         }
     }

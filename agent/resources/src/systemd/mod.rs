@@ -141,7 +141,7 @@ impl Systemd {
         let wanted = lock(&self.shared.wanted).clone();
         if state.runs() {
             if operation == Operation::Monitor && wanted.is_some_and(|w| w != state.invocation) {
-                return Ok(Health::Failed(format!("systemd has restarted {}", self.shared.unit)));
+                return Ok(Health::Failed(format!("systemd restarted {}", self.shared.unit)));
             }
             self.adopt(&state);
             return Ok(Health::Running);
@@ -159,7 +159,7 @@ impl Systemd {
         match (pids.is_empty(), expected) {
             (true, _) => Ok(Health::Stopped),
             (false, true) => {
-                warn!(resource = self.label, %error, "only the unit's processes can be looked at; they live");
+                warn!(resource = self.label, %error, "cannot query systemd; the unit's processes are still running");
                 Ok(Health::Running)
             }
             (false, false) => Err(self.shared.failed(operation, error)),
@@ -176,7 +176,7 @@ impl Systemd {
         }
         self.warn_enabled(&state);
         if state.runs() {
-            info!(resource = self.label, unit = shared.unit, "the unit runs already, and is adopted");
+            info!(resource = self.label, unit = shared.unit, "adopted running systemd unit");
             self.adopt(&state);
             return Ok(());
         }
@@ -192,8 +192,8 @@ impl Systemd {
         }
         let state = shared.state().await.map_err(failed)?;
         if !state.runs() {
-            let cause = format!("it was started, and is {}", state.words());
-            let remedy = format!("{journal}; one of Type=oneshot needs RemainAfterExit=yes");
+            let cause = format!("the unit is {} after a successful start", state.words());
+            let remedy = format!("{journal}; a Type=oneshot unit needs RemainAfterExit=yes");
             return Err(shared.common.failed(Operation::Start, &shared.unit, cause, remedy));
         }
         self.adopt(&state);
@@ -213,7 +213,7 @@ impl Systemd {
         let unreachable = match by_bus.await {
             Ok(()) => None,
             Err(error) if error.is_of_the_bus() => {
-                warn!(resource = self.label, %error, "the unit is stopped by systemctl, which needs no bus");
+                warn!(resource = self.label, %error, "D-Bus unavailable; stopping the unit with systemctl");
                 Some((error, self.by_systemctl().await))
             }
             Err(error) => return Err(shared.failed(Operation::Stop, &error)),
@@ -227,12 +227,14 @@ impl Systemd {
             // After a job that is done there is nothing to wait for but the kernel.
             if Instant::now() > deadline || unreachable.as_ref().is_some_and(|(_, systemctl)| systemctl.is_some()) {
                 let cause = match &unreachable {
-                    Some((bus, Some(systemctl))) => format!("{bus}; systemctl: {systemctl}; {} is left", named(&left)),
-                    Some((bus, None)) => format!("{bus}; {} is left", named(&left)),
-                    None => format!("systemd calls it stopped, but {} is left", named(&left)),
+                    Some((bus, Some(systemctl))) => {
+                        format!("{bus}; systemctl failed ({systemctl}); {} is still running", named(&left))
+                    }
+                    Some((bus, None)) => format!("{bus}; {} is still running", named(&left)),
+                    None => format!("systemd reports the unit as stopped, but {} is still running", named(&left)),
                 };
                 let remedy =
-                    format!("see `systemctl status {}`; end these processes, or reset the machine", shared.unit);
+                    format!("check `systemctl status {}`, then kill these processes or reset the machine", shared.unit);
                 return Err(shared.common.failed(Operation::Stop, &shared.unit, cause, remedy));
             }
             sleep(EMPTY_AGAIN).await;
@@ -248,7 +250,7 @@ impl Systemd {
             Ok(Ok(answer)) if answer.ended == Ended::Code(0) => None,
             Ok(Ok(answer)) => Some(answer.words()),
             Ok(Err(e)) => Some(e.to_string()),
-            Err(_) => Some(format!("no answer within {limit:?}")),
+            Err(_) => Some(format!("no response within {limit:?}")),
         }
     }
 
@@ -258,7 +260,8 @@ impl Systemd {
             let unit = &self.shared.unit;
             warn!(
                 resource = self.label,
-                "{unit} is enabled: it would start at boot on every node beside Baton; `systemctl disable {unit}`"
+                %unit,
+                "systemd unit would start at boot on every node; disable it with `systemctl disable`"
             );
         }
         self.warned = enabled;
@@ -305,12 +308,12 @@ impl Shared {
                     return false;
                 }
                 let status = if restarted {
-                    format!("systemd has restarted {}", self.unit)
+                    format!("systemd restarted {}", self.unit)
                 } else {
                     format!("{} is {}", self.unit, state.words())
                 };
                 *wanted = None;
-                error!(resource = self.common.name(), status, "the unit has ended without Baton");
+                error!(resource = self.common.name(), status, "systemd unit stopped unexpectedly");
                 notifier.tell(self.common.event(What::Died { status, release: false }));
                 true
             });
@@ -318,7 +321,7 @@ impl Shared {
                 Ok(()) => return,
                 Err(error) => {
                     if !std::mem::replace(&mut said, true) {
-                        warn!(resource = self.common.name(), %error, "the unit cannot be watched; it is tried again");
+                        warn!(resource = self.common.name(), %error, "cannot watch the systemd unit; retrying");
                     }
                     sleep(WATCH_AGAIN).await;
                 }
@@ -329,7 +332,7 @@ impl Shared {
     fn failed(&self, operation: Operation, error: &BusError) -> ResourceError {
         let remedy = match error {
             BusError::Unreachable(_) | BusError::Silent(_) => {
-                "see that systemd is process 1 and `systemctl status dbus` is well".to_owned()
+                "check that systemd is process 1, and check `systemctl status dbus`".to_owned()
             }
             BusError::Refused(_) | BusError::Slow(_) | BusError::Job(_) => {
                 format!("see `systemctl status {}` and `journalctl -u {0}`", self.unit)
@@ -339,7 +342,7 @@ impl Shared {
     }
 
     fn unlisted(&self, operation: Operation, e: &io::Error) -> ResourceError {
-        self.common.refused(operation, &self.unit, "its control group cannot be read", e, "see /sys/fs/cgroup")
+        self.common.refused(operation, &self.unit, "cannot read the unit's cgroup", e, "check /sys/fs/cgroup")
     }
 }
 
@@ -348,11 +351,13 @@ fn unusable(unit: &str, state: &State) -> Option<(String, String)> {
     match state.load.as_str() {
         "loaded" => None,
         "not-found" => {
-            let remedy = "install it on this node, then `systemctl daemon-reload`; or correct `unit`".to_owned();
-            Some((format!("systemd knows no unit {unit}"), remedy))
+            let remedy = "install it on this node and run `systemctl daemon-reload`, or correct `unit`".to_owned();
+            Some((format!("unit {unit} not found"), remedy))
         }
-        "masked" => Some((format!("{unit} is masked"), format!("`systemctl unmask {unit}`"))),
-        other => Some((format!("systemd could not load it ({other})"), format!("see `systemd-analyze verify {unit}`"))),
+        "masked" => Some((format!("{unit} is masked"), format!("run `systemctl unmask {unit}`"))),
+        other => {
+            Some((format!("systemd could not load the unit ({other})"), format!("see `systemd-analyze verify {unit}`")))
+        }
     }
 }
 

@@ -197,7 +197,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         let mut waits = machine.resource("waits.service");
         machine.ctl(&["start", "--no-block", "waits.service"]);
         let Health::Failed(why) = done(waits.probe()).await.unwrap() else { panic!("it is about to start") };
-        assert!(why.contains("waits.service is inactive (dead), and a job waits"), "{why}");
+        assert!(why.contains("waits.service is inactive (dead), with a pending job"), "{why}");
         done(waits.stop(&context(1))).await.unwrap();
         assert_eq!(done(waits.probe()).await, Ok(Health::Stopped));
         machine.ctl(&["stop", "slow.service"]);
@@ -209,8 +209,8 @@ fn units_are_started_watched_adopted_and_stopped() {
         done(instance.stop(&context(1))).await.unwrap();
 
         for (unit, words) in [
-            ("nowhere.service", "systemd knows no unit nowhere.service; install it on this node"),
-            ("masked.service", "masked.service is masked; `systemctl unmask masked.service`"),
+            ("nowhere.service", "unit nowhere.service not found; install it on this node"),
+            ("masked.service", "masked.service is masked; run `systemctl unmask masked.service`"),
         ] {
             let mut unusable = machine.resource(unit);
             let error = done(unusable.start(&context(1))).await.unwrap_err().to_string();
@@ -221,7 +221,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         }
         let error = done(machine.resource("broken.service").start(&context(1))).await.unwrap_err().to_string();
         assert!(
-            error.contains("systemd's job ended with \"failed\"") && error.contains("exit-code, status 1"),
+            error.contains("systemd job finished with result \"failed\"") && error.contains("exit-code, status 1"),
             "{error}"
         );
         let error = done(machine.resource("oneshot.service").start(&context(1))).await.unwrap_err().to_string();
@@ -251,7 +251,7 @@ fn a_bus_that_hangs_or_is_gone_neither_hangs_nor_kills() {
         assert_eq!(done(good.probe()).await, Ok(Health::Stopped));
         let error = done(good.start(&context(1))).await.unwrap_err().to_string();
         assert!(
-            error.contains("did not answer over D-Bus within") && error.contains("systemctl status dbus"),
+            error.contains("did not respond over D-Bus within") && error.contains("systemctl status dbus"),
             "{error}"
         );
         kill(bus, Signal::CONT);
@@ -260,12 +260,12 @@ fn a_bus_that_hangs_or_is_gone_neither_hangs_nor_kills() {
         machine.ctl(&["stop", "dbus.socket", "dbus.service"]);
         assert_eq!(done(good.monitor()).await, Ok(Health::Running));
         let Readiness::NotReady(why) = done(good.readiness()).await.unwrap() else { panic!("there is no bus") };
-        assert!(why.contains("cannot be reached over D-Bus"), "{why}");
+        assert!(why.contains("cannot reach systemd over D-Bus"), "{why}");
         let pid = machine.pids("good.service")[0];
         // Neither the bus nor systemctl: the stop fails, and names what is left.
         let mut helpless = machine.resource_by("good.service", vec!["/bin/false".to_owned()]);
         let error = done(helpless.stop(&context(1))).await.unwrap_err().to_string();
-        assert!(error.contains(&format!("process {pid} (sleep, state S) is left")), "{error}");
+        assert!(error.contains(&format!("process {pid} (sleep, state S) is still running")), "{error}");
         assert!(lives(pid));
         done(good.stop(&context(1))).await.unwrap();
         assert!(!lives(pid));

@@ -17,7 +17,7 @@ const LOOPBACK: u32 = 1;
 pub fn check_here(config: &Config) -> Vec<String> {
     RequestSocket::open()
         .and_then(|mut socket| look(config, &mut socket))
-        .unwrap_or_else(|error| vec![format!("whether the VIPs fit this machine's addresses cannot be told: {error}")])
+        .unwrap_or_else(|error| vec![format!("cannot check the VIPs against this machine's addresses: {error}")])
 }
 
 fn look(config: &Config, socket: &mut RequestSocket) -> Result<Vec<String>, NetlinkError> {
@@ -46,8 +46,8 @@ pub fn taken<'l>(front: &Link, mut links: impl Iterator<Item = &'l Link>) -> Opt
     let taker = links.find(|link| front.port && Some(link.index) == front.controller)?;
     let (front, taker) = (&front.name, &taker.name);
     Some(format!(
-        "the front {front} is a part of {taker}, which takes the packets that arrive there, so that clients may not reach the VIPs: name {taker} \
-         in this machine's `front`, or take {front} out of it: `ip link set {front} nomaster`"
+        "interface {front} is a port of {taker}, which receives its packets, so clients may not reach the VIPs; list \
+         {taker} in this node's `interfaces`, or run `ip link set {front} nomaster`"
     ))
 }
 
@@ -80,8 +80,8 @@ impl Machine<'_> {
             return None;
         }
         Some(format!(
-            "the VIP {} is this machine's own address on {name}: choose a free one, or, if another program has left it there, remove it: `ip \
-             address del {}/{} dev {name}`",
+            "VIP {} is already an address of this machine on {name}; choose an unused address or, if other software \
+             left it behind, run `ip address del {}/{} dev {name}`",
             vip.address, found.ip, found.prefix
         ))
     }
@@ -99,8 +99,8 @@ impl Machine<'_> {
         }
         let other = self.name(networks.next()?.index);
         Some(format!(
-            "the VIP {} belongs to the network of {other}, but its front here is {device}, where nobody looks for it: correct `front` of this \
-             machine, or the VIP's `device`",
+            "VIP {} is in the subnet of {other}, but is configured on {device}, where clients cannot reach it; \
+             correct this node's `interfaces` or the VIP's `device`",
             vip.address
         ))
     }
@@ -152,7 +152,7 @@ mod tests {
     fn a_front_is_no_part_of_another_device() {
         let link = |index, name: &str| Link { index, name: name.to_owned(), ..Link::default() };
         let said = |port| taken(&Link { controller: Some(3), port, ..link(2, "eth0") }, [link(3, "br0")].iter());
-        assert!(said(true).unwrap().contains("eth0 is a part of br0"));
+        assert!(said(true).unwrap().contains("eth0 is a port of br0"));
         // A VRF.
         assert_eq!(said(false), None);
     }

@@ -286,10 +286,9 @@ impl Front {
         let Some((_, first)) = misfits.first() else { return };
         warn!(
             address = %format_args!("{}/{}", first.ip, first.prefix),
-            device = &*self.device,
+            interface = &*self.device,
             count = misfits.len(),
-            "VIPs are made anew that somebody else has added, or an earlier version: the kernel does not use them, or they stand for their \
-             whole network"
+            "re-creating existing VIPs that are unusable or have a subnet prefix"
         );
         // An IPv4 address may stand there twice, so packets to it are accepted all the time; an IPv6 address may not.
         for (position, _) in misfits.iter().filter(|(_, found)| found.ip.is_ipv4()) {

@@ -270,7 +270,7 @@ impl Vip {
         for front in &self.fronts {
             all += front.specs.len();
             let Some(ready) = &front.ready else {
-                trouble.get_or_insert_with(|| format!("device {} does not exist", front.device));
+                trouble.get_or_insert_with(|| format!("interface {} does not exist", front.device));
                 continue;
             };
             let present = address::list(&mut self.requests, ready.link.index)
@@ -283,7 +283,11 @@ impl Vip {
                     Some(found) if !front.is_misfit(found) => there += 1,
                     Some(found) => {
                         misfits += 1;
-                        let how = if found.unusable { "is tentative or a duplicate" } else { "stands for its network" };
+                        let how = if found.unusable {
+                            "is tentative or a duplicate"
+                        } else {
+                            "has a subnet prefix instead of a host prefix"
+                        };
                         trouble.get_or_insert_with(|| format!("{}/{} {how}", spec.ip, found.prefix));
                     }
                     None => {
@@ -295,10 +299,10 @@ impl Vip {
         Ok(match (there, trouble) {
             (_, None) => Health::Running,
             (0, _) if left == 0 && misfits == 0 => Health::Stopped,
-            (0, _) if left > 0 => {
-                Health::Failed(format!("{left} of {all} addresses are on loopback, as while a move drains"))
-            }
-            (_, Some(trouble)) => Health::Failed(format!("{there} of {all} addresses are there: {trouble}")),
+            (0, _) if left > 0 => Health::Failed(format!(
+                "{left} of {all} addresses are on the loopback interface, as during connection draining"
+            )),
+            (_, Some(trouble)) => Health::Failed(format!("{there} of {all} addresses are assigned ({trouble})")),
         })
     }
 }
@@ -328,7 +332,7 @@ impl Tally {
     /// The schedule announces again: a frame that was not taken is worth a line, not a failed start.
     fn announced(&mut self, announced: Announced) {
         for failure in announced.failures {
-            tracing::warn!(%failure, "some addresses were not announced yet");
+            tracing::warn!(error = %failure, "gratuitous ARP or unsolicited NA not yet sent for some VIPs");
         }
     }
 
@@ -382,13 +386,14 @@ impl Resource for Vip {
             return Work::Done(self.restore_paths().and(found));
         }
         self.repairs += 1;
-        let why = match &found {
-            Ok(Health::Failed(why)) => format!(": {why}"),
-            _ => String::new(),
+        let reason = match &found {
+            Ok(Health::Failed(why)) => why.as_str(),
+            _ => "no address is assigned",
         };
         tracing::warn!(
             resource = %self.name,
-            "addresses were lost and are put back{why}; see what else configures this device (a network manager, a script)"
+            reason,
+            "restoring missing VIPs; check whether a network manager or script manages the interface"
         );
         let repaired = self.start_now(Operation::Monitor);
         // What the repair could not do says more than what is missing.

@@ -28,7 +28,7 @@ impl Vip {
         let lost = self.paths.restore(&mut self.requests, tally);
         if lost > 0 {
             self.repairs += 1;
-            warn!(resource = %self.name, lost, "routes or rules were lost and are put back");
+            warn!(resource = %self.name, lost, "restored missing routes or rules");
         }
     }
 
@@ -100,7 +100,12 @@ impl Vip {
                 let count = front.sweep(requests, tally);
                 if count > 0 {
                     let device = &*front.device;
-                    warn!(resource = %self.name, device, count, "VIPs are removed that somebody has added where the group does not run");
+                    warn!(
+                        resource = %self.name,
+                        interface = device,
+                        count,
+                        "removing VIPs that were added on a node that does not own the group"
+                    );
                 }
                 return false;
             }

@@ -188,7 +188,7 @@ impl Paths {
 }
 
 fn describe((route, device): &(Route, Option<Arc<str>>)) -> String {
-    let device = device.as_ref().map_or_else(String::new, |device| format!(" by {device}"));
+    let device = device.as_ref().map_or_else(String::new, |device| format!(" (interface {device})"));
     format!("{}{device}", route.describe())
 }
 

@@ -22,10 +22,10 @@ fn who_holds_it_is_named_and_left_alone_if_the_configuration_says_so() {
         let walker = lab.holder("sh", &["-c", &format!("cd {folder}; echo ready; read x < /dev/zero; true")]);
         let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
         for words in [
-            format!("stop of files/data: {folder}: it is in use by "),
+            format!("stop of files/data ({folder}) failed: in use by "),
             format!("{opener}"),
-            format!("busybox (process {runner}: program, mapped files)"),
-            "end these".to_owned(),
+            format!("busybox (process {runner}: executable, mapped files)"),
+            "stop them".to_owned(),
         ] {
             assert!(error.contains(&words), "no \"{words}\" in {error}");
         }
@@ -95,7 +95,7 @@ fn what_no_signal_ends_is_named_with_what_does() {
         let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
         // Ended before anything is asserted, so that no device stays behind.
         run("losetup", &["-d", inner.trim()]);
-        assert!(error.contains(&format!("(end it by `losetup -d {}`)", inner.trim())), "{error}");
+        assert!(error.contains(&format!("(run `losetup -d {}`)", inner.trim())), "{error}");
         let swap = spec.mount.join("swap");
         fs::write(&swap, vec![0; 4 << 20]).unwrap();
         fs::set_permissions(&swap, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
@@ -103,7 +103,7 @@ fn what_no_signal_ends_is_named_with_what_does() {
         run("swapon", &[text(&swap)]);
         let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
         run("swapoff", &[text(&swap)]);
-        assert!(error.contains(&format!("(end it by `swapoff {}`)", swap.display())), "{error}");
+        assert!(error.contains(&format!("(run `swapoff {}`)", swap.display())), "{error}");
         // With the usual time.
         lab.stop(&mut lab.resource(&spec));
     });

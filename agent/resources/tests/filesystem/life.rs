@@ -104,7 +104,7 @@ fn what_was_unmounted_by_hand_is_not_stopped_while_somebody_has_it() {
         let file = fs::File::create(spec.mount.join("open")).unwrap();
         run("umount", &["--lazy", text(&spec.mount)]);
         let Ok(Health::Failed(why)) = lab.settle(resource.probe()) else { panic!("somebody may write to it") };
-        assert!(why.contains("something has it still"), "{why}");
+        assert!(why.contains("but still in use"), "{why}");
         drop(file);
         // The kernel unmounts it a moment later.
         let end = std::time::Instant::now() + PATIENCE;
@@ -122,7 +122,7 @@ fn a_device_that_comes_late_is_waited_for_and_one_that_does_not_come_is_named() 
         let spec = lab.spec(&link, "ext4");
         let mut resource = lab.within(&spec, Duration::from_secs(1));
         let error = lab.refused(&mut resource);
-        let expected = format!("start of files/data: {}: no such device appeared within 1s", link.display());
+        let expected = format!("start of files/data ({}) failed: the device did not appear within 1s", link.display());
         assert!(error.starts_with(&expected), "{error}");
         let mut resource = lab.resource(&spec);
         assert!(lab.give_up(resource.start(&context()), Duration::from_millis(300)).is_none());
@@ -138,7 +138,10 @@ fn a_device_that_comes_late_is_waited_for_and_one_that_does_not_come_is_named() 
         let mut spec = lab.spec(&link, "ext4");
         spec.device = "LABEL=nothing has this label".into();
         let error = lab.refused(&mut lab.within(&spec, Duration::from_millis(300)));
-        assert!(error.contains("/dev/disk/by-label/nothing\\x20has\\x20this\\x20label: no such device"), "{error}");
+        assert!(
+            error.contains("/dev/disk/by-label/nothing\\x20has\\x20this\\x20label) failed: the device did not appear"),
+            "{error}"
+        );
     });
 }
 
@@ -214,7 +217,7 @@ fn a_check_repairs_or_refuses_in_its_own_words() {
         run("debugfs", &["-w", "-R", "clri <2>", text(&device)]);
         spec.fsck = Fsck::Force;
         let error = lab.refused(&mut lab.resource(&spec));
-        for words in ["exited with 4", "not repaired without asking", "UNEXPECTED INCONSISTENCY", "by hand: `e2fsck "] {
+        for words in ["exited with 4", "cannot repair automatically", "UNEXPECTED INCONSISTENCY", "run `e2fsck "] {
             assert!(error.contains(words), "no \"{words}\" in {error}");
         }
         lab.stop(&mut lab.resource(&spec));

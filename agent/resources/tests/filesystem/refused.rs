@@ -23,14 +23,11 @@ fn a_device_that_is_mounted_elsewhere_is_refused_with_where() {
         fs::create_dir(&other).unwrap();
         let spec = lab.spec(&device, "ext4");
         run("mount", &[text(&device), text(&other)]);
-        let at = format!("it is mounted already, on {}", other.display());
+        let at = format!("already mounted on {}", other.display());
         refused(lab, &spec, &[text(&device), &at, "umount"]);
         // Nor does a stop take it away: it is not Baton's.
         let error = lab.settle(lab.resource(&spec).stop(&context())).unwrap_err().to_string();
-        assert!(
-            error.contains(&format!("it is mounted on {}; it was not mounted by Baton", other.display())),
-            "{error}"
-        );
+        assert!(error.contains(&format!("failed: mounted on {}; Baton did not mount it", other.display())), "{error}");
         run("umount", &[text(&other)]);
         // In another mount namespace.
         let script = format!("mount {} {} && echo ready && exec sleep 600", device.display(), other.display());
@@ -53,8 +50,8 @@ fn a_lazy_unmount_is_no_release() {
         unmount(&spec.mount, UnmountFlags::DETACH).unwrap();
         let me = format!("(process {}: open files)", std::process::id());
         let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
-        assert!(error.contains("it is in use by") && error.contains(&me), "{error}");
-        refused(lab, &spec, &["the kernel has it claimed", &me]);
+        assert!(error.contains("failed: in use by") && error.contains(&me), "{error}");
+        refused(lab, &spec, &["busy but no mount is visible", &me]);
         drop(held);
         until(|| lab.settle(resource.stop(&context())).is_ok(), "the device is claimed still");
         lab.start(&mut resource);
@@ -68,18 +65,18 @@ fn the_folder_must_be_one_and_free() {
         let device = lab.device(Some("ext4"));
         let mut spec = lab.spec(&device, "ext4");
         spec.create = false;
-        refused(lab, &spec, &["there is no such folder", "mkdir -p", "create = true"]);
+        refused(lab, &spec, &["the mount point does not exist", "mkdir -p", "create = true"]);
         fs::write(&spec.mount, "").unwrap();
-        refused(lab, &spec, &["it is no folder"]);
+        refused(lab, &spec, &["is not a directory"]);
         fs::remove_file(&spec.mount).unwrap();
         let other = lab.path("other");
         fs::create_dir(&other).unwrap();
         std::os::unix::fs::symlink(&other, &spec.mount).unwrap();
-        refused(lab, &spec, &["it is a symbolic link"]);
+        refused(lab, &spec, &["the mount point is a symbolic link"]);
         fs::remove_file(&spec.mount).unwrap();
         fs::create_dir(&spec.mount).unwrap();
         run("mount", &["-t", "tmpfs", "something", text(&spec.mount)]);
-        refused(lab, &spec, &["something (tmpfs) is mounted there", "umount"]);
+        refused(lab, &spec, &["something (tmpfs) is already mounted there", "umount"]);
         let mut resource = lab.within(&spec, Duration::from_secs(5));
         let Ok(Health::Failed(why)) = lab.settle(resource.probe()) else { panic!("a tmpfs is taken for ours") };
         assert!(why.contains("something (tmpfs) is mounted on"), "{why}");
@@ -118,10 +115,14 @@ fn what_stands_at_the_folder_by_an_earlier_device_is_not_called_stopped() {
 fn what_the_kernel_refuses_is_put_into_words() {
     isolated(|lab| {
         let empty = lab.device(None);
-        refused(lab, &lab.spec(&empty, "xfs"), &["mount(2): Invalid argument", "there is no xfs on it", "blkid"]);
-        refused(lab, &lab.spec(&empty, "nosuchfs"), &["mount(2): No such device", "the kernel knows no nosuchfs"]);
-        refused(lab, &lab.spec(&empty, "ext4"), &["exited with 8", "it could not be checked"]);
-        refused(lab, &lab.spec(&lab.path("image0"), "xfs"), &["it is no block device", "losetup"]);
+        refused(lab, &lab.spec(&empty, "xfs"), &["mount(2): Invalid argument", "has no xfs filesystem", "blkid"]);
+        refused(
+            lab,
+            &lab.spec(&empty, "nosuchfs"),
+            &["mount(2): No such device", "the kernel does not support nosuchfs"],
+        );
+        refused(lab, &lab.spec(&empty, "ext4"), &["exited with 8", "could not check the filesystem"]);
+        refused(lab, &lab.spec(&lab.path("image0"), "xfs"), &["not a block device", "losetup"]);
         let device = lab.device(Some("xfs"));
         let mut spec = lab.spec(&device, "xfs");
         spec.options = vec!["nosuchoption".into()];
@@ -144,10 +145,10 @@ fn helpers_are_run_and_a_server_that_does_not_answer_is_bounded() {
         spec.options = vec!["vers=4.2".into(), "_netdev".into(), "ro".into()];
         helper("echo \"mount.nfs: access denied: $*\" >&2; exit 32");
         let told = format!("access denied: server:/export {} -o vers=4.2,ro", spec.mount.display());
-        refused(lab, &spec, &["exited with 32", &told, "see that the server is there"]);
+        refused(lab, &spec, &["exited with 32", &told, "check that the server is reachable"]);
         helper("echo trying; sleep 600");
         let error = lab.refused(&mut lab.within(&spec, Duration::from_secs(2)));
-        assert!(error.contains("did not end in time and was killed"), "{error}");
+        assert!(error.contains("timed out and was killed"), "{error}");
         helper("exit 0");
         refused(lab, &spec, &["nothing is mounted"]);
         // One that mounts what it was asked to: found, looked at and unmounted by its name.
@@ -178,7 +179,7 @@ fn what_a_helper_mounts_by_another_name_is_known_by_that() {
         lab.program("mount.ceph", "mount -i -t tmpfs 192.0.2.1:6789:/files \"$2\"; sleep 600");
         let mut late = lab.within(&spec, Duration::from_secs(2));
         let error = lab.refused(&mut late);
-        assert!(error.contains("did not end in time and was killed"), "{error}");
+        assert!(error.contains("timed out and was killed"), "{error}");
         lab.stop(&mut late);
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
         assert!(!mounts.contains("192.0.2.1"), "{mounts}");

@@ -144,7 +144,7 @@ fn settings_that_make_a_drain_rough_are_named() {
         lab.settle(node.haproxy.attend()).unwrap();
         let notes = node.haproxy.notes();
         assert!(notes.iter().any(|n| n.contains("option idle-close-on-response")), "{notes:?}");
-        assert!(notes.iter().any(|n| n.contains("`hard-stop-after 5s` breaks")), "{notes:?}");
+        assert!(notes.iter().any(|n| n.contains("`hard-stop-after 5s` closes")), "{notes:?}");
         assert_eq!(notes.len(), 2);
     });
 }

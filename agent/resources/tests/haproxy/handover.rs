@@ -71,7 +71,7 @@ fn learnt(lab: &Lab, node: &mut Node) {
         || {
             let refused = lab.settle(node.haproxy.receive(&context())).map_err(|e| e.to_string()).err();
             assert!(
-                refused.iter().all(|r| r.contains("still being learnt") || r.contains("no session")),
+                refused.iter().all(|r| r.contains("still synchronizing") || r.contains("no session")),
                 "{refused:?}"
             );
             last.replace(refused).is_none() && last.borrow().is_none()
@@ -166,10 +166,10 @@ fn what_cannot_be_taken_over_is_refused_and_what_is_unknown_is_passed_over() {
         let state = String::from_utf8(lab.settle(old.haproxy.export()).unwrap()).unwrap();
         let before = servers(&new);
         for (bad, words) in [
-            ("nonsense".to_owned(), "no state of a HAProxy"),
+            ("nonsense".to_owned(), "invalid HAProxy state"),
             (state.replace("\"version\":1", "\"version\":9"), "version 9"),
-            (state.replace("\"s1\"", "\"s1;disable frontend f\""), "no name of a backend or server"),
-            (state.replace("\"weight\":50", "\"weight\":5000"), "the weight of b/s2 is 5000"),
+            (state.replace("\"s1\"", "\"s1;disable frontend f\""), "invalid backend or server name"),
+            (state.replace("\"weight\":50", "\"weight\":5000"), "b/s2 has the invalid weight 5000"),
         ] {
             let error = lab.settle(new.haproxy.import(bad.as_bytes())).unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
@@ -184,7 +184,11 @@ fn what_cannot_be_taken_over_is_refused_and_what_is_unknown_is_passed_over() {
         lab.write("lb3.cfg", &cfg);
         let mut user = lab.node("lb3", lab.spec("lb3"));
         lab.settle(user.haproxy.attend()).unwrap();
-        assert!(user.haproxy.notes().iter().any(|n| n.contains("lacks `level admin`")), "{:?}", user.haproxy.notes());
+        assert!(
+            user.haproxy.notes().iter().any(|n| n.contains("is missing `level admin`")),
+            "{:?}",
+            user.haproxy.notes()
+        );
         assert!(lab.settle(user.haproxy.import(more.as_bytes())).is_err());
     });
 }

@@ -53,7 +53,7 @@ fn it_is_started_runs_on_without_the_agent_and_is_adopted() {
         drop(node);
         let process = Process::open(worker).expect("it runs on");
         let mut again = lab.node("lb1", lab.spec("lb1"));
-        assert!(lab.reason(&mut again).contains("not looked after yet"));
+        assert!(lab.reason(&mut again).contains("not supervised yet"));
         lab.settle(again.haproxy.attend()).unwrap();
         assert_eq!((again.worker(), process.ended()), (worker, false));
         // The adopted one is watched like a child.
@@ -183,7 +183,7 @@ fn a_restart_in_place_gives_the_group_up_when_its_budget_is_spent() {
         assert!(matches!(node.life(), What::Died { release: true, .. }));
         until(|| node.haproxy.worker().is_none(), || "it is up again".into());
         let error = lab.settle(node.haproxy.attend()).unwrap_err().to_string();
-        assert!(error.contains("was started again 1 times already within 60s"), "{error}");
+        assert!(error.contains("already been restarted 1 times within 60s"), "{error}");
         assert!(lab.settle(node.haproxy.start(&context())).is_err());
         assert_eq!(lab.settle(node.haproxy.monitor()), Ok(Health::Stopped));
     });
@@ -213,7 +213,12 @@ fn a_configuration_that_haproxy_refuses_is_reported_in_its_own_words() {
         lab.settle(node.haproxy.receive(&context())).unwrap();
         // No file at all, and one without a stats socket.
         let mut other = lab.node("lb2", lab.spec("lb2"));
-        assert!(lab.settle(other.haproxy.attend()).unwrap_err().to_string().contains("cannot be read"));
+        assert!(
+            lab.settle(other.haproxy.attend())
+                .unwrap_err()
+                .to_string()
+                .contains("cannot read the HAProxy configuration")
+        );
         lab.write("lb2.cfg", &CFG.replace("stats socket", "#"));
         assert!(lab.settle(other.haproxy.attend()).unwrap_err().to_string().contains("has no `stats socket`"));
         // An address that is taken is found by HAProxy at its start.
@@ -261,7 +266,7 @@ fn servers_that_are_down_make_a_node_unready_until_they_are_up() {
         // A stopped process answers nothing, and says so within its limit.
         let process = Process::open(node.worker()).unwrap();
         process.signal(Signal::STOP).unwrap();
-        until(|| lab.reason(&mut node).contains("did not answer"), || "it answers still".into());
+        until(|| lab.reason(&mut node).contains("did not respond"), || "it answers still".into());
         process.signal(Signal::CONT).unwrap();
         lab.ready(&mut node);
     });

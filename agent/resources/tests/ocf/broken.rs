@@ -10,24 +10,24 @@ use crate::lab::{context, has, isolated, until};
 fn exit_codes_are_put_into_words_with_the_agents_own_reason() {
     isolated(|lab| {
         for (code, words) in [
-            (1, "generic error"),
-            (2, "invalid arguments"),
-            (3, "does not know this action"),
-            (4, "lacks a permission"),
-            (5, "not installed"),
-            (6, "wrong on every node"),
-            (9, "failed while promoted"),
-            (77, "a code that OCF does not know"),
+            (1, "OCF_ERR_GENERIC"),
+            (2, "OCF_ERR_ARGS"),
+            (3, "OCF_ERR_UNIMPLEMENTED"),
+            (4, "OCF_ERR_PERM"),
+            (5, "OCF_ERR_INSTALLED"),
+            (6, "OCF_ERR_CONFIGURED"),
+            (9, "OCF_FAILED_PROMOTED"),
+            (77, "an exit code that OCF does not define"),
         ] {
             let body = format!("[ $1 = start ] && {{ echo ocf-exit-reason:because of {code} >&2; exit {code}; }}");
             lab.refused(
                 &mut lab.resource(&lab.broken(&body)),
-                &["`start`: ", words, &format!(": “because of {code}”;")],
+                &["`start` returned ", words, &format!(", reason “because of {code}”;")],
             );
         }
         let body = "[ $1 = monitor ] && { echo ill >&2; exit 1; }";
         let Ok(Health::Failed(why)) = lab.settle(lab.resource(&lab.broken(body)).monitor()) else { panic!("well") };
-        has(&why, &["generic error", "ill"]);
+        has(&why, &["OCF_ERR_GENERIC", "“ill”"]);
         for code in [190, 191] {
             let health = lab.settle(lab.resource(&lab.broken(&format!("[ $1 = monitor ] && exit {code}"))).monitor());
             assert_eq!(health == Ok(Health::Running), code == 190, "{health:?}");
@@ -38,11 +38,14 @@ fn exit_codes_are_put_into_words_with_the_agents_own_reason() {
 #[test]
 fn starts_and_stops_that_only_claim_to_have_worked_are_found_out() {
     isolated(|lab| {
-        lab.refused(&mut lab.resource(&lab.broken("[ $1 = start ] && exit 0")), &["it was started, and does not run"]);
+        lab.refused(
+            &mut lab.resource(&lab.broken("[ $1 = start ] && exit 0")),
+            &["not running after a successful start"],
+        );
         let mut resource = lab.resource(&lab.broken("[ $1 = stop ] && exit 0"));
         lab.start(&mut resource);
         let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
-        has(&error, &["`stop` says that it is done, but `monitor` afterwards: it runs"]);
+        has(&error, &["`stop` succeeded, but `monitor` then returned OCF_SUCCESS"]);
     });
 }
 
@@ -133,7 +136,7 @@ fn an_agent_sees_the_whole_environment_and_nothing_of_batons() {
 fn meta_data_that_is_none_is_refused_and_does_not_stop_a_stop() {
     isolated(|lab| {
         let mut resource = lab.resource(&lab.broken("[ $1 = meta-data ] && { echo '<resource-agent><x>'; exit 0; }"));
-        lab.refused(&mut resource, &["what `meta-data` says cannot be read"]);
+        lab.refused(&mut resource, &["cannot parse the `meta-data` output"]);
         lab.stop(&mut resource);
         let mut resource = lab.resource(&lab.broken("[ $1 = meta-data ] && { echo no >&2; exit 1; }"));
         lab.refused(&mut resource, &["`meta-data` exited with 1: no"]);

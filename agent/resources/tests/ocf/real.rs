@@ -55,7 +55,7 @@ fn ipaddr2_moves_an_address() {
         let spec = lab.spec("IPaddr2", &[("ip", "192.0.2.999"), ("cidr_netmask", "24"), ("nic", "v0")]);
         lab.refused(
             &mut lab.resource(&spec),
-            &["start of net/agent: ocf:heartbeat:IPaddr2: `start`: ", "correct `parameters`"],
+            &["start of net/agent (ocf:heartbeat:IPaddr2) failed: `start` returned ", "correct `parameters`"],
         );
     });
 }
@@ -67,8 +67,8 @@ fn parameters_are_checked_before_anything_is_started() {
         let mut resource = lab.resource(&spec);
         let words = [
             "ocf:heartbeat:IPaddr2 has no parameter `ipp` (did you mean \"ip\"?)",
-            "the parameter `arp_count` of ocf:heartbeat:IPaddr2 is \"many\", but must be a whole number",
-            "ocf:heartbeat:IPaddr2 needs the parameter `ip`",
+            "the parameter `arp_count` of ocf:heartbeat:IPaddr2 is \"many\", but must be an integer",
+            "ocf:heartbeat:IPaddr2 requires the parameter `ip`",
         ];
         lab.refused(&mut resource, &words);
         has(&lab.settle(resource.attend()).unwrap_err().to_string(), &words);
@@ -110,13 +110,13 @@ fn stateful_is_promoted_and_demoted() {
         lab.start(&mut resource);
         assert_eq!(lab.settle(resource.monitor()), Ok(Health::Running));
         fs::write(&state, "slave\n").unwrap();
-        assert_eq!(lab.settle(resource.monitor()), Ok(Health::Failed("it runs, but is not promoted".into())));
+        assert_eq!(lab.settle(resource.monitor()), Ok(Health::Failed("running, but not promoted".into())));
         lab.start(&mut resource);
         lab.stop(&mut resource);
         assert!(!state.exists());
         let mut spec = lab.spec("Dummy", &[]);
         spec.role = OcfRole::Promoted;
-        lab.refused(&mut lab.resource(&spec), &["the agent has no action `promote`"]);
+        lab.refused(&mut lab.resource(&spec), &["the resource agent has no `promote` action"]);
     });
 }
 
@@ -158,7 +158,10 @@ fn a_replica_that_does_not_start_makes_its_node_unready() {
         let mut spec = lab.broken("[ $1 = start ] && { echo ocf-exit-reason:no disk >&2; exit 1; }");
         (spec.role, spec.replicas) = (OcfRole::Promoted, true);
         let mut resource = lab.resource(&spec);
-        has(&lab.settle(resource.attend()).unwrap_err().to_string(), &["attend of net/agent", "`start`", "no disk"]);
+        has(
+            &lab.settle(resource.attend()).unwrap_err().to_string(),
+            &["standby start of net/agent", "`start`", "no disk"],
+        );
         let Ok(Readiness::NotReady(why)) = lab.settle(resource.readiness()) else { panic!("it is ready") };
         has(&why, &["no disk"]);
     });
@@ -179,7 +182,7 @@ fn a_replica_that_cannot_say_what_it_is_does_not_count_as_demoted() {
         let mut spec = lab.broken("[ $1 = monitor ] && exit 1; [ $1 = stop ] && exit 0");
         (spec.role, spec.replicas) = (OcfRole::Promoted, true);
         let error = lab.settle(lab.resource(&spec).demote(&context())).unwrap_err().to_string();
-        has(&error, &["demote of net/agent", "`monitor`", "generic error"]);
+        has(&error, &["demote of net/agent", "`monitor`", "OCF_ERR_GENERIC"]);
     });
 }
 
@@ -188,7 +191,7 @@ fn delay_is_cut_off_at_the_limit() {
     isolated(|lab| {
         let spec = lab.spec("Delay", &[("startdelay", "600"), ("stopdelay", "0"), ("mondelay", "0")]);
         let mut resource = lab.within(&spec, Duration::from_secs(5));
-        lab.refused(&mut resource, &["`start` did not end within 5s, and was killed with all that it started"]);
+        lab.refused(&mut resource, &["`start` timed out after 5s and was killed with its child processes"]);
         lab.settle(lab.resource(&spec).stop(&context())).unwrap();
     });
 }

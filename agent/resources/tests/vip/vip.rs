@@ -86,7 +86,7 @@ fn a_start_that_fails_names_the_address_and_a_later_one_works() {
         let error = done(vip.start(&context())).unwrap_err();
         assert!(matches!(error, ResourceError::Network { operation: Operation::Start, .. }));
         assert!(
-            error.to_string().contains("start of web-vip") && error.to_string().contains("device later"),
+            error.to_string().contains("start of web-vip") && error.to_string().contains("interface later"),
             "{error}"
         );
         assert!(has("front", V4), "the other device's address is there all the same");
@@ -120,7 +120,7 @@ fn a_device_without_the_gate_gets_no_address() {
         lab::ip("link add gated type veth peer name other");
         lab::ip("link set gated up");
         let error = done(vip.on_network(&Event::Link { now: find("gated"), before: None })).unwrap_err();
-        assert!(error.to_string().contains("the gate is not on it"), "{error}");
+        assert!(error.to_string().contains("has no gate attached"), "{error}");
         done(vip.monitor()).unwrap_err();
         done(vip.start(&context())).unwrap_err();
         assert!(has("front", V4) && !has("gated", V6));
@@ -286,7 +286,7 @@ fn work_that_takes_too_long_is_ended_and_named() {
     let limit = std::time::Duration::from_millis(1);
     let error = runtime.block_on(endless.within(limit, "web-vip", Operation::Start)).unwrap_err();
     assert_eq!(error, ResourceError::TimedOut { resource: "web-vip".into(), operation: Operation::Start, limit });
-    assert!(error.to_string().contains("start of web-vip took longer than 1ms"), "{error}");
+    assert!(error.to_string().contains("start of web-vip timed out after 1ms"), "{error}");
 }
 
 #[test]

@@ -93,7 +93,7 @@ pub(super) async fn status(device: &FenceDevice, outlet: Outlet<'_>, limit: Dura
 /// Calls the agent once. Dropping the future kills it, with all that it has started.
 async fn call(device: &FenceDevice, outlet: Outlet<'_>, action: &str, limit: Duration) -> Result<Finished, Cause> {
     let unable =
-        |error: io::Error| Cause::new(format!("its agent cannot be called: {error}"), "see `dmesg`, and try again");
+        |error: io::Error| Cause::new(format!("cannot run the fence agent ({error})"), "check `dmesg` and try again");
     // Held until the call is over, or dropped with it.
     let (called_off, _end): (_, PipeWriter) = pipe().map_err(unable)?;
     let program = find(&device.agent)?;
@@ -107,8 +107,8 @@ async fn call(device: &FenceDevice, outlet: Outlet<'_>, action: &str, limit: Dur
         done.map(|done| Finished { output: secrets::without(&known, &done.output), ..done }).map_err(
             |error| match error.kind() {
                 io::ErrorKind::TimedOut => Cause::new(
-                    format!("`{action}` had no answer within {limit:?}"),
-                    "see whether the device can be reached from here, and raise its `timeout` if it is that slow",
+                    format!("`{action}` timed out after {limit:?}"),
+                    "check that the device is reachable from this node, or increase its `timeout`",
                 ),
                 _ => unable(error),
             },
@@ -143,25 +143,32 @@ fn read_secret(name: &str, place: &Secret) -> Result<String, Cause> {
         Secret::File(path) => path.clone(),
         Secret::Credential(id) => {
             let folder = std::env::var_os("CREDENTIALS_DIRECTORY").ok_or_else(|| {
-                let remedy = format!("give the agent's unit `LoadCredential={id}:/etc/baton/{id}`, and restart it");
-                Cause::new(format!("systemd has handed on no credentials, and `{name}` is one"), remedy)
+                let remedy = format!(
+                    "add `LoadCredential={id}:/etc/baton/{id}` to the agent's systemd unit, and restart the unit"
+                );
+                Cause::new(
+                    format!("`{name}` is a systemd credential, but systemd passed no credentials to the agent"),
+                    remedy,
+                )
             })?;
             Path::new(&folder).join(id)
         }
     };
     let unusable = |why: String| {
-        let remedy = "put the secret there, alone in its first line, for root alone to read";
-        Cause::new(format!("`{name}` cannot be read from {}: {why}", path.display()), remedy)
+        let remedy = "store the secret there as a single line, readable only by root";
+        Cause::new(format!("cannot read `{name}` from {} ({why})", path.display()), remedy)
     };
     let size = fs::metadata(&path).map_err(|e| unusable(e.to_string()))?.len();
     if size > SECRET_BYTES_MAX {
-        return Err(unusable("it is too long for a secret".to_owned()));
+        return Err(unusable("the file is too long".to_owned()));
     }
     let text = fs::read_to_string(&path).map_err(|e| unusable(e.to_string()))?;
     let secret = text.strip_suffix('\n').unwrap_or(&text);
     let secret = secret.strip_suffix('\r').unwrap_or(secret);
     if secret.is_empty() || secret.chars().any(char::is_control) {
-        return Err(unusable(if secret.is_empty() { "it is empty" } else { "it is more than one line" }.to_owned()));
+        return Err(unusable(
+            if secret.is_empty() { "the file is empty" } else { "the file has more than one line" }.to_owned(),
+        ));
     }
     Ok(secret.to_owned())
 }
@@ -172,13 +179,13 @@ pub(super) fn find(agent: &Path) -> Result<PathBuf, Cause> {
     // An absolute path replaces the folder.
     places().find(|path| path.is_file()).ok_or_else(|| {
         let remedy = "install it (Debian: `apt-get install fence-agents`), or correct `agent`";
-        Cause::new(format!("this machine has no {}", agent.display()), remedy)
+        Cause::new(format!("fence agent {} is not installed on this machine", agent.display()), remedy)
     })
 }
 
 fn refused(device: &FenceDevice, action: &str, done: &Finished) -> Cause {
     let said = complaint(&done.output);
-    let remedy = "see whether the device can be reached, and whether `parameters` and `secrets` are right";
+    let remedy = "check that the device is reachable and that `parameters` and `secrets` are correct";
     Cause::new(format!("{} {action} {}: {said}", device.agent.display(), done.status), remedy)
 }
 
@@ -187,7 +194,7 @@ fn complaint(output: &str) -> String {
     let errors = output.lines().filter_map(|line| Some(line.split_once("ERROR: ")?.1.trim()));
     let errors: Vec<&str> = errors.filter(|e| !e.is_empty() && !e.starts_with("Please use '-h'")).collect();
     let text = if errors.is_empty() { output.to_owned() } else { errors.join("\n") };
-    last_lines(text.as_bytes()).map_or_else(|| "it said nothing".to_owned(), |said| shown::quoted(&said))
+    last_lines(text.as_bytes()).map_or_else(|| "no output".to_owned(), |said| shown::quoted(&said))
 }
 
 #[cfg(test)]
@@ -205,6 +212,6 @@ mod tests {
         let output = "/usr/sbin/x:5: DeprecationWarning: 'pipes' is deprecated\n  from pipes import quote\n\
             2026-12-22 21:00:00,001 ERROR: Failed: no plug\n\n\n2026-12-22 21:00:00,001 ERROR: Please use '-h' for usage\n";
         assert_eq!(complaint(output), shown::quoted("Failed: no plug"));
-        assert_eq!(complaint(""), "it said nothing");
+        assert_eq!(complaint(""), "no output");
     }
 }

@@ -104,7 +104,7 @@ impl Fence for ByDevice {
             }
             self.switch.devices.off(node).await?;
             if let Err(error) = self.switch.due.add(node).await {
-                warn!(node = %target.name, %error, "it cannot be noted that the node is to have power again: switch it on yourself");
+                warn!(node = %target.name, %error, "cannot record the pending power-on; power the node on manually");
             }
             Ok(())
         })

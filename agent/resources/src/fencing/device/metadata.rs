@@ -73,12 +73,13 @@ impl Agent {
         let has = |action: &str| self.meta.actions.iter().any(|a| a.name == action);
         if !(has("off") && has("status")) {
             mistakes.push(format!(
-                "{name} cannot switch a node off and say that it is off, so it is no proof of anything; choose another agent"
+                "{name} cannot both power off a node and report its status, so it cannot confirm fencing; choose \
+                 another agent"
             ));
         } else if self.meta.actions.iter().any(|action| action.on_target) {
             mistakes.push(format!(
-                "{name} takes a disk away, and only the node itself can get it back, which Baton does not ask for; choose an agent that \
-                 switches the power"
+                "{name} revokes disk access, which requires unfencing on the node itself; Baton does not support \
+                 that, so choose a power fence agent"
             ));
         }
         let given: BTreeSet<&str> = device.parameters.keys().chain(device.secrets.keys()).map(String::as_str).collect();
@@ -87,11 +88,14 @@ impl Agent {
                 let known: Vec<&str> =
                     self.meta.parameters.iter().map(|p| p.name.as_str()).filter(|name| !OWN.contains(name)).collect();
                 let hint = did_you_mean(given, known.iter().copied());
-                mistakes.push(format!("{name} has no parameter `{given}`{hint}; it has: {}", known.join(", ")));
+                mistakes.push(format!(
+                    "{name} has no parameter `{given}`{hint}; valid parameters are {}",
+                    known.join(", ")
+                ));
                 continue;
             };
             if let Some(new) = self.new_name(given) {
-                doubts.push(format!("warning: {name} calls `{given}` `{new}` today, and may forget the old name"));
+                doubts.push(format!("warning: {name} has renamed `{given}` to `{new}`, and may drop the old name"));
             }
             // Unlike OCF agents, fence agents ignore the case of a choice.
             let is_choice = |value: &&String| parameter.options.iter().any(|option| option.eq_ignore_ascii_case(value));
@@ -106,16 +110,17 @@ impl Agent {
         };
         let missing = self.meta.parameters.iter().filter(|p| p.required && self.new_name(&p.name).is_none());
         for parameter in missing.filter(|p| !OWN.contains(&p.name.as_str()) && !is_given(p)) {
-            mistakes.push(format!("{name} needs the parameter `{}`", parameter.name));
+            mistakes.push(format!("{name} requires the parameter `{}`", parameter.name));
         }
         let needs_plug = self.meta.parameters.iter().any(|p| p.required && matches!(&*p.name, "plug" | "port"));
         let has_plugs = device.nodes.values().all(|plugs| !plugs.is_empty());
         if needs_plug && !has_plugs {
-            mistakes.push(format!("{name} needs the plug of each node: write `plugs = {{ NODE = \"PLUG\" }}`"));
+            mistakes.push(format!("{name} requires a plug for each node; add `plugs = {{ NODE = \"PLUG\" }}`"));
         } else if has_plugs && self.parameter("port_as_ip").is_some() && !device.parameters.contains_key("port_as_ip") {
             // It would switch one and the same machine, whichever node is meant.
             mistakes.push(format!(
-                "{name} knows no plugs but addresses: add `port_as_ip = true` to the parameters, or write a device for each node"
+                "{name} selects nodes by address, not by plug; add `port_as_ip = true` to the parameters, or define \
+                 one fence device per node"
             ));
         }
         (mistakes, doubts)
@@ -129,7 +134,7 @@ pub fn missing(config: &Config) -> Vec<String> {
     for device in config.shared.fence_devices.iter().filter(|_| is_node) {
         let causes = [find(&device.agent).err(), read_secrets(device).err()].into_iter().flatten();
         found.extend(causes.map(|cause| {
-            format!("the fence device {}: {}: it will fail on this machine; {}", device.name, cause.what, cause.remedy)
+            format!("fence device {} will fail on this machine: {}; {}", device.name, cause.what, cause.remedy)
         }));
     }
     found
@@ -140,7 +145,7 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
     let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
     let is_node = config.me().is_some_and(|me| !me.front.is_empty());
     for device in config.shared.fence_devices.iter().filter(|_| is_node) {
-        let mut doubt = |text: String| doubts.push(format!("warning: the fence device {}: {text}", device.name));
+        let mut doubt = |text: String| doubts.push(format!("warning: fence device {}: {text}", device.name));
         let asked = find(&device.agent).map(|program| (Agent::ask(&program, LIMIT), program));
         if config.shared.two_nodes {
             let meta = asked.as_ref().ok().and_then(|(agent, _)| agent.as_ref().ok()).map(|agent| &agent.meta);
@@ -150,12 +155,13 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
         match agent {
             Ok(agent) => {
                 let (wrong, told) = agent.judge(device);
-                mistakes.extend(wrong.iter().map(|text| format!("the fence device {}: {text}", device.name)));
-                doubts.extend(told.iter().map(|text| {
-                    text.replacen("warning: ", &format!("warning: the fence device {}: ", device.name), 1)
-                }));
+                mistakes.extend(wrong.iter().map(|text| format!("fence device {}: {text}", device.name)));
+                doubts
+                    .extend(told.iter().map(|text| {
+                        text.replacen("warning: ", &format!("warning: fence device {}: ", device.name), 1)
+                    }));
             }
-            Err(error) => doubt(format!("{} was not checked: {error}", program.display())),
+            Err(error) => doubt(format!("could not check {} ({error})", program.display())),
         }
     }
     (mistakes, doubts)
@@ -201,13 +207,16 @@ mod tests {
         let agent = Agent::parse(META).unwrap();
         assert_eq!(agent.judge(&device(&[("ip", "a"), ("ipport", "1")], &["1"])), (vec![], vec![]));
         let (mistakes, doubts) = agent.judge(&device(&[("ipaddr", "a")], &["1"]));
-        assert!(mistakes.is_empty() && doubts.len() == 1 && doubts[0].contains("`ipaddr` `ip` today"), "{doubts:?}");
+        assert!(
+            mistakes.is_empty() && doubts.len() == 1 && doubts[0].contains("renamed `ipaddr` to `ip`"),
+            "{doubts:?}"
+        );
         let (mistakes, _) = agent.judge(&device(&[("ipprot", "1"), ("ipport", "x")], &[]));
         let expected = [
-            "is \"x\", but must be a whole number",
-            "no parameter `ipprot` (did you mean \"ipport\"?); it has: ip, ",
-            "needs the parameter `ip`",
-            "needs the plug of each node",
+            "is \"x\", but must be an integer",
+            "no parameter `ipprot` (did you mean \"ipport\"?); valid parameters are ip, ",
+            "requires the parameter `ip`",
+            "requires a plug for each node",
         ];
         assert_eq!(mistakes.len(), expected.len(), "{mistakes:?}");
         for (mistake, expected) in mistakes.iter().zip(expected) {
@@ -243,13 +252,13 @@ mod tests {
     #[test]
     fn an_agent_that_proves_nothing_is_refused() {
         for (from, to, expected) in [
-            ("<action name=\"status\"/>", "", "no proof of anything"),
+            ("<action name=\"status\"/>", "", "cannot confirm fencing"),
             (
                 "<action name=\"off\"/>",
                 "<action name=\"off\"/><action name=\"on\" on_target=\"1\"/>",
-                "takes a disk away",
+                "revokes disk access",
             ),
-            ("name=\"ipport\"", "name=\"port_as_ip\"", "knows no plugs but addresses"),
+            ("name=\"ipport\"", "name=\"port_as_ip\"", "by address, not by plug"),
         ] {
             let agent = Agent::parse(&META.replace(from, to)).unwrap();
             let (mistakes, _) = agent.judge(&device(&[("ip", "a")], &["1"]));

@@ -89,7 +89,7 @@ impl fmt::Display for Failure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeviceError {
     /// The configuration has none for it.
-    #[error("no fence device switches {node}; add a [[fence_device]] with `nodes = [\"{node}\"]`")]
+    #[error("no fence device is configured for {node}; add a [[fence_device]] with `nodes = [\"{node}\"]`")]
     Missing {
         /// The node.
         node: String,
@@ -206,13 +206,18 @@ impl Devices {
                 let fenced =
                     Fenced { took: began.elapsed(), devices: level.iter().map(|d| d.name().to_owned()).collect() };
                 *off = asked.map(|asked| (asked, fenced.clone()));
-                info!(node = %name, devices = fenced.devices.join(", "), took = ?fenced.took, "switched off, and seen to be off");
+                info!(
+                    node = %name,
+                    devices = fenced.devices.join(", "),
+                    duration = ?fenced.took,
+                    "node powered off and confirmed off"
+                );
                 return Ok(fenced);
             }
-            failed.iter().for_each(|failure| warn!(node = %name, %failure, "a fence device has failed"));
+            failed.iter().for_each(|failure| warn!(node = %name, error = %failure, "fence device failed"));
             failures.extend(failed);
         }
-        Err(DeviceError::Failed { node: name.to_string(), what: "cannot be switched off", failures })
+        Err(DeviceError::Failed { node: name.to_string(), what: "could not be powered off", failures })
     }
 
     /// Gives a node its power back, by every device that may have taken it: the last level first, as the devices of the others may hang on
@@ -256,11 +261,11 @@ impl Devices {
         }
         // A device that does not answer was the reason to take the next level, and switched nothing off.
         if is_on && (failures.is_empty() || self.status(node).await? == Power::On) {
-            failures.iter().for_each(|failure| warn!(node = %name, %failure, "a fence device has failed"));
-            info!(node = %name, "switched on");
+            failures.iter().for_each(|failure| warn!(node = %name, error = %failure, "fence device failed"));
+            info!(node = %name, "node powered on");
             return Ok(());
         }
-        Err(DeviceError::Failed { node: name.to_string(), what: "cannot be switched on", failures })
+        Err(DeviceError::Failed { node: name.to_string(), what: "could not be powered on", failures })
     }
 
     /// Whether a node has power, by the first level whose devices all answer: it has none when all of its outlets are off.
@@ -279,7 +284,7 @@ impl Devices {
             }
             failures.extend(failed);
         }
-        Err(DeviceError::Failed { node: name.to_string(), what: "may be on or off", failures })
+        Err(DeviceError::Failed { node: name.to_string(), what: "has an unknown power state", failures })
     }
 
     /// Tries a device, without switching anything: whether each of its nodes has power. It gives way to whoever has to switch.
@@ -289,8 +294,8 @@ impl Devices {
     pub async fn test(&self, device: &str) -> Result<Vec<(String, Power)>, Failure> {
         let failure = |cause: Cause| Failure { device: device.to_owned(), cause: cause.what, remedy: cause.remedy };
         let known = self.devices.iter().find(|known| known.name() == device);
-        let known = known
-            .ok_or_else(|| failure(Cause::new("the configuration has no such device", "see `baton fence list`")))?;
+        let known =
+            known.ok_or_else(|| failure(Cause::new("no such fence device is configured", "see `baton fence list`")))?;
         let mut found = Vec::new();
         for node in known.nodes() {
             let name = self.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());

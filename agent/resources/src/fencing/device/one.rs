@@ -48,7 +48,7 @@ impl Adjusted {
 /// Explains why a two-node cluster cannot use a fabric agent.
 pub(super) fn not_power(device: &FenceDevice) -> Cause {
     Cause::new(
-        format!("{} cuts off a network or a disk and does not cut the power", device.agent.display()),
+        format!("{} cuts off network or disk access, not power", device.agent.display()),
         "a two-node cluster needs a power fence agent (IPMI, Redfish, a PDU or the hypervisor), or use an arbiter",
     )
 }
@@ -81,7 +81,7 @@ impl Device {
         }
         self.lied_about.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(Ok(()), |node| {
             Err(Cause::new(
-                format!("it reports {node} as off although {node} is running, so it is not trusted"),
+                format!("the device reports {node} as off although {node} is running, so it is not trusted"),
                 "check its address and plugs, which probably belong to another machine",
             ))
         })
@@ -129,16 +129,16 @@ impl Device {
 
     async fn attempt(&self, node: VoterId, name: &str, wanted: Power) -> Result<Instant, Cause> {
         // What is known when the time is over.
-        let mut so_far = Cause::new("it was busy all the time", "see `baton events` for what else it had to do");
+        let mut so_far = Cause::new(
+            "the device was busy until the timeout expired",
+            "see `baton events` for other fencing operations",
+        );
         self.urgent.notify_waiters();
         let spec = self.adjusted().await.spec;
         let all = async {
             let _turn = self.turn.lock().await;
-            let silent = format!("it has not answered within {:?}", spec.timeout());
-            so_far = Cause::new(
-                silent,
-                "see whether it can be reached from here, and raise its `timeout` if it is that slow",
-            );
+            let silent = format!("no response within {:?}", spec.timeout());
+            so_far = Cause::new(silent, "check that the device is reachable from this node, or increase its `timeout`");
             for outlet in self.outlets(node, name) {
                 agent::order(&spec, outlet, wanted, spec.timeout()).await?;
             }
@@ -148,8 +148,8 @@ impl Device {
                     let plug = outlet.plug.map(|plug| format!(" of plug {plug}")).unwrap_or_default();
                     let (said, is) = if wanted == Power::Off { ("off", "on") } else { ("on", "off") };
                     so_far = Cause::new(
-                        format!("it said that it had switched {said}, and its status{plug} is still {is}"),
-                        "look at the machine: its device may switch another one, or keep it on",
+                        format!("the device reported a successful power-{said}, but the status{plug} is still {is}"),
+                        "check the machine; the device may control a different machine, or may keep this one on",
                     );
                     sleep(ASK_AGAIN).await;
                 }
@@ -180,12 +180,12 @@ impl Device {
             }
             Ok(found)
         };
-        let silent = || format!("its status did not come within {:?}", spec.timeout());
+        let silent = || format!("the status query timed out after {:?}", spec.timeout());
         tokio::select! {
             done = timeout(spec.timeout(), all) => {
-                done.unwrap_or_else(|_| Err(Cause::new(silent(), "see whether it can be reached from here")))
+                done.unwrap_or_else(|_| Err(Cause::new(silent(), "check that the device is reachable from this node")))
             }
-            () = urgent => Err(Cause::new("it was needed to switch a node", "ask again")),
+            () = urgent => Err(Cause::new("the status query was interrupted by a power operation", "try again")),
         }
     }
 

@@ -30,7 +30,8 @@ impl Guard {
             object: self.watchdog.0.path.display().to_string(),
             cause,
             errno: None,
-            remedy: "see `wdctl`; name the right device by `watchdog` in [this], or choose another `fence`".to_owned(),
+            remedy: "check `wdctl`; set `watchdog` in [this] to the correct device, or choose another `fence`"
+                .to_owned(),
         }
     }
 }
@@ -50,10 +51,13 @@ impl Resource for Guard {
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(async {
-            let timeout = self.watchdog.arm().map_err(|error| self.failed(format!("it cannot be armed: {error}")))?;
+            let timeout =
+                self.watchdog.arm().map_err(|error| self.failed(format!("cannot arm the watchdog ({error})")))?;
             let time = timeout.as_millis().to_string();
             let claim = self.notifier.claim(&self.group, GUARD, &time);
-            claim.await.map_err(|refused| self.failed(format!("the log does not take note of it: {refused}")))
+            claim.await.map_err(|refused| {
+                self.failed(format!("cannot record the armed watchdog in the cluster state ({refused})"))
+            })
         })
     }
 

@@ -128,9 +128,9 @@ impl Watchdog {
         match &*state {
             State::Open(timer) => Ok(timer.timeout),
             State::Expiring if self.may_feed() => self.open(&mut state),
-            State::Expiring => {
-                Err(io::Error::other("it is about to reset this machine, which has lost its lease or a group"))
-            }
+            State::Expiring => Err(io::Error::other(
+                "the watchdog is about to reset this machine, which has lost its lease or a group",
+            )),
             State::Stopped => {
                 fs::write(&self.0.marker, "")?;
                 let timeout = self.open(&mut state).inspect_err(|_| drop(fs::remove_file(&self.0.marker)))?;
@@ -142,7 +142,7 @@ impl Watchdog {
     fn open(&self, state: &mut State) -> io::Result<Duration> {
         let timer = Timer::open(&self.0.path, self.0.timeout)?;
         let timeout = timer.timeout;
-        info!(device = %self.0.path.display(), ?timeout, "the watchdog is armed");
+        info!(device = %self.0.path.display(), ?timeout, "watchdog armed");
         *state = State::Open(timer);
         Ok(timeout)
     }
@@ -151,14 +151,18 @@ impl Watchdog {
         let watchdog = self.clone();
         let feed = move || {
             if let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "the watchdog is fed without realtime priority");
+                warn!(%error, "watchdog thread is running without real-time priority");
             }
             let mut failing = false;
             while let Some((pause, fed)) = watchdog.feed() {
                 // The previous agent may still have the device open.
                 let error = fed.err().filter(|error| error.raw_os_error() != Some(libc::EBUSY));
                 if let Some(error) = error.as_ref().filter(|_| !failing) {
-                    warn!(%error, device = %watchdog.0.path.display(), "cannot feed the watchdog; it will reset this machine");
+                    warn!(
+                        %error,
+                        device = %watchdog.0.path.display(),
+                        "cannot feed the watchdog; it will reset this machine"
+                    );
                 }
                 failing = error.is_some();
                 thread::sleep(pause);
@@ -213,7 +217,7 @@ impl Watchdog {
         };
         match timer.and_then(Timer::disarm) {
             Ok(()) => drop(fs::remove_file(&self.0.marker)),
-            Err(error) => warn!(%error, device = %self.0.path.display(), "the watchdog cannot be stopped"),
+            Err(error) => warn!(%error, device = %self.0.path.display(), "cannot disarm the watchdog"),
         }
     }
 
@@ -259,7 +263,7 @@ impl Fence for ByWatchdog {
             let timeout = claimed.or_else(unclaimed).ok_or_else(|| FenceError::Failed {
                 object: target.name.to_string(),
                 cause: "its watchdog is not known to be armed, and its configuration may not require one".to_owned(),
-                remedy: format!("if the machine is off, say `baton fence confirm {}`", target.name),
+                remedy: format!("if the machine is off, run `baton fence confirm {}`", target.name),
             })?;
             // Its lease had ended when the group was taken from it. Should it stop all by itself, this call is dropped.
             tokio::time::sleep(bound(timeout)).await;

@@ -30,7 +30,9 @@ struct Info {
 fn check_support(options: u32) -> io::Result<()> {
     // A driver that cannot set a timeout is refused when the timeout is set.
     if options & CAN_SET_TIMEOUT != 0 && options & MAGIC_CLOSE == 0 {
-        return Err(io::Error::other("the driver does not support magic close, so it stops when the agent is killed"));
+        return Err(io::Error::other(
+            "the driver does not support magic close, so the watchdog stops when the agent is killed",
+        ));
     }
     Ok(())
 }
@@ -62,7 +64,7 @@ impl Timer {
         // It runs by now, with whatever time it had: nobody may rely on that.
         if refused.is_some() || given.is_zero() {
             device.write_all(b"V")?;
-            return Err(refused.unwrap_or_else(|| io::Error::other("the driver has no time limit that can be set")));
+            return Err(refused.unwrap_or_else(|| io::Error::other("the driver does not support setting a timeout")));
         }
         Ok(Self { device, timeout: given })
     }
