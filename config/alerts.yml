@@ -1,160 +1,349 @@
-# Prometheus alerts for Baton. Each says what is at stake and where to look.
+# Prometheus recording and alerting rules for Baton. The Grafana dashboard (grafana.json) needs them too.
+# Setup: docs/operations/prometheus.md. What to do about each alert: docs/troubleshooting/alerts.md.
+#
+# A cluster is identified by two labels: `cluster_name`, the name in baton.toml, and `cluster`, an optional target
+# label. Keep all rules in one group, so that they are evaluated in this order.
 groups:
   - name: baton
     rules:
+      # One series per target, with the value 1. The other rules join it to get `cluster_name`. In order of preference:
+      # 1. The target has a `cluster` label, so Prometheus renamed the agent's label to `exported_cluster`.
+      # 2. The agent's label is unchanged. The join with baton_quorum restores the labels of the target.
+      # 3. The target is down and keeps its last known name.
+      # 4. The target has never been scraped, so its cluster is unknown.
+      - record: baton:member:info
+        expr: |
+          topk by (job, instance, cluster) (1, group by (job, instance, cluster, cluster_name) (
+            label_replace(baton_build_info{exported_cluster!=""}, "cluster_name", "$1", "exported_cluster", "(.*)")
+            or on (job, instance, cluster)
+            baton_quorum * on (job, instance) group_left (cluster_name) group by (job, instance, cluster_name) (
+              label_replace(baton_build_info{exported_cluster=""}, "cluster_name", "$1", "cluster", "(.*)")
+            )
+            or on (job, instance, cluster)
+            (last_over_time(baton:member:info{cluster_name!=""}[1h]) and on (job, instance, cluster) up)
+            or on (job, instance, cluster)
+            up{job="baton"}
+          ))
+
+      - record: baton:group:serving_nodes
+        expr: |
+          sum by (cluster, cluster_name, group) (
+            baton_group_serving
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+          )
+
+      - record: baton:group:owned
+        expr: |
+          max by (cluster, cluster_name, group) (
+            baton_group_owned
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+          )
+
+      - record: baton:group:stopped
+        expr: |
+          max by (cluster, cluster_name, group) (
+            baton_group_stopped
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+          )
+
+      # 0 is OK, 1 is DEGRADED and 2 is DOWN. An isolated member reports DOWN while the majority keeps serving, so
+      # DOWN counts only if it comes from a member that has quorum.
+      - record: baton:cluster:health
+        expr: |
+          2 * group by (cluster, cluster_name) (
+            (baton:group:serving_nodes == 0 unless baton:group:stopped == 1)
+            or (baton_health{level="down"} == 1 and on (job, instance, cluster) baton_quorum == 1)
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+            or max by (cluster, cluster_name) (
+              up * on (job, instance, cluster) group_left (cluster_name) baton:member:info{cluster_name!=""}
+            ) == 0
+          )
+          or group by (cluster, cluster_name) (
+            (baton_health{level="ok"} == 0 or baton_quorum == 0 or baton_peer_alive == 0 or up == 0)
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info{cluster_name!=""}
+          )
+          or 0 * group by (cluster, cluster_name) (baton:member:info{cluster_name!=""})
+
+      - alert: BatonClusterDown
+        expr: baton:cluster:health == 2
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.cluster_name }} is down"
+          description: >-
+            At least one group is not being served, or Prometheus cannot reach any agent of the cluster. Run `baton
+            status` on each member.
+          runbook_url: docs/troubleshooting/alerts.md#batonclusterdown
+
+      - alert: BatonNoTargets
+        expr: absent(baton:member:info)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has no Baton targets"
+          description: "No other Baton alert can fire. Check the scrape configuration and service discovery."
+          runbook_url: docs/troubleshooting/alerts.md#batonnotargets
+
       - alert: BatonAgentDown
-        expr: up{job="baton"} == 0
+        expr: |
+          (up == 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "No Baton agent answers on {{ $labels.instance }}"
-          description: "The cluster has one voter less. See `systemctl status baton` there."
+          summary: "Baton agent on {{ $labels.instance }} is unreachable"
+          description: >-
+            Prometheus cannot scrape the agent, so the cluster may have lost a member. Run `systemctl status baton`
+            on that machine.
+          runbook_url: docs/troubleshooting/alerts.md#batonagentdown
 
       - alert: BatonNoQuorum
-        expr: baton_quorum == 0
+        expr: |
+          (baton_quorum == 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 5s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} sees no quorum"
-          description: "It hears too few voters, or knows no leader. Nothing moves on that side, and in the first case nothing is served there. See `baton status`."
+          summary: "{{ $labels.instance }} has no quorum"
+          description: >-
+            The member cannot reach a majority of cluster {{ $labels.cluster_name }}, or knows no leader. It cannot
+            take part in a failover, and without a majority it serves nothing. Run `baton status` on each member.
+          runbook_url: docs/troubleshooting/alerts.md#batonnoquorum
 
       - alert: BatonGroupNotOwned
-        expr: max by (group) (baton_group_owned) == 0 unless max by (group) (baton_group_stopped) == 1
+        expr: baton:group:owned == 0 unless baton:group:stopped == 1
         for: 5s
         labels: {severity: critical}
         annotations:
-          summary: "The group {{ $labels.group }} has no owner"
-          description: "Its VIPs are down. `baton status` says why."
+          summary: "Group {{ $labels.group }} in cluster {{ $labels.cluster_name }} has no owner"
+          description: >-
+            The VIPs of the group are down. Run `baton explain {{ $labels.group }}` to see why no node is eligible.
+          runbook_url: docs/troubleshooting/alerts.md#batongroupnotowned
 
       - alert: BatonGroupNotServed
-        expr: max by (group) (baton_group_serving) == 0 unless max by (group) (baton_group_stopped) == 1
+        expr: baton:group:serving_nodes == 0 unless baton:group:stopped == 1
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "No node serves the group {{ $labels.group }}"
-          description: "Its owner, if it has one, holds no lease or could not start it. See `baton status` on the owner."
+          summary: "Group {{ $labels.group }} in cluster {{ $labels.cluster_name }} is not being served"
+          description: >-
+            The group has no owner, or its owner has no lease or could not start it. Run `baton explain
+            {{ $labels.group }}`.
+          runbook_url: docs/troubleshooting/alerts.md#batongroupnotserved
 
       - alert: BatonAddressConflict
-        expr: increase(baton_address_conflicts_total[5m]) > 0
+        expr: |
+          (increase(baton_address_conflicts_total[5m]) > 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         labels: {severity: critical}
         annotations:
-          summary: "Another machine claims a VIP of {{ $labels.group }}"
-          description: "Clients may be led to it. `baton status` on {{ $labels.instance }} has its Ethernet address."
+          summary: >-
+            Another machine is using a VIP of group {{ $labels.group }} in cluster {{ $labels.cluster_name }}
+          description: >-
+            Client traffic may reach the wrong machine. Run `baton status` on {{ $labels.instance }} to see its MAC
+            address.
+          runbook_url: docs/troubleshooting/alerts.md#batonaddressconflict
 
       - alert: BatonGroupUnseen
-        expr: baton_group_unseen == 1
+        expr: |
+          (baton_group_unseen == 1)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 5s
         labels: {severity: critical}
         annotations:
-          summary: "The owner of {{ $labels.group }} does not answer for its VIPs"
-          description: "Another machine asked on the front. See the front link and its switch; `baton status` on {{ $labels.instance }} says who answers instead."
+          summary: >-
+            The VIPs of group {{ $labels.group }} in cluster {{ $labels.cluster_name }} failed the reachability
+            probe
+          description: >-
+            The owner did not respond to a probe from another member, or a second machine also responded. Check the
+            client-facing interface and switch port of {{ $labels.instance }}, and run `baton status` there.
+          runbook_url: docs/troubleshooting/alerts.md#batongroupunseen
 
       - alert: BatonOneFailureFromOutage
-        expr: max by (group) (baton_group_at_risk) == 1
+        expr: |
+          max by (cluster, cluster_name, group) (
+            baton_group_at_risk
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+          ) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "One more failure would stop {{ $labels.group }}"
-          description: "It runs, but a voter, a second node or a second backplane is missing. `baton status` names the machine or link, and what to do."
+          summary: "Group {{ $labels.group }} in cluster {{ $labels.cluster_name }} has no redundancy"
+          description: >-
+            The group is running, but one more failure would stop or degrade it. Run `baton status` to see which
+            member or link is missing.
+          runbook_url: docs/troubleshooting/alerts.md#batononefailurefromoutage
 
       - alert: BatonGroupBlocked
-        expr: baton_group_blocked == 1
+        expr: |
+          (baton_group_blocked == 1)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 5s
         labels: {severity: critical}
         annotations:
-          summary: "The group {{ $labels.group }} is blocked on {{ $labels.instance }}"
-          description: "A resource of it cannot be stopped, so nothing of the group runs anywhere, and it is started elsewhere only once that node has stopped it or is fenced. `baton group show {{ $labels.group }}` there says why; docs/troubleshooting/messages.md says what to do."
+          summary: "Group {{ $labels.group }} is blocked on {{ $labels.instance }}"
+          description: >-
+            A resource failed to stop. The group cannot start elsewhere until the resource has stopped or the node
+            is fenced. Run `baton group show {{ $labels.group }}` on that node.
+          runbook_url: docs/troubleshooting/alerts.md#batongroupblocked
 
       - alert: BatonFenceDeviceUnusable
-        expr: baton_fence_device_usable == 0
+        expr: |
+          (baton_fence_device_usable == 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot use the fence device {{ $labels.device }}"
-          description: "If its node dies now, groups on shared storage wait. `baton fence test {{ $labels.device }}` there says why."
+          summary: "{{ $labels.instance }} cannot use fence device {{ $labels.device }}"
+          description: >-
+            If the node that this device controls fails now, groups that require fencing will not fail over. Run
+            `baton fence test {{ $labels.device }}` on {{ $labels.instance }}.
+          runbook_url: docs/troubleshooting/alerts.md#batonfencedeviceunusable
 
       - alert: BatonConfigurationDiffers
-        expr: baton_peer_same_configuration == 0
+        expr: |
+          (baton_peer_same_configuration == 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The configurations of {{ $labels.instance }} and {{ $labels.peer }} differ"
-          description: "Make the files equal but for [this]; `baton status` says in what they differ. Until then whoever differs from most takes on nothing new."
+          summary: "Configuration mismatch between {{ $labels.instance }} and {{ $labels.peer }}"
+          description: >-
+            Make baton.toml identical on all members, except for [this], and run `systemctl reload baton`. `baton
+            status` shows which settings differ.
+          runbook_url: docs/troubleshooting/alerts.md#batonconfigurationdiffers
 
       - alert: BatonResourceFailed
-        expr: baton_resource_state{state="failed"} == 1
+        expr: |
+          (baton_resource_state{state="failed"} == 1)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }} of {{ $labels.group }} has failed on {{ $labels.instance }}"
-          description: "It waits to be started again, or somebody switched that off. `baton group show {{ $labels.group }}` there has the error."
+          summary: "Resource {{ $labels.group }}/{{ $labels.resource }} has failed on {{ $labels.instance }}"
+          description: >-
+            The resource is waiting to be restarted, or restarts are disabled. Run `baton group show
+            {{ $labels.group }}` on that node to see the error.
+          runbook_url: docs/troubleshooting/alerts.md#batonresourcefailed
 
       - alert: BatonMaintenance
-        expr: max by (scope, name) (baton_maintenance) == 1
+        expr: |
+          max by (cluster, cluster_name, scope, name) (
+            baton_maintenance
+              * on (job, instance, cluster) group_left (cluster_name) baton:member:info
+          ) == 1
         for: 4h
         labels: {severity: warning}
         annotations:
-          summary: "Maintenance ({{ $labels.scope }} {{ $labels.name }}) has lasted for 4 hours"
-          description: "Nothing of it fails over meanwhile. `baton maintenance off` ends it."
+          summary: "Maintenance mode has been on for 4 hours in cluster {{ $labels.cluster_name }}"
+          description: >-
+            Failover is disabled for {{ $labels.scope }} {{ or $labels.name $labels.cluster_name }}. When the work
+            is done, run `baton maintenance off`.
+          runbook_url: docs/troubleshooting/alerts.md#batonmaintenance
 
       - alert: BatonTwoOwners
-        expr: sum by (group) (baton_group_serving) > 1
+        expr: baton:group:serving_nodes > 1
         for: 5s
         labels: {severity: critical}
         annotations:
-          summary: "Several nodes say that they serve {{ $labels.group }}"
-          description: "The lease rules this out; scrapes that are seconds apart around a move do not. If it lasts, keep `baton status --json` and `baton events --json` of all nodes, and report it."
+          summary: >-
+            More than one node reports serving group {{ $labels.group }} in cluster {{ $labels.cluster_name }}
+          description: >-
+            Scrapes taken before and after a move can cause this briefly. If it persists, run `baton report` on all
+            members and report a bug.
+          runbook_url: docs/troubleshooting/alerts.md#batontwoowners
 
       - alert: BatonLeaseNotEnforced
-        expr: baton_lease_enforced == 0 and on (instance) max by (instance) (baton_group_vips) > 0
+        expr: |
+          (baton_lease_enforced == 0 and on (job, instance, cluster) baton_group_vips > 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The lease of {{ $labels.instance }} is not enforced in the kernel"
-          description: "If its agent hangs while it owns a group, two nodes may answer. See the log of its start. An arbiter without BPF needs none: silence this there."
+          summary: "The lease on {{ $labels.instance }} is not enforced in the kernel"
+          description: >-
+            If the agent hangs while it owns a group, two nodes may respond on the same VIP. Check the agent log for
+            BPF errors at startup. On an arbiter without BPF, silence this alert.
+          runbook_url: docs/troubleshooting/alerts.md#batonleasenotenforced
 
       - alert: BatonLeaseLapses
-        expr: increase(baton_lease_lapses_total[10m]) > 0
+        expr: |
+          (increase(baton_lease_lapses_total[10m]) > 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         labels: {severity: warning}
         annotations:
-          summary: "The lease of {{ $labels.instance }} lapsed"
-          description: "If `baton events` has no failover then and it was not cut off, the lease is too short for this machine or its network: clients of its groups saw a gap. Compare baton_heartbeat_interarrival_seconds and baton_pulse_lateness_max_seconds."
+          summary: "The lease on {{ $labels.instance }} expired"
+          description: >-
+            Traffic to the groups on this node was interrupted. If `baton events` shows no failover and the node was
+            not disconnected, the lease is too short for this machine or its network.
+          runbook_url: docs/troubleshooting/alerts.md#batonleaselapses
 
       - alert: BatonPeerSilent
-        expr: baton_peer_alive == 0
+        expr: |
+          (baton_peer_alive == 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not hear {{ $labels.peer }}"
-          description: "One failure from an outage, if the cluster has three voters."
+          summary: "{{ $labels.instance }} receives no heartbeats from {{ $labels.peer }}"
+          description: >-
+            A cluster of three members cannot tolerate another failure. Check the agent on {{ $labels.peer }} and
+            the backplane.
+          runbook_url: docs/troubleshooting/alerts.md#batonpeersilent
 
       - alert: BatonLinkLossy
         expr: |
-          rate(baton_heartbeats_lost_total[5m])
-            / (rate(baton_heartbeats_lost_total[5m]) + rate(baton_heartbeats_received_total[5m])) > 0.01
+          (
+            rate(baton_heartbeats_lost_total[5m])
+              / (rate(baton_heartbeats_lost_total[5m]) + rate(baton_heartbeats_received_total[5m])) > 0.01
+          )
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Link {{ $labels.link }} between {{ $labels.instance }} and {{ $labels.peer }} loses more than 1 % of the heartbeats"
-          description: "Look at the cable, the switch port and the counters of the device."
+          summary: >-
+            Backplane link {{ $labels.link }} from {{ $labels.peer }} to {{ $labels.instance }} is losing heartbeats
+          description: >-
+            More than 1% of the heartbeats are lost. Check the cable, the switch port and the interface counters
+            (`ip -s link`).
+          runbook_url: docs/troubleshooting/alerts.md#batonlinklossy
 
       - alert: BatonForged
-        expr: increase(baton_datagrams_discarded_total{reason="forged"}[10m]) > 0
+        expr: |
+          (increase(baton_datagrams_discarded_total{reason="forged"}[10m]) > 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         labels: {severity: warning}
         annotations:
-          summary: "Datagrams with a wrong signature reach the heartbeat port of {{ $labels.instance }}"
-          description: "A machine with another cluster key, or somebody who has no business on the backplane."
+          summary: "{{ $labels.instance }} is receiving heartbeats with an invalid signature"
+          description: >-
+            The packets were dropped. A member has a different cluster key, or an unauthorized machine is sending to
+            the heartbeat port.
+          runbook_url: docs/troubleshooting/alerts.md#batonforged
 
       - alert: BatonFailover
-        expr: increase(baton_failovers_total{cause=~"silent|no_lease|wedged|front_down|resource|restart"}[5m]) > 0
+        expr: |
+          (increase(baton_failovers_total{cause=~"silent|no_lease|wedged|front_down|resource|restart"}[5m]) > 0)
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         labels: {severity: info}
         annotations:
-          summary: "A failover happened ({{ $labels.cause }})"
-          description: "`baton events` has its time line."
+          summary: "Failover in cluster {{ $labels.cluster_name }} (cause: {{ $labels.cause }})"
+          description: >-
+            A group moved to another node after a failure in the last 5 minutes. Run `baton events` to see the cause
+            and the downtime.
+          runbook_url: docs/troubleshooting/alerts.md#batonfailover
 
       - alert: BatonFlapping
-        expr: sum by (instance) (increase(baton_failovers_total[15m])) > 6
+        expr: |
+          # The second condition ignores a single event that moves many groups.
+          (
+            sum without (cause) (increase(baton_failovers_total{cause!="initial"}[15m])) > 6
+            and sum without (cause) (changes(baton_failovers_total{cause!="initial"}[15m])) > 2
+          )
+            * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         labels: {severity: warning}
         annotations:
-          summary: "Groups change hands again and again"
-          description: "More than 6 changes of owner in 15 minutes. `baton events` says why each happened."
+          summary: "Groups in cluster {{ $labels.cluster_name }} are moving repeatedly"
+          description: >-
+            There were more than 6 failovers or switchovers in 15 minutes. Run `baton events` to see the cause of
+            each.
+          runbook_url: docs/troubleshooting/alerts.md#batonflapping

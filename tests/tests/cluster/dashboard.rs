@@ -1,4 +1,4 @@
-//! The shipped Grafana dashboard: Prometheus reads the metrics of a real agent, and has an answer to each of its queries.
+//! Runs every query of the shipped Grafana dashboard against a Prometheus that scrapes a real agent.
 
 use std::{fs, process::Command};
 
@@ -9,15 +9,24 @@ use serde_json::Value;
 use super::{LIMIT, MILLISECOND, usual};
 
 const DASHBOARD: &str = include_str!("../../../config/grafana.json");
-const SCRAPE: &str = "global: { scrape_interval: 1s }
+const RULES: &str = include_str!("../../../config/alerts.yml");
+const SCRAPE: &str = "global: { scrape_interval: 1s, evaluation_interval: 1s }
+rule_files: [alerts.yml]
 scrape_configs: [{ job_name: baton, static_configs: [{ targets: ['127.0.0.1:9420'] }] }]
 ";
-/// What Grafana puts in the place of its variables.
-const VARIABLES: [(&str, &str); 2] = [("$__rate_interval", "10s"), ("$__range", "1m")];
+/// Values for Grafana's variables. The placeholder for missing data is removed, because it would satisfy the test.
+const VARIABLES: [(&str, &str); 6] = [
+    ("$__rate_interval", "10s"),
+    ("$__range", "1m"),
+    ("$cluster_label", ".*"),
+    ("=\"$cluster\"", "=~\".+\""),
+    ("$cluster", ".+"),
+    (" or on () vector(-1)", ""),
+];
 
 fn queries() -> Result<Vec<String>> {
     let dashboard: Value = serde_json::from_str(DASHBOARD)?;
-    let panels = dashboard["panels"].as_array().context("it has no panels")?;
+    let panels = dashboard["panels"].as_array().context("the dashboard has no panels")?;
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
     let filled = |query: &str| VARIABLES.iter().fold(query.to_owned(), |text, (name, value)| text.replace(name, value));
     Ok(targets.filter_map(|target| target["expr"].as_str()).map(filled).collect())
@@ -31,6 +40,7 @@ fn prometheus_answers_each_query_of_the_dashboard() -> Result<()> {
     let (lab, ns) = (&scene.lab, &scene.lab.nodes[owner].ns);
     let (file, data) = (lab.home().path().join("prometheus.yml"), lab.home().path().join("prometheus"));
     fs::write(&file, SCRAPE)?;
+    fs::write(file.with_file_name("alerts.yml"), RULES)?;
     let mut command = Command::new("prometheus");
     command.arg("--config.file").arg(file).arg("--storage.tsdb.path").arg(data);
     let server = Proc::spawn(lab.home(), ns, "prometheus", {
@@ -40,7 +50,7 @@ fn prometheus_answers_each_query_of_the_dashboard() -> Result<()> {
     let queries = queries()?;
     ensure!(queries.len() > 10, "{queries:?}");
     for query in queries {
-        // No alert fires here: it must only be understood.
+        // No alert fires here, so the alert query only has to be valid.
         let may_be_empty = query.contains("ALERTS");
         let mut said = String::new();
         let answered = wait::until(LIMIT, "an answer", || {
