@@ -99,13 +99,13 @@ const FOR_TESTS: &[Need] = &[
 /// Options of `setup`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Only report what is there and what is missing; fails if something is.
+    /// Report what is installed and what is missing, and fail if anything is missing.
     #[arg(long)]
     check: bool,
     /// Which toolchain compiles the BPF programs.
     #[arg(long, value_enum, default_value_t)]
     toolchain: Toolchain,
-    /// Also what tests need (`cargo xtask test`): services, storage, and guests under QEMU (`cargo xtask vm`).
+    /// Also install the test dependencies (`cargo xtask test`): services, storage, and QEMU guests (`cargo xtask vm`).
     #[arg(long)]
     vm: bool,
 }
@@ -127,7 +127,7 @@ const PROGRAMS_OF_BPF: Needs = Needs { bpf: true, programs: &[FOR_BUILDING] };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Toolchain {
-    /// Whichever is there; else rustup's nightly where rustup is, else Debian's packages.
+    /// The installed toolchain. If there is none, rustup's nightly or Debian's packages.
     #[default]
     Auto,
     /// Debian's rustc-web.
@@ -171,7 +171,7 @@ fn set_up(check: bool, toolchain: Toolchain, needs: Needs) -> Result<()> {
     if check {
         if !missing.is_empty() {
             let option = if needs == TESTS { " --vm" } else { "" };
-            bail!("missing: {}; `cargo xtask setup{option}` installs it", missing.join(", "));
+            bail!("missing {}; run `cargo xtask setup{option}` to install", missing.join(", "));
         }
         return refuse(&unfit);
     }
@@ -188,7 +188,7 @@ fn set_up(check: bool, toolchain: Toolchain, needs: Needs) -> Result<()> {
         install_linker(toolchain)?;
     }
     if missing.is_empty() {
-        eprintln!("setup: everything was there already");
+        eprintln!("setup: all dependencies are already installed");
     } else {
         eprintln!("setup: installed {}", missing.join(", "));
     }
@@ -295,19 +295,22 @@ fn has_debian_package() -> bool {
 fn install_packages(packages: &[&str]) -> Result<()> {
     let by_hand = format!("apt-get install {}", packages.join(" "));
     if find("apt-get").is_none() {
-        bail!("this is no Debian; install what these packages hold, then run setup again: {}", packages.join(" "));
+        bail!(
+            "apt-get not found; install the equivalents of these Debian packages and run setup again: {}",
+            packages.join(" ")
+        );
     }
     if !rustix::process::geteuid().is_root() {
-        bail!("root is needed to install packages; run: sudo {by_hand}");
+        bail!("installing packages requires root; run: sudo {by_hand}");
     }
     eprintln!("setup: installing Debian packages: {}", packages.join(" "));
     let mut update = apt();
     if run(update.args(["update", "-q"])).is_err() {
-        eprintln!("setup: the package lists could not be refreshed; trying with those that are there");
+        eprintln!("setup: cannot update the package lists; using the existing ones");
     }
     let before = enabled();
     run(apt().args(["install", "-y", "-q", "--no-install-recommends"]).args(packages))
-        .with_context(|| format!("packages are missing; look at the messages above, or run: {by_hand}"))?;
+        .with_context(|| format!("cannot install the packages; see the output above, or run: {by_hand}"))?;
     // Nor does any start at the next boot. Without a list of before nobody knows which are new.
     let new: Vec<String> = before.map_or_else(Vec::new, |before| {
         enabled().into_iter().flatten().filter(|unit| !before.contains(unit)).collect()
@@ -349,20 +352,20 @@ fn install_linker(toolchain: Toolchain) -> Result<()> {
         command.env("LLVM_PREFIX", LLVM).env("LLVM_SYS_221_PREFIX", LLVM);
         command.args(["--no-default-features", "--features", "llvm-22"]);
     }
-    run(&mut command).context("bpf-linker could not be built; the messages above say why")
+    run(&mut command).context("cannot build bpf-linker; see the output above")
 }
 
 /// Says what this host offers; returns what tests, demo and benches cannot do without.
 fn report_host() -> Vec<&'static str> {
     let bpffs = std::fs::read_to_string("/proc/filesystems").is_ok_and(|f| f.lines().any(|l| l.ends_with("\tbpf")));
     let facts = [
-        (rustix::process::geteuid().is_root(), "root", "demo, tests and benches make network namespaces"),
-        (Path::new("/sys/kernel/btf/vmlinux").exists(), "kernel BTF", "the BPF programs are loaded with it"),
+        (rustix::process::geteuid().is_root(), "root", "the demo, tests and benchmarks create network namespaces"),
+        (Path::new("/sys/kernel/btf/vmlinux").exists(), "kernel BTF", "required to load the BPF programs"),
         (bpffs, "BPF file system", "programs and maps are pinned there"),
         (
             succeeds(Command::new("unshare").args(["--net", "true"])),
             "network namespaces",
-            "demo, tests and benches run in them",
+            "required by the demo, tests and benchmarks",
         ),
     ];
     for (there, what, why) in facts {
@@ -373,7 +376,7 @@ fn report_host() -> Vec<&'static str> {
 
 fn refuse(unfit: &[&str]) -> Result<()> {
     if !unfit.is_empty() {
-        eprintln!("setup: building works, but demo, tests and benches also need: {}", unfit.join(", "));
+        eprintln!("setup: you can build Baton, but the demo, tests and benchmarks also require: {}", unfit.join(", "));
     }
     Ok(())
 }
