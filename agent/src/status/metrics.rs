@@ -3,14 +3,26 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::driver::Driver;
-use baton_api::status::{GroupStatus, Life, StatusReport, VoterStatus};
+use baton_api::{
+    health::{Health, Level},
+    status::{GroupStatus, Life, StatusReport, VoterStatus},
+};
 use baton_cluster::ids::{GroupId, Nanos};
 use baton_telemetry::{
     log2::Log2,
-    metrics::{GroupMetrics, LeaseMetrics, LinkMetrics, PeerMetrics, Snapshot},
+    metrics::{GroupMetrics, HealthLevel, LeaseMetrics, LinkMetrics, PeerMetrics, Snapshot},
 };
 
 impl Driver {
+    /// The verdict that `baton status` shows for this report.
+    pub(crate) fn health_level(status: &StatusReport) -> HealthLevel {
+        match Health::of(status).level() {
+            Level::Ok => HealthLevel::Ok,
+            Level::Degraded => HealthLevel::Degraded,
+            Level::Down => HealthLevel::Down,
+        }
+    }
+
     /// The numbers of a scrape, and the status that they were taken from.
     pub(crate) fn metrics(&self, now: Nanos) -> (Snapshot, StatusReport) {
         let config = &self.facts.config;
@@ -20,6 +32,7 @@ impl Driver {
         let snapshot = Snapshot {
             cluster: config.shared.name.clone(),
             node: config.this.name.to_string(),
+            health: Self::health_level(&status),
             quorum: status.quorum,
             leader: status.leader.clone(),
             term: status.term,

@@ -1,6 +1,6 @@
 //! Metrics: a [`Snapshot`] turned into Prometheus' text.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use prometheus_client::{
     collector::Collector,
@@ -17,6 +17,22 @@ use super::{
     text,
 };
 pub use super::{snapshot::*, text::Format};
+use baton_cluster::entry::Cause;
+use baton_host::version;
+
+/// Each cause is exported from the start, because `increase()` misses a counter that first appears at 1.
+const CAUSES: [Cause; 10] = [
+    Cause::Initial,
+    Cause::Silent,
+    Cause::NoLease,
+    Cause::Wedged,
+    Cause::FrontDown,
+    Cause::Order,
+    Cause::Standby,
+    Cause::Shutdown,
+    Cause::Resource,
+    Cause::Restart,
+];
 
 /// The text of a scrape.
 pub fn render(snapshot: &Snapshot, stats: &Stats, format: Format) -> Result<String, fmt::Error> {
@@ -48,44 +64,56 @@ impl Scrape {
     fn encode_agent(&self, out: &mut Out<'_>) -> fmt::Result {
         let s = &self.snapshot;
         let leader = s.leader.as_deref().unwrap_or_default();
-        let info = [("version", env!("CARGO_PKG_VERSION")), ("cluster", &*s.cluster), ("node", &*s.node)];
-        out.gauges("build_info", "The running agent, always 1", None, [(&info[..], 1.0)])?;
-        out.gauge("quorum", "Whether a majority of voters is alive and a leader is known", flag(s.quorum))?;
+        let info = [
+            ("version", version::VERSION),
+            ("commit", version::commit()),
+            ("cluster", &*s.cluster),
+            ("node", &*s.node),
+        ];
+        out.gauges(
+            "build_info",
+            "Version, commit, cluster name and member name of the agent (always 1)",
+            None,
+            [(&info[..], 1.0)],
+        )?;
+        out.gauges(
+            "health",
+            "Cluster health as reported by baton status on this member (1 for the current level, otherwise 0)",
+            None,
+            HealthLevel::ALL.map(|level| ([("level", level.as_str())], flag(level == s.health))),
+        )?;
+        out.gauge("quorum", "Whether a majority of members is reachable and a leader is known", flag(s.quorum))?;
         out.gauges(
             "leader_info",
-            "The raft leader that this agent knows, always 1; no sample without one",
+            "The current Raft leader (always 1; absent if no leader is known)",
             None,
             s.leader.iter().map(|_| ([("leader", leader)], 1.0)),
         )?;
-        out.gauge(
-            "is_leader",
-            "Whether this machine is the raft leader",
-            flag(!leader.is_empty() && leader == s.node),
-        )?;
-        out.gauge("raft_term", "The raft term", s.term as f64)?;
-        out.gauge("raft_applied_index", "The newest log entry applied here", s.applied as f64)?;
-        out.gauge("gate_applied_index", "The newest log entry that the gate here reflects", s.gate_index as f64)?;
-        out.counter("entries_refused", "Log entries that their compare-and-set refused", s.entries_refused)?;
+        out.gauge("is_leader", "Whether this member is the Raft leader", flag(!leader.is_empty() && leader == s.node))?;
+        out.gauge("raft_term", "The current Raft term", s.term as f64)?;
+        out.gauge("raft_applied_index", "Index of the last Raft log entry applied on this member", s.applied as f64)?;
+        out.gauge("gate_applied_index", "Index of the last Raft log entry applied to the gate", s.gate_index as f64)?;
+        out.counter("entries_refused", "Raft log entries rejected by compare-and-set", s.entries_refused)?;
         out.counters(
             "datagrams_discarded",
-            "Datagrams on the heartbeat port that were thrown away",
+            "Datagrams dropped on the heartbeat port, by reason",
             s.discarded.iter().map(|(r, n)| ([("reason", *r)], *n)),
         )?;
         out.counters(
             "requests_rejected",
-            "RPC connections and requests that were thrown away",
+            "RPC connections and requests rejected, by reason",
             s.rejected.iter().map(|(r, n)| ([("reason", *r)], *n)),
         )?;
         out.gauges(
             "fence_device_usable",
-            "Whether the fence device answered when this node tried it last",
+            "Whether the fence device responded to the last test from this node",
             None,
             s.fence_devices.iter().map(|(device, usable)| ([("device", &**device)], flag(*usable))),
         )?;
-        out.counter("pulses_late", "Pulses that were late by more than half an interval", s.pulses_late)?;
+        out.counter("pulses_late", "Heartbeats sent more than half an interval late", s.pulses_late)?;
         out.gauges(
             "pulse_lateness_max",
-            "The worst lateness of a pulse since the agent's start",
+            "Longest delay of the heartbeat thread since the agent started",
             Some(Unit::Seconds),
             [(&NONE[..], seconds(s.pulse_late_max_ns))],
         )
@@ -94,36 +122,36 @@ impl Scrape {
     fn encode_lease(&self, out: &mut Out<'_>) -> fmt::Result {
         let lease = &self.snapshot.lease;
         let held = lease.margin_ns.is_some_and(|m| m > 0);
-        out.gauge("lease_held", "Whether this machine holds a lease", flag(held))?;
+        out.gauge("lease_held", "Whether this member holds a lease", flag(held))?;
         out.gauge("lease_enforced", "Whether the kernel enforces the lease", flag(lease.enforced))?;
         let margin = lease.margin_ns.map(|m| (&NONE[..], m as f64 / 1e9));
         out.gauges(
             "lease_margin",
-            "How long the lease lasts if nobody acknowledges any more; negative after its end",
+            "Time until the lease expires unless it is renewed (negative after it has expired)",
             Some(Unit::Seconds),
             margin,
         )?;
-        out.counter("lease_lapses", "Leases of this node that ended since the agent started", lease.lapsed)
+        out.counter("lease_lapses", "Number of times the lease of this member expired", lease.lapsed)
     }
 
     fn encode_peers(&self, out: &mut Out<'_>) -> fmt::Result {
         let peers = || self.snapshot.peers.iter();
         let by = |f: fn(&PeerMetrics) -> f64| peers().map(move |p| ([("peer", &*p.name)], f(p)));
-        out.gauges("peer_alive", "Whether the voter's heartbeats arrive", None, by(|p| flag(p.alive)))?;
+        out.gauges("peer_alive", "Whether heartbeats from the peer are arriving", None, by(|p| flag(p.alive)))?;
         out.gauges(
             "peer_lease_held",
-            "Whether the voter says that it holds a lease",
+            "Whether the peer reports that it holds a lease",
             None,
             by(|p| flag(p.holds_lease)),
         )?;
         out.gauges(
             "peer_same_configuration",
-            "Whether the voter's configuration says the same as this machine's",
+            "Whether the configuration of the peer matches the local configuration",
             None,
             peers().filter_map(|p| Some(([("peer", &*p.name)], flag(p.same_configuration?)))),
         )?;
         let seen = peers().filter_map(|p| Some(([("peer", &*p.name)], seconds(p.last_seen_ns?))));
-        out.gauges("peer_last_seen_age", "How long ago the voter's last heartbeat arrived", Some(Unit::Seconds), seen)
+        out.gauges("peer_last_seen_age", "Time since the last heartbeat from the peer", Some(Unit::Seconds), seen)
     }
 
     fn encode_links(&self, out: &mut Out<'_>) -> fmt::Result {
@@ -136,24 +164,24 @@ impl Scrape {
             .flat_map(|p| p.links.iter().zip(&numbers).map(|(l, n)| ([("peer", &*p.name), ("link", &**n)], l)))
             .collect();
         let counts: [(&str, &str, CountOf); 6] = [
-            ("heartbeats_received", "Heartbeats that arrived in order", |l| l.received),
-            ("heartbeats_lost", "Heartbeats that never came", |l| l.lost),
-            ("heartbeats_reordered", "Heartbeats that came after a later one", |l| l.reordered),
-            ("heartbeats_replayed", "Heartbeats that came twice", |l| l.replayed),
-            ("acknowledgements_sent", "Acknowledgements that the kernel sent to the voter", |l| l.acknowledged),
-            ("acknowledgements_received", "Acknowledgements that came from the voter", |l| l.acknowledgements),
+            ("heartbeats_received", "Heartbeats received in order", |l| l.received),
+            ("heartbeats_lost", "Heartbeats lost, according to their sequence numbers", |l| l.lost),
+            ("heartbeats_reordered", "Heartbeats received out of order", |l| l.reordered),
+            ("heartbeats_replayed", "Duplicate heartbeats received", |l| l.replayed),
+            ("acknowledgements_sent", "Lease acknowledgments sent to the peer by the kernel", |l| l.acknowledged),
+            ("acknowledgements_received", "Lease acknowledgments received from the peer", |l| l.acknowledgements),
         ];
         for (name, help, f) in counts {
             out.counters(name, help, links.iter().map(|(labels, l)| (labels, f(l))))?;
         }
         out.histograms(
             "heartbeat_rtt",
-            "Round trips of heartbeats, measured in the kernel",
+            "Heartbeat round-trip time, measured in the kernel",
             links.iter().map(|(labels, l)| (labels, &l.rtt)),
         )?;
         out.histograms(
             "heartbeat_interarrival",
-            "Times between two arrivals of heartbeats, measured in the kernel",
+            "Time between consecutive heartbeats from the peer, measured in the kernel",
             links.iter().map(|(labels, l)| (labels, &l.interarrival)),
         )
     }
@@ -163,42 +191,56 @@ impl Scrape {
         let by = |f: fn(&GroupMetrics) -> f64| groups().map(move |g| ([("group", &*g.name)], f(g)));
         out.gauges(
             "group_epoch",
-            "The group's epoch: it grows at every change of owner",
+            "Epoch of the group, which increases whenever its owner changes",
             None,
             by(|g| g.epoch as f64),
         )?;
-        out.gauges("group_vips", "How many VIPs the group has", None, by(|g| g.vips as f64))?;
-        out.gauges("group_serving", "Whether this node passes the group's packets", None, by(|g| flag(g.serving)))?;
+        out.gauges("group_vips", "Number of VIPs in the group", None, by(|g| g.vips as f64))?;
+        out.gauges(
+            "group_serving",
+            "Whether the gate on this node passes traffic for the group",
+            None,
+            by(|g| flag(g.serving)),
+        )?;
         out.gauges(
             "group_at_risk",
-            "Whether one more failure would stop the group, or leave it where it is not ready",
+            "Whether one more failure would stop the group or leave it on a node that is not ready",
             None,
             by(|g| flag(g.at_risk)),
         )?;
-        out.gauges("group_owned", "Whether the log names an owner", None, by(|g| flag(g.owner.is_some())))?;
+        out.gauges(
+            "group_owned",
+            "Whether the group has an owner in the cluster state",
+            None,
+            by(|g| flag(g.owner.is_some())),
+        )?;
         let owners = groups().filter_map(|g| Some(([("group", &*g.name), ("owner", g.owner.as_deref()?)], 1.0)));
-        out.gauges("group_owner_info", "The group's owner by the log, always 1; no sample without one", None, owners)?;
+        out.gauges("group_owner_info", "The owner of the group (always 1; absent if it has none)", None, owners)?;
         let drops =
             groups().flat_map(|g| g.gate_drops.iter().map(|(place, n)| ([("group", &*g.name), ("place", *place)], *n)));
-        out.counters("gate_dropped_packets", "Packets of the group's VIPs that the gate dropped", drops)?;
+        out.counters("gate_dropped_packets", "Packets to or from the VIPs of the group that the gate dropped", drops)?;
         let steered =
             groups().flat_map(|g| g.steering.iter().map(|(what, n)| ([("group", &*g.name), ("what", *what)], *n)));
-        out.counters("steering_packets", "Packets of planned moves, by what this node did with them", steered)?;
+        out.counters("steering_packets", "Packets handled during switchovers, by action", steered)?;
         let drains = groups().filter_map(|g| Some(([("group", &*g.name), ("node", g.draining_on.as_deref()?)], 1.0)));
         out.gauges(
             "group_drain_info",
-            "The node that still serves flows from before the last move, always 1",
+            "The node that is still draining connections after a switchover (always 1)",
             None,
             drains,
         )?;
         let conflicts = groups().map(|g| ([("group", &*g.name)], g.conflicts));
-        out.counters("address_conflicts", "How often others claimed VIPs that were served here", conflicts)?;
+        out.counters(
+            "address_conflicts",
+            "Number of times another machine claimed a VIP served by this node",
+            conflicts,
+        )?;
         let checks =
             groups().flat_map(|g| g.failed_checks.iter().map(|c| ([("group", &*g.name), ("check", &**c)], 1.0)));
-        out.gauges("check_failed", "The checks that weigh and do not hold on this node, always 1", None, checks)?;
+        out.gauges("check_failed", "Weighted checks that are failing on this node (always 1)", None, checks)?;
         out.gauges(
             "group_unseen",
-            "Whether another machine found that the owner does not answer for the VIPs, or not alone",
+            "Whether a reachability probe of the VIPs got no response from the owner, or one from another machine",
             None,
             groups().filter_map(|g| Some(([("group", &*g.name)], flag(g.unseen?)))),
         )?;
@@ -210,14 +252,14 @@ impl Scrape {
         let unfenced = groups().filter_map(|g| Some(([("group", &*g.name), ("node", g.unfenced.as_deref()?)], 1.0)));
         out.gauges(
             "group_unfenced_info",
-            "The node that must be fenced before the group is started, always 1",
+            "The node that must be fenced before the group can start (always 1)",
             None,
             unfenced,
         )?;
         let outdated = groups().flat_map(|g| g.outdated.iter().map(|n| ([("group", &*g.name), ("node", &**n)], 1.0)));
         out.gauges(
             "group_replica_outdated",
-            "The nodes whose replica of the group's storage lacks writes, always 1",
+            "Nodes whose replica of the group's storage is out of date (always 1)",
             None,
             outdated,
         )
@@ -231,7 +273,7 @@ impl Scrape {
         let on = scopes.map(|(scope, name)| ([("scope", *scope), ("name", &**name)], 1.0));
         out.gauges(
             "maintenance",
-            "Whether the cluster is in maintenance; and 1 for each node or group that is",
+            "Whether the cluster, a node or a group is in maintenance mode",
             None,
             cluster.into_iter().chain(on),
         )?;
@@ -240,21 +282,21 @@ impl Scrape {
         let runs = || groups().filter_map(|g| Some((&*g.name, g.run.as_ref()?)));
         out.gauges(
             "group_blocked",
-            "Whether the group can be neither stopped nor given up on this node",
+            "Whether the group is blocked on this node because a resource failed to stop",
             None,
             runs().map(|(group, run)| ([("group", group)], flag(run.blocked.is_some()))),
         )?;
         let resources = || runs().flat_map(|(group, run)| run.resources.iter().map(move |r| (group, r)));
         out.gauges(
             "resource_state",
-            "What the resource does on this node, always 1",
+            "State of the resource on this node (always 1)",
             None,
             resources()
                 .map(|(group, r)| ([("group", group), ("resource", &*r.name), ("state", r.state.as_str())], 1.0)),
         )?;
         out.gauges(
             "resource_failures",
-            "Failures of the resource on this node that are not forgotten",
+            "Current failure count of the resource on this node",
             None,
             resources().map(|(group, r)| ([("group", group), ("resource", &*r.name)], f64::from(r.failures))),
         )
@@ -262,10 +304,20 @@ impl Scrape {
 
     fn encode_failovers(&self, out: &mut Out<'_>) -> fmt::Result {
         let stats = &self.stats;
+        let mut failovers = BTreeMap::from(CAUSES.map(|cause| (cause, 0)));
+        failovers.extend(&stats.failovers);
         out.counters(
             "failovers",
-            "Changes of owner that this agent saw",
-            stats.failovers.iter().map(|(cause, n)| ([("cause", cause_label(*cause))], *n)),
+            "Failovers, switchovers and initial placements seen by this agent, by cause",
+            failovers.iter().map(|(cause, n)| ([("cause", cause_label(*cause))], *n)),
+        )?;
+        out.family(
+            "group_downtime",
+            "Time during which the group was not served, as seen by this member",
+            Some(Unit::Seconds),
+            MetricType::Counter,
+            self.snapshot.groups.iter().map(|g| ([("group", &*g.name)], stats.downtime.get(&g.name).copied())),
+            |downtime, e| ConstCounter::new(seconds(downtime.unwrap_or(0))).encode(e),
         )?;
         let labels = |(what, group, resource): &(Happened, String, String)| {
             [("event", what.as_str().to_owned()), ("group", group.clone()), ("resource", resource.clone())]
@@ -273,19 +325,23 @@ impl Scrape {
         let notices: Vec<_> = stats.notices.iter().map(|(key, n)| (labels(key), *n)).collect();
         out.counters(
             "events",
-            "What happened to groups, resources and nodes beside changes of owner",
+            "Events other than failovers and switchovers, by type",
             notices.iter().map(|(labels, n)| (labels.each_ref().map(|(k, v)| (*k, &**v)), *n)),
         )?;
-        out.counter("fruitless_rounds", "Rounds about a node that moved nothing", stats.fruitless_rounds)?;
+        out.counter("fruitless_rounds", "Failover votes that moved no group", stats.fruitless_rounds)?;
         out.histograms(
             "failover_phase_duration",
-            "How long each phase of a failover took, from the phase before it",
+            "Duration of each failover phase, measured from the previous phase",
             stats.phases.iter().map(|(phase, h)| ([("phase", phase.as_str())], h)),
         )?;
-        let total = (stats.total.count() > 0).then_some((&NONE[..], &stats.total));
-        out.histograms("failover_duration", "How long a failover took, from its first phase to its last", total)?;
-        out.counter("recorder_dropped", "Facts and marks that found the flight recorder's queue full", stats.dropped)?;
-        out.counter("recorder_unwritten", "Failover records that were not written to the file", stats.unwritten)
+        let total = [(&NONE[..], &stats.total)];
+        out.histograms("failover_duration", "Duration of failovers, from the first phase to the last", total)?;
+        out.counter(
+            "recorder_dropped",
+            "Inputs dropped because the queue of the event recorder was full",
+            stats.dropped,
+        )?;
+        out.counter("recorder_unwritten", "Events that could not be written to the history file", stats.unwritten)
     }
 }
 

@@ -10,6 +10,8 @@ pub struct Snapshot {
     pub cluster: String,
     /// This machine's name.
     pub node: String,
+    /// The verdict of `baton status` on this member.
+    pub health: HealthLevel,
     /// Whether a majority is alive and a leader known.
     pub quorum: bool,
     /// The raft leader's name.
@@ -40,6 +42,31 @@ pub struct Snapshot {
     pub fence_devices: Vec<(String, bool)>,
     /// What is in maintenance: "cluster", "node" or "group", and the name of the node or group.
     pub maintenance: Vec<(&'static str, String)>,
+}
+
+/// The health verdict. It is computed in `baton_api::health`, which this crate cannot depend on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HealthLevel {
+    /// `baton status` reports OK.
+    Ok,
+    /// `baton status` reports DEGRADED.
+    Degraded,
+    /// `baton status` reports DOWN. This is the default, so that a missing verdict never looks healthy.
+    #[default]
+    Down,
+}
+
+impl HealthLevel {
+    pub(crate) const ALL: [Self; 3] = [Self::Ok, Self::Degraded, Self::Down];
+
+    /// The value of the `level` label.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Down => "down",
+        }
+    }
 }
 
 /// This machine's lease.

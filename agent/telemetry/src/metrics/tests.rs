@@ -60,6 +60,7 @@ fn full() -> (Snapshot, Stats) {
     let snapshot = Snapshot {
         cluster: "lb".into(),
         node: "lb1".into(),
+        health: HealthLevel::Degraded,
         quorum: true,
         leader: Some("lb2".into()),
         lease: LeaseMetrics { margin_ns: Some(45_000_000), lapsed: 0, enforced: true },
@@ -73,6 +74,7 @@ fn full() -> (Snapshot, Stats) {
     };
     let mut stats = Stats { total: h, ..Stats::default() };
     stats.failovers.insert(Cause::Silent, 2);
+    stats.downtime.insert("web".into(), 1_500_000_000);
     stats.phases.insert(PhaseName::Silent, h);
     stats.phases.insert(PhaseName::Announced, h);
     (snapshot, stats)
@@ -118,6 +120,14 @@ fn the_numbers_are_in_the_text() {
         "baton_lease_margin_seconds 0.045",
         "baton_datagrams_discarded_total{reason=\"forged\"} 2",
         "baton_quorum 1.0",
+        "baton_health{level=\"ok\"} 0.0",
+        "baton_health{level=\"degraded\"} 1.0",
+        "baton_health{level=\"down\"} 0.0",
+        "baton_group_downtime_seconds_total{group=\"web\"} 1.5",
+        &format!(
+            "baton_build_info{{version=\"{}\",commit=\"unknown\",cluster=\"lb\",node=\"lb1\"}} 1.0",
+            version::VERSION
+        ),
         "baton_maintenance{scope=\"cluster\",name=\"\"} 0.0",
         "baton_maintenance{scope=\"node\",name=\"lb2\"} 1.0",
         "baton_group_stopped{group=\"web\"} 1.0",
@@ -128,6 +138,24 @@ fn the_numbers_are_in_the_text() {
         assert!(text.lines().any(|l| l == line), "{line}\n{text}");
     }
     assert!(!text.contains("# EOF"));
+}
+
+#[test]
+fn counters_that_alerts_depend_on_start_at_zero() {
+    let group = GroupMetrics { name: "web".into(), ..GroupMetrics::default() };
+    let snapshot = Snapshot { groups: vec![group], ..Snapshot::default() };
+    let text = render(&snapshot, &Stats::default(), Format::Classic).unwrap();
+    let causes = "initial silent no_lease wedged front_down order standby shutdown resource restart";
+    let failovers = causes.split(' ').map(|cause| format!("baton_failovers_total{{cause=\"{cause}\"}} 0"));
+    let others = [
+        "baton_address_conflicts_total{group=\"web\"} 0",
+        "baton_group_downtime_seconds_total{group=\"web\"} 0.0",
+        "baton_lease_lapses_total 0",
+        "baton_failover_duration_seconds_count 0",
+    ];
+    for line in failovers.chain(others.map(str::to_owned)) {
+        assert!(text.lines().any(|l| l == line), "{line}\n{text}");
+    }
 }
 
 #[test]
