@@ -1,22 +1,25 @@
-# DRBD's part of a guest of config/kvm-hosts.toml: /etc/drbd.d/web1.res on both hosts. Each guest has a resource, a minor number and a port
-# of its own. `baton check /etc/baton/baton.toml` looks whether it is as Baton needs it.
+# DRBD configuration for one VM in kvm-hosts.toml. Install it on both hosts as /etc/drbd.d/web1.res.
+# Each VM needs its own resource, minor number and port. `baton check` verifies the settings that
+# Baton requires.
 resource web1 {
     net {
-        # A write counts when both hosts have it.
+        # A write completes only when both nodes have it.
         protocol C;
     }
     disk {
-        # Without its peer a primary freezes its writes, and asks.
+        # A primary that loses its peer suspends writes and calls the fence-peer handler.
         fencing resource-and-stonith;
-        # A host that was away cannot take over before it has what it missed. By default it gets 250 KiB/s while the other writes.
+        # A returning node cannot take over until it has resynchronized. The default minimum rate
+        # while the primary is writing is only 250 KiB/s.
         c-min-rate 100M;
-        # So much is on its way to it at a time. By default it is 50 KiB, little where an answer takes long.
+        # Amount of resync data in flight. The default of 50 KiB is too low on links with high
+        # latency.
         c-fill-target 1M;
     }
     handlers {
         fence-peer "/usr/bin/baton drbd-fence-peer";
     }
-    # udev makes the name; LVM finds the guest's volumes there.
+    # udev creates this name. LVM finds the VM's volumes on this device.
     device    /dev/drbd_web1 minor 1;
     disk      /dev/vg0/web1;
     meta-disk internal;

@@ -1,4 +1,5 @@
-<!-- A guest of config/kvm-hosts.toml: /etc/baton/guests/web1.xml on both hosts. Each guest has a name, a uuid, a MAC address and volumes of its own. -->
+<!-- A VM for kvm-hosts.toml. Install this file on both hosts as /etc/baton/guests/web1.xml.
+     Each VM needs its own name, UUID, MAC address and volumes. -->
 <domain type='kvm'>
   <name>web1</name>
   <uuid>6e1f4c52-2b0a-4a3e-9d5b-0c8f3a1e7d21</uuid>
@@ -7,14 +8,14 @@
   <os>
     <type arch='x86_64' machine='q35'>hvm</type>
   </os>
-  <!-- By ACPI it is asked to shut down. -->
+  <!-- ACPI is required for a clean shutdown. -->
   <features>
     <acpi/>
     <apic/>
   </features>
   <cpu mode='host-passthrough'/>
   <devices>
-    <!-- Without the host's cache: what the guest has written is on both hosts. -->
+    <!-- Bypass the host's cache, so that completed writes are on both hosts. -->
     <disk type='block' device='disk'>
       <driver name='qemu' type='raw' cache='none' io='native'/>
       <source dev='/dev/web1/system'/>

@@ -1,20 +1,23 @@
-# DRBD's part of config/postgresql-drbd.toml: /etc/drbd.d/postgresql.res on both nodes.
-# `baton check /etc/baton/baton.toml` looks whether it is as Baton needs it.
+# DRBD configuration for postgresql-drbd.toml. Install it on both nodes as
+# /etc/drbd.d/postgresql.res. `baton check` verifies the settings that Baton requires.
 resource postgresql {
     net {
-        # A write counts when both nodes have it.
+        # A write completes only when both nodes have it.
         protocol C;
-        # A peer that dies holds up writes for 3 s, by default for 6. The other two must be longer.
+        # A failed peer blocks writes for 3 s instead of the default 6 s. ping-int and connect-int
+        # must be longer than this timeout.
         timeout 30;
         ping-int 4;
         connect-int 4;
     }
     disk {
-        # Without its peer a primary freezes its writes, and asks.
+        # A primary that loses its peer suspends writes and calls the fence-peer handler.
         fencing resource-and-stonith;
-        # A node that was away cannot take over before it has what it missed. By default it gets 250 KiB/s while the other writes.
+        # A returning node cannot take over until it has resynchronized. The default minimum rate
+        # while the primary is writing is only 250 KiB/s.
         c-min-rate 100M;
-        # So much is on its way to it at a time. By default it is 50 KiB, little where an answer takes long.
+        # Amount of resync data in flight. The default of 50 KiB is too low on links with high
+        # latency.
         c-fill-target 1M;
     }
     handlers {
