@@ -51,7 +51,7 @@ pub(super) fn check_cluster(
     m: &mut Mistakes<'_>,
 ) -> ClusterPart {
     if let Some(name) = &raw.name {
-        check_name(name, "the cluster's name", m);
+        check_name(name, "cluster name", m);
     }
     ClusterPart {
         name: raw.name.as_ref().map(|n| n.value.clone()).unwrap_or_default(),
@@ -68,7 +68,7 @@ pub(super) fn check_name(name: &At<String>, what: &str, m: &mut Mistakes<'_>) ->
     let good = !name.value.is_empty() && name.value.len() <= NAME_MAX && name.value.chars().all(fits);
     if !good {
         let help = format!("use 1 to {NAME_MAX} letters, digits, \"-\", \"_\" and \".\"");
-        m.error(&name.span, format!("{what} is \"{}\", which is not a name", name.value.escape_debug()), help);
+        m.error(&name.span, format!("invalid {what} \"{}\"", name.value.escape_debug()), help);
     }
     good
 }
@@ -77,10 +77,10 @@ fn check_timing(raw: &RawCluster, m: &mut Mistakes<'_>) -> Timing {
     let interval = raw.interval.as_ref().map(|d| check_duration(d, "interval", INTERVAL, m));
     let lease = raw.lease.as_ref().map(|d| check_duration(d, "lease", LEASE, m));
     if let (Some(profile), Some(other)) = (&raw.profile, raw.interval.as_ref().or(raw.lease.as_ref())) {
-        let help = "keep either `profile`, or both `interval` and `lease`";
+        let help = "set either `profile`, or both `interval` and `lease`";
         m.error(
             &other.span,
-            format!("the timing is set twice: profile \"{}\" has an interval and a lease", profile.value),
+            format!("the timing is set twice: profile \"{}\" already defines `interval` and `lease`", profile.value),
             help,
         );
     }
@@ -88,18 +88,18 @@ fn check_timing(raw: &RawCluster, m: &mut Mistakes<'_>) -> Timing {
         let Some((_, timing)) = PROFILES.iter().find(|(name, _)| *name == profile.value) else {
             let names = PROFILES.map(|(name, _)| name);
             let hint = did_you_mean(&profile.value, names);
-            let help = "write \"default\" (10ms beats, 50ms lease), \"quick\" (4ms, 16ms) or \"fast\" (1ms, 4ms)";
-            m.error(&profile.span, format!("there is no profile \"{}\"{hint}", profile.value), help);
+            let help = "use \"default\" (10ms heartbeat, 50ms lease), \"quick\" (4ms, 16ms) or \"fast\" (1ms, 4ms)";
+            m.error(&profile.span, format!("unknown profile \"{}\"{hint}", profile.value), help);
             return Timing::DEFAULT;
         };
         return *timing;
     }
     match (&raw.interval, &raw.lease) {
         (Some(given), None) => {
-            m.error(&given.span, "`interval` is set, but `lease` is not", "set both, or a `profile`")
+            m.error(&given.span, "`interval` is set, but `lease` is not", "set both, or use `profile` instead")
         }
         (None, Some(given)) => {
-            m.error(&given.span, "`lease` is set, but `interval` is not", "set both, or a `profile`")
+            m.error(&given.span, "`lease` is set, but `interval` is not", "set both, or use `profile` instead")
         }
         _ => (),
     }
@@ -115,7 +115,7 @@ fn check_timing(raw: &RawCluster, m: &mut Mistakes<'_>) -> Timing {
             duration::show(interval)
         );
         let help = format!(
-            "one lost beat would end it: set `lease` to at least {}, or `interval` to at most {}",
+            "one lost heartbeat would let the lease expire; set `lease` to at least {}, or `interval` to at most {}",
             duration::show(INTERVALS_MIN * interval),
             duration::show(lease / INTERVALS_MIN)
         );
@@ -141,15 +141,15 @@ pub(super) fn check_duration(
         let example = written.or_else(|| units.iter().find(fits)).cloned().unwrap_or_else(|| duration::show(low));
         m.error(
             &given.span,
-            format!("`{key}` is \"{}\", which is no duration", given.value),
-            format!("write a number and a unit, {range}: \"{example}\""),
+            format!("invalid duration \"{}\" for `{key}`", given.value),
+            format!("use a number and a unit, {range}, for example \"{example}\""),
         );
         return None;
     };
     if !(low..=high).contains(&nanos) {
         m.error(
             &given.span,
-            format!("`{key}` is {}, out of range", duration::show(nanos)),
+            format!("`{key}` is out of range: {}", duration::show(nanos)),
             format!("choose a duration {range}"),
         );
         return None;
@@ -167,11 +167,11 @@ fn read_key(key_file: &At<String>, file: &Path, m: &mut Mistakes<'_>) -> Option<
     match ClusterKey::read(&path) {
         Ok(key) => Some(key),
         Err(KeyError::Unreadable { source, .. }) if source.kind() != io::ErrorKind::NotFound => {
-            let message = format!("the key file {} cannot be read: {source}", path.display());
+            let message = format!("cannot read the key file {}: {source}", path.display());
             let help = if source.kind() == io::ErrorKind::PermissionDenied {
-                "the agent runs as root: do so too (`sudo baton check …`); the key itself may be well"
+                "run the command as root, as the agent does (`sudo baton check`); the key itself may be valid"
             } else {
-                "look at the file and its disk; make no new key: the other machines have this one"
+                "check the file and its disk; do not generate a new key, because the other members use this one"
             };
             m.error(&key_file.span, message, help);
             None
@@ -185,8 +185,8 @@ fn read_key(key_file: &At<String>, file: &Path, m: &mut Mistakes<'_>) -> Option<
                 None => (
                     text,
                     format!(
-                        "copy it from another machine of the cluster. A new cluster gets one by `baton cluster init`, or by `baton keygen {}` and a copy \
-                     on each machine",
+                        "copy the key from another member. For a new cluster, run `baton cluster init`, or run \
+                         `baton keygen {}` and copy the file to every member",
                         path.display()
                     ),
                 ),
@@ -225,14 +225,18 @@ pub(super) fn check_this(raw: &RawThis, m: &mut Mistakes<'_>) -> ThisPart {
     let metrics = raw.metrics.as_ref().and_then(|given| {
         let parsed = given.value.parse::<SocketAddr>().ok().filter(|a| a.port() != 0);
         if parsed.is_none() {
-            let message = format!("`metrics` is \"{}\", which is no address with a port", given.value);
-            m.error(&given.span, message, "write an IP address and a port: \"127.0.0.1:9420\" or \"[::1]:9420\"");
+            let message = format!("invalid listen address \"{}\" for `metrics`", given.value);
+            m.error(&given.span, message, "use an IP address and a port, such as \"127.0.0.1:9420\" or \"[::1]:9420\"");
         }
         parsed
     });
     if let Some(unenforced) = raw.unenforced_lease.as_ref().filter(|u| u.value) {
-        let message = "the lease of this machine is not enforced in the kernel";
-        m.warning(&unenforced.span, message, "a stopped agent goes on serving: use it for trials only");
+        let message = "the lease is not enforced in the kernel on this machine";
+        m.warning(
+            &unenforced.span,
+            message,
+            "the node keeps serving its VIPs if the agent hangs; use `unenforced_lease` only for testing",
+        );
     }
     ThisPart {
         data_dir: check_path(raw.data_dir.as_ref(), "data_dir", "/var/lib/baton", m),
@@ -270,8 +274,8 @@ fn check_path(given: Option<&At<String>>, key: &str, default: &str, m: &mut Mist
     if !path.is_absolute() {
         m.error(
             &given.span,
-            format!("`{key}` is \"{}\", not an absolute path", given.value),
-            format!("write a whole path, such as \"{default}\""),
+            format!("`{key}` must be an absolute path, but is \"{}\"", given.value),
+            format!("use a path such as \"{default}\""),
         );
     }
     path

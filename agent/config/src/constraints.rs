@@ -64,8 +64,8 @@ impl RawCapacity {
             let value = t.any(key).and_then(|v| decimal(&v, key, m));
             let low = value.as_ref().filter(|v| !(1_000..=OVERCOMMIT_MAX).contains(&v.value));
             if let Some(v) = low {
-                let message = format!("`{key}` is {}, out of range", text::thousandths(v.value));
-                m.error(&v.span, message, "write how often each is given away, from 1.0 (not more than once) to 100.0");
+                let message = format!("`{key}` is out of range: {}", text::thousandths(v.value));
+                m.error(&v.span, message, "use an overcommit factor from 1.0 (no overcommitment) to 100.0");
             }
             value.map_or(1_000, |v| v.value)
         };
@@ -82,7 +82,7 @@ impl RawCapacity {
     /// The capacity of a voter of this role.
     pub fn check(&self, role: Option<Role>, m: &mut Mistakes<'_>) -> Capacity {
         if role == Some(Role::Arbiter) {
-            m.error(&self.span, "an arbiter has a `capacity`, but runs no group", "remove it");
+            m.error(&self.span, "an arbiter cannot have `capacity`, because it runs no groups", "remove it");
         }
         self.value
     }
@@ -146,8 +146,8 @@ fn amounts(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> (Option<At<u64>>, Opt
     let memory = t.string(m, "memory").and_then(|given| {
         let bytes = size::parse(&given.value);
         if bytes.is_none() {
-            let message = format!("`memory` is \"{}\", which is no size", given.value);
-            m.error(&given.span, message, "write a number and a unit, KiB, MiB, GiB or TiB: \"4GiB\"");
+            let message = format!("invalid size \"{}\" for `memory`", given.value);
+            m.error(&given.span, message, "use a number and a unit (KiB, MiB, GiB or TiB), such as \"4GiB\"");
         }
         bytes.map(|b| given.with(b))
     });
@@ -162,8 +162,8 @@ fn decimal(v: &Value<'_, '_>, key: &str, m: &mut Mistakes<'_>) -> Option<At<u64>
         _ => None,
     };
     if number.is_none() {
-        let help = format!("write it without quotes, with three decimals at most: `{key} = 2` or `{key} = 0.5`");
-        m.error(&v.span, format!("`{key}` must be a number, 0 or more"), help);
+        let help = format!("use an unquoted number with at most three decimals, such as `{key} = 2` or `{key} = 0.5`");
+        m.error(&v.span, format!("`{key}` must be a non-negative number"), help);
     }
     number.map(|n| v.with(n))
 }
@@ -223,16 +223,20 @@ fn check_name(
 ) -> bool {
     let wanted = &other.value;
     if *wanted == name.value {
-        m.error(&other.span, format!("the group \"{wanted}\" is `{key}` itself"), "name another group, or remove it");
+        m.error(
+            &other.span,
+            format!("group \"{wanted}\" refers to itself in `{key}`"),
+            "specify another group, or remove the entry",
+        );
     } else if before.iter().any(|b| b.value == *wanted) {
-        m.error(&other.span, format!("\"{wanted}\" is named twice in `{key}`"), "name it once");
+        m.error(&other.span, format!("\"{wanted}\" is listed twice in `{key}`"), "remove the duplicate");
     } else if groups.contains_key(&GroupId::new(wanted)) {
         return true;
     } else {
         let names = || groups.keys().map(|g| &*g.0);
         let hint = m.hint(wanted, names());
         let help = format!("the groups are: {}", m.listed(names()));
-        m.error(&other.span, format!("no group is called \"{wanted}\"{hint}"), help);
+        m.error(&other.span, format!("unknown group \"{wanted}\"{hint}"), help);
     }
     false
 }
@@ -275,8 +279,8 @@ impl<'r> Net<'r> {
         }
         if let Some(first) = self.of(key, &name.value).iter().find(|g| Some(&&g.value) == way.first()) {
             let steps: Vec<&str> = [&name.value].into_iter().chain(way.iter().copied()).map(String::as_str).collect();
-            let message = format!("`{key}` goes round in a circle: {}", steps.join(" → "));
-            m.error(&first.span, message, "take one of them out");
+            let message = format!("the `{key}` constraints form a cycle: {}", steps.join(" → "));
+            m.error(&first.span, message, "remove one of these constraints");
         }
     }
 
@@ -284,9 +288,10 @@ impl<'r> Net<'r> {
     fn check_followed(&self, name: &'r At<String>, m: &mut Mistakes<'_>) {
         for first in self.of("after", &name.value) {
             if self.reach("with", &first.value).contains_key(&name.value) {
-                let message = format!("\"{}\" comes after \"{}\", which is with it", name.value, first.value);
+                let message =
+                    format!("\"{}\" starts `after` \"{}\", which must run `with` it", name.value, first.value);
                 let help = format!(
-                    "\"{}\" starts only where \"{}\" is already: take one of the two out",
+                    "\"{}\" can start only where \"{}\" is already running; remove one of the two constraints",
                     first.value, name.value
                 );
                 m.error(&first.span, message, help);
@@ -300,9 +305,11 @@ impl<'r> Net<'r> {
             let here: Vec<&String> = with(&name.value).into_keys().chain([&name.value]).collect();
             let there: Vec<&String> = with(&other.value).into_keys().chain([&other.value]).collect();
             if let Some(both) = here.iter().find(|g| there.contains(g)) {
-                let message =
-                    format!("\"{}\" and \"{}\" must be apart, and both with \"{both}\"", name.value, other.value);
-                m.error(&other.span, message, "take one of the two out: no node could satisfy both");
+                let message = format!(
+                    "\"{}\" and \"{}\" must run `apart`, but both must run `with` \"{both}\"",
+                    name.value, other.value
+                );
+                m.error(&other.span, message, "no placement satisfies both constraints; remove one of them");
             }
         }
     }
@@ -322,8 +329,13 @@ impl<'r> Net<'r> {
         };
         let leads: Vec<&str> = reached.keys().filter(|g| self.of("with", g).is_empty()).map(|g| g.as_str()).collect();
         if leads.len() > 1 {
-            let message = format!("\"{}\" is with {}, which need not be on one node", name.value, leads.join(" and "));
-            m.error(&first.span, message, format!("let one of them be `with` the other: `with = [\"{}\"]`", leads[0]));
+            let message =
+                format!("\"{}\" must run `with` {}, which may be on different nodes", name.value, leads.join(" and "));
+            m.error(
+                &first.span,
+                message,
+                format!("colocate those groups too, for example with `with = [\"{}\"]`", leads[0]),
+            );
         }
         let mut shared = own.nodes.clone();
         for group in reached.keys().filter_map(|g| groups.get(&GroupId::new(g))) {
@@ -334,9 +346,9 @@ impl<'r> Net<'r> {
                     let names: Vec<&str> = nodes.iter().filter_map(|n| Some(&*voters.get(n)?.name)).collect();
                     names.join(", ")
                 };
-                let message = format!("\"{}\" must be with \"{}\", but no node may run both", name.value, group.id);
+                let message = format!("\"{}\" must run `with` \"{}\", but no node can run both", name.value, group.id);
                 let help = format!(
-                    "\"{}\" may run on {}; \"{}\" on {}",
+                    "\"{}\" can run on {}; \"{}\" can run on {}",
                     name.value,
                     names(&before),
                     group.id,
@@ -356,9 +368,16 @@ fn check_needs(raw: &RawConstraints, group: &Group, voters: &BTreeMap<VoterId, V
         let rooms: Vec<Option<u64>> = nodes().map(|v| v.capacity.and_then(|c| of(c.room()))).collect();
         let largest = rooms.iter().copied().collect::<Option<Vec<u64>>>().and_then(|r| r.into_iter().max());
         if let Some(largest) = largest.filter(|l| given.value > *l) {
-            let message =
-                format!("\"{}\" needs {} {what}, more than any of its nodes has", group.id, show(given.value));
-            m.error(&given.span, message, format!("the most is {}, overcommitment included", show(largest)));
+            let message = format!(
+                "\"{}\" needs {} {what}, which exceeds the capacity of all its nodes",
+                group.id,
+                show(given.value)
+            );
+            m.error(
+                &given.span,
+                message,
+                format!("the largest capacity is {}, including overcommitment", show(largest)),
+            );
         }
     };
     above(&raw.cpu, "CPU", |r| r.cpu, text::thousandths);

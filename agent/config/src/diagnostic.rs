@@ -99,7 +99,7 @@ impl fmt::Display for ConfigError {
         let file = self.file.display();
         match (errors, warnings) {
             (0, n) => write!(f, "{file}: {n} {}", plural(n, "warning"))?,
-            (n, _) => write!(f, "{file}: {n} {}", plural(n, "mistake"))?,
+            (n, _) => write!(f, "{file}: {n} {}", plural(n, "error"))?,
         }
         if f.alternate() {
             for m in self.mistakes.iter().take(SHOWN_MAX) {
@@ -237,7 +237,8 @@ impl<'t> Mistakes<'t> {
 
     /// The list.
     pub(super) fn into_list(mut self) -> Vec<Mistake> {
-        let (message, help) = ("there are too many mistakes to count".to_owned(), "fix the first ones".to_owned());
+        let (message, help) =
+            ("too many errors to count".to_owned(), "fix the first errors and check again".to_owned());
         self.list.extend(self.overflowed.then_some(Mistake { message, help, span: None, line: 0, warning: false }));
         self.list
     }
@@ -259,7 +260,8 @@ pub fn did_you_mean<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -
 }
 
 /// What other programs call it, and the name here.
-const ELSEWHERE: [(&str, &str); 9] = [
+const ELSEWHERE: [(&str, &str); 10] = [
+    ("fronts", "interfaces"),
     ("interface", "device"),
     ("iface", "device"),
     ("nic", "device"),

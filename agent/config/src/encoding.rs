@@ -9,8 +9,8 @@ pub(super) fn text(file: &Path, bytes: Vec<u8>) -> Result<String, Box<ConfigErro
     let name = file.display();
     if let Some(wide) = wide(&bytes) {
         let mut m = Mistakes::new("");
-        let help = format!("save it as UTF-8, or `iconv -f {wide} -t UTF-8 {name} >new.toml`");
-        m.error_nowhere(format!("it is not UTF-8 text, but {wide}, as Windows saves \"Unicode\""), help);
+        let help = format!("save the file as UTF-8, or convert it with `iconv -f {wide} -t UTF-8 {name} >new.toml`");
+        m.error_nowhere(format!("the file is encoded as {wide} (called \"Unicode\" on Windows), not UTF-8"), help);
         return Err(ConfigError::new(file, "", m.into_list()));
     }
     let error = match String::from_utf8(bytes) {
@@ -25,10 +25,10 @@ pub(super) fn text(file: &Path, bytes: Vec<u8>) -> Result<String, Box<ConfigErro
     let latin = char::from(byte);
     let mut m = Mistakes::new(&shown);
     let what = if latin.is_alphabetic() { format!(" (\"{latin}\" in Latin-1)") } else { String::new() };
-    let help = format!("save it as UTF-8, or `iconv -f LATIN1 -t UTF-8 {name} >new.toml`");
+    let help = format!("save the file as UTF-8, or convert it with `iconv -f LATIN1 -t UTF-8 {name} >new.toml`");
     m.error(
         &(valid..valid + char::REPLACEMENT_CHARACTER.len_utf8()),
-        format!("it is not UTF-8 text: here is the byte 0x{byte:02x}{what}"),
+        format!("the file is not valid UTF-8: unexpected byte 0x{byte:02x}{what}"),
         help,
     );
     Err(ConfigError::new(file, &shown, m.into_list()))

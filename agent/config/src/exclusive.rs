@@ -27,9 +27,9 @@ pub(super) fn check(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut
             if let Some((other, _)) = other.filter(|_| told.insert(resource.span.start)) {
                 m.error(
                     &resource.span,
-                    format!("group \"{}\" has {what}, and so has group \"{}\"", group.id, other.id),
-                    "groups may be on different nodes, and both would use it at once: put what uses it into one group, or name \
-                     another here (`{name}` stands for the group's name)",
+                    format!("group \"{}\" uses {what}, which group \"{}\" also uses", group.id, other.id),
+                    "the groups could use it on two nodes at the same time; put everything that uses it in one \
+                     group, or specify a different one here (`{name}` expands to the group's name)",
                 );
             }
             others.push((group, kind));

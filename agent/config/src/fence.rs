@@ -27,11 +27,9 @@ pub(super) fn check(
 ) -> Vec<Fence> {
     let Some(given) = given else {
         if let Some((resource, drbd)) = replicated(resources) {
-            let message = format!(
-                "{drbd} is on several nodes, and group \"{group}\" does not say what keeps a dead owner from writing"
-            );
-            let help =
-                "write `fence = [\"drbd\"]` at the group; docs/reference/resources/drbd.md says what DRBD needs for it";
+            let message = format!("{drbd} is replicated to several nodes, but group \"{group}\" has no fencing");
+            let help = "set `fence = [\"drbd\"]` in the group to stop a failed owner from writing; see \
+                 docs/reference/resources/drbd.md for the DRBD settings";
             m.error(&resource.span, message, help);
         } else if let Some((resource, deed)) = storage(resources) {
             let (message, help) = unfenced(resource, &deed, group);
@@ -42,10 +40,11 @@ pub(super) fn check(
             m.warning(&resource.span, message, help);
         } else if let Some((resource, device)) = shared(resources) {
             let message = format!(
-                "{device} is written to by what runs in group \"{group}\", and a dead owner may go on with that beside the next one"
+                "group \"{group}\" writes to {device} without fencing, so a failed owner could keep writing after a \
+                 failover"
             );
-            let help = "a database is destroyed by that: write `fence = [\"manual\"]` at the group; where several may write at once, \
-                        `fence = [\"local\"]`; where nothing writes, mount it with `options = \"ro\"`";
+            let help = "two writers can corrupt a database; set `fence = [\"manual\"]` in the group. If concurrent writers \
+                 are safe, set `fence = [\"local\"]`. If nothing writes, mount with `options = \"ro\"`";
             m.warning(&resource.span, message, help);
         }
         return Vec::new();
@@ -54,50 +53,49 @@ pub(super) fn check(
     for word in &given.value {
         let Some((_, fence)) = WORDS.iter().find(|(known, _)| *known == word.value) else {
             let hint = did_you_mean(&word.value, WORDS.map(|(known, _)| known));
-            let help = "write \"local\", \"drbd\", \"rbd\", \"device\", \"watchdog\", \"manual\" or \"unsafe\"";
-            m.error(&word.span, format!("there is no fence \"{}\"{hint}", word.value), help);
+            let help = "use \"local\", \"drbd\", \"rbd\", \"device\", \"watchdog\", \"manual\" or \"unsafe\"";
+            m.error(&word.span, format!("unknown fencing method \"{}\"{hint}", word.value), help);
             continue;
         };
         if fences.contains(fence) {
-            m.error(&word.span, format!("the fence \"{}\" is named twice", word.value), "name it once");
+            m.error(&word.span, format!("fencing method \"{}\" is listed twice", word.value), "remove the duplicate");
         } else if !fences.is_empty() {
-            let help = "write \"local\" if every node has storage of its own; if any of it is shared, \"drbd\", \"rbd\", \
-                        \"device\", \"watchdog\", \"manual\" or \"unsafe\"";
-            m.error(
-                &word.span,
-                "storage is either each node's own or shared, and shared storage has one way to be safe",
-                help,
-            );
+            let help = "use \"local\" if every node has its own storage; if any storage is shared, use one of \"drbd\", \
+                 \"rbd\", \"device\", \"watchdog\", \"manual\" and \"unsafe\"";
+            m.error(&word.span, "a group can have only one fencing method", help);
         } else {
             fences.push(*fence);
         }
     }
     if given.value.is_empty() {
-        m.error(&given.span, "`fence` is empty", "write `fence = [\"local\"]`, or leave it out without storage");
+        m.error(
+            &given.span,
+            "`fence` is empty",
+            "set a method, such as `fence = [\"local\"]`, or omit `fence` if the group has no storage",
+        );
     }
     if resources.is_empty() && fences.iter().any(|fence| fence.is_awaited()) {
-        let help = "take `fence` away: a lease is enough for addresses";
+        let help = "remove `fence`; the lease already protects VIPs";
         m.error(&given.span, format!("group \"{group}\" has no resources, so there is nothing to fence"), help);
     }
     check_images(given, &fences, resources, group, m);
     check_beside(&fences, resources, m);
     match replicated(resources) {
         None if fences.contains(&Fence::Drbd) => {
-            let help = "add the resource of kind \"drbd\" that the others stand on, or choose another fence";
-            m.error(&given.span, format!("group \"{group}\" has nothing that DRBD replicates"), help);
+            let help = "add the resource of kind \"drbd\" that the other resources depend on, or choose another fencing \
+                 method";
+            m.error(&given.span, format!("group \"{group}\" uses DRBD fencing but has no DRBD resource"), help);
         }
         Some((_, drbd)) if fences.contains(&Fence::Local) => {
-            let help =
-                "write `fence = [\"drbd\"]`: without it both nodes may write, and neither has what the other wrote";
-            m.error(&given.span, format!("{drbd} is on several nodes, which is not storage of each node's own"), help);
+            let help = "set `fence = [\"drbd\"]`; otherwise both nodes could write and their data would diverge";
+            m.error(&given.span, format!("{drbd} is replicated to several nodes, so it is not local storage"), help);
         }
         _ => {}
     }
     if fences == [Fence::Unsafe] && !resources.iter().any(is_image) {
-        let message =
-            format!("nothing keeps a dead owner of group \"{group}\" away from its storage: `fence = [\"unsafe\"]`");
-        let help = "a node that lost its lease and hangs may write to it while another has it mounted, which destroys \
-                    the filesystem; use it for trials, or where something else excludes that";
+        let message = format!("group \"{group}\" has no fencing for its storage (`fence = [\"unsafe\"]`)");
+        let help = "a hung node that lost its lease can write while another node has the filesystem mounted, which corrupts \
+             it; use \"unsafe\" only for testing, or if something else prevents this";
         m.warning(&given.span, message, help);
     }
     fences
@@ -106,13 +104,12 @@ pub(super) fn check(
 /// What is said where a group takes storage and names no fence.
 fn unfenced(resource: &RawResource, deed: &str, group: &str) -> (String, &'static str) {
     let name = resource.name.as_ref().map_or("?", |n| &n.value);
-    let message = format!("\"{name}\" {deed}, and group \"{group}\" does not say what keeps a dead owner away from it");
-    let help = "a node that lost its lease can still write to a disk that others mount meanwhile: write \
-                `fence = [\"local\"]` at the group if each node has storage of its own (or what runs on it \
-                 replicates it), `fence = [\"rbd\"]` if it is on images of Ceph, `fence = [\"device\"]` if it \
-                 is shared and a [[fence_device]] can switch each node off, `fence = [\"manual\"]` if a takeover may wait \
-                 for people, or `fence = [\"unsafe\"]` if you bear the risk; \"drbd\" is for a group with a resource of \
-                 that kind";
+    let message = format!("resource \"{name}\" {deed}, but group \"{group}\" has no fencing");
+    let help = "a node that lost its lease can still write to a disk that another node has mounted. Set `fence` in the \
+         group: `fence = [\"local\"]` if each node has its own storage (or the application replicates it), [\"rbd\"] \
+         for Ceph images, [\"drbd\"] for a group with a DRBD resource, [\"device\"] for shared storage if a \
+         [[fence_device]] can power off each node, [\"manual\"] if a failover can wait for an operator, or \
+         [\"unsafe\"] to accept the risk";
     (message, help)
 }
 
@@ -135,35 +132,31 @@ fn check_images(
     let images = || resources.iter().filter(|r| is_image(r));
     let fenced = fences.contains(&Fence::Rbd);
     if let Some(image) = images().next() {
-        let help = "write `fence = [\"rbd\"]`: then Ceph shuts out a node that lost the group";
+        let help = "set `fence = [\"rbd\"]`, so that Ceph blocks a node that has lost the group";
         if fences.contains(&Fence::Local) {
-            let message = format!("group \"{group}\" has an image of Ceph, which is no storage of each node's own");
+            let message = format!("group \"{group}\" has a Ceph image, which is not local storage");
             m.error(&image.span, message, help);
         } else if fences.contains(&Fence::Drbd) {
-            let message = format!("group \"{group}\" has an image of Ceph, which the fence \"drbd\" does not guard");
-            let help = "put what is on Ceph into a group of its own, with `fence = [\"rbd\"]`";
+            let message = format!("group \"{group}\" has a Ceph image, which \"drbd\" fencing does not protect");
+            let help = "move the Ceph resources to a separate group with `fence = [\"rbd\"]`";
             m.error(&image.span, message, help);
         } else if fences.contains(&Fence::Unsafe) {
             // An image is mapped once the log knows the client, and the log keeps none for a group whose fence is not waited for.
-            let message = format!("group \"{group}\" has an image of Ceph, which nobody may map without a fence");
+            let message = format!("group \"{group}\" has a Ceph image, which cannot be mapped without fencing");
             m.error(&image.span, message, help);
         }
     }
     if fenced && images().next().is_none() {
-        let help = "add the image as a resource of `kind = \"rbd\"`, or choose another fence";
-        m.error(
-            &given.span,
-            format!("group \"{group}\" maps no image of Ceph that the fence \"rbd\" could guard"),
-            help,
-        );
+        let help = "add the image as a resource with `kind = \"rbd\"`, or choose another fencing method";
+        m.error(&given.span, format!("group \"{group}\" uses \"rbd\" fencing but has no writable Ceph image"), help);
     }
 }
 
 /// The fences of Ceph and DRBD guard what is on them, and no other disk.
 fn check_beside(fences: &[Fence], resources: &[RawResource], m: &mut Mistakes<'_>) {
     let (word, on, folder) = match fences {
-        [Fence::Rbd] if resources.iter().any(is_image) => ("rbd", "no image of Ceph", "/dev/rbd"),
-        [Fence::Drbd] if replicated(resources).is_some() => ("drbd", "nothing that DRBD replicates", "/dev/drbd"),
+        [Fence::Rbd] if resources.iter().any(is_image) => ("rbd", "a Ceph image", "/dev/rbd"),
+        [Fence::Drbd] if replicated(resources).is_some() => ("drbd", "a DRBD device", "/dev/drbd"),
         _ => return,
     };
     for resource in resources {
@@ -171,8 +164,8 @@ fn check_beside(fences: &[Fence], resources: &[RawResource], m: &mut Mistakes<'_
             && !fs.is_network()
             && !may_be_on(folder, &fs.device, resources)
         {
-            let message = format!("{} is on {on}, and the fence \"{word}\" does not guard it", fs.device);
-            m.warning(&resource.span, message, "that is right only if it is a disk of each node's own");
+            let message = format!("{} is not on {on}, so \"{word}\" fencing does not protect it", fs.device);
+            m.warning(&resource.span, message, "this is safe only if each node has its own copy of this disk");
         }
     }
 }
@@ -214,7 +207,7 @@ fn shared(resources: &[RawResource]) -> Option<(&RawResource, &str)> {
 /// The first resource that is replicated between nodes, and its name for DRBD.
 fn replicated(resources: &[RawResource]) -> Option<(&RawResource, String)> {
     resources.iter().find_map(|r| match r.kind.as_ref()? {
-        Kind::Drbd(drbd) => Some((r, format!("DRBD's \"{}\"", drbd.resource))),
+        Kind::Drbd(drbd) => Some((r, format!("DRBD resource \"{}\"", drbd.resource))),
         _ => None,
     })
 }

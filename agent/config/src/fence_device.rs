@@ -32,11 +32,11 @@ const LEVELS_MAX: i64 = 9;
 const CREDENTIAL: &str = "credential:";
 /// What Baton itself tells an agent, and what to write instead.
 const RESERVED: [(&str, &str); 5] = [
-    ("action", "leave it out: Baton says what is to be done"),
-    ("option", "leave it out: Baton says what is to be done"),
-    ("nodename", "leave it out: Baton names the node"),
-    ("plug", "write `plugs = { lb1 = \"3\" }`: the plug of each node"),
-    ("port", "write `plugs = { lb1 = \"3\" }`: the plug of each node"),
+    ("action", "remove it; Baton sets the action"),
+    ("option", "remove it; Baton sets the action"),
+    ("nodename", "remove it; Baton passes the node name"),
+    ("plug", "set each node's plug with `plugs = { lb1 = \"3\" }`"),
+    ("port", "set each node's plug with `plugs = { lb1 = \"3\" }`"),
 ];
 /// Secrets that do not sound like one: the key of IPMI's second version, and the password of SNMP's first.
 const QUIET_SECRETS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
@@ -101,8 +101,8 @@ impl RawFenceDevice {
     pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
-            name: t.required(m, "name", "name the device, as no other is: `name = \"ipmi-lb1\"`"),
-            agent: t.required(m, "agent", "name its fence agent: `agent = \"fence_ipmilan\"`"),
+            name: t.required(m, "name", "give the device a unique name, such as `name = \"ipmi-lb1\"`"),
+            agent: t.required(m, "agent", "set the fence agent, such as `agent = \"fence_ipmilan\"`"),
             nodes: t.strings(m, "nodes", "[\"lb1\"]"),
             plugs: read_plugs(&mut t, m),
             parameters: parameters::read(&mut t, m, "parameters", "{ ip = \"10.9.0.1\", username = \"baton\" }"),
@@ -112,7 +112,7 @@ impl RawFenceDevice {
             retries: t.integer(m, "retries", 0, RETRIES_MAX),
         };
         if t.any("nodes").is_none() && t.any("plugs").is_none() {
-            t.missing(m, "nodes", "say whom it switches off: `nodes = [\"lb1\"]`");
+            t.missing(m, "nodes", "list the nodes that the device can power off, such as `nodes = [\"lb1\"]`");
         }
         t.finish(m);
         raw
@@ -132,7 +132,7 @@ fn read_plugs(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Vec<(At<String>, V
             _ => as_string(m, "`plugs`", &node.value, &value).into_iter().collect::<Vec<_>>(),
         };
         if matches!(value.value, DeValue::Array(items) if items.is_empty()) {
-            m.error(&value.span, format!("\"{}\" has no plug", node.value), "name its plug, or remove the node");
+            m.error(&value.span, format!("\"{}\" has no plug", node.value), "specify the plug, or remove the node");
         }
         found.push((node, given));
     }
@@ -147,10 +147,10 @@ pub(super) fn check(
 ) -> Vec<FenceDevice> {
     let mut names = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
-        check_name(name, "the device's name", m);
+        check_name(name, "fence device name", m);
         if !names.insert(&name.value) {
-            let message = format!("two fence devices are called \"{}\"", name.value);
-            m.error(&name.span, message, "give each a name of its own");
+            let message = format!("duplicate fence device name \"{}\"", name.value);
+            m.error(&name.span, message, "use a unique name");
         }
     }
     let devices: Vec<_> = raw.iter().filter_map(|r| Some((r, check_one(r, voters, m)?))).collect();
@@ -172,10 +172,11 @@ pub(super) fn check_groups(
         let (Some(group), Some(given)) = (fenced, &r.fence) else { continue };
         let lacks = group.nodes.iter().find(|node| !devices.iter().any(|device| device.nodes.contains_key(node)));
         if let Some(name) = lacks.and_then(|node| voters.get(node)).map(|voter| &voter.name) {
-            let message = format!("group \"{}\" is to be fenced by a device, and none switches {name} off", group.id);
+            let message =
+                format!("group \"{}\" uses \"device\" fencing, but no fence device can power off {name}", group.id);
             let help = format!(
-                "add a section [[fence_device]] with `nodes = [\"{name}\"]` and its `agent`, such as \"fence_ipmilan\"; \
-                 docs/how-to/fencing.md has examples"
+                "add a [[fence_device]] section with `nodes = [\"{name}\"]` and an `agent`, such as \
+                 \"fence_ipmilan\"; see docs/how-to/fencing.md for examples"
             );
             m.error(&given.span, message, help);
         }
@@ -190,8 +191,8 @@ fn check_one(r: &RawFenceDevice, voters: &BTreeMap<VoterId, Voter>, m: &mut Mist
     let timeout = r.timeout.as_ref().and_then(|t| check_duration(t, "timeout", TIMEOUTS, m));
     let secrets = r.secrets.iter().filter_map(|(name, place)| {
         if r.parameters.iter().any(|(given, _)| given.value == name.value) {
-            let message = format!("`{}` is among the parameters and among the secrets", name.value);
-            m.error(&name.span, message, "keep one of them");
+            let message = format!("`{}` is set in both `parameters` and `secrets`", name.value);
+            m.error(&name.span, message, "remove one of them");
         }
         Some((name.value.clone(), check_secret(name, place, m)?))
     });
@@ -217,15 +218,11 @@ fn check_agent(agent: &At<String>, m: &mut Mistakes<'_>) {
     let named = !agent.value.contains('/') && agent.value.starts_with("fence_");
     if !(named || path.is_absolute()) || agent.value.contains(['\0', '\n']) {
         let help = match agent.value.rsplit([':', '/']).next() {
-            Some(name) if name.starts_with("fence_") => format!("write `agent = \"{name}\"`"),
-            _ => "write its name, such as \"fence_ipmilan\" (Debian has them in `fence-agents`), or a whole path"
+            Some(name) if name.starts_with("fence_") => format!("use `agent = \"{name}\"`"),
+            _ => "use an agent name such as \"fence_ipmilan\" (Debian package `fence-agents`), or an absolute path"
                 .to_owned(),
         };
-        m.error(
-            &agent.span,
-            format!("`agent` is \"{}\", which names no fence agent", agent.value.escape_debug()),
-            help,
-        );
+        m.error(&agent.span, format!("invalid fence agent \"{}\"", agent.value.escape_debug()), help);
     }
 }
 
@@ -238,22 +235,22 @@ fn check_nodes(
     let mut nodes = BTreeMap::new();
     let listed = r.nodes.as_ref().map(|n| n.value.as_slice()).unwrap_or_default();
     if let Some(given) = r.nodes.as_ref().filter(|n| n.value.is_empty()) {
-        m.error(&given.span, "`nodes` is empty, so the device switches nobody off", "name a node: `nodes = [\"lb1\"]`");
+        m.error(
+            &given.span,
+            "`nodes` is empty, so the device cannot fence any node",
+            "list at least one node, such as `nodes = [\"lb1\"]`",
+        );
     }
     for name in listed.iter().chain(r.plugs.iter().map(|(node, _)| node)) {
         let Some(voter) = voters.values().find(|v| *v.name == name.value) else {
             let hint = did_you_mean(&name.value, voters.values().map(|v| &*v.name));
             let known = voters.values().map(|v| &*v.name).collect::<Vec<_>>().join(", ");
-            m.error(
-                &name.span,
-                format!("no node is called \"{}\"{hint}", name.value),
-                format!("the voters are: {known}"),
-            );
+            m.error(&name.span, format!("unknown node \"{}\"{hint}", name.value), format!("the members are: {known}"));
             continue;
         };
         if voter.role == Role::Arbiter {
-            let message = format!("\"{}\" is an arbiter, and nobody has to switch it off", name.value);
-            m.error(&name.span, message, "remove it: an arbiter owns nothing");
+            let message = format!("\"{}\" is an arbiter and does not need fencing", name.value);
+            m.error(&name.span, message, "remove it; an arbiter runs no groups");
         }
         let plugs = r.plugs.iter().filter(|(node, _)| node.value == name.value).flat_map(|(_, plugs)| plugs);
         nodes.insert(voter.id, plugs.map(|plug| plug.value.clone()).collect());
@@ -262,8 +259,8 @@ fn check_nodes(
         if plug.value.is_empty() || plug.value.chars().any(char::is_control) {
             m.error(
                 &plug.span,
-                format!("\"{}\" is no plug", plug.value.escape_debug()),
-                "write it as the device has it",
+                format!("invalid plug \"{}\"", plug.value.escape_debug()),
+                "use the name or number that the device uses for the plug",
             );
         }
     }
@@ -272,18 +269,22 @@ fn check_nodes(
 
 fn check_parameter(name: &At<String>, value: &At<String>, m: &mut Mistakes<'_>) {
     if let Some((_, help)) = RESERVED.iter().find(|(reserved, _)| *reserved == name.value) {
-        m.error(&name.span, format!("`{}` is not for `parameters`", name.value), *help);
+        m.error(&name.span, format!("`{}` is not allowed in `parameters`", name.value), *help);
     } else if is_secret(&name.value) {
         let help = format!(
-            "put it into a file that only root may read, and write `secrets = {{ {} = \"/etc/baton/NAME\" }}`; or \
-             \"{CREDENTIAL}NAME\" for a credential of systemd. Change it, too, if this file was ever shared",
+            "store it in a file that only root can read and set `secrets = {{ {} = \"/etc/baton/NAME\" }}`, or use \
+             \"{CREDENTIAL}NAME\" for a systemd credential. Change the secret if this file was ever shared",
             name.value
         );
-        m.error(&name.span, format!("`{}` is a secret, and stands in the file for all to read", name.value), help);
+        m.error(
+            &name.span,
+            format!("`{}` is a secret and must not be stored in the configuration file", name.value),
+            help,
+        );
     } else if value.value.chars().any(char::is_control) {
         // An agent reads a parameter a line.
-        let message = format!("the parameter `{}` has a line break or another control character", name.value);
-        m.error(&value.span, message, "write it in one line");
+        let message = format!("parameter `{}` contains a line break or another control character", name.value);
+        m.error(&value.span, message, "put the value on one line");
     }
 }
 
@@ -302,8 +303,8 @@ fn check_secret(name: &At<String>, place: &At<String>, m: &mut Mistakes<'_>) -> 
         None if Path::new(&place.value).is_absolute() => Some(Secret::File(PathBuf::from(&place.value))),
         _ => {
             // It may be the secret itself: the message must not repeat it.
-            let message = format!("`{}` names no place where the secret is", name.value);
-            let help = format!("write the whole path of a file, or \"{CREDENTIAL}NAME\" for a credential of systemd");
+            let message = format!("invalid location for secret `{}`", name.value);
+            let help = format!("use the absolute path of a file, or \"{CREDENTIAL}NAME\" for a systemd credential");
             m.error(&place.span, message, help);
             None
         }
@@ -323,10 +324,10 @@ fn check_outlets(devices: &[(&RawFenceDevice, FenceDevice)], voters: &BTreeMap<V
                 let Some(other) = other else { continue };
                 let (node, other) = (name_of(node), name_of(&other));
                 let outlet = if plug.is_empty() { "device".to_owned() } else { format!("plug \"{plug}\"") };
-                let message = format!("\"{}\" switches off {other} and {node} by the same {outlet}", device.name);
+                let message = format!("\"{}\" powers off {other} and {node} through the same {outlet}", device.name);
                 let help = format!(
-                    "a fence of {node} would hit {other}: give each a device with `parameters` of its own, or its own plug by \
-                     `plugs = {{ {other} = \"1\", {node} = \"2\" }}`"
+                    "fencing {node} would also power off {other}; give each node a device with different \
+                     `parameters`, or a separate plug with `plugs = {{ {other} = \"1\", {node} = \"2\" }}`"
                 );
                 m.error(&raw.span, message, help);
             }
@@ -364,7 +365,10 @@ mod tests {
             assert!(matches!(&told[..], [one] if one.contains("is a secret") && !one.contains("s3cret")), "{told:?}");
         }
         let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\nsecrets = {{ password = \"s3cret\" }}\n"));
-        assert!(matches!(&told[..], [one] if one.contains("names no place") && !one.contains("s3cret")), "{told:?}");
+        assert!(
+            matches!(&told[..], [one] if one.contains("invalid location for secret") && !one.contains("s3cret")),
+            "{told:?}"
+        );
         assert_eq!(
             mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\nparameters = {{ password_script = \"/x\" }}\n")),
             [""; 0]
@@ -379,12 +383,12 @@ mod tests {
             mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\n{same}{other}nodes = [\"lb2\"]\n{second}"))
         };
         let told = two(same);
-        assert!(matches!(&told[..], [one] if one.contains("lb1 and lb2 by the same device")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("lb1 and lb2 through the same device")), "{told:?}");
         assert_eq!(two("parameters = { ip = \"10.9.0.2\" }\n"), [""; 0]);
         let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\", \"lb2\"]\n{same}"));
-        assert!(matches!(&told[..], [one] if one.contains("by the same device")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("through the same device")), "{told:?}");
         let told = mistakes(&format!("{DEVICE}plugs = {{ lb1 = \"1\", lb2 = [\"2\", \"1\"] }}\n{same}"));
-        assert!(matches!(&told[..], [one] if one.contains("by the same plug \"1\"")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("through the same plug \"1\"")), "{told:?}");
     }
 
     #[test]
@@ -392,20 +396,20 @@ mod tests {
         let group = "\n[[group]]\nname = \"db\"\nfence = [\"device\"]\n[[group.resource]]\nname = \"data\"\n\
             kind = \"filesystem\"\ndevice = \"/dev/sdb1\"\nmount = \"/srv\"\ntype = \"ext4\"\n";
         let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\n{group}"));
-        assert!(matches!(&told[..], [one] if one.contains("none switches lb2 off")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("no fence device can power off lb2")), "{told:?}");
         assert_eq!(mistakes(&format!("{DEVICE}plugs = {{ lb1 = \"1\", lb2 = \"2\" }}\n{group}")), [""; 0]);
     }
 
     #[test]
     fn what_makes_no_device_is_refused_with_the_way_out() {
         for (lines, expected) in [
-            ("", "has no `nodes`"),
-            ("nodes = []", "switches nobody off"),
-            ("nodes = [\"lbl\"]", "no node is called \"lbl\" (did you mean \"lb1\"?)"),
+            ("", "is missing `nodes`"),
+            ("nodes = []", "cannot fence any node"),
+            ("nodes = [\"lbl\"]", "unknown node \"lbl\" (did you mean \"lb1\"?)"),
             ("nodes = [\"arbiter\"]", "is an arbiter"),
-            ("nodes = [\"lb1\"]\nparameters = { action = \"off\" }", "`action` is not for `parameters`"),
-            ("nodes = [\"lb1\"]\nparameters = { port = 3 }", "`port` is not for `parameters`"),
-            ("nodes = [\"lb1\"]\nparameters = { ip = \"a\\naction=on\" }", "has a line break"),
+            ("nodes = [\"lb1\"]\nparameters = { action = \"off\" }", "`action` is not allowed in `parameters`"),
+            ("nodes = [\"lb1\"]\nparameters = { port = 3 }", "`port` is not allowed in `parameters`"),
+            ("nodes = [\"lb1\"]\nparameters = { ip = \"a\\naction=on\" }", "contains a line break"),
             ("nodes = [\"lb1\"]\ntimeout = \"5ms\"", "out of range"),
         ] {
             let told = mistakes(&format!("{DEVICE}{lines}\n"));
@@ -414,6 +418,6 @@ mod tests {
         let told = mistakes(
             &DEVICE.replace("fence_ipmilan", "stonith:fence_ipmilan").replace("agent", "nodes = [\"lb1\"]\nagent"),
         );
-        assert!(matches!(&told[..], [one] if one.contains("names no fence agent")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("invalid fence agent")), "{told:?}");
     }
 }

@@ -5,20 +5,24 @@ const PROGRAMS: [(&[&str], &str, &str); 5] = [
     (
         &["vrrp_instance ", "vrrp_script ", "virtual_ipaddress", "global_defs"],
         "keepalived",
-        "`baton import keepalived FILE` translates it; docs/how-to/migrate-from-keepalived.md says how",
+        "convert it with `baton import keepalived FILE`; see docs/how-to/migrate-from-keepalived.md",
     ),
-    (&["totem {", "quorum {", "nodelist {"], "Corosync", "name Baton's own file, usually /etc/baton/baton.toml"),
+    (
+        &["totem {", "quorum {", "nodelist {"],
+        "Corosync",
+        "specify Baton's configuration file, usually /etc/baton/baton.toml",
+    ),
     (
         &["<cib ", "<?xml"],
         "Pacemaker",
-        "`baton import pacemaker FILE` translates it; docs/how-to/migrate-from-pacemaker.md says how",
+        "convert it with `baton import pacemaker FILE`; see docs/how-to/migrate-from-pacemaker.md",
     ),
     (
         &["frontend ", "backend ", "defaults", "listen "],
         "HAProxy",
-        "name Baton's own file; this one goes into it by `[[group.haproxy]]` and `config = \"…\"`",
+        "specify Baton's configuration file, and refer to this file there with `config = \"…\"` in `[[group.haproxy]]`",
     ),
-    (&["{"], "something that is written in JSON", "write it as TOML: config/lb-pair.toml is an example"),
+    (&["{"], "JSON", "Baton's configuration is TOML; see config/lb-pair.toml for an example"),
 ];
 
 /// The program that a text belongs to, and what to do, if it is known by its lines.
@@ -43,7 +47,7 @@ mod tests {
         let of = |text| program_of(text).map(|(program, _)| program);
         assert_eq!(of("! comment\nvrrp_instance web {\n  state MASTER\n}\n"), Some("keepalived"));
         assert_eq!(of("global\n  daemon\nfrontend web\n  bind :80\n"), Some("HAProxy"));
-        assert_eq!(of("\n{ \"cluster\": 1 }"), Some("something that is written in JSON"));
+        assert_eq!(of("\n{ \"cluster\": 1 }"), Some("JSON"));
         assert_eq!(of("<?xml version=\"1.0\"?>\n<cib epoch=\"1\">\n"), Some("Pacemaker"));
         assert_eq!(of("[cluster]\nname = lb\n"), None);
     }

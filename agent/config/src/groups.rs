@@ -54,16 +54,16 @@ pub(super) fn check_groups(
 ) -> BTreeMap<GroupId, Group> {
     if raw.is_empty() {
         m.warning_nowhere(
-            "the file has no [[group]], so there is nothing to keep alive",
+            "the file has no [[group]], so Baton has nothing to manage",
             "add a [[group]] with a [[group.vip]]",
         );
     }
     if let Some(surplus) = raw.get(GROUPS_MAX) {
-        m.error(&surplus.span, format!("there are {} groups", raw.len()), format!("at most {GROUPS_MAX} are possible"));
+        m.error(&surplus.span, format!("too many groups: {}", raw.len()), format!("the maximum is {GROUPS_MAX}"));
     }
     let vips: usize = raw.iter().map(|g| g.vips.len()).sum();
     if vips > VIPS_MAX {
-        m.error_nowhere(format!("there are {vips} VIPs"), format!("at most {VIPS_MAX} are possible in a cluster"));
+        m.error_nowhere(format!("too many VIPs: {vips}"), format!("the maximum is {VIPS_MAX} per cluster"));
     }
     let mut taken: Taken = voters
         .values()
@@ -78,13 +78,9 @@ pub(super) fn check_groups(
         group.virtual_mac = virtual_mac::check(r, cluster, &mut macs, m);
         (group.routes, group.rules) = routes::check(r, &group, voters, &mut taken_routes, m);
         let Some(name) = &r.name else { continue };
-        check_name(name, "the group's name", m);
+        check_name(name, "group name", m);
         if groups.insert(group.id.clone(), group).is_some() {
-            m.error(
-                &name.span,
-                format!("two groups are called \"{}\"", name.value),
-                "give each group a name of its own",
-            );
+            m.error(&name.span, format!("duplicate group name \"{}\"", name.value), "use a unique name");
         }
     }
     constraints::check(raw, &groups, voters, m);
@@ -118,14 +114,14 @@ fn check_group(
         } else {
             m.error(
                 &node.span,
-                format!("\"{}\" is preferred, but not among the `nodes` of this group", node.value),
+                format!("\"{}\" is in `prefer`, but not in this group's `nodes`", node.value),
                 "add it to `nodes`, or remove its score",
             );
         }
     }
     if r.vips.is_empty() && r.resources.is_empty() && r.notifies.is_empty() {
         let help = "add a [[group.vip]] with an `address`, or a [[group.resource]]";
-        m.error(&r.span, format!("the group \"{name}\" has no VIP and no resource"), help);
+        m.error(&r.span, format!("group \"{name}\" has no VIP and no resource"), help);
     }
     let vips = check_vips(r, name, &nodes, voters, taken, m);
     let haproxies = r.haproxies.iter().map(|h| haproxy::check(h, name, &nodes, voters, run, m)).collect();
@@ -189,8 +185,8 @@ fn check_nodes(r: &RawGroup, voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes
     if given.value.is_empty() {
         m.error(
             &given.span,
-            "`nodes` is empty, so nobody may run this group",
-            "name the nodes that may, or leave `nodes` out for all",
+            "`nodes` is empty, so no node can run this group",
+            "list the allowed nodes, or omit `nodes` to allow all",
         );
     }
     let mut nodes = Vec::new();
@@ -199,7 +195,7 @@ fn check_nodes(r: &RawGroup, voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes
             continue;
         };
         if nodes.contains(&voter.id) {
-            m.error(&node.span, format!("\"{}\" is named twice", node.value), "name it once");
+            m.error(&node.span, format!("\"{}\" is listed twice", node.value), "remove the duplicate");
         } else {
             nodes.push(voter.id);
         }
@@ -219,13 +215,13 @@ pub(super) fn node_named<'v>(
     match voters.values().find(|v| *v.name == *name.value) {
         Some(v) if v.role == Role::Node => Some(v),
         Some(_) => {
-            m.error(&name.span, format!("\"{}\" is an arbiter and runs no group", name.value), help());
+            m.error(&name.span, format!("\"{}\" is an arbiter and cannot run groups", name.value), help());
             None
         }
         None => {
             m.error(
                 &name.span,
-                format!("no node is called \"{}\"{}", name.value, did_you_mean(&name.value, nodes())),
+                format!("unknown node \"{}\"{}", name.value, did_you_mean(&name.value, nodes())),
                 help(),
             );
             None
@@ -249,8 +245,8 @@ fn check_vips(
                 && vip.device.iter().any(|(node, device)| known.device.get(node) == Some(device))
         };
         if is_link_local(vip.address) && vips.iter().any(|known| twice(&known)) {
-            let message = format!("{} is to stand on one device twice", vip.address);
-            m.error(&raw.span, message, "a link-local address can be a VIP on several devices, once on each");
+            let message = format!("{} is assigned to the same interface twice", vip.address);
+            m.error(&raw.span, message, "a link-local VIP can be on several interfaces, but only once on each");
         }
         vips.push(vip);
     }
@@ -282,32 +278,31 @@ fn check_address(given: &At<String>, group: &str, taken: &mut Taken, m: &mut Mis
     let Ok(address) = address.parse::<IpAddr>() else {
         m.error(
             &given.span,
-            format!("\"{text}\" is no address of a VIP"),
-            "write it with its prefix length: \"192.0.2.10/24\" or \"2001:db8::10/64\"",
+            format!("invalid VIP address \"{text}\""),
+            "use an address with a prefix length, such as \"192.0.2.10/24\" or \"2001:db8::10/64\"",
         );
         return None;
     };
     // A router's link-local address goes with it: hosts have learned it as their next hop.
     let link_local = is_link_local(address);
     if let Some(why) = unusable(address).filter(|_| !link_local) {
-        let help = "choose a free unicast address of the front network";
+        let help = "choose an unused unicast address in the client network";
         m.error(&given.span, format!("{address} cannot be a VIP: {why}"), help);
     }
     let own = format!("group \"{group}\"");
     // It means something on its device alone, and routers have the same one on each of theirs.
     if let Some(owner) = taken.insert(address, own.clone()).filter(|owner| !link_local || *owner != own) {
-        m.error(
-            &given.span,
-            format!("the VIP {address} is taken by {owner} already"),
-            "an address can stand in one place only: choose a free one",
-        );
+        m.error(&given.span, format!("VIP {address} is already used by {owner}"), "choose an unused address");
     }
     let longest = if address.is_ipv4() { 32 } else { 128 };
     let Some(prefix) = prefix else {
         m.error(
             &given.span,
-            format!("the VIP {address} has no prefix length"),
-            format!("write that of its network, such as \"{address}/24\", or \"{address}/{longest}\" for none"),
+            format!("VIP {address} has no prefix length"),
+            format!(
+                "add the prefix length of its network, such as \"{address}/24\", or use \"{address}/{longest}\" \
+                     for a single address"
+            ),
         );
         return None;
     };
@@ -315,8 +310,8 @@ fn check_address(given: &At<String>, group: &str, taken: &mut Taken, m: &mut Mis
     let Some(prefix) = prefix.parse::<u8>().ok().filter(|p| digits && (1..=longest).contains(p)) else {
         m.error(
             &given.span,
-            format!("\"/{prefix}\" is no prefix length of {address}"),
-            format!("write a number from 1 to {longest}"),
+            format!("invalid prefix length \"/{prefix}\" for {address}"),
+            format!("use a number from 1 to {longest}"),
         );
         return None;
     };
@@ -328,8 +323,8 @@ fn check_address(given: &At<String>, group: &str, taken: &mut Taken, m: &mut Mis
             let which = if host_bits == 0 { "network" } else { "broadcast" };
             m.error(
                 &given.span,
-                format!("{address} is the {which} address of its own /{prefix}"),
-                "choose a host's address, or correct the prefix length",
+                format!("{address} is the {which} address of its /{prefix} subnet"),
+                "choose a host address, or correct the prefix length",
             );
         }
     }
@@ -362,8 +357,12 @@ pub(super) fn check_devices(
                 match table.iter().find(|(name, _)| *name.value == *node.name) {
                     Some((_, device)) => devices.extend([on_node(node, device, m)]),
                     None => {
-                        let help = format!("add `{} = \"…\"`, one of its fronts: {}", node.name, node.front.join(", "));
-                        m.error(span, format!("the {what} has no device on node \"{}\"", node.name), help);
+                        let help = format!(
+                            "add `{} = \"…\"` with one of the node's interfaces: {}",
+                            node.name,
+                            node.front.join(", ")
+                        );
+                        m.error(span, format!("the {what} has no `device` for node \"{}\"", node.name), help);
                     }
                 }
             }
@@ -378,8 +377,12 @@ fn only_front(node: &Voter, place: &Range<usize>, what: &str, m: &mut Mistakes<'
     }
     // A node without any front is a mistake of its own, said already.
     if !node.front.is_empty() {
-        let help = format!("write `device = …`; the fronts of \"{}\" are: {}", node.name, node.front.join(", "));
-        m.error(place, format!("the {what} has no `device`, and node \"{}\" has several fronts", node.name), help);
+        let help = format!("set `device`; the interfaces of \"{}\" are: {}", node.name, node.front.join(", "));
+        m.error(
+            place,
+            format!("the {what} needs a `device`, because node \"{}\" has several interfaces", node.name),
+            help,
+        );
     }
     None
 }
@@ -387,8 +390,9 @@ fn only_front(node: &Voter, place: &Range<usize>, what: &str, m: &mut Mistakes<'
 fn on_node(node: &Voter, device: &At<String>, m: &mut Mistakes<'_>) -> (VoterId, String) {
     if !node.front.is_empty() && !node.front.contains(&device.value) {
         let hint = did_you_mean(&device.value, node.front.iter().map(String::as_str));
-        let message = format!("the device \"{}\" is not a front of node \"{}\"{hint}", device.value, node.name);
-        let help = format!("its fronts are: {}; name one of them, or add this one to `front`", node.front.join(", "));
+        let message = format!("\"{}\" is not in the `interfaces` of node \"{}\"{hint}", device.value, node.name);
+        let help =
+            format!("use one of the node's interfaces ({}), or add this one to `interfaces`", node.front.join(", "));
         m.error(&device.span, message, help);
     }
     (node.id, device.value.clone())

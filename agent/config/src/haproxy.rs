@@ -48,11 +48,11 @@ pub(super) fn check(
     let restart_window = r.restart_window.as_ref().and_then(|w| check_duration(w, "restart_window", WINDOW_BOUNDS, m));
     let socket = r.socket.as_ref().map(|s| absolute(s, "socket", "/run/haproxy/admin.sock", m));
     if let Some(peers) = r.peers.as_ref().filter(|p| p.value.is_empty() || p.value.contains(char::is_whitespace)) {
-        let message = format!("`peers` is \"{}\", which is no name of a section", peers.value);
+        let message = format!("invalid section name \"{}\" for `peers`", peers.value);
         m.error(
             &peers.span,
             message,
-            "name a section `peers` of HAProxy's configuration, or leave the key out for all",
+            "use the name of a `peers` section in the HAProxy configuration, or omit the key to use all sections",
         );
     }
     Haproxy {
@@ -102,7 +102,7 @@ fn check_config(
                     }
                     None => m.error(
                         span,
-                        format!("HAProxy has no configuration on node \"{}\"", node.name),
+                        format!("HAProxy has no configuration file for node \"{}\"", node.name),
                         format!("add `{} = \"{example}\"`", node.name),
                     ),
                 }
@@ -116,8 +116,9 @@ fn check_config(
         if let Some(other) = before
             && !said.contains(&span)
         {
-            let message = format!("{} runs for group \"{other}\" on node \"{}\" already", file.display(), node.name);
-            let help = "one HAProxy serves one group: put the VIPs into one group, or give this one a file of its own";
+            let message = format!("{} is already used by group \"{other}\" on node \"{}\"", file.display(), node.name);
+            let help = "an HAProxy instance belongs to one group; put the VIPs in one group, or use a separate file for \
+                 this group";
             m.error(&span, message, help);
             said.push(span);
         }
@@ -130,7 +131,7 @@ fn check_managed(r: &RawHaproxy, m: &mut Mistakes<'_>) -> Managed {
     if !by_systemd {
         if let Some(unit) = &r.unit {
             let help = "add `managed = \"systemd\"` if systemd starts HAProxy, or remove `unit`";
-            m.error(&unit.span, "`unit` is for a HAProxy that systemd starts", help);
+            m.error(&unit.span, "`unit` applies only when systemd manages HAProxy", help);
         }
         return Managed::Process;
     }
@@ -139,14 +140,14 @@ fn check_managed(r: &RawHaproxy, m: &mut Mistakes<'_>) -> Managed {
     {
         if let Some(given) = given {
             let help = "set `Restart=` and `StartLimitBurst=` in the unit instead";
-            m.error(given, format!("`{key}` has no effect on a HAProxy that systemd starts"), help);
+            m.error(given, format!("`{key}` has no effect when systemd manages HAProxy"), help);
         }
     }
     let unit = r.unit.as_ref().map_or(UNIT, |u| u.value.as_str());
     let plain = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     if let Some(given) = r.unit.as_ref().filter(|_| !unit.ends_with(".service") || !unit.chars().all(plain)) {
-        let message = format!("`unit` is \"{unit}\", which is no name of a service");
-        m.error(&given.span, message, format!("write the unit's whole name, such as \"{UNIT}\""));
+        let message = format!("invalid service name \"{unit}\" for `unit`");
+        m.error(&given.span, message, format!("use the full unit name, such as \"{UNIT}\""));
     }
     Managed::Systemd(unit.to_owned())
 }
@@ -179,7 +180,7 @@ fn choice_of<T: Copy>(
             let known = || words.iter().map(|(word, _)| *word);
             let hint = did_you_mean(&given.value, known());
             let help = known().map(|w| format!("`{key} = \"{w}\"`")).collect::<Vec<_>>().join(" or ");
-            m.error(&given.span, format!("`{key}` cannot be \"{}\"{hint}", given.value), format!("write {help}"));
+            m.error(&given.span, format!("invalid value \"{}\" for `{key}`{hint}", given.value), format!("use {help}"));
             default
         }
     }
@@ -187,8 +188,8 @@ fn choice_of<T: Copy>(
 
 pub(super) fn absolute(given: &At<String>, key: &str, example: &str, m: &mut Mistakes<'_>) -> PathBuf {
     if !Path::new(&given.value).is_absolute() {
-        let message = format!("`{key}` is \"{}\", not an absolute path", given.value);
-        m.error(&given.span, message, format!("write a whole path, such as \"{example}\""));
+        let message = format!("`{key}` must be an absolute path, but is \"{}\"", given.value);
+        m.error(&given.span, message, format!("use a path such as \"{example}\""));
     }
     PathBuf::from(&given.value)
 }

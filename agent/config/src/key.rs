@@ -29,7 +29,7 @@ const FILE_BYTES_MAX: u64 = 1024;
 #[derive(Debug, Error)]
 pub enum KeyError {
     /// It cannot be opened or read.
-    #[error("the key file {path} cannot be read")]
+    #[error("cannot read the key file {path}")]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -38,7 +38,8 @@ pub enum KeyError {
     },
     /// Others than its owner may read or change it.
     #[error(
-        "the key file {path} is open to others (mode {mode:04o}); run `chmod 600 {path}`, and make a new key if others may have read it"
+        "the key file {path} is accessible to other users (mode {mode:04o}); run `chmod 600 {path}`, and rotate the \
+         key if they may have read it"
     )]
     OpenToOthers {
         /// The file.
@@ -47,7 +48,7 @@ pub enum KeyError {
         mode: u32,
     },
     /// It belongs to somebody else.
-    #[error("the key file {path} belongs to user {uid}; give it to root by `chown root {path}`")]
+    #[error("the key file {path} is owned by user {uid}; run `chown root {path}`")]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -55,7 +56,10 @@ pub enum KeyError {
         uid: u32,
     },
     /// It is no key file.
-    #[error("the file {path} is no Baton key: {what}; make one by `baton keygen {path}` and copy it to all machines")]
+    #[error(
+        "invalid key file {path}: {what}; copy the key from another member, or for a new cluster run `baton keygen \
+         {path}` and copy the file to every member"
+    )]
     Format {
         /// The file.
         path: PathBuf,
@@ -63,7 +67,7 @@ pub enum KeyError {
         what: String,
     },
     /// A new one cannot be written.
-    #[error("the key file {path} cannot be written")]
+    #[error("cannot write the key file {path}")]
     Unwritable {
         /// The file.
         path: PathBuf,
@@ -72,14 +76,15 @@ pub enum KeyError {
     },
     /// It is there already.
     #[error(
-        "{path} is there already and is not overwritten; a cluster whose machines have different keys is down: remove it first if you mean it"
+        "{path} already exists and was not overwritten; members with different keys cannot form a cluster, so remove \
+         the file first only if you intend to replace the key"
     )]
     Exists {
         /// The file.
         path: PathBuf,
     },
     /// The kernel gave no random bytes.
-    #[error("the kernel gave no random bytes: {0}")]
+    #[error("cannot get random bytes from the kernel: {0}")]
     Random(String),
 }
 

@@ -3,6 +3,7 @@
 //! [`load`] reads it, and refuses it with *all* its mistakes at once, each with its line and what would be right.
 
 mod alert;
+mod aliases;
 pub mod bytes;
 mod cluster;
 mod constraints;
@@ -134,17 +135,18 @@ pub fn read(file: &Path) -> Result<String, Box<ConfigError>> {
         m.error_nowhere(message, help);
         ConfigError::new(file, "", m.into_list())
     };
-    let unreadable =
-        |e: std::io::Error| refuse(format!("it cannot be read: {e}"), "name the right file by `--config FILE`");
+    let unreadable = |e: std::io::Error| {
+        refuse(format!("cannot read the file: {e}"), "specify the configuration file with `--config FILE`")
+    };
     // Without waiting for a writer, should it be a named pipe.
     let handle = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(file).map_err(unreadable)?;
     if !handle.metadata().map_err(unreadable)?.is_file() {
-        return Err(refuse("it is not a regular file".into(), "name the right file by `--config FILE`"));
+        return Err(refuse("not a regular file".into(), "specify the configuration file with `--config FILE`"));
     }
     let mut bytes = Vec::new();
     handle.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(refuse("it is larger than 4 MiB".into(), "no configuration is that large: name the right file"));
+        return Err(refuse("the file is larger than 4 MiB".into(), "check that this is Baton's configuration file"));
     }
     encoding::text(file, bytes)
 }
@@ -165,21 +167,21 @@ fn check_with(
     let (document, errors) = DeTable::parse_recoverable(text);
     if let Some((program, help)) = foreign::program_of(text).filter(|_| !errors.is_empty()) {
         // Each of its lines would be a mistake.
-        m.error_nowhere(format!("this is a configuration of {program}, not of Baton"), help);
+        m.error_nowhere(format!("this looks like a configuration file for {program}, not for Baton"), help);
         return Err(ConfigError::new(file, text, m.into_list()));
     }
     for e in &errors {
         let span = e.span().unwrap_or(0..0);
         // The first error of a line says what is wrong; the next ones are its echo.
         if !m.blames_line_of(&span) {
-            m.error(&span, format!("this is not TOML: {}", e.message()), "see https://toml.io for how to write it");
+            m.error(&span, format!("invalid TOML: {}", e.message()), "see https://toml.io for the syntax");
         }
     }
     let (broken_lines, before) = (m.lines(), m.count());
     let raw = Raw::read(document.get_ref(), &mut m);
     if !errors.is_empty() {
         // The parser guesses on: values of its own making have an empty span, and keys that are there may be lost to it.
-        let missing = |t: &str| t.contains(" has no `") || t.contains("has no section");
+        let missing = |t: &str| t.contains(" is missing `") || t.starts_with("missing ");
         m.retain_since(before, |mistake| {
             let real = mistake.span.as_ref().is_some_and(|s| !s.is_empty());
             real && !broken_lines.contains(&mistake.line) && !missing(&mistake.message)
@@ -218,7 +220,7 @@ fn check_with(
         Ok(digest) => digest,
         Err(e) => {
             let mut m = Mistakes::new(text);
-            m.error_nowhere(format!("its digest cannot be taken: {e}"), "report this as a bug of Baton");
+            m.error_nowhere(format!("cannot compute the configuration digest: {e}"), "report this as a bug in Baton");
             return Err(ConfigError::new(file, text, m.into_list()));
         }
     };

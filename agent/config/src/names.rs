@@ -27,11 +27,19 @@ pub(super) fn each<T>(
 ) -> Vec<T> {
     let Some(given) = section.any("names") else { return vec![read(section, m)] };
     if let Some(name) = section.any("name") {
-        m.error(&name.span, "the section has a `name` and `names`", "keep `name` for one group, `names` for several");
+        m.error(
+            &name.span,
+            "the section has both `name` and `names`",
+            "use `name` for one group, or `names` for several",
+        );
     }
     let Some(names) = section.strings(m, "names", "[\"web1\", \"web2\"]") else { return Vec::new() };
     if names.value.is_empty() {
-        m.error(&given.span, "`names` is empty, so the section describes no group", "name the groups, or remove it");
+        m.error(
+            &given.span,
+            "`names` is empty, so the section defines no group",
+            "list the groups, or remove the section",
+        );
     }
     let longest = names.value.iter().map(|name| name.value.len()).max().unwrap_or(0);
     let bytes = size(section.inner(), longest).saturating_mul(names.value.len());

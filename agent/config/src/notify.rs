@@ -86,7 +86,8 @@ pub(super) struct RawNotify {
 
 impl RawNotify {
     pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
-        let name = t.required(m, "name", "name it, as no other of the group is: `name = \"firewall\"`");
+        let name =
+            t.required(m, "name", "give the script a name that is unique in the group, such as `name = \"firewall\"`");
         let on = t.strings(m, "on", "[\"owner\"]").map(|words| states(&words, m));
         let command = resources::command(&mut t, "command", "/usr/local/sbin/changed", m);
         let arguments = t.string(m, "arguments");
@@ -112,7 +113,11 @@ impl RawNotify {
 fn states(words: &At<Vec<At<String>>>, m: &mut Mistakes<'_>) -> BTreeSet<GroupState> {
     let known = GroupState::WORDS;
     if words.value.is_empty() {
-        m.error(&words.span, "`on` is empty, so the program is never called", "leave `on` out for all changes");
+        m.error(
+            &words.span,
+            "`on` is empty, so the notify script never runs",
+            "omit `on` to run the script on every state change",
+        );
     }
     let mut states = BTreeSet::new();
     for word in &words.value {
@@ -120,8 +125,8 @@ fn states(words: &At<Vec<At<String>>>, m: &mut Mistakes<'_>) -> BTreeSet<GroupSt
             Some((_, state)) => drop(states.insert(*state)),
             None => {
                 let hint = did_you_mean(&word.value, known.map(|(word, _)| word));
-                let help = "write \"owner\", \"standby\", \"fault\" or \"stop\"";
-                m.error(&word.span, format!("a group is never \"{}\"{hint}", word.value.escape_debug()), help);
+                let help = "use \"owner\", \"standby\", \"fault\" or \"stop\"";
+                m.error(&word.span, format!("unknown group state \"{}\"{hint}", word.value.escape_debug()), help);
             }
         }
     }
@@ -132,10 +137,10 @@ fn states(words: &At<Vec<At<String>>>, m: &mut Mistakes<'_>) -> BTreeSet<GroupSt
 pub(super) fn check(raw: &[RawNotify], m: &mut Mistakes<'_>) -> Vec<Notify> {
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
-        check_name(name, "its name", m);
+        check_name(name, "notify script name", m);
         if !seen.insert(&name.value) {
-            let message = format!("two programs that the group notifies are called \"{}\"", name.value);
-            m.error(&name.span, message, "give each a name of its own");
+            let message = format!("duplicate notify script name \"{}\"", name.value);
+            m.error(&name.span, message, "use a unique name");
         }
     }
     raw.iter().filter_map(|r| r.notify.clone()).collect()

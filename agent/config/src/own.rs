@@ -7,6 +7,8 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
+use super::aliases;
+
 /// The text with `name` in `[this]`, and further keys there. Whether the result makes sense is for the check to find out.
 pub fn with_own(text: &str, name: &str, settings: &[(String, String)]) -> String {
     let name = [("name".to_owned(), name.to_owned())];
@@ -37,7 +39,7 @@ fn with(text: &str, key: &str, value: &str) -> String {
         return format!("{}\n\n[this]\n{key} = {value}\n", text.trim_end());
     };
     let DeValue::Table(entries) = this.get_ref() else { return text.to_owned() };
-    if let Some(old) = entries.get(key) {
+    if let Some(old) = entries.get(key).or_else(|| entries.get(aliases::other_name(key)?)) {
         return splice(old.span(), value);
     }
     let header = this.span().end.min(text.len());

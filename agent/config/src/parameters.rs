@@ -16,7 +16,7 @@ pub(crate) fn read(
 ) -> Vec<(At<String>, At<String>)> {
     let Some(given) = t.any(key) else { return Vec::new() };
     let DeValue::Table(entries) = given.value else {
-        m.error(&given.span, format!("`{key}` must be a table"), format!("write `{key} = {example}`"));
+        m.error(&given.span, format!("`{key}` must be a table"), format!("use `{key} = {example}`"));
         return Vec::new();
     };
     let mut parameters = Vec::new();
@@ -29,12 +29,12 @@ pub(crate) fn read(
         };
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         if name.value.is_empty() || !name.value.chars().all(plain) {
-            let message = format!("\"{}\" is no name of a parameter", name.value.escape_debug());
+            let message = format!("invalid parameter name \"{}\"", name.value.escape_debug());
             m.error(&name.span, message, "use letters, digits and \"_\"");
         } else if let Some(text) = text.filter(|t| !t.contains('\0')) {
             parameters.push((name, value.with(text)));
         } else {
-            let message = format!("the parameter `{}` must be a string, a whole number, or true or false", name.value);
+            let message = format!("parameter `{}` must be a string, an integer or a boolean", name.value);
             m.error(&value.span, message, "put it in double quotes");
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{
     alert::{self, Alert},
+    aliases,
     constraints::{RawCapacity, RawConstraints},
     diagnostic::Mistakes,
     fence_device::RawFenceDevice,
@@ -144,7 +145,7 @@ impl Raw {
         let mut root = Table::root(entries);
         let cluster = root.table(m, "cluster");
         if cluster.is_none() && root.any("cluster").is_none() {
-            m.error_nowhere("the file has no section [cluster]", "add [cluster] with at least `name` and `key_file`");
+            m.error_nowhere("missing section [cluster]", "add [cluster] with at least `name` and `key_file`");
         }
         let raw = Self {
             cluster: cluster.map(|t| RawCluster::read(t, m)).unwrap_or_default(),
@@ -169,11 +170,11 @@ impl Raw {
 impl RawCluster {
     fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
         let raw = Self {
-            name: t.required(m, "name", "give the cluster a name, the same on all machines: `name = \"lb\"`"),
+            name: t.required(m, "name", "set the same cluster name on all members, such as `name = \"lb\"`"),
             key_file: t.required(
                 m,
                 "key_file",
-                "make a key by `baton keygen FILE`, copy it to all machines, and name it here",
+                "generate a key with `baton keygen FILE`, copy it to every member, and set its path here",
             ),
             profile: t.string(m, "profile"),
             interval: t.string(m, "interval"),
@@ -191,6 +192,7 @@ impl RawCluster {
 
 impl RawThis {
     pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+        let max_concurrent_starts = t.key_name(m, aliases::MAX_CONCURRENT_STARTS);
         let raw = Self {
             name: t.string(m, "name"),
             data_dir: t.string(m, "data_dir"),
@@ -200,7 +202,7 @@ impl RawThis {
             metrics: t.string(m, "metrics"),
             unenforced_lease: t.boolean(m, "unenforced_lease"),
             realtime: t.boolean(m, "realtime"),
-            starts_at_once: t.integer(m, "starts_at_once", 1, 256),
+            starts_at_once: t.integer(m, max_concurrent_starts, 1, 256),
             watchdog: t.string(m, "watchdog"),
             watchdog_timeout: t.string(m, "watchdog_timeout"),
             shutdown_drain_timeout: t.string(m, "shutdown_drain_timeout"),
@@ -213,30 +215,32 @@ impl RawThis {
 
 impl RawVoter {
     fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+        let interfaces = t.key_name(m, aliases::INTERFACES);
+        let probe_interface = t.key_name(m, aliases::PROBE_INTERFACE);
         let raw = Self {
             span: t.span().clone(),
             id: t.integer(m, "id", 1, 8),
-            name: t.required(m, "name", "name the machine, as `[this] name` or its host name says"),
+            name: t.required(m, "name", "set the member's name, which must match its `[this] name` or its host name"),
             role: t.required(
                 m,
                 "role",
-                "write `role = \"node\"` for a machine with VIPs, `role = \"arbiter\"` for one that only votes",
+                "use `role = \"node\"` for a member that runs groups, or `role = \"arbiter\"` for one that only votes",
             ),
             backplane: t.strings(m, "backplane", "[\"10.0.0.1\"]"),
             hook: t.strings(m, "hook", "[\"auto\"]"),
-            front: t.strings(m, "front", "[\"eth0\"]"),
-            front_given: t.any("front").is_some(),
-            asks: t.string(m, "asks"),
+            front: t.strings(m, interfaces, "[\"eth0\"]"),
+            front_given: t.any(interfaces).is_some(),
+            asks: t.string(m, probe_interface),
             capacity: RawCapacity::of(&mut t, m),
         };
         if t.any("id").is_none() {
-            t.missing(m, "id", "give each voter a number of its own from 1 to 8, and never give it to another machine");
+            t.missing(m, "id", "give each member a unique ID from 1 to 8, and never reuse an ID for another machine");
         }
         if t.any("backplane").is_none() {
             t.missing(
                 m,
                 "backplane",
-                "list this machine's address on each backplane link: `backplane = [\"10.0.0.1\"]`",
+                "list the member's address on each backplane link, such as `backplane = [\"10.0.0.1\"]`",
             );
         }
         t.finish(m);
@@ -248,7 +252,7 @@ impl RawGroup {
     fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
-            name: t.required(m, "name", "name the group, `name = \"web\"`, or several that are alike by `names`"),
+            name: t.required(m, "name", "set `name = \"web\"`, or use `names` to define several similar groups"),
             nodes: t.strings(m, "nodes", "[\"lb1\", \"lb2\"]"),
             prefer: read_scores(&mut t, m, "prefer", "lb1"),
             stickiness: t.integer(m, "stickiness", 0, SCORE_MAX),
@@ -285,11 +289,7 @@ pub(super) fn read_scores(
 ) -> Vec<(At<String>, At<i64>)> {
     let Some(v) = t.any(key) else { return Vec::new() };
     let DeValue::Table(entries) = v.value else {
-        m.error(
-            &v.span,
-            format!("`{key}` must be a table of scores"),
-            format!("write `{key} = {{ {example} = 100 }}`"),
-        );
+        m.error(&v.span, format!("`{key}` must be a table of scores"), format!("use `{key} = {{ {example} = 100 }}`"));
         return Vec::new();
     };
     let mut scores = Vec::new();
@@ -309,7 +309,7 @@ impl RawVip {
             address: t.required(
                 m,
                 "address",
-                "write the address with its prefix length: `address = \"192.0.2.10/24\"`",
+                "set the address with its prefix length, such as `address = \"192.0.2.10/24\"`",
             ),
             device: RawByNode::device(&mut t, m),
             label: t.string(m, "label"),
@@ -337,7 +337,11 @@ impl RawHaproxy {
             drain: t.string(m, "drain"),
         };
         if t.any("config").is_none() {
-            t.missing(m, "config", &format!("name HAProxy's own configuration: `config = \"{example}\"`"));
+            t.missing(
+                m,
+                "config",
+                &format!("set the path of the HAProxy configuration file, such as `config = \"{example}\"`"),
+            );
         }
         t.finish(m);
         raw
@@ -365,9 +369,9 @@ impl RawByNode {
             _ => {
                 let [one, two] = examples;
                 let help = format!(
-                    "write `{key} = \"{one}\"`, or one a node: `{key} = {{ lb1 = \"{one}\", lb2 = \"{two}\" }}`"
+                    "use `{key} = \"{one}\"`, or one value per node: `{key} = {{ lb1 = \"{one}\", lb2 = \"{two}\" }}`"
                 );
-                m.error(&v.span, format!("`{key}` must be a string, or a table of strings by node"), help);
+                m.error(&v.span, format!("`{key}` must be a string, or a table with one string per node"), help);
                 None
             }
         }

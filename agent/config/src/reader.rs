@@ -4,7 +4,10 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
-use super::diagnostic::Mistakes;
+use super::{
+    aliases::{self, Alias},
+    diagnostic::Mistakes,
+};
 
 /// A value and its place in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,20 @@ impl<'t, 'i> Table<'t, 'i> {
         Some(At { value: value.get_ref(), span: value.span() })
     }
 
+    /// Returns the name under which this table sets a key that has two names, and reports an error if it sets both.
+    pub fn key_name(&mut self, m: &mut Mistakes<'_>, alias: Alias) -> &'static str {
+        let Alias { name, old_name } = alias;
+        match (self.any(name), self.any(old_name)) {
+            (Some(_), Some(old)) => {
+                let message = format!("`{old_name}` is another name for `{name}`, and both are set");
+                m.error(&old.span, message, format!("remove `{old_name}`"));
+                name
+            }
+            (None, Some(_)) => old_name,
+            (_, None) => name,
+        }
+    }
+
     /// A string.
     pub fn string(&mut self, m: &mut Mistakes<'_>, key: &'static str) -> Option<At<String>> {
         self.any(key).and_then(|v| as_string(m, &self.name, key, &v))
@@ -79,7 +96,7 @@ impl<'t, 'i> Table<'t, 'i> {
 
     /// Reports a key that must be there and is not.
     pub fn missing(&self, m: &mut Mistakes<'_>, key: &str, help: &str) {
-        m.error(&self.span, format!("{} has no `{key}`", self.name), help);
+        m.error(&self.span, format!("{} is missing `{key}`", self.name), help);
     }
 
     /// A whole number within bounds.
@@ -97,7 +114,7 @@ impl<'t, 'i> Table<'t, 'i> {
                 m.error(
                     &v.span,
                     wrong_type(&format!("`{key}`"), "true or false", other),
-                    format!("write `{key} = true` or `{key} = false`"),
+                    format!("use `{key} = true` or `{key} = false`"),
                 );
                 None
             }
@@ -111,7 +128,7 @@ impl<'t, 'i> Table<'t, 'i> {
             m.error(
                 &v.span,
                 wrong_type(&format!("`{key}`"), "a list of strings", v.value),
-                format!("write `{key} = {example}`"),
+                format!("use `{key} = {example}`"),
             );
             return None;
         };
@@ -125,13 +142,13 @@ impl<'t, 'i> Table<'t, 'i> {
     /// A table of its own.
     pub fn table(&mut self, m: &mut Mistakes<'_>, key: &'static str) -> Option<Table<'t, 'i>> {
         let v = self.any(key)?;
-        self.as_table(m, format!("[{key}]"), &v, &format!("write a section `[{key}]`"))
+        self.as_table(m, format!("[{key}]"), &v, &format!("use a `[{key}]` section"))
     }
 
     /// A table as a value, `key = { … }`.
     pub fn table_at(&mut self, m: &mut Mistakes<'_>, key: &'static str, example: &str) -> Option<Table<'t, 'i>> {
         let v = self.any(key)?;
-        self.as_table(m, key.to_owned(), &v, &format!("write `{key} = {example}`"))
+        self.as_table(m, key.to_owned(), &v, &format!("use `{key} = {example}`"))
     }
 
     /// A list of tables, `[[key]]`. `name` is what messages call one of them.
@@ -181,12 +198,13 @@ impl<'t, 'i> Table<'t, 'i> {
         for (key, _) in self.entries.iter().filter(|_| !self.lenient) {
             let given = key.get_ref().as_ref();
             if !self.asked.contains(&given) {
-                let hint = m.hint(given, self.asked.iter().copied());
-                let known = self.asked.join(", ");
+                let names = || self.asked.iter().copied().filter(|key| !aliases::is_old_name(key));
+                let hint = m.hint(given, names());
+                let known = names().collect::<Vec<_>>().join(", ");
                 m.error(
                     &key.span(),
-                    format!("{} has no key `{given}`{hint}", self.name),
-                    format!("known here: {known}"),
+                    format!("unknown key `{given}` in {}{hint}", self.name),
+                    format!("valid keys: {known}"),
                 );
             }
         }
@@ -206,7 +224,7 @@ pub(super) fn as_string(m: &mut Mistakes<'_>, table: &str, key: &str, v: &Value<
                     } else {
                         ("s", "\"ms\", \"m\", \"h\"")
                     };
-                    format!("write the number with its unit, in quotes: `{key} = \"{n}{unit}\"`, or {others}")
+                    format!("use a quoted number with a unit, such as `{key} = \"{n}{unit}\"` (other units: {others})")
                 }
                 _ => "put it in double quotes".to_owned(),
             };
@@ -225,23 +243,23 @@ fn is_duration(key: &str) -> bool {
 fn section_help(header: &str, found: &DeValue<'_>) -> String {
     match found {
         DeValue::String(address) if header == "group.vip" => {
-            format!("write a section `[[{header}]]`, and below it `address = \"{}\"`", address.escape_debug())
+            format!("use a `[[{header}]]` section that contains `address = \"{}\"`", address.escape_debug())
         }
-        _ => format!("write one section `[[{header}]]` for each"),
+        _ => format!("use one `[[{header}]]` section per entry"),
     }
 }
 
 /// The whole number in a value, within bounds.
 pub(super) fn as_integer(m: &mut Mistakes<'_>, what: &str, v: &Value<'_, '_>, low: i64, high: i64) -> Option<At<i64>> {
-    let help = format!("write a whole number from {low} to {high}, without quotes");
+    let help = format!("use an unquoted integer from {low} to {high}");
     let DeValue::Integer(n) = v.value else {
-        m.error(&v.span, wrong_type(what, "a whole number", v.value), help);
+        m.error(&v.span, wrong_type(what, "an integer", v.value), help);
         return None;
     };
     match i64::from_str_radix(n.as_str(), n.radix()) {
         Ok(n) if (low..=high).contains(&n) => Some(v.with(n)),
         _ => {
-            m.error(&v.span, format!("{what} is {n}, out of range"), help);
+            m.error(&v.span, format!("{what} is out of range: {n}"), help);
             None
         }
     }
@@ -251,8 +269,8 @@ pub(super) fn as_integer(m: &mut Mistakes<'_>, what: &str, v: &Value<'_, '_>, lo
 fn wrong_type(what: &str, wanted: &str, found: &DeValue<'_>) -> String {
     let found = match found {
         DeValue::String(_) => "a string",
-        DeValue::Integer(_) => "a whole number",
-        DeValue::Float(_) => "a number with a fraction",
+        DeValue::Integer(_) => "an integer",
+        DeValue::Float(_) => "a decimal number",
         DeValue::Boolean(_) => "true or false",
         DeValue::Datetime(_) => "a date",
         DeValue::Array(_) => "a list",

@@ -46,8 +46,9 @@ pub(super) struct RawResource {
 
 impl RawResource {
     pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
-        let name = t.required(m, "name", "name the resource, as no other of the group is: `name = \"data\"`");
-        let kind = t.required(m, "kind", "say what it is: `kind = \"script\"`");
+        let name =
+            t.required(m, "name", "give the resource a name that is unique in the group, such as `name = \"data\"`");
+        let kind = t.required(m, "kind", "set the resource kind, such as `kind = \"script\"`");
         let mut raw = Self {
             span: t.span().clone(),
             name,
@@ -80,7 +81,7 @@ fn likely_storage(kind: &str, t: &Table<'_, '_>) -> Option<String> {
         }
         "lvm" => Some("activates volumes".to_owned()),
         "drbd" => Some("writes to a replicated disk".to_owned()),
-        "libvirt" => Some("runs a guest, which writes to its disks".to_owned()),
+        "libvirt" => Some("runs a VM that writes to its disks".to_owned()),
         "rbd" if text("snapshot").is_none() => Some("maps an image".to_owned()),
         _ => None,
     }
@@ -89,30 +90,26 @@ fn likely_storage(kind: &str, t: &Table<'_, '_>) -> Option<String> {
 /// Checks the resources of one group, in the file's order.
 pub(super) fn check(raw: &[RawResource], m: &mut Mistakes<'_>) -> Vec<Resource> {
     if let Some(surplus) = raw.get(RESOURCES_MAX) {
-        let message = format!("the group has {} resources", raw.len());
+        let message = format!("too many resources in the group: {}", raw.len());
         m.error(
             &surplus.span,
             message,
-            format!("at most {RESOURCES_MAX} are possible: make several groups, one after the other"),
+            format!("the maximum is {RESOURCES_MAX}; split the group, and order the parts with `after`"),
         );
     }
     let raw = raw.get(..RESOURCES_MAX).unwrap_or(raw);
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
-        check_name(name, "the resource's name", m);
+        check_name(name, "resource name", m);
         if name.value == ADDRESSES || name.value == HAPROXY {
             let message = format!(
-                "\"{}\" is what the group's own {} called in `requires`",
+                "the name \"{}\" is reserved for the group's {}",
                 name.value,
-                if name.value == ADDRESSES { "addresses are" } else { "HAProxy is" }
+                if name.value == ADDRESSES { "VIPs" } else { "HAProxy" }
             );
             m.error(&name.span, message, "give the resource another name");
         } else if !seen.insert(&name.value) {
-            m.error(
-                &name.span,
-                format!("two resources of the group are called \"{}\"", name.value),
-                "give each a name of its own",
-            );
+            m.error(&name.span, format!("duplicate resource name \"{}\"", name.value), "use a unique name");
         }
     }
     let mut checked = Vec::new();
@@ -154,11 +151,11 @@ fn check_everywhere(r: &RawResource, kind: &Kind, m: &mut Mistakes<'_>) -> bool 
     let Some(given) = r.everywhere.as_ref().filter(|given| given.value) else { return false };
     let help = match kind {
         _ if kind.keys().may_run_everywhere() => return true,
-        Kind::Check(_) => "write `scope = \"node\"`: then every node asks",
-        Kind::Ocf(_) => "write `replicas = true`: then it runs on every node, and is promoted on the owner",
-        _ => "take it out: it is for the kinds systemd, process, script and ocf",
+        Kind::Check(_) => "use `scope = \"node\"` to run the check on every node",
+        Kind::Ocf(_) => "use `replicas = true` to run it on every node and promote it on the owner",
+        _ => "remove `everywhere`; it applies to the kinds systemd, process, script and ocf",
     };
-    m.error(&given.span, format!("this resource of kind \"{}\" cannot run on every node alike", kind.word()), help);
+    m.error(&given.span, format!("this resource of kind \"{}\" does not support `everywhere`", kind.word()), help);
     false
 }
 
@@ -169,10 +166,10 @@ fn check_replicas(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<
         let Some(below) = r.requires.iter().find(|name| !replicates(name)) else { continue };
         let Some(place) = raw.iter().find(|o| o.name.as_ref().is_some_and(|n| n.value == r.name)) else { continue };
         let message = format!(
-            "\"{}\" runs on every node of the group, but requires \"{below}\", which runs on the owner alone",
+            "\"{}\" runs on every node of the group, but requires \"{below}\", which runs only on the owner",
             r.name
         );
-        m.error(&place.span, message, "put it first, or write `requires = []`");
+        m.error(&place.span, message, "list it first, or set `requires = []`");
     }
 }
 
@@ -182,20 +179,21 @@ fn check_migrating(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes
     let Some(first) = migrating.next() else { return };
     let place = |of: &Resource| raw.iter().find(|r| r.name.as_ref().is_some_and(|n| n.value == of.name));
     if let Some(place) = migrating.next().and_then(place) {
-        let message = format!("`migrate` is set for a second guest of the group, beside \"{}\"", first.name);
+        let message = format!("`migrate` is set for more than one VM in the group (also for \"{}\")", first.name);
         m.error(
             &place.span,
             message,
-            "make a group for each guest: one that fails to move would keep back one that has left",
+            "use one group per VM; otherwise a VM that fails to migrate would block one that has already moved",
         );
     }
     if let (Some(below), Some(place)) = (first.requires.iter().find(|n| *n != ADDRESSES && *n != HAPROXY), place(first))
     {
         let message = format!(
-            "\"{}\" cannot migrate: it requires \"{below}\", which runs on one node at a time, and not on the target before the move",
+            "\"{}\" cannot be live-migrated because it requires \"{below}\", which runs on only one node at a time",
             first.name
         );
-        let help = "take `migrate` out, and the guest shuts down for a move; or put its disks where both nodes reach them at once (NFS, Ceph by QEMU itself), outside of the group";
+        let help = "remove `migrate`, so that the VM shuts down for a switchover, or put its disks on storage outside the \
+             group that both nodes can access at the same time (NFS, or Ceph through QEMU)";
         m.error(&place.span, message, help);
     }
 }
@@ -209,13 +207,17 @@ fn check_requires(r: &RawResource, above: Option<&str>, names: &BTreeSet<&str>, 
         let own = r.name.as_ref().is_some_and(|n| n.value == name.value);
         let special = name.value == ADDRESSES || name.value == HAPROXY;
         if own {
-            m.error(&name.span, "the resource requires itself", "name others that must run before it, or `[]`");
+            m.error(
+                &name.span,
+                "the resource requires itself",
+                "list the other resources that must start first, or use `[]`",
+            );
         } else if !special && !names.contains(name.value.as_str()) {
             let hint = m.hint(&name.value, names.iter().copied());
             m.error(
                 &name.span,
-                format!("no resource of the group is called \"{}\"{hint}", name.value),
-                format!("name resources of this group, or \"{ADDRESSES}\" for its addresses"),
+                format!("unknown resource \"{}\"{hint}", name.value),
+                format!("list resources of this group, or \"{ADDRESSES}\" for its VIPs"),
             );
         } else if !requires.contains(&name.value) {
             requires.push(name.value.clone());
@@ -244,9 +246,8 @@ fn check_cycles(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_
     let stuck: Vec<&str> = resources.iter().map(|r| r.name.as_str()).filter(|n| !started.contains(n)).collect();
     let place = stuck.first().and_then(|name| raw.iter().find(|r| r.name.as_ref().is_some_and(|n| n.value == *name)));
     if let Some(place) = place {
-        let message =
-            format!("these resources require one another in a circle, so none can start: {}", stuck.join(", "));
-        m.error(&place.span, message, "take one of them out of another's `requires`");
+        let message = format!("these resources cannot start because of a dependency cycle: {}", stuck.join(", "));
+        m.error(&place.span, message, "remove an entry from `requires` to break the cycle");
     }
 }
 
@@ -254,7 +255,7 @@ fn check_cycles(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_
 pub(super) fn environment(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeMap<String, String> {
     let Some(v) = t.any("environment") else { return BTreeMap::new() };
     let DeValue::Table(entries) = v.value else {
-        m.error(&v.span, "`environment` must be a table of strings", "write `environment = { LANG = \"C\" }`");
+        m.error(&v.span, "`environment` must be a table of strings", "use `environment = { LANG = \"C\" }`");
         return BTreeMap::new();
     };
     let mut environment = BTreeMap::new();
@@ -267,11 +268,11 @@ pub(super) fn environment(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeM
         {
             m.error(
                 &name.span,
-                format!("\"{}\" is no name of a variable", name.value),
+                format!("invalid environment variable name \"{}\"", name.value),
                 "use letters, digits and \"_\"",
             );
         } else if value.value.contains('\0') {
-            m.error(&value.span, "a variable's value cannot hold a zero byte", "take it out");
+            m.error(&value.span, "an environment variable cannot contain a NUL byte", "remove it");
         } else {
             environment.insert(name.value, value.value);
         }
@@ -286,7 +287,9 @@ pub(super) fn command(
     example: &str,
     m: &mut Mistakes<'_>,
 ) -> Option<Vec<String>> {
-    let help = format!("write the program and its arguments, no shell: `{key} = [\"{example}\", \"--flag\"]`");
+    let help = format!(
+        "list the executable and its arguments (no shell is used), such as `{key} = [\"{example}\", \"--flag\"]`"
+    );
     let Some(v) = t.any(key) else {
         t.missing(m, key, &help);
         return None;
@@ -294,7 +297,7 @@ pub(super) fn command(
     let words = match v.value {
         DeValue::String(line) if is_command_line(line) => {
             let message = format!(
-                "`{key}` is a whole command line in one string, which would be taken for the name of a program"
+                "`{key}` is a command line in a single string, which would be treated as the name of an executable"
             );
             m.error(&v.span, message, by_words(key, line));
             return None;
@@ -305,15 +308,17 @@ pub(super) fn command(
     if let [line] = &words[..]
         && is_command_line(line)
     {
-        let message =
-            format!("`{key}` is a whole command line in one word, which would be taken for the name of a program");
+        let message = format!(
+            "`{key}` is a command line in a single list item, which would be treated as the name of an \
+                     executable"
+        );
         m.error(&v.span, message, by_words(key, line));
         return None;
     }
     let absolute = words.first().is_some_and(|program| Path::new(program).is_absolute());
     if !absolute || words.iter().any(|word| word.contains('\0')) {
         let given = words.first().map_or_else(String::new, |program| format!("\"{}\"", program.escape_debug()));
-        m.error(&v.span, format!("`{key}` does not begin with the whole path of a program: {given}"), help);
+        m.error(&v.span, format!("`{key}` must begin with the absolute path of an executable: {given}"), help);
         return None;
     }
     Some(words)
@@ -321,7 +326,7 @@ pub(super) fn command(
 
 fn by_words(key: &str, line: &str) -> String {
     let words: Vec<String> = line.split_whitespace().map(|word| format!("{word:?}")).collect();
-    format!("write each word by itself: `{key} = [{}]`", words.join(", "))
+    format!("use one list item per argument: `{key} = [{}]`", words.join(", "))
 }
 
 /// Whether a string is a program and its arguments, and not a path with a blank in it.
@@ -346,8 +351,8 @@ pub(super) fn split_host_port(text: &str) -> Option<(&str, u16)> {
 /// Checks "host:port".
 pub(super) fn host_port(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<String> {
     if split_host_port(&given.value).is_none() {
-        let message = format!("`{key}` is \"{}\", which is no host and port", given.value.escape_debug());
-        m.error(&given.span, message, format!("write `{key} = \"127.0.0.1:5432\"`, or \"[::1]:5432\""));
+        let message = format!("invalid host and port \"{}\" for `{key}`", given.value.escape_debug());
+        m.error(&given.span, message, format!("use the form `{key} = \"127.0.0.1:5432\"` or \"[::1]:5432\""));
         return None;
     }
     Some(given.value.clone())

@@ -150,7 +150,7 @@ impl RawRoute {
     pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
-            to: t.required(m, "to", "write where it leads: `to = \"10.0.0.0/8\"`, or `to = \"default\"`"),
+            to: t.required(m, "to", "set the destination, such as `to = \"10.0.0.0/8\"` or `to = \"default\"`"),
             via: t.any("via").and_then(|v| RawByNode::read(&v, "via", ["192.0.2.1", "192.0.2.2"], m)),
             device: RawByNode::device(&mut t, m),
             source: t.string(m, "source"),
@@ -176,7 +176,7 @@ impl RawRule {
             priority: t.integer(m, "priority", 1, 32_765),
         };
         if t.any("table").is_none() {
-            t.missing(m, "table", "name the table that such packets are routed by: `table = 100`");
+            t.missing(m, "table", "set the routing table for matching packets, such as `table = 100`");
         }
         t.finish(m);
         raw
@@ -201,8 +201,8 @@ pub(super) fn check(
     if let (true, Some(place)) =
         (r.vips.is_empty(), r.routes.first().map(|r| &r.span).or(r.rules.first().map(|r| &r.span)))
     {
-        let help = "add a [[group.vip]], or set it up outside of Baton";
-        m.error(place, "routes and rules go with addresses, and this group has none", help);
+        let help = "add a [[group.vip]], or configure the routing outside Baton";
+        m.error(place, "routes and rules require a VIP, but this group has none", help);
     }
     let routes = r.routes.iter().filter_map(|route| check_route(route, group, voters, taken, m)).collect();
     let rules = r.rules.iter().filter_map(|rule| check_rule(rule, group, taken, m)).collect();
@@ -243,14 +243,14 @@ fn check_route(
         .chain(source)
         .filter(|(ip, _)| ip.is_ipv4() != destination.is_ipv4())
     {
-        let message = format!("{ip} and the route's destination are of different address families");
-        m.error(&given.span, message, "write one route for IPv4 and one for IPv6");
+        let message = format!("{ip} and the route's destination have different address families");
+        m.error(&given.span, message, "use separate routes for IPv4 and IPv6");
     }
     if let Some((ip, given)) = source
         && !group.vips.iter().any(|vip| vip.address == ip)
     {
-        let help = "name one of its VIPs, or leave `source` out: then the node speaks by its own address";
-        m.error(&given.span, format!("{ip} is no address of this group"), help);
+        let help = "use one of the group's VIPs, or omit `source` to use the node's own address";
+        m.error(&given.span, format!("{ip} is not a VIP of this group"), help);
     }
     let onlink = r.onlink.as_ref().is_some_and(|o| o.value);
     // A link-local gateway means nothing without an interface.
@@ -263,16 +263,20 @@ fn check_route(
         check_devices(r.device.as_ref(), &r.span, "route", &group.nodes, voters, m)
     } else {
         if r.device.is_some() || via.is_some() {
-            let help = "leave `via` and `device` out";
-            m.error(&r.span, "packets of this `kind` of route go nowhere", help);
+            let help = "remove `via` and `device`";
+            m.error(
+                &r.span,
+                "this `kind` of route discards packets, so it cannot have a gateway or an interface",
+                help,
+            );
         }
         BTreeMap::new()
     };
     let table = table(r.table.as_ref(), m);
     let metric = r.metric.as_ref().and_then(|metric| u32::try_from(metric.value).ok());
     if let Some(other) = taken.routes.insert((destination, prefix, table, metric), group.id.to_string()) {
-        let message = format!("group \"{other}\" has a route to {destination}/{prefix} in table {table} already");
-        m.error(&to.span, message, "give one of them another `metric` or `table`");
+        let message = format!("group \"{other}\" already has a route to {destination}/{prefix} in table {table}");
+        m.error(&to.span, message, "use a different `metric` or `table` for one of the routes");
     }
     Some(Route {
         to: destination,
@@ -305,7 +309,7 @@ fn gateways<'r>(
             let nodes = group.nodes.iter().filter_map(|node| voters.get(node));
             for node in nodes.filter(|node| !table.iter().any(|(name, _)| *name.value == *node.name)) {
                 let help = format!("add `{} = \"…\"` to `via`", node.name);
-                m.error(span, format!("the route has no gateway on node \"{}\"", node.name), help);
+                m.error(span, format!("the route has no gateway for node \"{}\"", node.name), help);
             }
             let gateway = |(name, given): &'r (At<String>, At<String>)| {
                 Some((Some(node_named(name, voters, m)?.id), address(given, "via", m)?, given))
@@ -319,17 +323,13 @@ fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_
     let from = r.from.as_ref().and_then(|from| network(from, "from", m));
     let to = r.to.as_ref().and_then(|to| network(to, "to", m));
     if r.from.is_none() && r.to.is_none() {
-        let help = "write `from = \"192.0.2.10\"`, the address that answers, or `to`";
-        m.error(&r.span, "the rule says neither `from` nor `to`", help);
+        let help = "set the source address, such as `from = \"192.0.2.10\"`, or set `to`";
+        m.error(&r.span, "the rule has neither `from` nor `to`", help);
     }
     if let (Some((from, _)), Some((to, _))) = (from, to)
         && from.is_ipv4() != to.is_ipv4()
     {
-        m.error(
-            &r.span,
-            "`from` and `to` are of different address families",
-            "write one rule for IPv4 and one for IPv6",
-        );
+        m.error(&r.span, "`from` and `to` have different address families", "use separate rules for IPv4 and IPv6");
     }
     if let Some(device) = &r.iif {
         check_device(device, m);
@@ -347,8 +347,8 @@ fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_
     if let Some(other) = taken.rules.insert(format!("{rule:?}"), group.id.to_string()) {
         m.error(
             &r.span,
-            format!("group \"{other}\" has this very rule already"),
-            "give one of them another `priority`",
+            format!("group \"{other}\" already has an identical rule"),
+            "use a different `priority` for one of the rules",
         );
     }
     Some(rule)
@@ -357,7 +357,7 @@ fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_
 fn table(given: Option<&At<i64>>, m: &mut Mistakes<'_>) -> u32 {
     let Some(given) = given else { return TABLE_MAIN };
     if given.value == TABLE_LOCAL {
-        m.error(&given.span, "table 255 is the kernel's own", "choose a number from 1 to 252, or above 255");
+        m.error(&given.span, "table 255 is reserved for the kernel", "choose a number from 1 to 252, or above 255");
     }
     u32::try_from(given.value).unwrap_or(TABLE_MAIN)
 }
@@ -365,8 +365,12 @@ fn table(given: Option<&At<i64>>, m: &mut Mistakes<'_>) -> u32 {
 fn address(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<IpAddr> {
     let parsed = given.value.parse().ok();
     if parsed.is_none() {
-        let message = format!("`{key}` is \"{}\", no address", given.value);
-        m.error(&given.span, message, format!("write it without a prefix length: `{key} = \"192.0.2.1\"`"));
+        let message = format!("invalid IP address \"{}\" for `{key}`", given.value);
+        m.error(
+            &given.span,
+            message,
+            format!("use an address without a prefix length, such as `{key} = \"192.0.2.1\"`"),
+        );
     }
     parsed
 }
@@ -381,14 +385,14 @@ fn network(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<(IpAdd
         (prefix <= longest).then_some((ip, prefix))
     });
     let Some((ip, prefix)) = parsed else {
-        let message = format!("`{key}` is \"{text}\", no network");
-        m.error(&given.span, message, format!("write `{key} = \"10.0.0.0/8\"`"));
+        let message = format!("invalid network \"{text}\" for `{key}`");
+        m.error(&given.span, message, format!("use the form `{key} = \"10.0.0.0/8\"`"));
         return None;
     };
     let first = first_of(ip, prefix);
     if first != ip {
-        let message = format!("{ip} is not the first address of its /{prefix}, which the kernel refuses");
-        m.error(&given.span, message, format!("write `{key} = \"{first}/{prefix}\"`"));
+        let message = format!("{ip} is not the network address of its /{prefix} subnet, so the kernel would reject it");
+        m.error(&given.span, message, format!("use `{key} = \"{first}/{prefix}\"`"));
     }
     Some((ip, prefix))
 }
@@ -410,12 +414,12 @@ fn first_of(ip: IpAddr, prefix: u8) -> IpAddr {
 pub(super) fn check_label(given: Option<&At<String>>, address: IpAddr, m: &mut Mistakes<'_>) -> Option<String> {
     let given = given?;
     if address.is_ipv6() {
-        m.error(&given.span, "only IPv4 addresses have labels", "leave `label` out");
+        m.error(&given.span, "only IPv4 addresses can have a label", "remove `label`");
     }
     let bad = |c: char| c.is_whitespace() || c.is_control();
     if given.value.is_empty() || given.value.len() > LABEL_MAX || given.value.contains(bad) {
-        let message = format!("\"{}\" is no label", given.value.escape_debug());
-        m.error(&given.span, message, format!("write 1 to {LABEL_MAX} characters: `label = \"eth0:web\"`"));
+        let message = format!("invalid label \"{}\"", given.value.escape_debug());
+        m.error(&given.span, message, format!("use 1 to {LABEL_MAX} characters, such as `label = \"eth0:web\"`"));
     }
     Some(given.value.clone())
 }

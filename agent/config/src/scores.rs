@@ -12,24 +12,30 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
         + group.constraints.prefer_with.values().map(|score| score.abs()).sum::<i64>();
     let weights: i64 = group.tracks.iter().map(|track| track.weight).sum();
     if let Some(delay) = raw.failback_delay.as_ref().filter(|_| !group.failback) {
-        let message =
-            format!("group \"{name}\" has a `failback_delay`, and does not go back by itself: `failback` is not set");
-        m.warning(&delay.span, message, "add `failback = true`, or take the delay out");
+        let message = format!("`failback_delay` has no effect in group \"{name}\", because `failback` is not enabled");
+        m.warning(&delay.span, message, "add `failback = true`, or remove `failback_delay`");
     }
     if let Some(failback) =
         raw.failback.as_ref().filter(|f| f.value && group.nodes.len() > 1 && lead + weights <= stickiness)
     {
         let message = format!(
-            "group \"{name}\" never goes back: its best node leads by {lead} in `prefer`, and `stickiness` is {stickiness}"
+            "group \"{name}\" never fails back, because its preferred node leads by only {lead} and `stickiness` is \
+             {stickiness}"
         );
-        m.warning(&failback.span, message, "prefer a node by more than `stickiness`, or lower that: `stickiness = 0`");
+        m.warning(
+            &failback.span,
+            message,
+            "make the difference in `prefer` larger than `stickiness`, or set `stickiness = 0`",
+        );
     }
     let reach = if group.failback { weights + lead } else { weights };
     if let Some(track) = raw.tracks.first().filter(|_| reach <= stickiness) {
         let message = format!(
-            "the checks that weigh never move group \"{name}\": together they weigh {weights}, and `stickiness` is {stickiness}"
+            "the weighted checks never move group \"{name}\", because their total weight is {weights} and \
+             `stickiness` is {stickiness}"
         );
-        let help = "give one that shall move the group a `weight` above `stickiness`; as it is they only choose the node when the group has none";
+        let help = "to let a check move the group, set its `weight` higher than `stickiness`; the current weights matter \
+             only when the group has no owner";
         m.warning(&track.span, message, help);
     }
 }

@@ -18,10 +18,11 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
         let span = raw.resources.iter().find(|r| r.name.as_ref().is_some_and(|name| name.value == check.name));
         if let (Some(service), Some(at)) = (started(probe), span) {
             let message = format!(
-                "the check \"{}\" asks every node for what \"{}\" runs on the owner alone: no standby is ever ready for group \"{}\"",
+                "health check \"{}\" runs on every node, but \"{}\" runs only on the owner, so no standby is ever \
+                 eligible for group \"{}\"",
                 check.name, service.name, group.id
             );
-            m.warning(&at.span, message, "take out `scope = \"node\"`: then it is asked where the group runs");
+            m.warning(&at.span, message, "remove `scope = \"node\"` to run the check only where the group runs");
         }
     }
     let is_primary = |r: &&Resource| matches!(&r.kind, Kind::Check(Check { scope: Scope::Primary, .. }));
@@ -37,10 +38,11 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
     for (track, at) in group.tracks.iter().zip(&raw.tracks) {
         if let Some(service) = started(&track.check.probe) {
             let message = format!(
-                "the check \"{}\" weighs on every node, and what it asks for, \"{}\", runs on the owner alone: it speaks against each standby",
+                "weighted check \"{}\" runs on every node, but \"{}\" runs only on the owner, so the check lowers \
+                 the score of every standby",
                 track.name, service.name
             );
-            let help = "make it a [[group.resource]] with `kind = \"check\"`, which is asked where the group runs";
+            let help = "use a [[group.resource]] with `kind = \"check\"` instead, which runs only where the group runs";
             m.warning(&at.span, message, help);
         }
     }
@@ -86,7 +88,7 @@ mod tests {
 
     fn doubts(sections: &str) -> Vec<String> {
         let found = mistakes(sections);
-        found.into_iter().filter(|text| text.contains("owner alone")).collect()
+        found.into_iter().filter(|text| text.contains("runs only on the owner")).collect()
     }
 
     #[test]

@@ -131,7 +131,7 @@ fn what_binds_groups_counts_for_the_digest_only_where_it_is_used() {
     assert_eq!(bound.digest, other.digest, "the order in the file says nothing");
     let constraints = &bound.shared.groups[&baton_cluster::ids::GroupId::new("app")].constraints;
     assert_eq!((constraints.needs.cpu, constraints.needs.memory), (500, 1 << 30));
-    let node = "front = [\"eth0\"]\n";
+    let node = "interfaces = [\"eth0\"]\n";
     let capacity = "capacity = { cpu = 2, memory = \"4GiB\", cpu_overcommit = 1.5, memory_overcommit = 2 }\n";
     let roomy = config(&text.replacen(node, &format!("{node}{capacity}"), 1));
     assert_ne!(roomy.digest, plain.digest);
@@ -143,8 +143,9 @@ fn what_binds_groups_counts_for_the_digest_only_where_it_is_used() {
 fn broken_syntax_does_not_hide_the_other_mistakes() {
     let text = EXAMPLE.replace("port = 7420", "port = = 7420").replace("stickiness = 100", "stickyness = 100");
     let found = mistakes(&text);
-    assert!(found.iter().any(|m| m.starts_with("15: this is not TOML")), "{found:#?}");
-    assert!(found.iter().any(|m| m.contains("`stickyness` (did you mean \"stickiness\"?)")), "{found:#?}");
+    let line = 1 + EXAMPLE.lines().position(|line| line == "port = 7420").unwrap();
+    assert!(found.iter().any(|m| m.starts_with(&format!("{line}: invalid TOML"))), "{found:#?}");
+    assert!(found.iter().any(|m| m.contains("`stickyness` in [[group]] (did you mean \"stickiness\"?)")), "{found:#?}");
 }
 
 #[test]
@@ -156,10 +157,10 @@ fn all_mistakes_come_at_once_and_in_the_order_of_the_file() {
         .replace("lb1 = 100", "lbl = 100");
     let found = mistakes(&text);
     let expected = [
-        "there is no profile \"quik\" (did you mean \"quick\"?)",
-        "there is no role \"arbitre\" (did you mean \"arbiter\"?)",
-        "no node is called \"lbl\" (did you mean \"lb1\"?)",
-        "the VIP 10.0.0.1 is taken by the backplane of \"lb1\" already",
+        "unknown profile \"quik\" (did you mean \"quick\"?)",
+        "unknown role \"arbitre\" (did you mean \"arbiter\"?)",
+        "unknown node \"lbl\" (did you mean \"lb1\"?)",
+        "VIP 10.0.0.1 is already used by the backplane of \"lb1\"",
     ];
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     for (found, expected) in found.iter().zip(expected) {
@@ -171,8 +172,8 @@ fn all_mistakes_come_at_once_and_in_the_order_of_the_file() {
 fn a_link_local_vip_may_stand_on_several_devices_of_its_group() {
     let vip = |device: &str| format!("[[group.vip]]\naddress = \"fe80::1/64\"\ndevice = \"{device}\"\n\n");
     let with = |devices: [&str; 2]| {
-        let text = EXAMPLE.replace("front = [\"eth0\"]", "front = [\"eth0\", \"eth1\"]");
-        let text = text.replace("front = [\"ens3\"]", "front = [\"eth0\", \"eth1\"]");
+        let text = EXAMPLE.replace("interfaces = [\"eth0\"]", "interfaces = [\"eth0\", \"eth1\"]");
+        let text = text.replace("interfaces = [\"ens3\"]", "interfaces = [\"eth0\", \"eth1\"]");
         // Its VIPs need a device then.
         let text: String =
             text.lines().filter(|line| !line.starts_with("device")).map(|line| format!("{line}\n")).collect();
@@ -181,7 +182,10 @@ fn a_link_local_vip_may_stand_on_several_devices_of_its_group() {
     };
     assert_eq!(with(["eth0", "eth1"]), Vec::<String>::new());
     let twice = with(["eth1", "eth1"]);
-    assert!(matches!(&twice[..], [only] if only.ends_with("fe80::1 is to stand on one device twice")), "{twice:?}");
+    assert!(
+        matches!(&twice[..], [only] if only.ends_with("fe80::1 is assigned to the same interface twice")),
+        "{twice:?}"
+    );
 }
 
 #[test]
@@ -242,7 +246,10 @@ fn a_database_on_a_network_filesystem_without_a_fence_is_warned_of() {
             )
     };
     let told = mistakes(&text("", ""));
-    assert!(matches!(&told[..], [one] if one.contains("nas:/db") && one.contains("a dead owner")), "{told:?}");
+    assert!(
+        matches!(&told[..], [one] if one.contains("nas:/db") && one.contains("a failed owner could keep writing")),
+        "{told:?}"
+    );
     assert_eq!(mistakes(&text("fence = [\"manual\"]", "")), [""; 0]);
     assert_eq!(mistakes(&text("", "options = \"ro\"")), [""; 0]);
 }
@@ -259,12 +266,9 @@ fn an_agent_that_takes_storage_without_a_fence_is_warned_of() {
         (filesystem("device = \"/dev/sdb\", fstype = \"ext4\""), "mounts /dev/sdb"),
         (told("ZFS", "pool = \"tank\""), "imports the pool tank"),
         (told("LVM-activate", "vgname = \"vg\", vg_access_mode = \"system_id\""), "activates the volume group vg"),
-        (told("VirtualDomain", "config = \"/etc/web.xml\""), "by /etc/web.xml"),
+        (told("VirtualDomain", "config = \"/etc/web.xml\""), "defined in /etc/web.xml"),
     ] {
-        assert!(
-            matches!(&told[..], [one] if one.contains(deed) && one.contains("keeps a dead owner away")),
-            "{told:?}"
-        );
+        assert!(matches!(&told[..], [one] if one.contains(deed) && one.contains("has no fencing")), "{told:?}");
     }
     for free in [
         filesystem("device = \"nas:/srv\", fstype = \"nfs\""),
@@ -290,11 +294,11 @@ fn an_alert_goes_one_way_and_knows_its_kinds() {
     );
     assert_eq!(with("command = [\"/usr/local/sbin/page\"]"), [""; 0]);
     for (alert, words) in [
-        ("pause = \"5m\"", "goes to nobody"),
+        ("min_interval = \"5m\"", "has no receiver"),
         ("url = \"http://am\"\ncommand = [\"/bin/x\"]", "both a `url` and a `command`"),
-        ("url = \"https://am\"", "do not support TLS"),
-        ("url = \"am:9093\"", "no address for HTTP"),
-        ("url = \"http://am\"\non = [\"failovers\"]", "no alerts for \"failovers\" (did you mean \"failover\"?)"),
+        ("url = \"ftp://am\"", "invalid HTTP URL"),
+        ("url = \"am:9093\"", "invalid HTTP URL"),
+        ("url = \"http://am\"\non = [\"failovers\"]", "unknown alert type \"failovers\" (did you mean \"failover\"?)"),
     ] {
         let found = with(alert);
         assert!(found.len() == 1 && found[0].contains(words), "{alert}: {found:?}");

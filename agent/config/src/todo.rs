@@ -19,7 +19,7 @@ pub(super) fn check(document: &DeTable<'_>, m: &mut Mistakes<'_>) {
     places.sort_by_key(|(_, span)| span.start);
     for (text, span) in places {
         if !m.blames_line_of(&span) {
-            m.error(&span, format!("\"{text}\" is still to be filled in"), "write what belongs there");
+            m.error(&span, format!("\"{text}\" is a placeholder"), "replace it with the real value");
         }
     }
 }

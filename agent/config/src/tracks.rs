@@ -37,13 +37,15 @@ pub(super) struct RawTrack {
 
 impl RawTrack {
     pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
-        let name = t.required(m, "name", "name the check, as no other of the group is: `name = \"uplink\"`");
+        let name =
+            t.required(m, "name", "give the check a name that is unique in the group, such as `name = \"uplink\"`");
         let probe = read_probe(&mut t, m);
         let user = read_user(&mut t, probe.as_ref(), m);
         let (interval_ns, timeout_ns) = read_times(&mut t, INTERVAL, m);
         let weight = t.integer(m, "weight", 1, SCORE_MAX);
         if t.any("weight").is_none() {
-            let help = "say what a node loses of its score while it does not hold: `weight = 200`; more than `stickiness` moves the group";
+            let help = "set how much a node's score drops while the check fails, such as `weight = 200`; a weight above \
+                 `stickiness` moves the group";
             t.missing(m, "weight", help);
         }
         let rise = read_count(&mut t, "rise", m).unwrap_or(RISE);
@@ -74,10 +76,10 @@ impl RawTrack {
 pub(super) fn check(raw: &[RawTrack], m: &mut Mistakes<'_>) -> Vec<Track> {
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
-        check_name(name, "the check's name", m);
+        check_name(name, "check name", m);
         if !seen.insert(&name.value) {
-            let message = format!("two checks of the group are called \"{}\"", name.value);
-            m.error(&name.span, message, "give each a name of its own");
+            let message = format!("duplicate check name \"{}\"", name.value);
+            m.error(&name.span, message, "use a unique name");
         }
     }
     raw.iter().filter_map(|r| r.track.clone()).collect()

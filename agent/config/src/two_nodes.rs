@@ -12,17 +12,18 @@ use super::{
 use baton_cluster::ids::{GroupId, VoterId};
 
 /// What a third vote costs.
-const ARBITER: &str = "an arbiter: any third Linux that both reach, also a small one in a cloud, as a [[voter]] with `role = \"arbiter\"`";
+const ARBITER: &str = "an arbiter, which is a [[voter]] with `role = \"arbiter\"` on any third Linux machine that both nodes can \
+     reach, such as a small cloud VM";
 
 /// The number of voters, where the file says that there are two.
 pub(super) fn check_count(two: &At<bool>, voters: &[RawVoter], m: &mut Mistakes<'_>) {
     if voters.len() != 2 {
-        let message = format!("`two_nodes` is set, and there are {} voters", voters.len());
-        m.error(&two.span, message, "remove `two_nodes`: it is for two machines without an arbiter");
+        let message = format!("`two_nodes` requires exactly 2 members, but there are {}", voters.len());
+        m.error(&two.span, message, "remove `two_nodes`; it is for two nodes without an arbiter");
     }
     for arbiter in voters.iter().filter_map(|v| v.role.as_ref()).filter(|role| role.value == "arbiter") {
-        let message = "`two_nodes` is set, and one of the two is an arbiter";
-        m.error(&arbiter.span, message, "write `role = \"node\"`: both may have to serve");
+        let message = "`two_nodes` is set, but one of the members is an arbiter";
+        m.error(&arbiter.span, message, "set `role = \"node\"`; both members must be able to run groups");
     }
 }
 
@@ -31,11 +32,12 @@ pub(super) fn check_fences(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, 
     for group in raw {
         let Some(name) = &group.name else { continue };
         if groups.get(&GroupId::new(&name.value)).is_some_and(|group| group.fence.contains(&Fence::Watchdog)) {
-            let message = format!("`two_nodes` is set, and group \"{}\" is fenced by the watchdog", name.value);
+            let message =
+                format!("group \"{}\" uses \"watchdog\" fencing, which is not supported with `two_nodes`", name.value);
             m.error(
                 &name.span,
                 message,
-                "write `fence = [\"device\"]`: each of two machines is switched off by the other",
+                "set `fence = [\"device\"]`; in a two-node cluster, each node must be able to power off the other",
             );
         }
     }
@@ -51,9 +53,10 @@ pub(super) fn check_devices(
     let Some(two) = two.filter(|two| two.value) else { return };
     for voter in voters.values().filter(|voter| !devices.iter().any(|device| device.nodes.contains_key(&voter.id))) {
         let name = &voter.name;
-        let message = format!("`two_nodes` is set, and no fence device switches {name} off");
+        let message = format!("`two_nodes` is set, but no fence device can power off {name}");
         let help = format!(
-            "add a [[fence_device]] with `nodes = [\"{name}\"]` (docs/how-to/fencing.md), or instead of `two_nodes` {ARBITER}"
+            "add a [[fence_device]] with `nodes = [\"{name}\"]` (see docs/how-to/fencing.md), or replace `two_nodes` \
+             with {ARBITER}"
         );
         m.error(&two.span, message, help);
     }
@@ -80,12 +83,12 @@ mod tests {
         let (lb1, lb2) = (device("lb1", "10.9.0.1"), device("lb2", "10.9.0.2"));
         assert_eq!(mistakes(&format!("{KEY}two_nodes = true\n{VOTERS}{lb1}{lb2}")), [""; 0]);
         let told = mistakes(&format!("{KEY}two_nodes = true\n{VOTERS}{lb1}"));
-        assert!(matches!(&told[..], [one] if one.contains("no fence device switches lb2 off")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("no fence device can power off lb2")), "{told:?}");
         let told = mistakes(&format!("{KEY}{VOTERS}{lb1}{lb2}"));
-        assert!(matches!(&told[..], [one] if one.contains("there are 2 voters")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("too few members: 2")), "{told:?}");
         let third = "[[voter]]\nid = 3\nname = \"arb\"\nrole = \"arbiter\"\nbackplane = [\"10.0.0.3\"]\n";
         let told = mistakes(&format!("{KEY}two_nodes = true\n{VOTERS}{third}{lb1}{lb2}"));
-        assert!(told.iter().any(|one| one.contains("there are 3 voters")), "{told:?}");
+        assert!(told.iter().any(|one| one.contains("exactly 2 members, but there are 3")), "{told:?}");
     }
 
     #[test]
@@ -93,6 +96,6 @@ mod tests {
         let (lb1, lb2) = (device("lb1", "10.9.0.1"), device("lb2", "10.9.0.2"));
         let check = "fence = [\"watchdog\"]\n[[group.resource]]\nname = \"up\"\nkind = \"check\"\nping = \"10.9.0.9\"\n[[group.vip]]";
         let told = mistakes(&format!("{KEY}two_nodes = true\n{}{lb1}{lb2}", VOTERS.replace("[[group.vip]]", check)));
-        assert!(matches!(&told[..], [one] if one.contains("is fenced by the watchdog")), "{told:?}");
+        assert!(matches!(&told[..], [one] if one.contains("uses \"watchdog\" fencing")), "{told:?}");
     }
 }

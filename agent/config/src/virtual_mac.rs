@@ -23,20 +23,20 @@ pub(super) fn check(r: &RawGroup, cluster: &str, taken: &mut Taken, m: &mut Mist
     if mac == [0; 6] || mac[0] & GROUP != 0 {
         m.error(
             &given.span,
-            format!("`virtual_mac` is \"{}\", no Ethernet address of one machine", given.value),
-            "write `virtual_mac = \"auto\"`, or an address such as \"00:00:5e:00:01:33\"",
+            format!("invalid unicast MAC address \"{}\" for `virtual_mac`", given.value),
+            "use `virtual_mac = \"auto\"`, or an address such as \"00:00:5e:00:01:33\"",
         );
         return None;
     }
     if r.vips.is_empty() {
-        let help = "add a [[group.vip]], or remove it";
-        m.error(&given.span, format!("`virtual_mac` goes with addresses, and the group \"{group}\" has none"), help);
+        let help = "add a [[group.vip]], or remove `virtual_mac`";
+        m.error(&given.span, format!("`virtual_mac` requires a VIP, but group \"{group}\" has none"), help);
     }
     if let Some(other) = taken.insert(mac, group.to_owned()) {
         m.error(
             &given.span,
-            format!("the group \"{other}\" has this `virtual_mac` already"),
-            "groups may live on different nodes: give each its own, or write \"auto\"",
+            format!("group \"{other}\" already uses this `virtual_mac`"),
+            "groups can run on different nodes, so give each a different address, or use \"auto\"",
         );
     }
     Some(mac)

@@ -35,13 +35,9 @@ pub(super) fn check_voters(raw: &[RawVoter], two: Option<&At<bool>>, m: &mut Mis
     let mut addresses: HashMap<IpAddr, String> = HashMap::new();
     for (position, r) in raw.iter().enumerate() {
         if let Some(name) = &r.name {
-            check_name(name, "the voter's name", m);
+            check_name(name, "member name", m);
             if names.insert(name.value.clone(), position).is_some() {
-                m.error(
-                    &name.span,
-                    format!("two voters are called \"{}\"", name.value),
-                    "give each machine a name of its own",
-                );
+                m.error(&name.span, format!("duplicate member name \"{}\"", name.value), "use a unique name");
             }
         }
         let role = r.role.as_ref().and_then(|role| check_role(role, m));
@@ -66,8 +62,8 @@ pub(super) fn check_voters(raw: &[RawVoter], two: Option<&At<bool>>, m: &mut Mis
         if let Some(first) = voters.get(&number).map(|v: &Voter| v.name.clone()) {
             let free = (1..=VoterId::MAX)
                 .find(|n| !raw.iter().any(|o| o.id.as_ref().is_some_and(|o| o.value == i64::from(*n))));
-            let help = free.map_or_else(|| "there are only 8 numbers".into(), |n| format!("{n} is free"));
-            m.error(&id.span, format!("voter id {number} is taken by \"{first}\" already"), help);
+            let help = free.map_or_else(|| "all 8 IDs are in use".into(), |n| format!("ID {n} is available"));
+            m.error(&id.span, format!("member ID {number} is already used by \"{first}\""), help);
         } else {
             voters.insert(number, voter);
         }
@@ -78,34 +74,32 @@ pub(super) fn check_voters(raw: &[RawVoter], two: Option<&At<bool>>, m: &mut Mis
 fn check_count(raw: &[RawVoter], m: &mut Mistakes<'_>) {
     let count = raw.len();
     let Some(last) = raw.last() else {
-        m.error_nowhere("the file has no [[voter]]", "name at least three machines: two nodes and an arbiter");
+        m.error_nowhere("the file has no [[voter]]", "define at least three members: two nodes and an arbiter");
         return;
     };
     if count < VOTERS_MIN {
-        let help = "add an arbiter on a third machine (it needs no VIP and hardly any power): with two, the death of one would stop the \
-                    other. Or write `two_nodes = true` in [cluster], and give each a [[fence_device]]";
-        m.error(
-            &last.span,
-            format!("there are {count} voters, and a majority that survives one death needs {VOTERS_MIN}"),
-            help,
-        );
+        let help = "with two members, the failure of one stops the other. Add an arbiter on a third machine (it needs no \
+             VIP and very few resources), or set `two_nodes = true` in [cluster] and add a [[fence_device]] for each \
+             node";
+        m.error(&last.span, format!("too few members: {count} (tolerating one failure requires {VOTERS_MIN})"), help);
     } else if count > usize::from(VoterId::MAX) {
-        m.error(&last.span, format!("there are {count} voters"), format!("at most {} are possible", VoterId::MAX));
+        m.error(&last.span, format!("too many members: {count}"), format!("the maximum is {}", VoterId::MAX));
     } else if count.is_multiple_of(2) {
-        let message = format!("an even number of voters ({count}) survives no more deaths than {}", count - 1);
+        let message =
+            format!("an even number of members ({count}) tolerates no more failures than {} members", count - 1);
         m.warning(&last.span, message, "add or remove an arbiter");
     }
     let nodes = raw.iter().filter(|v| v.role.as_ref().is_some_and(|r| r.value == "node")).count();
     match nodes {
         0 => m.error(
             &last.span,
-            "no voter is a node, so nobody can own a VIP",
-            "give at least two voters `role = \"node\"`",
+            "no member is a node, so no group can run",
+            "set `role = \"node\"` on at least two members",
         ),
         1 => m.warning(
             &last.span,
-            "only one voter is a node, so nothing can fail over",
-            "give a second voter `role = \"node\"`",
+            "only one member is a node, so groups cannot fail over",
+            "set `role = \"node\"` on a second member",
         ),
         _ => (),
     }
@@ -117,7 +111,7 @@ fn check_role(role: &At<String>, m: &mut Mistakes<'_>) -> Option<Role> {
         "arbiter" => Some(Role::Arbiter),
         other => {
             let hint = did_you_mean(other, ["node", "arbiter"]);
-            m.error(&role.span, format!("there is no role \"{other}\"{hint}"), "write \"node\" or \"arbiter\"");
+            m.error(&role.span, format!("unknown role \"{other}\"{hint}"), "use \"node\" or \"arbiter\"");
             None
         }
     }
@@ -128,7 +122,7 @@ fn check_front(r: &RawVoter, role: Option<Role>, m: &mut Mistakes<'_>) -> Vec<St
     for device in r.front.iter().flat_map(|f| &f.value) {
         check_device(device, m);
         if front.contains(&device.value) {
-            m.error(&device.span, format!("the front device \"{}\" is named twice", device.value), "name it once");
+            m.error(&device.span, format!("interface \"{}\" is listed twice", device.value), "remove the duplicate");
         } else {
             front.push(device.value.clone());
         }
@@ -138,22 +132,22 @@ fn check_front(r: &RawVoter, role: Option<Role>, m: &mut Mistakes<'_>) -> Vec<St
         (Some(Role::Node), None) if !r.front_given => {
             m.error(
                 &r.span,
-                format!("the node \"{name}\" has no `front`"),
-                "name the device on which clients reach the VIPs: `front = [\"eth0\"]`",
+                format!("node \"{name}\" is missing `interfaces`"),
+                "list the interfaces on which clients reach the VIPs, such as `interfaces = [\"eth0\"]`",
             );
         }
         (Some(Role::Node), Some(list)) if list.value.is_empty() => {
             m.error(
                 &list.span,
-                format!("the node \"{name}\" has an empty `front`"),
-                "name at least one device: `front = [\"eth0\"]`",
+                format!("node \"{name}\" has an empty `interfaces` list"),
+                "list at least one interface, such as `interfaces = [\"eth0\"]`",
             );
         }
         (Some(Role::Arbiter), Some(list)) if !list.value.is_empty() => {
             m.error(
                 &list.span,
-                format!("the arbiter \"{name}\" has a `front`, but owns no VIP"),
-                "remove it, or write `role = \"node\"`",
+                format!("arbiter \"{name}\" cannot have `interfaces`, because it owns no VIPs"),
+                "remove the key, or set `role = \"node\"`",
             );
         }
         _ => (),
@@ -166,7 +160,11 @@ fn check_asks(device: Option<&At<String>>, role: Option<Role>, m: &mut Mistakes<
     let device = device?;
     check_device(device, m);
     if role == Some(Role::Node) {
-        m.error(&device.span, "`asks` is for an arbiter: a node asks by its fronts", "remove it");
+        m.error(
+            &device.span,
+            "`probe_interface` applies only to arbiters; a node probes through its `interfaces`",
+            "remove it",
+        );
     }
     Some(device.value.clone())
 }
@@ -176,8 +174,8 @@ pub(super) fn check_device(device: &At<String>, m: &mut Mistakes<'_>) {
     let name = &device.value;
     let bad = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
     if name.is_empty() || name.len() > DEVICE_MAX || name == "." || name == ".." || name.contains(bad) {
-        let message = format!("\"{}\" is no name of a network device", name.escape_debug());
-        m.error(&device.span, message, format!("`ip link` shows the names; they have 1 to {DEVICE_MAX} characters"));
+        let message = format!("invalid interface name \"{}\"", name.escape_debug());
+        m.error(&device.span, message, format!("use a name that `ip link` shows (1 to {DEVICE_MAX} characters)"));
     }
 }
 
@@ -188,24 +186,24 @@ fn check_addresses(r: &RawVoter, taken: &mut HashMap<IpAddr, String>, m: &mut Mi
     for (position, given) in r.backplane.iter().flat_map(|b| &b.value).enumerate() {
         let Ok(address) = given.value.parse::<IpAddr>() else {
             let help = match given.value.split_once('/') {
-                Some((address, _)) => format!("leave the prefix length out: \"{address}\""),
-                None => "write an IPv4 or IPv6 address: \"10.0.0.1\"".to_owned(),
+                Some((address, _)) => format!("omit the prefix length: \"{address}\""),
+                None => "use an IPv4 or IPv6 address, such as \"10.0.0.1\"".to_owned(),
             };
-            m.error(&given.span, format!("\"{}\" is no backplane address", given.value), help);
+            m.error(&given.span, format!("invalid backplane address \"{}\"", given.value), help);
             continue;
         };
         if let Some(why) = unusable(address) {
             m.error(
                 &given.span,
                 format!("{address} cannot be a backplane address: {why}"),
-                "name the machine's own address on that link",
+                "use the member's own address on that link",
             );
         }
         if let Some(other) = taken.insert(address, name.clone()) {
             m.error(
                 &given.span,
-                format!("the backplane address {address} is taken by \"{other}\" already"),
-                "each link of each machine has an address of its own",
+                format!("backplane address {address} is already used by \"{other}\""),
+                "use a unique address for each link of each member",
             );
         }
         links.push(Link { address, hook: hooks.get(position).copied().unwrap_or_default() });
@@ -227,8 +225,8 @@ fn check_hooks(r: &RawVoter, m: &mut Mistakes<'_>) -> Vec<Hook> {
                 let hint = did_you_mean(other, ["auto", "tc", "xdp"]);
                 m.error(
                     &hook.span,
-                    format!("there is no hook \"{other}\"{hint}"),
-                    "write \"auto\", \"tc\" or \"xdp\", one a link",
+                    format!("unknown hook \"{other}\"{hint}"),
+                    "use \"auto\", \"tc\" or \"xdp\" for each link",
                 );
                 Hook::Auto
             }
@@ -239,8 +237,8 @@ fn check_hooks(r: &RawVoter, m: &mut Mistakes<'_>) -> Vec<Hook> {
     {
         m.error(
             &given.span,
-            format!("`hook` names {} links, but `backplane` {links}", hooks.len()),
-            "name one hook a link, or leave `hook` out",
+            format!("`hook` and `backplane` have different lengths ({} and {links})", hooks.len()),
+            "list one hook per link, or omit `hook`",
         );
     }
     hooks
@@ -256,14 +254,12 @@ pub(super) fn unusable(address: IpAddr) -> Option<&'static str> {
     }
     match address {
         IpAddr::V4(a) if a.is_broadcast() => Some("it is the broadcast address"),
-        IpAddr::V4(a) if a.octets()[0] == 0 => Some("it is in 0.0.0.0/8, which names no host"),
-        IpAddr::V4(a) if a.octets()[0] >= 240 => Some("it is in the reserved 240.0.0.0/4"),
+        IpAddr::V4(a) if a.octets()[0] == 0 => Some("it is in the reserved range 0.0.0.0/8"),
+        IpAddr::V4(a) if a.octets()[0] >= 240 => Some("it is in the reserved range 240.0.0.0/4"),
         IpAddr::V4(a) if a.is_loopback() => Some("it is a loopback address"),
         IpAddr::V6(a) if a.is_loopback() => Some("it is the loopback address"),
-        IpAddr::V6(a) if a.to_ipv4_mapped().is_some() => {
-            Some("it is an IPv4 address in IPv6 clothes: write it as IPv4")
-        }
-        IpAddr::V6(a) if a.is_unicast_link_local() => Some("it is link-local, which means nothing without a device"),
+        IpAddr::V6(a) if a.to_ipv4_mapped().is_some() => Some("it is an IPv4-mapped IPv6 address (use the IPv4 form)"),
+        IpAddr::V6(a) if a.is_unicast_link_local() => Some("it is link-local, which is ambiguous without an interface"),
         _ => None,
     }
 }
@@ -277,12 +273,12 @@ fn check_links(raw: &[RawVoter], m: &mut Mistakes<'_>) {
             0 => m.error(
                 &list.span,
                 format!("\"{name}\" has no backplane link"),
-                "list at least one address, better two on separate networks",
+                "list at least one address, preferably two on separate networks",
             ),
             n if n > LINKS_MAX => m.error(
                 &list.span,
                 format!("\"{name}\" has {n} backplane links"),
-                format!("at most {LINKS_MAX} are possible"),
+                format!("the maximum is {LINKS_MAX}"),
             ),
             _ => (),
         }
@@ -299,7 +295,7 @@ fn check_links(raw: &[RawVoter], m: &mut Mistakes<'_>) {
                 list.value.len(),
                 model.value.len()
             );
-            m.error(&list.span, message, "list one address a link, in the same order on all voters");
+            m.error(&list.span, message, "list one address per link, in the same order for all members");
         }
         for (link, (here, there)) in list.value.iter().zip(&model.value).enumerate() {
             let (Ok(a), Ok(b)) = (here.value.parse::<IpAddr>(), there.value.parse::<IpAddr>()) else {
@@ -311,7 +307,7 @@ fn check_links(raw: &[RawVoter], m: &mut Mistakes<'_>) {
                 m.error(
                     &here.span,
                     message,
-                    "a link has one protocol; list the addresses in the same order on all voters",
+                    "a link uses one address family; list the addresses in the same order for all members",
                 );
             }
         }
@@ -331,20 +327,20 @@ pub(super) fn who_am_i(
 ) -> Option<VoterId> {
     let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     let (name, how) = match (given, &raw.name) {
-        (Some(name), _) => (name.to_owned(), "as `--name` says"),
-        (None, Some(name)) => (name.value.clone(), "as `[this] name` says"),
-        (None, None) => (host(), "by its host name"),
+        (Some(name), _) => (name.to_owned(), "from `--name`"),
+        (None, Some(name)) => (name.value.clone(), "from `[this] name`"),
+        (None, None) => (host(), "its host name"),
     };
     let found = voters.values().find(|v| *v.name == *name).map(|v| v.id);
     // Without any voter there are louder mistakes already.
     if found.is_none() && !voters.is_empty() {
         let names: Vec<&str> = voters.values().map(|v| &*v.name).collect();
         let message = format!(
-            "this machine is \"{}\" {how}, but no voter is called that{}",
+            "this machine's name \"{}\" ({how}) does not match any member{}",
             name.escape_debug(),
             did_you_mean(&name, names.iter().copied())
         );
-        let help = format!("set `name` in [this], or give `--name`, to one of: {}", names.join(", "));
+        let help = format!("set `name` in [this], or pass `--name`, with one of: {}", names.join(", "));
         match (&raw.name, given) {
             (Some(place), None) => m.error(&place.span, message, help),
             _ => m.error_nowhere(message, help),

@@ -122,7 +122,7 @@ pub(super) fn read(kind: &At<String>, t: &mut Table<'_, '_>, m: &mut Mistakes<'_
         let known = words().collect::<Vec<_>>().join(", ");
         m.error(
             &kind.span,
-            format!("there is no kind of resource \"{}\"{hint}", kind.value),
+            format!("unknown resource kind \"{}\"{hint}", kind.value),
             format!("the kinds are: {known}"),
         );
         t.ask_all();

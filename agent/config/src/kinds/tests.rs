@@ -40,7 +40,7 @@ fn kinds(resources: &str) -> Vec<Kind> {
 
 /// The TOML in a page of the documentation.
 fn examples(page: &str) -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/resources").join(page);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/resources").join(page);
     let text = fs::read_to_string(&path).unwrap();
     text.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
 }
@@ -153,7 +153,7 @@ fn only_what_must_not_run_twice_is_stopped_before_a_move() {
     assert!(refused(&format!("{script}{web}")).contains("\"web\" runs on every node of the group, but requires \"s\""));
     assert!(refused(&format!("{check}everywhere = true")).contains("scope = \"node\""));
     let disk = resource("d", "kind = \"lvm\"\nvg = \"data\"\neverywhere = true");
-    assert!(refused(&disk).contains("cannot run on every node alike"));
+    assert!(refused(&disk).contains("does not support `everywhere`"));
     let promoted = resource("p", "kind = \"ocf\"\nagent = \"ocf:test:Pair\"\nrole = \"promoted\"\neverywhere = true");
     assert!(refused(&promoted).contains("replicas = true"));
 }
@@ -174,12 +174,13 @@ fn a_replica_runs_everywhere_so_it_cannot_stand_on_what_does_not() {
     let script = "[[group.resource]]\nname = \"s\"\nkind = \"script\"\ncommand = \"/s\"\n";
     let above = refused(&format!("{script}{}", pair("one", promoted)));
     assert!(
-        above.contains("\"one\" runs on every node of the group, but requires \"s\"") && above.contains("put it first")
+        above.contains("\"one\" runs on every node of the group, but requires \"s\"")
+            && above.contains("list it first")
     );
     load(&format!("{script}{}", pair("one", &format!("{promoted}\nrequires = []"))));
-    assert!(refused(&pair("one", "")).contains("`replicas` needs a role"));
+    assert!(refused(&pair("one", "")).contains("`replicas` requires `role = \"promoted\"`"));
     let galera = pair("one", promoted).replace("ocf:test:Pair", "ocf:heartbeat:galera");
-    assert!(refused(&galera).contains("galera promotes its instances on all nodes at once"));
+    assert!(refused(&galera).contains("galera promotes its instances on all nodes at the same time"));
 }
 
 #[test]

@@ -129,16 +129,21 @@ pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<
     let known = ["ping", "tcp", "http", "https", "command", "link", "process", "file"];
     let given: Vec<(&str, std::ops::Range<usize>)> =
         known.iter().filter_map(|key| Some((*key, t.any(key)?.span))).collect();
-    let help = "write one of `ping = \"192.0.2.1\"`, `tcp = \"192.0.2.1:443\"`, `http = \"http://192.0.2.1/health\"`, `command = [\"/usr/local/bin/check\"]`, `link = \"eth1\"`, `process = \"named\"`, `file = \"/run/ready\"`";
+    let help = "set one of `ping = \"192.0.2.1\"`, `tcp = \"192.0.2.1:443\"`, `http = \"http://192.0.2.1/health\"`, \
+         `command = [\"/usr/local/bin/check\"]`, `link = \"eth1\"`, `process = \"named\"`, `file = \"/run/ready\"`";
     if given.is_empty() {
-        m.error(&t.span().clone(), "the check does not say what is asked", help);
+        m.error(&t.span().clone(), "the health check has no probe", help);
     }
     if let Some((second, at)) = given.get(1) {
-        m.error(at, format!("the check asks by `{second}` and by `{}`", given[0].0), "make it two");
+        m.error(
+            at,
+            format!("the health check has two probes, `{second}` and `{}`", given[0].0),
+            "use a separate check for each probe",
+        );
     }
     let key = given.first().map(|(key, _)| *key);
     if !matches!(key, Some("http" | "https")) {
-        refuse_keys(t, &["status", "contains", "host", "ca_file", "verify"], "a check by `http`", m);
+        refuse_keys(t, &["status", "contains", "host", "ca_file", "verify"], "an `http` check", m);
     }
     match key? {
         "ping" => t.string(m, "ping").and_then(|a| ping(&a, m)).map(Probe::Ping),
@@ -160,7 +165,7 @@ pub(crate) fn read_user(t: &mut Table<'_, '_>, probe: Option<&Probe>, m: &mut Mi
     let at = t.any("user").map(|v| v.span.clone())?;
     let user = account(t, "user", "nobody", m);
     if probe.is_some_and(|probe| !matches!(probe, Probe::Command(_))) {
-        m.error(&at, "`user` is for a check by `command`", "remove it");
+        m.error(&at, "`user` applies only to a `command` check", "remove it");
     }
     user
 }
@@ -182,15 +187,13 @@ impl Keys for Check {
         let scopes = [("group", Scope::Group), ("node", Scope::Node), ("primary", Scope::Primary)];
         let scope = choice(&t.string(m, "scope"), "scope", &scopes, m);
         let (default_fall, interval) = if scope == Scope::Primary { (1, PRIMARY_INTERVAL) } else { (FALL, INTERVAL) };
-        let (fall, attempts) = (read_count(t, "fall", m), read_count(t, "attempts", m));
-        if let (Some(_), Some(attempts)) = (fall, t.any("attempts")) {
-            m.error(&attempts.span, "`attempts` is another name for `fall`, and both are set", "remove `attempts`");
-        }
+        let fall_key = t.key_name(m, crate::aliases::FALL);
+        let fall = read_count(t, fall_key, m);
         let (interval_ns, timeout_ns) = read_times(t, interval, m);
         let (rise, user) = (read_count(t, "rise", m).unwrap_or(RISE), read_user(t, probe.as_ref(), m));
         Some(Self {
             probe: probe?,
-            fall: fall.or(attempts).unwrap_or(default_fall),
+            fall: fall.unwrap_or(default_fall),
             rise,
             interval_ns,
             has_monitor_interval: t.any("monitor_interval").is_some(),
@@ -224,8 +227,8 @@ impl Keys for Check {
 fn process(given: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
     let name = &given.value;
     if name.is_empty() || name.len() > COMM_MAX || name.contains(['/', '\n']) {
-        let message = format!("`process` is \"{}\", which is no name of a process", name.escape_debug());
-        m.error(&given.span, message, format!("write it as `ps -o comm` does, at most {COMM_MAX} characters"));
+        let message = format!("invalid process name \"{}\"", name.escape_debug());
+        m.error(&given.span, message, format!("use the name that `ps -o comm` shows (at most {COMM_MAX} characters)"));
         return None;
     }
     Some(name.clone())
@@ -234,8 +237,8 @@ fn process(given: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
 fn ping(given: &At<String>, m: &mut Mistakes<'_>) -> Option<IpAddr> {
     let parsed: Option<IpAddr> = given.value.parse().ok();
     if parsed.is_none_or(|a| a.is_unspecified() || a.is_multicast()) {
-        let message = format!("`ping` is \"{}\", which is no address of a machine", given.value.escape_debug());
-        m.error(&given.span, message, "write an address, not a name: `ping = \"192.0.2.1\"`");
+        let message = format!("invalid host address \"{}\" for `ping`", given.value.escape_debug());
+        m.error(&given.span, message, "use an IP address, not a host name, such as `ping = \"192.0.2.1\"`");
         return None;
     }
     parsed
@@ -245,7 +248,7 @@ fn ping(given: &At<String>, m: &mut Mistakes<'_>) -> Option<IpAddr> {
 fn refuse_keys(t: &mut Table<'_, '_>, keys: &[&'static str], what: &str, m: &mut Mistakes<'_>) {
     for key in keys {
         if let Some(given) = t.any(key) {
-            m.error(&given.span, format!("`{key}` is for {what}"), "remove it");
+            m.error(&given.span, format!("`{key}` applies only to {what}"), "remove it");
         }
     }
 }
@@ -255,22 +258,24 @@ fn read_http(t: &mut Table<'_, '_>, key: &'static str, m: &mut Mistakes<'_>) -> 
     let status = t.integer(m, "status", 100, 599).and_then(|status| u16::try_from(status.value).ok());
     let contains = t.string(m, "contains");
     if let Some(given) = contains.as_ref().filter(|c| c.value.is_empty() || c.value.len() > CONTAINS_BYTES_MAX) {
-        m.error(&given.span, "`contains` must have 1 to 1,024 bytes", "write a word that a good page has in it");
+        m.error(&given.span, "`contains` must be 1 to 1,024 bytes long", "use text that appears in a healthy response");
     }
     let host = t.string(m, "host");
     if let Some(host) = host.as_ref().filter(|host| with_port(&host.value, 80).is_none()) {
-        m.error(&host.span, "`host` is not a valid host name", "write `host = \"www.example.com\"`");
+        m.error(&host.span, "`host` is not a valid host name", "use a name such as `host = \"www.example.com\"`");
     }
     let (ca_file, verify) = (t.string(m, "ca_file"), t.boolean(m, "verify"));
     let given = t.string(m, key)?;
-    let help = format!("write `{key} = \"{key}://192.0.2.1:8080/health\"`");
+    let help = format!("use the form `{key} = \"{key}://192.0.2.1:8080/health\"`");
     // The message omits the URL, which may contain a secret.
     let url = parse_url(&given.value, key);
     let mut page = url.map_err(|why| m.error(&given.span, format!("the URL in `{key}` {why}"), help)).ok()?;
     match (&page.tls, ca_file, verify.is_none_or(|verify| verify.value)) {
         (None, ..) => refuse_keys(t, &["ca_file", "verify"], "an https:// URL", m),
         (_, Some(file), true) => page.tls = Some(Tls::CaFile(absolute(&file, "ca_file", "/etc/ssl/ca.pem", m))),
-        (_, Some(file), false) => m.error(&file.span, "`ca_file` has no effect with `verify = false`", "remove one"),
+        (_, Some(file), false) => {
+            m.error(&file.span, "`ca_file` has no effect with `verify = false`", "remove one of them")
+        }
         (_, None, true) => {}
         (_, None, false) => page.tls = Some(Tls::Unverified),
     }

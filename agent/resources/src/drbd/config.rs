@@ -20,7 +20,8 @@ pub struct Drbd {
 
 impl Keys for Drbd {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let resource = t.required(m, "resource", "name the resource as drbd.conf(5) does: `resource = \"r0\"`")?;
+        let resource =
+            t.required(m, "resource", "set the resource name from drbd.conf(5), such as `resource = \"r0\"`")?;
         check(&resource, m).then_some(Self { resource: resource.value })
     }
 
@@ -33,7 +34,7 @@ impl Keys for Drbd {
     }
 
     fn exclusive(&self, _local: bool) -> Option<String> {
-        Some(format!("DRBD's \"{}\"", self.resource))
+        Some(format!("DRBD resource \"{}\"", self.resource))
     }
 
     fn replicates(&self) -> bool {
@@ -53,7 +54,11 @@ fn check(resource: &At<String>, m: &mut Mistakes<'_>) -> bool {
     {
         return true;
     }
-    let message = format!("`resource` is \"{}\", which is no single resource of DRBD", name.escape_debug());
-    m.error(&resource.span, message, "write the name behind `resource` in /etc/drbd.d/*.res: `resource = \"r0\"`");
+    let message = format!("invalid DRBD resource name \"{}\"", name.escape_debug());
+    m.error(
+        &resource.span,
+        message,
+        "use the name of one `resource` in /etc/drbd.d/*.res, such as `resource = \"r0\"`",
+    );
     false
 }

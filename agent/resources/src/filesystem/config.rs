@@ -99,9 +99,10 @@ impl Filesystem {
 
 impl Keys for Filesystem {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let device = t.required(m, "device", "name what is mounted: `device = \"/dev/vg0/data\"`, or by \"UUID=…\"");
-        let mount = t.required(m, "mount", "name the folder: `mount = \"/srv/data\"`");
-        let kind = t.required(m, "type", "write the filesystem's type: `type = \"ext4\"`");
+        let device =
+            t.required(m, "device", "set the device to mount, such as `device = \"/dev/vg0/data\"` or \"UUID=…\"");
+        let mount = t.required(m, "mount", "set the mount point, such as `mount = \"/srv/data\"`");
+        let kind = t.required(m, "type", "set the filesystem type, such as `type = \"ext4\"`");
         let options = t.string(m, "options");
         let (fsck, busy) = (t.string(m, "fsck"), t.string(m, "busy"));
         let create = t.boolean(m, "create").is_some_and(|b| b.value);
@@ -123,7 +124,7 @@ impl Keys for Filesystem {
             monitor_write: monitor_write.as_ref().is_some_and(|b| b.value),
         };
         if let Some(place) = monitor_write.filter(|w| w.value && read.is_read_only()) {
-            m.error(&place.span, "`monitor_write` cannot work with the option \"ro\"", "take one of them out");
+            m.error(&place.span, "`monitor_write` cannot be used with the mount option \"ro\"", "remove one of them");
         }
         Some(read)
     }
@@ -144,13 +145,14 @@ impl Keys for Filesystem {
 fn check_type(kind: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let name = &kind.value;
-    let help = "write what `blkid` says of it: \"ext4\", \"xfs\", or \"nfs\", \"cifs\"";
+    let help =
+        "use the type that `blkid` reports, such as \"ext4\" or \"xfs\", or a network type such as \"nfs\" or \"cifs\"";
     if name.is_empty() || name.starts_with('.') || !name.chars().all(plain) || name == "auto" || name == "none" {
-        m.error(&kind.span, format!("`type` is \"{}\", which is no filesystem", name.escape_debug()), help);
+        m.error(&kind.span, format!("invalid filesystem type \"{}\"", name.escape_debug()), help);
         return None;
     }
     if matches!(name.as_str(), "tmpfs" | "ramfs" | "overlay" | "proc" | "sysfs") {
-        m.error(&kind.span, format!("a {name} has no device and nothing to fail over"), help);
+        m.error(&kind.span, format!("a {name} filesystem has no device, so it cannot fail over"), help);
         return None;
     }
     Some(name.clone())
@@ -160,8 +162,8 @@ fn check_mount(mount: &At<String>, m: &mut Mistakes<'_>) -> Option<PathBuf> {
     let path = Path::new(&mount.value);
     let plain = path.components().all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
     if !path.is_absolute() || !plain || path.parent().is_none() || mount.value.contains('\0') {
-        let message = format!("`mount` is \"{}\", which is no folder to mount on", mount.value.escape_debug());
-        m.error(&mount.span, message, "write a whole path, such as \"/srv/data\"");
+        let message = format!("invalid mount point \"{}\"", mount.value.escape_debug());
+        m.error(&mount.span, message, "use an absolute path, such as \"/srv/data\"");
         return None;
     }
     // Without doubled or trailing slashes: the kernel's table has none.
@@ -174,8 +176,8 @@ fn check_device(device: At<String>, fs_type: Option<&str>, m: &mut Mistakes<'_>)
     if name.is_empty() || name.contains(['\0', '\n']) || name.starts_with('-') {
         m.error(
             &device.span,
-            format!("`device` is \"{}\", which is no device", name.escape_debug()),
-            "write a path: \"/dev/vg0/data\"",
+            format!("invalid device \"{}\"", name.escape_debug()),
+            "use a path, such as \"/dev/vg0/data\"",
         );
         return None;
     }
@@ -187,8 +189,8 @@ fn check_device(device: At<String>, fs_type: Option<&str>, m: &mut Mistakes<'_>)
         };
         if !fits {
             let example = if matches!(fs_type, "cifs" | "smb3") { "//host/share" } else { "host:/export" };
-            let message = format!("`device` is \"{name}\", which is nothing that {fs_type} can mount");
-            m.error(&device.span, message, format!("write it like \"{example}\""));
+            let message = format!("invalid device \"{name}\" for filesystem type {fs_type}");
+            m.error(&device.span, message, format!("use the form \"{example}\""));
             return None;
         }
         return Some(device.value);
@@ -197,14 +199,14 @@ fn check_device(device: At<String>, fs_type: Option<&str>, m: &mut Mistakes<'_>)
         Some((tag, value)) if TAGS.contains(&tag) && !value.is_empty() => Some(device.value),
         Some((tag, _)) if !name.starts_with('/') => {
             let hint = did_you_mean(tag, TAGS);
-            let help = format!("write a path, or one of {}=…", TAGS.join("=…, "));
-            m.error(&device.span, format!("devices are not named by \"{tag}\"{hint}"), help);
+            let help = format!("use a path, or one of {}=…", TAGS.join("=…, "));
+            m.error(&device.span, format!("unknown device tag \"{tag}\"{hint}"), help);
             None
         }
         _ if Path::new(name).is_absolute() => Some(device.value),
         _ => {
-            let message = format!("`device` is \"{name}\", which is neither a whole path nor a tag");
-            let help = "write \"/dev/vg0/data\", \"UUID=…\", or name the `type` of a network filesystem";
+            let message = format!("device \"{name}\" is neither an absolute path nor a tag");
+            let help = "use \"/dev/vg0/data\" or \"UUID=…\", or set `type` to a network filesystem";
             m.error(&device.span, message, help);
             None
         }
@@ -216,15 +218,15 @@ fn check_options(options: &At<String>, m: &mut Mistakes<'_>) -> Vec<String> {
         options.value.split(',').map(str::trim).filter(|o| !o.is_empty()).map(str::to_owned).collect();
     for option in &list {
         if FOREIGN.contains(&option.as_str()) {
-            let message = format!("the option \"{option}\" does not mount a device");
+            let message = format!("mount option \"{option}\" is not supported");
             let help = if option == "loop" {
-                "attach the loop device beforehand, and name it as `device`"
+                "attach the loop device beforehand, and set it as `device`"
             } else {
-                "leave it out: binds and changes of a mount are for a script"
+                "remove it; use a script resource for bind mounts and for changes to an existing mount"
             };
             m.error(&options.span, message, help);
         } else if option.contains(['\0', '\n']) {
-            m.error(&options.span, "an option holds a control character", "take it out");
+            m.error(&options.span, "a mount option contains a control character", "remove it");
         }
     }
     list
@@ -242,12 +244,13 @@ fn check_fsck(given: Option<At<String>>, fs_type: Option<&str>, m: &mut Mistakes
     {
         let help = match fs_type {
             "xfs" => {
-                "leave `fsck` out: xfs recovers at each mount; what that cannot repair is for `xfs_repair`, by hand"
+                "remove `fsck`; xfs recovers when it is mounted, and other damage requires running `xfs_repair` \
+                 manually"
             }
-            "btrfs" => "leave `fsck` out: btrfs recovers at each mount",
-            _ => "leave `fsck` out",
+            "btrfs" => "remove `fsck`; btrfs recovers when it is mounted",
+            _ => "remove `fsck`",
         };
-        m.error(&place.span, format!("{fs_type} has no check that is made before a mount"), help);
+        m.error(&place.span, format!("`fsck` is not supported for {fs_type}"), help);
         return usual;
     }
     chosen

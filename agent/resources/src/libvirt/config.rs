@@ -52,7 +52,7 @@ pub struct Libvirt {
 
 impl Keys for Libvirt {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let domain = t.required(m, "domain", "name the guest, as `virsh list` does: `domain = \"web1\"`");
+        let domain = t.required(m, "domain", "set the VM name that `virsh list` shows, such as `domain = \"web1\"`");
         let uri = t.string(m, "uri").map_or_else(|| URI.to_owned(), |uri| check_uri(uri, m));
         let definition = t.string(m, "definition").map(|d| absolute(&d, "definition", "/etc/baton/guests/web1.xml", m));
         let kill_after_ns = kill_after(t, m);
@@ -62,7 +62,7 @@ impl Keys for Libvirt {
     }
 
     fn storage(&self) -> Option<String> {
-        Some(format!("runs the guest {}, which writes to its disks", self.guest.domain))
+        Some(format!("runs the VM {}, which writes to its disks", self.guest.domain))
     }
 
     fn holds(&self) -> Option<String> {
@@ -70,7 +70,7 @@ impl Keys for Libvirt {
     }
 
     fn exclusive(&self, _local: bool) -> Option<String> {
-        Some(format!("the guest {}", self.guest.domain))
+        Some(format!("the VM {}", self.guest.domain))
     }
 
     fn is_same(&self, other: &Kind, meet: bool) -> bool {
@@ -92,9 +92,8 @@ fn check_name(name: &At<String>, m: &mut Mistakes<'_>) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.+:@".contains(c);
     let good = name.value.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.value.chars().all(plain);
     if !good {
-        let message =
-            format!("`domain` is \"{}\", which Baton takes for no name of a guest", name.value.escape_debug());
-        let help = "use letters, digits, \"-\", \"_\", \".\", \"+\", \":\" and \"@\"; `virsh domrename` changes a name";
+        let message = format!("unsupported VM name \"{}\"", name.value.escape_debug());
+        let help = "use letters, digits, \"-\", \"_\", \".\", \"+\", \":\" and \"@\"; `virsh domrename` renames a VM";
         m.error(&name.span, message, help);
     }
     good
@@ -104,9 +103,10 @@ fn check_name(name: &At<String>, m: &mut Mistakes<'_>) -> bool {
 fn check_target(uri: At<String>, m: &mut Mistakes<'_>) -> String {
     let leads = uri.value.starts_with("qemu+") && (uri.value.contains(NODE) || uri.value.contains(ADDRESS));
     if !leads || uri.value.contains(char::is_control) {
-        let message = format!("`migrate` is \"{}\", which leads to no other node", uri.value.escape_debug());
+        let message = format!("invalid migration URI \"{}\"", uri.value.escape_debug());
         let help = format!(
-            "say how the libvirt of another node is reached: `migrate = \"qemu+ssh://{NODE}/system\"`; `{ADDRESS}` is its address on the backplane"
+            "set the URI of libvirt on the target node, such as `migrate = \"qemu+ssh://{NODE}/system\"`; \
+             `{ADDRESS}` expands to the node's backplane address"
         );
         m.error(&uri.span, message, help);
     }
@@ -115,9 +115,8 @@ fn check_target(uri: At<String>, m: &mut Mistakes<'_>) -> String {
 
 fn check_uri(uri: At<String>, m: &mut Mistakes<'_>) -> String {
     if !LOCAL.iter().any(|local| uri.value.starts_with(local)) || uri.value.contains(char::is_control) {
-        let message =
-            format!("`uri` is \"{}\", which is no libvirt with QEMU on this machine", uri.value.escape_debug());
-        let help = "Baton watches the process of a guest on the node that runs it: write `uri = \"qemu:///system\"`";
+        let message = format!("`uri` must be a local QEMU URI, but is \"{}\"", uri.value.escape_debug());
+        let help = "Baton monitors the VM's process on the node that runs it; use `uri = \"qemu:///system\"`";
         m.error(&uri.span, message, help);
     }
     uri.value

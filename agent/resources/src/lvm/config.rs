@@ -41,21 +41,25 @@ pub enum Mark {
 
 impl Keys for Lvm {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let vg = t.required(m, "vg", "name the volume group: `vg = \"data\"`");
+        let vg = t.required(m, "vg", "set the volume group, such as `vg = \"data\"`");
         let volumes = t.strings(m, "volumes", "[\"db\"]");
         let mark = t.string(m, "mark");
         let devices = t.strings(m, "devices", "[\"/dev/drbd0\"]");
         let mark = choice(&mark, "mark", &[("system_id", Mark::SystemId), ("tag", Mark::Tag)], m);
         if let Some(empty) = volumes.as_ref().filter(|v| v.value.is_empty()) {
-            m.error(&empty.span, "`volumes` is empty", "name them, or leave the key out to activate all of the group");
+            m.error(
+                &empty.span,
+                "`volumes` is empty",
+                "list the volumes, or omit the key to activate the whole volume group",
+            );
         }
         let volumes = volumes.map(|v| v.value).unwrap_or_default();
         let volumes: Vec<String> =
             volumes.into_iter().filter(|v| check_name("volumes", v, m)).map(|v| v.value).collect();
         let devices = devices.map(|v| v.value).unwrap_or_default();
         for device in devices.iter().filter(|d| !d.value.starts_with('/') || d.value.contains([',', '\0', '\n'])) {
-            let message = format!("`devices` has \"{}\", which is no path of a device", device.value.escape_debug());
-            m.error(&device.span, message, "write whole paths: `devices = [\"/dev/drbd0\"]`");
+            let message = format!("invalid device path \"{}\" in `devices`", device.value.escape_debug());
+            m.error(&device.span, message, "use absolute paths, such as `devices = [\"/dev/drbd0\"]`");
         }
         let vg = vg.filter(|vg| check_name("vg", vg, m))?.value;
         Some(Self { vg, volumes, mark, devices: devices.into_iter().map(|d| d.value).collect(), beside: Vec::new() })
@@ -107,11 +111,14 @@ fn check_name(key: &str, name: &At<String>, m: &mut Mistakes<'_>) -> bool {
     if !good {
         let help = match text.trim_start_matches("/dev/").split_once('/') {
             Some((group, volume)) if !volume.is_empty() => {
-                format!("write the volume group and the volume apart: `vg = \"{group}\"`, `volumes = [\"{volume}\"]`")
+                format!(
+                    "set the volume group and the volume separately: `vg = \"{group}\"`, `volumes = \
+                         [\"{volume}\"]`"
+                )
             }
             _ => "use the name that `lvs` shows, without a path".to_owned(),
         };
-        m.error(&name.span, format!("`{key}` has \"{}\", which is no name of LVM", text.escape_debug()), help);
+        m.error(&name.span, format!("invalid LVM name \"{}\" in `{key}`", text.escape_debug()), help);
     }
     good
 }

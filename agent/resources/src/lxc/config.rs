@@ -45,7 +45,8 @@ pub struct Lxc {
 
 impl Keys for Lxc {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let container = t.required(m, "container", "name the container, as `lxc-ls` does: `container = \"web1\"`");
+        let container =
+            t.required(m, "container", "set the container name that `lxc-ls` shows, such as `container = \"web1\"`");
         let path = t.string(m, "path").map_or_else(|| PathBuf::from(PATH), |p| absolute(&p, "path", PATH, m));
         let config = t.string(m, "config").map(|c| absolute(&c, "config", "/etc/lxc/web1.conf", m));
         let options = options(t, m);
@@ -80,8 +81,12 @@ fn check_name(name: &At<String>, m: &mut Mistakes<'_>) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let good = name.value.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.value.chars().all(plain);
     if !good {
-        let message = format!("`container` is \"{}\", which is no name of a container", name.value.escape_debug());
-        m.error(&name.span, message, "write the name of its folder: letters, digits, \"-\", \"_\" and \".\"");
+        let message = format!("invalid container name \"{}\"", name.value.escape_debug());
+        m.error(
+            &name.span,
+            message,
+            "use the name of the container's directory (letters, digits, \"-\", \"_\" and \".\")",
+        );
     }
     good
 }
@@ -89,7 +94,7 @@ fn check_name(name: &At<String>, m: &mut Mistakes<'_>) -> bool {
 /// `options = { "lxc.cgroup2.cpu.max" = "50000 100000" }`.
 fn options(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeMap<String, String> {
     let Some(v) = t.any("options") else { return BTreeMap::new() };
-    let help = "write keys of lxc.container.conf(5): `options = { \"lxc.cgroup2.cpu.weight\" = \"200\" }`";
+    let help = "use keys from lxc.container.conf(5), such as `options = { \"lxc.cgroup2.cpu.weight\" = \"200\" }`";
     let DeValue::Table(entries) = v.value else {
         m.error(&v.span, "`options` must be a table of strings", help);
         return BTreeMap::new();
@@ -99,10 +104,14 @@ fn options(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeMap<String, Stri
         let Some(value) = as_string(m, "`options`", &key.value, &value) else { continue };
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if !key.value.starts_with("lxc.") || !key.value.chars().all(plain) {
-            m.error(&key.span, format!("\"{}\" is no key of LXC", key.value.escape_debug()), help);
+            m.error(&key.span, format!("invalid LXC key \"{}\"", key.value.escape_debug()), help);
         } else if key.value == HALT {
-            let help = "write it into the container's own configuration, or into the file that `config` names";
-            m.error(&key.span, format!("\"{HALT}\" has no effect in `options`: `lxc-stop` does not see them"), help);
+            let help = "set it in the container's own configuration, or in the file that `config` specifies";
+            m.error(
+                &key.span,
+                format!("\"{HALT}\" has no effect in `options`, because `lxc-stop` does not read them"),
+                help,
+            );
         } else if value.value.contains(['\0', '\n']) {
             m.error(&value.span, format!("the value of \"{}\" must be one line", key.value), help);
         } else {

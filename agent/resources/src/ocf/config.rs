@@ -27,11 +27,11 @@ const STORAGE: [(&str, &str, &str); 15] = [
     ("vdo-vol", "starts the volume", "volume"),
     ("rbd", "maps the image", "name"),
     ("drbd", "writes to the replicated disk", "drbd_resource"),
-    ("VirtualDomain", "runs a guest, which writes to its disks, by", "config"),
-    ("Xen", "runs a guest, which writes to its disks, by", "xmfile"),
-    ("iSCSILogicalUnit", "lets others write to", "path"),
-    ("nvmet-namespace", "lets others write to", "backing_path"),
-    ("AoEtarget", "lets others write to", "device"),
+    ("VirtualDomain", "runs a VM with writable disks, defined in", "config"),
+    ("Xen", "runs a VM with writable disks, defined in", "xmfile"),
+    ("iSCSILogicalUnit", "gives clients write access to", "path"),
+    ("nvmet-namespace", "gives clients write access to", "backing_path"),
+    ("AoEtarget", "gives clients write access to", "device"),
 ];
 
 /// The keys of a resource that an OCF agent runs.
@@ -113,7 +113,7 @@ impl Ocf {
 
 impl Keys for Ocf {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let example = "name the agent: `agent = \"ocf:heartbeat:IPaddr2\"`";
+        let example = "set the agent, such as `agent = \"ocf:heartbeat:IPaddr2\"`";
         let agent = t.required(m, "agent", example);
         let example = "{ ip = \"192.0.2.10\", cidr_netmask = 24 }";
         let parameters = parameters::read(t, m, "parameters", example);
@@ -123,8 +123,8 @@ impl Keys for Ocf {
         let role = choice(&role, "role", &[("started", OcfRole::Started), ("promoted", OcfRole::Promoted)], m);
         let replicas = t.boolean(m, "replicas");
         if let Some(place) = replicas.as_ref().filter(|r| r.value && role != OcfRole::Promoted) {
-            let help = "add `role = \"promoted\"`, or leave `replicas` out";
-            m.error(&place.span, "`replicas` needs a role that tells the owner's from the others", help);
+            let help = "add `role = \"promoted\"`, or remove `replicas`";
+            m.error(&place.span, "`replicas` requires `role = \"promoted\"`", help);
         }
         let replicas = replicas.is_some_and(|r| r.value);
         let given = GivenTimes {
@@ -134,14 +134,15 @@ impl Keys for Ocf {
             interval: t.any("monitor_interval").is_some(),
         };
         if let Some(root) = root.as_ref().filter(|r| !r.value.starts_with('/') || r.value.contains('\0')) {
-            let message = format!("`ocf_root` is \"{}\", not an absolute path", root.value.escape_debug());
-            m.error(&root.span, message, format!("write a whole path, such as \"{OCF_ROOT}\""));
+            let message = format!("`ocf_root` must be an absolute path, but is \"{}\"", root.value.escape_debug());
+            m.error(&root.span, message, format!("use a path such as \"{OCF_ROOT}\""));
         }
         let written = agent?;
         let (provider, agent) = split(&written, m)?;
         if replicas && agent == "galera" {
-            let message = "galera promotes its instances on all nodes at once, and a group has one owner";
-            let help = "have systemd run MariaDB on each node, and a group with HAProxy in front of them all";
+            let message = "galera promotes its instances on all nodes at the same time, but a group has only one owner";
+            let help =
+                "run MariaDB under systemd on every node, and put a group with HAProxy in front of the instances";
             m.error(&written.span, message, help);
         }
         let ocf_root = root.map_or_else(|| PathBuf::from(OCF_ROOT), |r| PathBuf::from(r.value));
@@ -194,18 +195,14 @@ fn split(agent: &At<String>, m: &mut Mistakes<'_>) -> Option<(String, String)> {
         return Some(((*provider).to_owned(), (*name).to_owned()));
     }
     let help = match parts[0] {
-        "systemd" | "service" => "a systemd unit is a resource of `kind = \"systemd\"`".to_owned(),
-        "lsb" => "an init script is a resource of `kind = \"script\"`".to_owned(),
-        "stonith" => "a fence device is no resource: write a section `[[fence_device]]`".to_owned(),
-        "ocf" if parts.len() == 2 => format!("name its provider, too: \"ocf:heartbeat:{}\"", parts[1]),
-        _ if parts.len() == 1 && plain(&parts[0]) => format!("write it in full: \"ocf:heartbeat:{}\"", parts[0]),
-        _ => "write it like \"ocf:heartbeat:IPaddr2\"; they are in /usr/lib/ocf/resource.d".to_owned(),
+        "systemd" | "service" => "for a systemd unit, use `kind = \"systemd\"`".to_owned(),
+        "lsb" => "for an init script, use `kind = \"script\"`".to_owned(),
+        "stonith" => "for a fence device, use a `[[fence_device]]` section instead of a resource".to_owned(),
+        "ocf" if parts.len() == 2 => format!("include the provider: \"ocf:heartbeat:{}\"", parts[1]),
+        _ if parts.len() == 1 && plain(&parts[0]) => format!("use the full name: \"ocf:heartbeat:{}\"", parts[0]),
+        _ => "use the form \"ocf:heartbeat:IPaddr2\"; the agents are in /usr/lib/ocf/resource.d".to_owned(),
     };
     let hint = did_you_mean(class, ["ocf"]);
-    m.error(
-        &agent.span,
-        format!("`agent` is \"{}\", which names no OCF agent{hint}", agent.value.escape_debug()),
-        help,
-    );
+    m.error(&agent.span, format!("invalid OCF agent \"{}\"{hint}", agent.value.escape_debug()), help);
     None
 }

@@ -83,7 +83,7 @@ impl Keys for Process {
         let group_at = t.any("group").map(|v| v.span.clone());
         let group = account(t, "group", "postgres", m);
         if let (Some(at), None) = (group_at, &user) {
-            m.error(&at, "`group` is for a process with a `user`", "add `user = \"…\"`, or remove `group`");
+            m.error(&at, "`group` requires `user`", "add `user = \"…\"`, or remove `group`");
         }
         let directory = t
             .string(m, "directory")
@@ -137,8 +137,8 @@ pub(crate) fn account(t: &mut Table<'_, '_>, key: &'static str, example: &str, m
     let given = t.string(m, key)?;
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@$".contains(c);
     if given.value.is_empty() || given.value.starts_with('-') || !given.value.chars().all(plain) {
-        let message = format!("`{key}` is \"{}\", which is no name of a {key}", given.value.escape_debug());
-        m.error(&given.span, message, format!("write a name or a number: `{key} = \"{example}\"`"));
+        let message = format!("invalid {key} name \"{}\"", given.value.escape_debug());
+        m.error(&given.span, message, format!("use a name or a numeric ID, such as `{key} = \"{example}\"`"));
     }
     Some(given.value)
 }
@@ -151,8 +151,8 @@ fn signal(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> i32 {
             let known = words().collect::<Vec<_>>().join(", ");
             m.error(
                 &given.span,
-                format!("`{key}` cannot be \"{}\"{hint}", given.value),
-                format!("write one of {known}"),
+                format!("invalid value \"{}\" for `{key}`{hint}", given.value),
+                format!("use one of {known}"),
             );
             libc::SIGTERM
         },
@@ -170,9 +170,9 @@ pub(crate) fn memory(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<u64>
     let given = t.string(m, "memory")?;
     let parsed = bytes::parse(&given.value);
     if parsed.is_none_or(|bytes| bytes < MEMORY_MIN) {
-        let wrong = if parsed.is_some() { "too little for any program" } else { "no amount of memory" };
-        let help = "write a whole number and KiB, MiB, GiB or TiB: `memory = \"512MiB\"`";
-        m.error(&given.span, format!("`memory` is \"{}\", which is {wrong}", given.value.escape_debug()), help);
+        let wrong = if parsed.is_some() { "too small" } else { "not a valid size" };
+        let help = "use an integer and a unit (KiB, MiB, GiB or TiB), such as `memory = \"512MiB\"`";
+        m.error(&given.span, format!("memory limit \"{}\" is {wrong}", given.value.escape_debug()), help);
         return None;
     }
     parsed
@@ -186,17 +186,17 @@ fn ready(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Ready> {
     let command = t.any("command").is_some();
     let notify = t.any("notify").is_some();
     let help =
-        "write one of `{ tcp = \"127.0.0.1:5432\" }`, `{ command = [\"/usr/bin/pg_isready\"] }`, `{ notify = true }`";
+        "use one of `{ tcp = \"127.0.0.1:5432\" }`, `{ command = [\"/usr/bin/pg_isready\"] }`, `{ notify = true }`";
     let found = match (tcp, command, notify) {
         (true, false, false) => t.string(m, "tcp").and_then(|a| resources::host_port(&a, "tcp", m)).map(Ready::Tcp),
         (false, true, false) => resources::command(&mut t, "command", "/usr/bin/pg_isready", m).map(Ready::Command),
         (false, false, true) => t.boolean(m, "notify").and_then(|n| n.value.then_some(Ready::Notify)),
         (false, false, false) => {
-            m.error(&span, "`ready` does not say what is waited for", help);
+            m.error(&span, "`ready` has no readiness condition", help);
             None
         }
         _ => {
-            m.error(&span, "`ready` says more than one thing", help);
+            m.error(&span, "`ready` has more than one readiness condition", help);
             None
         }
     };

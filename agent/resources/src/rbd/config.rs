@@ -89,7 +89,7 @@ impl Rbd {
 
 impl Keys for Rbd {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let image = t.required(m, "image", "name the image: `image = \"db\"`");
+        let image = t.required(m, "image", "set the image name, such as `image = \"db\"`");
         let pool = t.string(m, "pool");
         let namespace = t.string(m, "namespace");
         let snapshot = t.string(m, "snapshot");
@@ -109,7 +109,7 @@ impl Keys for Rbd {
             None => PathBuf::from(format!("/etc/ceph/ceph.client.{user}.keyring")),
         };
         if monitors.as_ref().is_none_or(|monitors| monitors.value.is_empty()) {
-            t.missing(m, "monitors", &format!("name Ceph's monitors: `monitors = {example}`"));
+            t.missing(m, "monitors", &format!("list the Ceph monitors, such as `monitors = {example}`"));
         }
         let monitors = check_monitors(monitors.map(|m| m.value).unwrap_or_default(), m);
         Some(Self {
@@ -159,14 +159,18 @@ fn check_monitors(given: Vec<At<String>>, m: &mut Mistakes<'_>) -> Vec<SocketAdd
         let text = monitor.value.as_str();
         let plain = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORTS[0]));
         let Ok(address) = plain.or_else(|_| text.parse::<SocketAddr>()) else {
-            let message = format!("`monitors` has \"{}\", which is no address", text.escape_debug());
-            m.error(&monitor.span, message, "write addresses, not names: \"192.0.2.11\", or \"192.0.2.11:3300\"");
+            let message = format!("invalid monitor address \"{}\"", text.escape_debug());
+            m.error(
+                &monitor.span,
+                message,
+                "use IP addresses, not host names, such as \"192.0.2.11\" or \"192.0.2.11:3300\"",
+            );
             continue;
         };
         let second = |a: &SocketAddr| a.port() == PORTS[1];
         if monitors.first().is_some_and(|first| second(first) != second(&address)) {
-            let help = "write all of them without a port, or all with 3300";
-            m.error(&monitor.span, "some monitors are named by their port 3300, and some are not", help);
+            let help = "omit the port for all monitors, or use port 3300 for all";
+            m.error(&monitor.span, "some monitors use port 3300 and others do not", help);
         }
         monitors.push(address);
     }
@@ -178,12 +182,12 @@ fn check_options(options: &At<String>, m: &mut Mistakes<'_>) -> Vec<String> {
     for option in &list {
         let name = option.split('=').next().unwrap_or_default();
         if OWN.contains(&name) {
-            m.error(&options.span, format!("the option \"{name}\" is for Baton to set"), "take it out");
+            m.error(&options.span, format!("option \"{name}\" is reserved for Baton"), "remove it");
         } else if option.contains(|c: char| c.is_whitespace() || c.is_control()) {
             m.error(
                 &options.span,
-                "an option holds a blank",
-                "write them as `rbd device map -o` takes them: \"a,b=1\"",
+                "an option contains whitespace",
+                "use the format of `rbd device map -o`, such as \"a,b=1\"",
             );
         }
     }
@@ -198,9 +202,9 @@ fn check_name(name: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<Stri
         return Some(name.value.clone());
     }
     let help = match key {
-        "user" => "write the user without \"client.\": `user = \"baton\"`",
-        _ => "pool, namespace, image and snapshot have a key each: `pool = \"rbd\"`, `image = \"db\"`",
+        "user" => "omit the \"client.\" prefix, as in `user = \"baton\"`",
+        _ => "use separate keys for the pool, namespace, image and snapshot, as in `pool = \"rbd\"`, `image = \"db\"`",
     };
-    m.error(&name.span, format!("`{key}` is \"{}\", which is no name of Ceph", text.escape_debug()), help);
+    m.error(&name.span, format!("invalid Ceph name \"{}\" for `{key}`", text.escape_debug()), help);
     None
 }

@@ -22,7 +22,7 @@ pub struct Systemd {
 
 impl Keys for Systemd {
     fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
-        let unit = t.required(m, "unit", "name the unit: `unit = \"postgresql@15-main.service\"`")?;
+        let unit = t.required(m, "unit", "set the unit, such as `unit = \"postgresql@15-main.service\"`")?;
         check(&unit, m).then_some(Self { unit: unit.value })
     }
 
@@ -52,12 +52,12 @@ fn check(unit: &At<String>, m: &mut Mistakes<'_>) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     let ending = ENDINGS.iter().find_map(|ending| name.strip_suffix(ending));
     let help = if ending.is_some_and(|stem| stem.ends_with('@')) {
-        "name an instance of the template: `unit = \"postgresql@15-main.service\"`"
+        "specify an instance of the template, such as `unit = \"postgresql@15-main.service\"`"
     } else if ending.is_some_and(|stem| !stem.is_empty()) && name.chars().all(plain) && name.len() <= NAME_BYTES_MAX {
         return true;
     } else {
-        "write the unit's whole name, ending in .service, .target, .socket or .timer: `unit = \"nginx.service\"`"
+        "use the full unit name, ending in .service, .target, .socket or .timer, such as `unit = \"nginx.service\"`"
     };
-    m.error(&unit.span, format!("`unit` is \"{}\", which is no unit that can be started", name.escape_debug()), help);
+    m.error(&unit.span, format!("invalid unit name \"{}\"", name.escape_debug()), help);
     false
 }
