@@ -8,7 +8,7 @@
 //! ```
 //! comes `budget` times a year. Example: 60 wake-ups in a minute later than 0.2 ms, by 0.1 ms in the mean, are 31.6 million a year; with a
 //! budget of 1 the logarithm is 17.3, and x = 0.2 + 17.3 * 0.1 = 1.9 ms. The lease has to outlast x, a round trip, and the interval since the last
-//! beat that was acknowledged. docs/operations/overview.md says what no measurement can foresee.
+//! beat that was acknowledged. docs/operations/tune-timing.md says what no measurement can foresee.
 
 use serde::{Deserialize, Serialize};
 

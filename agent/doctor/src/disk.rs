@@ -31,8 +31,8 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
         Ok(stat) => kind(&thing, stat.f_type as u64 & 0xffff_ffff),
         Err(error) => Some(Finding::bad(
             &thing,
-            format!("it cannot be looked at: {error}"),
-            "mend the disk, or name another folder",
+            format!("cannot access the directory: {error}"),
+            "repair the disk, or set `data_dir` to another directory",
         )),
     };
     kind.into_iter().chain([speed(&thing, there, config.shared.timing.lease_ns)]).collect()
@@ -41,12 +41,12 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
 fn kind(thing: &str, magic: u64) -> Option<Finding> {
     let named = |list: &[(u64, &'static str)]| list.iter().find(|(m, _)| *m == magic).map(|(_, name)| *name);
     if let Some(name) = named(&VOLATILE) {
-        let cause = format!("it is on {name}, which forgets everything at a reboot, also what this voter has promised");
-        return Some(Finding::bad(thing, cause, "put it on a disk"));
+        let cause = format!("is on {name}, so the Raft log and this member's votes are lost on reboot");
+        return Some(Finding::bad(thing, cause, "move `data_dir` to a persistent disk"));
     }
     let name = named(&REMOTE)?;
-    let cause = format!("it is on {name}: when that hangs, this voter does");
-    Some(Finding::bad(thing, cause, "put it on a disk of this machine"))
+    let cause = format!("is on {name}, so this member hangs whenever that file system does");
+    Some(Finding::bad(thing, cause, "move `data_dir` to a local disk"))
 }
 
 /// Times the sync that a takeover waits for.
@@ -56,18 +56,21 @@ fn speed(thing: &str, folder: &Path, lease: Nanos) -> Finding {
         Err(error) => {
             return Finding::bad(
                 thing,
-                format!("nothing can be written: {error}"),
-                "run as root; mend or free the disk",
+                format!("cannot write a test file: {error}"),
+                "run this command as root; repair the disk or free some space",
             );
         }
     };
     times.sort_unstable();
     let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
-    let cause =
-        format!("a sync takes {}, at worst {} of {SYNCS}", duration::show_micros(median), duration::show_micros(worst));
+    let cause = format!(
+        "fdatasync takes {} (median), at most {} in {SYNCS} samples",
+        duration::show_micros(median),
+        duration::show_micros(worst)
+    );
     if median >= lease {
-        let cause = format!("{cause}: more than a lease, and each takeover waits for one");
-        return Finding::doubtful(thing, cause, "use a disk with a write cache that survives a power cut");
+        let cause = format!("{cause}; this is longer than the lease, and every failover waits for one sync");
+        return Finding::doubtful(thing, cause, "use a disk with a power-loss-protected write cache");
     }
     Finding::good(thing, cause)
 }

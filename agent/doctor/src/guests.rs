@@ -18,15 +18,15 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
             .map(|(uri, node)| (uri, node, scope.spawn(|| libvirt::name_there(uri, ANSWER_LIMIT))))
             .collect();
         let told = |(uri, node, asked): (&String, &String, thread::ScopedJoinHandle<'_, std::io::Result<String>>)| {
-            let thing = format!("way of guests to {node}");
+            let thing = format!("live migration to {node}");
             match asked.join() {
-                Ok(Ok(name)) => Finding::good(thing, format!("its libvirt answers, as {name}")),
+                Ok(Ok(name)) => Finding::good(thing, format!("libvirt responds with host name {name}")),
                 Ok(Err(error)) => Finding::doubtful(
                     thing,
-                    format!("guests cannot migrate there: {error}"),
-                    format!("virsh --connect '{uri}' hostname; it must work as root, without a question"),
+                    format!("guests cannot migrate to this node: {error}"),
+                    format!("make sure that `virsh --connect '{uri}' hostname` works as root without a prompt"),
                 ),
-                Err(_) => Finding::doubtful(thing, "it could not be asked", "see above"),
+                Err(_) => Finding::doubtful(thing, "the libvirt check crashed", "see the error on standard error"),
             }
         };
         asked.into_iter().map(told).collect()

@@ -44,16 +44,21 @@ pub struct Finding {
     pub thing: String,
     /// What was found, and what it means.
     pub cause: String,
-    /// What to do; empty where nothing needs to be done.
+    /// The fix, or an optional improvement if the verdict is good. Empty if there is nothing to do.
     pub next: String,
 }
 
 /// What to do where the agent does it.
-pub const BY_ITSELF: &str = "the agent sets it at its start";
+pub const BY_ITSELF: &str = "none needed; the agent sets this at startup";
 
 impl Finding {
     fn good(thing: impl Into<String>, cause: impl Into<String>) -> Self {
         Self { verdict: Verdict::Good, thing: thing.into(), cause: cause.into(), next: String::new() }
+    }
+
+    /// A valid setup with an optional improvement. It is not a warning.
+    fn note(thing: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { next: next.into(), ..Self::good(thing, cause) }
     }
 
     fn doubtful(thing: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {

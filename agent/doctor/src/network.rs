@@ -15,12 +15,12 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     let interfaces = match Interfaces::find(config) {
         Ok(interfaces) => interfaces,
         Err(error) => {
-            let next = "bring the device up, or correct `backplane`, `front` or `name` in the configuration";
-            return vec![Finding::bad("network devices", format!("{error:#}"), next)];
+            let next = "bring the interface up, or correct `backplane`, `interfaces` or `name` in the configuration";
+            return vec![Finding::bad("network interfaces", format!("{error:#}"), next)];
         }
     };
     let mut found = Vec::new();
-    let fronts: Vec<Link> = interfaces.fronts.iter().filter_map(|d| look(d, "front", &mut found)).collect();
+    let fronts: Vec<Link> = interfaces.fronts.iter().filter_map(|d| look(d, "interface", &mut found)).collect();
     let backplane: Vec<Link> = interfaces.links.iter().filter_map(|d| look(d, "backplane", &mut found)).collect();
     found.extend(width(&fronts, &backplane));
     for device in &interfaces.fronts {
@@ -33,7 +33,11 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     if !fronts.is_empty() {
         // Without a front nothing is steered.
         for device in &interfaces.links {
-            found.extend(settings(&sysctl::BACKPLANE, device, "set it, also in /etc/sysctl.d"));
+            found.extend(settings(
+                &sysctl::BACKPLANE,
+                device,
+                "set it with sysctl, and make it persistent in /etc/sysctl.d",
+            ));
         }
     }
     found
@@ -46,7 +50,7 @@ fn look(device: &Device, what: &str, found: &mut Vec<Finding>) -> Option<Link> {
         Ok(link) => {
             found.push(match link.complaint() {
                 Some(complaint) => Finding::bad(thing, complaint, format!("ip -brief link show {}", device.name)),
-                None => Finding::good(thing, format!("it is up, MTU {}", link.mtu)),
+                None => Finding::good(thing, format!("up, MTU {}", link.mtu)),
             });
             Some(link)
         }
@@ -66,10 +70,14 @@ fn width(fronts: &[Link], backplane: &[Link]) -> Vec<Finding> {
             Finding::doubtful(
                 format!("MTU of backplane {}", link.name),
                 format!(
-                    "it is {}, and that of front {} is {}: planned moves cannot use it",
+                    "{} is smaller than the MTU of interface {} ({}), so switchovers cannot forward \
+                     connections over this link",
                     link.mtu, front.name, front.mtu
                 ),
-                format!("ip link set {} mtu {}, on both ends and the switch", link.name, front.mtu),
+                format!(
+                    "ip link set {} mtu {} (on both nodes; also raise the MTU on the switch)",
+                    link.name, front.mtu
+                ),
             )
         })
         .collect()
@@ -87,9 +95,10 @@ fn queueing(device: &Device) -> Option<Finding> {
 fn late(device: &str, queueing: &str) -> Option<Finding> {
     FAIR.contains(&queueing).then(|| {
         Finding::doubtful(
-            format!("queue of backplane {device}"),
+            format!("qdisc of backplane {device}"),
             format!(
-                "{queueing} does not send heartbeats first: where replicas or backups fill the link, leases may lapse"
+                "{queueing} does not prioritize heartbeats, so leases may expire if replication or backups \
+                 saturate the link"
             ),
             format!("tc qdisc replace dev {device} root pfifo_fast"),
         )
@@ -101,38 +110,46 @@ fn spares(config: &Config) -> Vec<Finding> {
     let mut found = Vec::new();
     let voters = config.shared.voters.values();
     if voters.clone().count() > 1 && voters.clone().all(|voter| voter.links.len() < 2) {
-        found.push(Finding::doubtful(
+        found.push(Finding::note(
             "backplane links",
-            "there is one: when its switch dies, no node has a lease and nothing is served",
-            "give each voter a second address in `backplane`, on another switch; the front's will do",
+            "one link; if its switch fails, all nodes lose their leases and stop serving",
+            "for redundancy, add a second `backplane` address on another switch to each member; the \
+             client-facing network will do",
         ));
     }
     let on_the_front = voters.filter(|voter| !voter.front.is_empty() || voter.asks.is_some()).count();
     if on_the_front == 2 && !config.shared.groups.is_empty() {
         // As the nodes call it, which is a guess.
         let device = config.shared.voters.values().find_map(|voter| voter.front.first()).map_or("eth0", String::as_str);
-        found.push(Finding::doubtful(
-            "who asks on the front",
-            "there are two machines on it: when one has died, nobody is left to ask whether clients reach the VIPs on the other",
-            format!("put the arbiter on the front, and name its device there in its [[voter]]: `asks = \"{device}\"`"),
+        found.push(Finding::note(
+            "VIP reachability probe",
+            "the two nodes probe each other; while one is down, VIP reachability is not verified",
+            format!(
+                "to let an arbiter probe, connect it to the client-facing network and set `probe_interface = \
+                 \"{device}\"` in its [[voter]] section"
+            ),
         ));
     }
     found
 }
 
 fn before_the_gate(device: &Device) -> Finding {
-    let thing = format!("XDP on front {}", device.name);
+    let thing = format!("XDP on interface {}", device.name);
     match probe::xdp_program(device.ifindex) {
         // Baton itself attaches none to a front.
         Ok(Some(program)) => Finding::doubtful(
             thing,
             format!(
-                "program {program} of somebody else's runs before the gate: what it answers or redirects is not gated"
+                "third-party XDP program {program} runs before Baton's gate; packets that it answers or \
+                 redirects bypass the gate"
             ),
-            format!("bpftool prog show id {program}; take it off, or make sure that it passes the VIPs' packets on"),
+            format!(
+                "inspect it with `bpftool prog show id {program}`; detach it, or make sure that it passes VIP \
+                 traffic"
+            ),
         ),
-        Ok(None) => Finding::good(thing, "there is no program before the gate"),
-        Err(error) => Finding::doubtful(thing, format!("it cannot be told: {error}"), "bpftool net"),
+        Ok(None) => Finding::good(thing, "no other XDP program is attached"),
+        Err(error) => Finding::doubtful(thing, format!("cannot query XDP programs: {error}"), "bpftool net"),
     }
 }
 
@@ -141,8 +158,9 @@ fn merging(device: &Device) -> Option<Finding> {
     let merges = offload::merges_received(&device.name).unwrap_or(false);
     merges.then(|| {
         Finding::doubtful(
-            format!("offloads of front {}", device.name),
-            "the NIC merges received packets (LRO), which cannot be forwarded whole: planned moves may break connections",
+            format!("offloads of interface {}", device.name),
+            "large receive offload (LRO) is on; merged packets cannot be forwarded, so switchovers may break \
+             connections",
             format!("ethtool -K {} lro off", device.name),
         )
     })
@@ -152,10 +170,14 @@ fn settings(requirements: &'static [sysctl::Requirement], device: &Device, next:
     match sysctl::check(requirements, &device.name) {
         Ok(found) => found
             .iter()
-            .map(|f| Finding::doubtful(format!("settings of {}", device.name), f.to_string(), next))
+            .map(|f| Finding::doubtful(format!("sysctls of {}", device.name), f.to_string(), next))
             .collect(),
         Err(error) => {
-            vec![Finding::doubtful(format!("settings of {}", device.name), causes(&error), "look at /proc/sys/net")]
+            vec![Finding::doubtful(
+                format!("sysctls of {}", device.name),
+                causes(&error),
+                "check that /proc/sys/net is readable",
+            )]
         }
     }
 }
@@ -180,6 +202,7 @@ mod tests {
         assert!(found[0].next.starts_with("ip link set eth1 mtu 9000"), "{found:?}");
         assert_eq!(width(&[], &[link("eth1", 1500)]), []);
     }
+
     #[test]
     fn a_queue_without_priorities_is_found() {
         assert!(late("eth1", "fq_codel").is_some_and(|found| found.next.contains("eth1 root pfifo_fast")));

@@ -19,18 +19,17 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
 }
 
 fn judge(helper: &str, exists: impl Fn(&Path) -> bool) -> Finding {
-    let (thing, path) = ("DRBD's helper", Path::new(helper));
-    let next =
-        "docs/reference/resources/drbd.md, \"DRBD's configuration\", has three commands that have it ask Baton itself";
+    let (thing, path) = ("DRBD helper", Path::new(helper));
+    let next = "set DRBD's `usermode_helper` to baton-drbd-helper; see docs/reference/resources/drbd.md";
     if path.file_name().is_none_or(|name| name != OURS) {
         let cause =
-            format!("after a node's death DRBD asks by way of {helper} and a shell, and the next owner waits for both");
+            format!("after a node failure, DRBD calls Baton through {helper} and a shell, which delays the failover");
         return Finding::doubtful(thing, cause, next);
     }
     if exists(path) {
-        Finding::good(thing, "DRBD asks Baton itself")
+        Finding::good(thing, "DRBD calls Baton directly")
     } else {
-        Finding::bad(thing, format!("{helper} is not there: DRBD can ask nobody, and writes freeze"), next)
+        Finding::bad(thing, format!("{helper} does not exist, so DRBD suspends I/O when it loses its peer"), next)
     }
 }
 

@@ -29,13 +29,13 @@ pub const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Debug, Error)]
 pub enum ChannelError {
     /// It broke, or took too long.
-    #[error("the connection broke")]
+    #[error("the connection failed")]
     Io(#[from] io::Error),
     /// The other side does not know the secret, or somebody changed what it sent.
-    #[error("the other side does not know this token")]
+    #[error("the peer does not have the same token")]
     Noise(#[from] snow::Error),
     /// It holds the secret and speaks otherwise.
-    #[error("the other side sent {0}")]
+    #[error("the peer sent {0}")]
     Malformed(String),
 }
 
@@ -109,7 +109,7 @@ impl SecureStream {
             let mut piece = vec![0; frame.len()];
             let length = self.noise.read_message(&frame, &mut piece)?;
             let Some((follows, piece)) = piece[..length].split_first() else {
-                return Err(ChannelError::Malformed("an empty piece".into()));
+                return Err(ChannelError::Malformed("an empty fragment".into()));
             };
             text.extend_from_slice(piece);
             if text.len() > max {
@@ -123,7 +123,7 @@ impl SecureStream {
 }
 
 fn write_frame(tcp: &mut TcpStream, frame: &[u8]) -> Result<(), ChannelError> {
-    let length = u16::try_from(frame.len()).map_err(|_| ChannelError::Malformed("too long a frame".into()))?;
+    let length = u16::try_from(frame.len()).map_err(|_| ChannelError::Malformed("an oversized frame".into()))?;
     tcp.write_all(&[&length.to_be_bytes(), frame].concat())?;
     Ok(())
 }
@@ -134,7 +134,7 @@ fn read_frame(tcp: &mut TcpStream, max: usize, until: Instant) -> Result<Vec<u8>
     fill(tcp, &mut length, until)?;
     let length = usize::from(u16::from_be_bytes(length));
     if length > max {
-        return Err(ChannelError::Malformed("something that is no handshake".into()));
+        return Err(ChannelError::Malformed("an invalid handshake".into()));
     }
     let mut frame = vec![0; length];
     fill(tcp, &mut frame, until)?;

@@ -25,7 +25,8 @@ pub enum Placed {
 pub enum FileError {
     /// Another one is there.
     #[error(
-        "{path} is there already with another content, and is not overwritten: move it away, or let `--force` keep it as {backup}"
+        "{path} already exists with different content; move it away, or use `--force` to replace it and keep \
+         it as {backup}"
     )]
     Exists {
         /// The file.
@@ -34,7 +35,10 @@ pub enum FileError {
         backup: PathBuf,
     },
     /// The file system refuses.
-    #[error("{path} cannot be written{}", if source.kind() == io::ErrorKind::PermissionDenied { " (run this as root)" } else { "" })]
+    #[error(
+        "cannot write {path}{}",
+        if source.kind() == io::ErrorKind::PermissionDenied { " (run this command as root)" } else { "" }
+    )]
     Io {
         /// The file.
         path: PathBuf,

@@ -24,8 +24,8 @@ const SILENCE: Duration = Duration::from_secs(30);
 pub enum JoinError {
     /// Nobody listens there.
     #[error(
-        "nobody is there to be joined: {tried}. `baton cluster init` must still run on the first machine, this machine must reach it \
-         there, and the token is good for one run of `init` alone"
+        "cannot connect to the first member ({tried}). Check that `baton cluster init` is still running there \
+         and is reachable from this machine. A token is only valid for one run of `baton cluster init`"
     )]
     Nobody {
         /// Each address with what went wrong.
@@ -33,8 +33,8 @@ pub enum JoinError {
     },
     /// Somebody listens who does not know the token.
     #[error(
-        "{address} does not accept this token: it is good for one run of `baton cluster init` alone, so copy the one that is shown there \
-         now; after some wrong ones, wait for ten seconds"
+        "{address} rejected the token. Copy the token from the current run of `baton cluster init`. After \
+         several failed attempts, wait 10 s before you retry"
     )]
     Stranger {
         /// Who was asked.
@@ -45,7 +45,8 @@ pub enum JoinError {
     Refused(#[from] Refusal),
     /// The connection did not last.
     #[error(
-        "the first machine is gone; if `baton cluster init` still runs there, the same command goes on where this one stopped"
+        "lost contact with the first member (if `baton cluster init` is still running there, repeat this \
+         command to resume)"
     )]
     Broken(#[from] ChannelError),
 }
@@ -73,7 +74,7 @@ impl Guest {
                 }
                 Answer::Welcome(welcome) => return Ok((Self { stream }, welcome)),
                 Answer::Refused(refusal) => return Err(refusal.into()),
-                Answer::Bye => return Err(ChannelError::Malformed("a farewell before anything else".into()).into()),
+                Answer::Bye => return Err(ChannelError::Malformed("an unexpected final message".into()).into()),
             }
         }
     }
@@ -86,7 +87,7 @@ impl Guest {
         self.stream.send(&Done {})?;
         match answer(&mut self.stream)? {
             Answer::Bye => Ok(()),
-            _ => Err(ChannelError::Malformed("something else than a farewell".into()).into()),
+            _ => Err(ChannelError::Malformed("an unexpected reply to the final message".into()).into()),
         }
     }
 }

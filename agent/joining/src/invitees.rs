@@ -82,7 +82,8 @@ impl Invitees {
         if invitee.claim.as_ref().is_some_and(|claim| *claim != hello.claim) {
             return Err(Refusal::Taken { name: invitee.name.clone() });
         }
-        let front = if invitee.role == Role::Node { self.front(invitee, hello)? } else { Vec::new() };
+        // An arbiter keeps the probe interface that `--arbiter` gave it.
+        let front = if invitee.role == Role::Node { self.front(invitee, hello)? } else { invitee.front.clone() };
         // Its own earlier place, taken by a wrong `--as`, is free again.
         for (at, other) in self.invitees.iter_mut().enumerate() {
             if at != found && !other.shut && other.claim.as_ref() == Some(&hello.claim) {
@@ -251,6 +252,14 @@ mod tests {
         assert_eq!(invitees.take(&stranger), Ok("lb1".into()));
         stranger.front = vec!["eth0".into()];
         assert!(matches!(invitees.take(&stranger), Err(Refusal::OtherFront { .. })), "it is written already");
+    }
+
+    #[test]
+    fn an_arbiter_keeps_its_probe_interface_when_it_joins() {
+        let mut invitees = Invitees::example();
+        invitees.invitees[2].front = vec!["eth2".into()];
+        assert_eq!(invitees.take(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()));
+        assert_eq!(invitees.all()[2].front, ["eth2"]);
     }
 
     #[test]

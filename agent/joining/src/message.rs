@@ -80,7 +80,8 @@ impl std::fmt::Debug for Welcome {
 pub enum Refusal {
     /// Another version.
     #[error(
-        "the first machine speaks version {theirs} of joining, and this one {PROTOCOL}: install the same version on both"
+        "the first member uses join protocol {theirs}, but this machine uses {PROTOCOL}; install the same \
+         version on both"
     )]
     Protocol {
         /// What the first machine speaks.
@@ -88,8 +89,8 @@ pub enum Refusal {
     },
     /// No address tells which machine it is.
     #[error(
-        "this machine has none of the cluster's backplane addresses, so it is not clear which one it is: bring its backplane up, or \
-         say it by `--as NAME`; still to come: {}",
+        "this machine has none of the cluster's backplane addresses; bring up its backplane interface, or \
+         specify its name with `--as NAME` (not joined yet: {})",
         list(free)
     )]
     Nameless {
@@ -97,7 +98,7 @@ pub enum Refusal {
         free: Vec<String>,
     },
     /// The configuration has no such machine.
-    #[error("the configuration has no machine \"{name}\"; still to come: {}", list(free))]
+    #[error("the configuration has no member \"{name}\" (not joined yet: {})", list(free))]
     Unknown {
         /// The name that was given.
         name: String,
@@ -106,9 +107,9 @@ pub enum Refusal {
     },
     /// Somebody else has that place.
     #[error(
-        "another machine has joined as {name} already; if it is none of yours the token is in wrong hands: end `baton cluster init`, \
-         move the key file away there (one that is there is used again), start it anew, and let all machines join again with `--force`. If \
-         this is the right one, end `init` and start it again"
+        "another machine has already joined as {name}. If that was one of your machines, restart `baton \
+         cluster init`. Otherwise the token has leaked: stop `baton cluster init`, move its key file away so \
+         that a new key is generated, start it again, and rejoin all members with `--force`"
     )]
     Taken {
         /// The machine.
@@ -116,7 +117,7 @@ pub enum Refusal {
     },
     /// That machine is not waited for.
     #[error(
-        "{name} is not invited: it is the first machine itself, or left out by its `--only`; still to come: {}",
+        "{name} is not invited, because it is the first member or was excluded by `--only` (not joined yet: {})",
         list(free)
     )]
     NotInvited {
@@ -126,8 +127,12 @@ pub enum Refusal {
         free: Vec<String>,
     },
     /// A device that it should have is not there.
-    #[error("{name} has no device {device}, which is to be its front; it has {}: {}", list(devices),
-        if *fixed { "correct `front` on the first machine, and start `baton cluster init` there again" } else { "say which by `--front DEVICE`" }
+    #[error("{name} has no interface {device} (available: {}); {}", list(devices),
+        if *fixed {
+            "correct `interfaces` on the first member and restart `baton cluster init`"
+        } else {
+            "choose one with `--interface INTERFACE`"
+        }
     )]
     NoDevice {
         /// The machine.
@@ -141,7 +146,8 @@ pub enum Refusal {
     },
     /// It cannot be told where its clients are.
     #[error(
-        "it is not clear on which device of {name} the clients are: say it by `--front DEVICE`; it has {}",
+        "cannot detect the client-facing interface of {name}; specify it with `--interface INTERFACE` \
+         (available: {})",
         list(devices)
     )]
     WhichFront {
@@ -152,8 +158,8 @@ pub enum Refusal {
     },
     /// The configuration is there already and says something else.
     #[error(
-        "the configuration says that the front of {name} is {}: leave `--front` out, or correct the file on the first machine and \
-         start `baton cluster init` again",
+        "the configuration sets the interfaces of {name} to {}; omit `--interface`, or correct the file on the \
+         first member and restart `baton cluster init`",
         list(front)
     )]
     OtherFront {
@@ -170,8 +176,7 @@ fn list(names: &[String]) -> String {
 
 /// Reads a message. The text of an error names no content.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(bytes)
-        .map_err(|e| format!("a message that cannot be read (line {}, column {})", e.line(), e.column()))
+    serde_json::from_slice(bytes).map_err(|e| format!("an invalid message (line {}, column {})", e.line(), e.column()))
 }
 
 /// Reads a hello; one of another version is refused by name, whatever else it holds.

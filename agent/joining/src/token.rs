@@ -21,13 +21,16 @@ const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
     /// It holds a character that no token has.
-    #[error("no token has the character {0:?}: copy it again as `baton cluster init` shows it")]
+    #[error("the token contains the invalid character {0:?}; copy it again from the output of `baton cluster init`")]
     Character(char),
     /// Too short, too long, or with a typing error.
-    #[error("it was not copied whole, or has a typing error: copy it again as `baton cluster init` shows it")]
+    #[error("the token is incomplete or mistyped; copy it again from the output of `baton cluster init`")]
     Damaged,
     /// Made by another version.
-    #[error("it has format {0}, and this program knows format {VERSION}: install the same version on all machines")]
+    #[error(
+        "the token has format {0}, but this binary supports format {VERSION}; install the same version on all \
+         members"
+    )]
     Version(u8),
 }
 
@@ -48,7 +51,7 @@ impl Token {
     /// When the kernel gives no random bytes.
     pub fn new(addresses: Vec<IpAddr>, port: u16) -> Result<Self, String> {
         let mut secret = [0; SECRET_BYTES];
-        OsRng.try_fill_bytes(&mut secret).map_err(|e| format!("the kernel gave no random bytes: {e}"))?;
+        OsRng.try_fill_bytes(&mut secret).map_err(|e| format!("cannot get random bytes from the kernel: {e}"))?;
         Ok(Self { addresses, port, secret })
     }
 
