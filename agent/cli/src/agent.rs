@@ -8,12 +8,13 @@ use super::{
     leftovers,
 };
 use baton_config::{self as config, duration};
+use baton_host::version;
 use baton_telemetry::log;
 
 /// Arguments of `baton agent`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Which voter this machine is [default: `name` in [this], or the host name]
+    /// Member name of this machine [default: `name` in [this], or the host name]
     #[arg(long)]
     name: Option<String>,
     /// Only check that the agent could start. A reload runs this before it replaces the agent
@@ -38,16 +39,17 @@ pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit
     }
     log::set_up();
     for warning in &config.warnings {
-        tracing::warn!("{}: {warning}", file.display());
+        tracing::warn!(file = %file.display(), %warning, "configuration warning");
     }
     let timing = &config.shared.timing;
     tracing::info!(
         cluster = config.shared.name,
-        me = %config.this.name,
+        member = %config.this.name,
+        version = version::VERSION,
+        commit = version::commit(),
         interval = duration::show(timing.interval_ns),
         lease = duration::show(timing.lease_ns),
-        "Baton {} starts",
-        env!("CARGO_PKG_VERSION")
+        "agent starting"
     );
     let ended = (agent.run)(config);
     log::flush();

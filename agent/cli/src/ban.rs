@@ -1,9 +1,9 @@
-//! `baton ban` and `baton clear`: where a group shall not be, and the end of that.
+//! `baton ban` and `baton unban`: where a group shall not be, and the end of that.
 
 use std::io::{self, Write as _};
 
 use super::{
-    client::{Client, LOGGED_WITHIN},
+    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
     exit::{Exit, Failure},
     restart::time,
 };
@@ -18,22 +18,22 @@ const SECOND: Nanos = 1_000_000_000;
 /// Arguments of `baton ban`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The group
+    /// Group to ban
     group: String,
-    /// The node that shall not have it
+    /// Node that must not run the group
     node: String,
-    /// End it by itself after this time, such as 2h [default: it lasts until `baton clear`]
+    /// Remove the ban after this time, such as 2h [default: keep it until `baton unban`]
     #[arg(long = "for", value_name = "TIME", value_parser = time)]
     lasts: Option<Nanos>,
-    /// Move the group even if open connections break
+    /// Move the group even if that breaks open connections
     #[arg(long)]
     force: bool,
 }
 
-/// Arguments of `baton clear`.
+/// Arguments of `baton unban`.
 #[derive(Debug, clap::Args)]
 pub(super) struct ClearArgs {
-    /// The group
+    /// Group whose bans to remove
     group: String,
 }
 
@@ -48,20 +48,20 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         (Some(lasts), Some(until)) => until >= given + lasts / SECOND,
         _ => false,
     };
-    let status = client.wait(LOGGED_WITHIN, "the log does not say so", |s| {
+    let status = client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| {
         s.group(group).and_then(|g| g.bans.get(node)).is_some_and(|until| logged(*until))
     })?;
     let Some(seen) = status.group(group) else { return Ok(Exit::Done) };
     let until = match seen.bans.get(node).copied().flatten() {
-        Some(until) => format!("until {}; `baton clear {group}` ends that earlier", wall::minute(until)),
-        None => format!("until `baton clear {group}`"),
+        Some(until) => format!("until {}; run `baton unban {group}` to remove the ban earlier", wall::minute(until)),
+        None => format!("until you run `baton unban {group}`"),
     };
     let mut out = io::stdout().lock();
     writeln!(out, "{group} is banned from {node} {until}")?;
     // It leaves now, unless there is nobody to take it.
     let others = seen.candidates.iter().any(|candidate| candidate != node);
     if seen.owner.as_ref() == Some(node) && !others {
-        writeln!(out, "it stays there as long as no other node can take it; `baton explain {group}` says why")?;
+        writeln!(out, "{group} stays on {node} until another node is eligible; see `baton explain {group}`")?;
     }
     Ok(Exit::Done)
 }
@@ -70,9 +70,8 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
 pub(super) fn clear(args: &ClearArgs, mut client: Client) -> Result<Exit, Failure> {
     let group = &args.group;
     client.order(&Request::Clear { group: group.clone() })?;
-    client.wait(LOGGED_WITHIN, "the log does not say so", |s| {
-        s.group(group).is_some_and(|g| g.bans.is_empty() && g.lent.is_none())
-    })?;
-    writeln!(io::stdout().lock(), "{group} may be on each of its nodes again; it stays where it is")?;
+    client
+        .wait(LOGGED_WITHIN, NOT_APPLIED, |s| s.group(group).is_some_and(|g| g.bans.is_empty() && g.lent.is_none()))?;
+    writeln!(io::stdout().lock(), "{group} has no bans and no scheduled move back")?;
     Ok(Exit::Done)
 }

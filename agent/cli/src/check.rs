@@ -19,35 +19,36 @@ use baton_resources::{drbd, fencing::device::metadata, libvirt, ocf, requirement
 /// Arguments of `baton check`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The configuration
-    #[arg(value_name = "F")]
-    file: PathBuf,
-    /// Check as the agent of this voter would [default: `name` in [this], or the host name]
+    /// Configuration file to validate [default: the value of --config]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Validate the file for this member [default: `name` in [this], or the host name]
     #[arg(long)]
     name: Option<String>,
 }
 
 /// Checks a file. Warnings are shown, and do not make it fail.
-pub(super) fn run(args: &Args, agent: Agent) -> Result<Exit, Failure> {
-    let loaded = config::load(&args.file, args.name.as_deref())?;
+pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Failure> {
+    let file = args.file.as_deref().unwrap_or(default);
+    let loaded = config::load(file, args.name.as_deref())?;
     if let Some(warnings) = loaded.warnings {
         eprint!("{}", warnings.render(colour()));
     }
     let config = &loaded.config;
-    if !report_resources(&args.file, config) {
+    if !report_resources(file, config) {
         return Ok(Exit::Usage);
     }
     for text in leftovers::find(config) {
-        eprintln!("{}: {text}", args.file.display());
+        eprintln!("{}: {text}", file.display());
     }
     let mut problems = (agent.preflight)(config, Preflight::Unprivileged);
     problems.extend(missing(config));
     let is_fatal = !problems.is_empty() && is_authoritative(config);
     for text in &problems {
-        eprintln!("{}: {}: {text}", args.file.display(), if is_fatal { "error" } else { "warning" });
+        eprintln!("{}: {}: {text}", file.display(), if is_fatal { "error" } else { "warning" });
     }
     if is_fatal {
-        eprintln!("{}: fix these mistakes before you start or reload Baton on this machine", args.file.display());
+        eprintln!("{}: fix these errors before you start or reload Baton on this machine", file.display());
         return Ok(Exit::Usage);
     }
     let (lease, tolerance) = (config.shared.timing.lease_ns, config.shared.pair_fencing.stall_tolerance_ns);
@@ -56,21 +57,26 @@ pub(super) fn run(args: &Args, agent: Agent) -> Result<Exit, Failure> {
         eprintln!(
             "{}: warning: a stall longer than the lease ({lease}) interrupts traffic. A two-node cluster waits for \
              `stall_tolerance` ({tolerance}) before it fences, so `lease = \"{tolerance}\"` fails over about as fast",
-            args.file.display()
+            file.display()
         );
     }
     let vips: usize = config.shared.groups.values().map(|g| g.vips.len()).sum();
     writeln!(
         io::stdout().lock(),
-        "{} is good: cluster {}, {} voters, {} groups with {vips} VIPs; this machine is {}; digest {:016x}",
-        args.file.display(),
+        "{} is valid: cluster {}, {}, {}, {}; this member is {}; digest {:016x}",
+        file.display(),
         config.shared.name,
-        config.shared.voters.len(),
-        config.shared.groups.len(),
+        count(config.shared.voters.len(), "member"),
+        count(config.shared.groups.len(), "group"),
+        count(vips, "VIP"),
         config.this.name,
         config.digest
     )?;
     Ok(Exit::Done)
+}
+
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Whether this process sees what the agent will see: it runs as root on the member for which it checks the file.

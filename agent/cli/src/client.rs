@@ -24,19 +24,21 @@ use baton_host::shown;
 const ANSWER_TIME: Duration = Duration::from_secs(10);
 /// How long it may take until the log says what was ordered.
 pub const LOGGED_WITHIN: Duration = Duration::from_secs(10);
+/// Describes a request that the cluster state does not reflect yet, for [`Client::wait`].
+pub const NOT_APPLIED: &str = "it has not taken effect";
 /// How often the state is looked at while an order is carried out.
 pub(super) const LOOK: Duration = Duration::from_millis(50);
 
 /// Why the agent was of no use.
 #[derive(Debug, Error)]
 pub(super) enum ClientError {
-    #[error("no agent answers on {path}: is it running (`systemctl status baton`), and are you root?")]
+    #[error("cannot connect to the agent at {path} (check `systemctl status baton`, and run this command as root)")]
     Unreachable { path: PathBuf, source: io::Error },
-    #[error("the connection to the agent broke")]
+    #[error("lost the connection to the agent")]
     Broken(#[source] io::Error),
-    #[error("the agent speaks differently; are `baton` and the running agent of one version?")]
+    #[error("cannot parse the agent's response (check that `baton` and the running agent have the same version)")]
     Garbled(#[source] serde_json::Error),
-    #[error("the agent gave an answer to something else; are `baton` and the running agent of one version?")]
+    #[error("unexpected response from the agent (check that `baton` and the running agent have the same version)")]
     Unexpected,
     #[error("{message}")]
     Refused { kind: ErrorKind, message: String },
@@ -178,7 +180,7 @@ impl Client {
         }
     }
 
-    /// Looks at the status until it is as wanted. `what` ends the sentence "… within 10 s".
+    /// Polls the status until `wanted` holds. `what` completes "the request was accepted, but … after 10 s".
     pub fn wait(
         &mut self,
         limit: Duration,
@@ -193,7 +195,7 @@ impl Client {
             }
             if start.elapsed() >= limit {
                 return Err(Failure::Late(format!(
-                    "the order was taken, but {what} within {} s; see `baton status`",
+                    "the request was accepted, but {what} after {} s; see `baton status`",
                     limit.as_secs()
                 )));
             }
@@ -216,7 +218,10 @@ fn broken(error: io::Error) -> ClientError {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => ClientError::Refused {
             kind: ErrorKind::Timeout,
-            message: format!("the agent gave no answer within {} s; it may hang", ANSWER_TIME.as_secs()),
+            message: format!(
+                "the agent did not respond within {} s and may be hung; see `journalctl -u baton`",
+                ANSWER_TIME.as_secs()
+            ),
         },
         _ => ClientError::Broken(error),
     }

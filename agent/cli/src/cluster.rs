@@ -13,9 +13,9 @@ use std::{
 };
 
 use super::{
-    client::{Client, LOGGED_WITHIN},
+    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
     exit::{Exit, Failure},
-    follow::blocked,
+    follow::{blocked, is_up},
 };
 use baton_api::{protocol::Request, status::StatusReport};
 use baton_config as config;
@@ -29,19 +29,29 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Begin a new cluster on its first machine, and invite the others by a token
+    /// Create a cluster on its first member and print a join token
+    ///
+    /// Writes the cluster key and the configuration if they do not exist, then waits until the other members have
+    /// joined. An existing configuration is distributed unchanged, and options that contradict it are refused.
+    /// Fence devices are tested. The agent does not have to be running.
     Init(Box<init::Args>),
-    /// Make this machine one of a new cluster, by the token that `init` shows on the first one
+    /// Join a new cluster using the token from `baton cluster init`
+    ///
+    /// Fetches the cluster key and the configuration from the first member, validates them, and writes them to the
+    /// location given by `--config`. Existing files are only replaced with `--force`.
     Join(join::Args),
-    /// Stop all groups, those that come after others first, until `start`; the agents go on
+    /// Stop all groups and keep them stopped
+    ///
+    /// Dependent groups are stopped first. The agents keep running. The groups stay stopped across reboots and
+    /// power failures until you run `baton cluster start`.
     Stop(Change),
-    /// Let all groups start again, in their order
+    /// Start all groups in dependency order after `baton cluster stop`
     Start(Change),
 }
 
 #[derive(Debug, clap::Args)]
 struct Change {
-    /// Return when the order is taken, not when it is carried out
+    /// Return without waiting for the groups
     #[arg(long)]
     no_wait: bool,
 }
@@ -69,50 +79,68 @@ pub(super) fn run(
 /// Gives the order, and tells of each group. Ctrl-C ends the telling, not the order.
 fn switch(stop: bool, Change { no_wait }: &Change, mut client: Client) -> Result<Exit, Failure> {
     client.order(&Request::Cluster { stopped: stop })?;
-    client.wait(LOGGED_WITHIN, "the log does not say so", |s| s.stopped == stop)?;
-    if !no_wait {
-        follow(&mut client, stop)?;
-    }
+    client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| s.stopped == stop)?;
+    let not_started = if *no_wait { 0 } else { follow(&mut client, stop)? };
     let text = match (stop, no_wait) {
-        (true, true) => "all groups are being stopped",
+        (true, true) => "stopping all groups",
         (true, false) => {
-            "all groups are stopped, and stay so when machines and agents start again; the machines may be switched off; `baton \
-             cluster start` starts the groups"
+            "all groups are stopped, and stay stopped across reboots; the machines can be powered off\nrun \
+             `baton cluster start` to start the groups again"
         }
-        (false, true) => "all groups are being started",
-        (false, false) => "the cluster runs",
+        (false, true) => "starting all groups",
+        (false, false) if not_started > 0 => "the cluster is started, but some groups are not running",
+        (false, false) => "the cluster is started",
     };
     writeln!(io::stdout().lock(), "{text}")?;
     Ok(Exit::Done)
 }
 
-/// One line a group, until all are as they shall be.
-fn follow(client: &mut Client, stop: bool) -> Result<(), Failure> {
+/// Prints one line per group until all have stopped or started. Returns the number of groups without an owner.
+fn follow(client: &mut Client, stop: bool) -> Result<usize, Failure> {
     let mut told: Vec<String> = Vec::new();
     let mut news = Instant::now();
     loop {
         let status = client.status()?;
-        let (done, open) = sorted(&status, stop);
+        let (done, mut open) = sorted(&status, stop);
         for (name, text) in done {
-            if !told.contains(&name) {
-                writeln!(io::stdout().lock(), "{text}")?;
-                told.push(name);
-                news = Instant::now();
+            if told.contains(&name) {
+                continue;
             }
+            if !stop && is_starting(client, &status, &name)? {
+                open.push(name);
+                continue;
+            }
+            writeln!(io::stdout().lock(), "{text}")?;
+            told.push(name);
+            news = Instant::now();
         }
-        let Some(first) = open.first() else { return Ok(()) };
+        let Some(first) = open.first() else { return Ok(status.groups.iter().filter(|g| g.owner.is_none()).count()) };
         if let Some(blocked) = status.groups.iter().find_map(blocked) {
             return Err(Failure::Late(blocked));
         }
         if news.elapsed() >= PATIENCE {
             let verb = if stop { "stopped" } else { "started" };
             return Err(Failure::Late(format!(
-                "the order was taken, but nothing more was {verb} within {} s: `baton explain {first}`",
+                "the request was accepted, but no further group has {verb} for {} s; see `baton explain \
+                 {first}`",
                 PATIENCE.as_secs()
             )));
         }
         thread::sleep(LOOK);
     }
+}
+
+/// Whether a group has an owner on which its resources are not running yet. Maintenance mode may keep them stopped.
+fn is_starting(client: &mut Client, status: &StatusReport, name: &str) -> Result<bool, Failure> {
+    let Some((group, owner)) = status.group(name).and_then(|g| Some((g, g.owner.as_ref()?))) else { return Ok(false) };
+    if status.maintenance || group.maintenance || status.voters.iter().any(|v| v.name == *owner && v.maintenance) {
+        return Ok(false);
+    }
+    if *owner == status.node {
+        return Ok(!is_up(group));
+    }
+    // Only the status of a single group includes its resources on other nodes.
+    Ok(!client.status_of(name)?.group(name).is_some_and(|g| g.owner == group.owner && is_up(g)))
 }
 
 /// The groups that are as ordered, with a line for each; and those that are not yet.

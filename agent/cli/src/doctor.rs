@@ -18,23 +18,23 @@ use baton_doctor::{self as doctor, Finding, Measured, Proposal, Source, Verdict}
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// For how long to measure heartbeats and wake-ups; 0 leaves that out
-    #[arg(long, default_value_t = 60, value_name = "S")]
+    /// How long to measure heartbeat and scheduling latency; 0 skips the measurement
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     seconds: u32,
-    /// How many false failovers a year the proposed lease may cost
+    /// Acceptable number of false failovers per year for the recommended lease
     #[arg(long, default_value_t = 1.0, value_name = "N", value_parser = budget)]
     false_failovers_per_year: f64,
-    /// Look as the agent of this voter would [default: `name` in [this], or the host name]
+    /// Run the checks for this member [default: `name` in [this], or the host name]
     #[arg(long)]
     name: Option<String>,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 fn budget(text: &str) -> Result<f64, String> {
     let number = text.parse().ok().filter(|n: &f64| n.is_finite() && *n > 0.0);
-    number.ok_or_else(|| "write a number above 0, such as 1 or 0.1".to_owned())
+    number.ok_or_else(|| "expected a number above 0, such as 1 or 0.1".to_owned())
 }
 
 /// Examines the machine. The exit code is 2 if anything is bad, as that of `baton check` is for a mistake.
@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, Failure> {
     }
     let measured = config.as_ref().filter(|_| args.seconds > 0).and_then(|config| {
         if !args.json {
-            eprintln!("measuring for {} s", args.seconds);
+            eprintln!("measuring latency for {} s", args.seconds);
         }
         doctor::measure(config, Duration::from_secs(args.seconds.into()), args.false_failovers_per_year)
     });
@@ -82,17 +82,20 @@ fn unreached(config: &Config) -> Vec<Finding> {
     match client.status() {
         Ok(status) => {
             let hindered = status.voters.iter().filter_map(|v| Some((&v.name, v.hindrance.clone()?)));
-            let next = "mend what it names, on this machine or on that one; `baton status` says when it is over";
+            let next = "fix the cause on this machine or on that member, then check `baton status`";
             let mut found: Vec<Finding> =
-                hindered.map(|(name, why)| bad(format!("way to {name}"), why, next)).collect();
-            let refused = status.warnings.iter().filter(|w| w.starts_with("heartbeats of this machine are not sent"));
-            found.extend(refused.map(|why| bad("heartbeats".to_owned(), why.clone(), "let them out")));
+                hindered.map(|(name, why)| bad(format!("connection to {name}"), why, next)).collect();
+            let refused = status.warnings.iter().filter(|w| w.starts_with("heartbeats cannot be sent"));
+            found.extend(
+                refused
+                    .map(|why| bad("heartbeats".to_owned(), why.clone(), "allow outgoing heartbeats in the firewall")),
+            );
             found
         }
         Err(error) => vec![bad(
             "running agent".to_owned(),
             error.to_string(),
-            "its log says what it waits for: `journalctl -u baton`; at a first start, voters that it cannot reach, and why",
+            "run `journalctl -u baton`; on first start, the log lists the unreachable members and the cause",
         )],
     }
 }
@@ -114,12 +117,13 @@ fn print(findings: &[Finding]) -> io::Result<()> {
     sorted.sort_by_key(|f| f.verdict);
     for f in sorted {
         let word = match f.verdict {
-            Verdict::Good => "good",
-            Verdict::Doubtful => "DOUBTFUL",
-            Verdict::Bad => "BAD",
+            Verdict::Good => "OK",
+            Verdict::Doubtful => "WARN",
+            Verdict::Bad => "FAIL",
         };
-        let next = if f.next.is_empty() { String::new() } else { format!("\n          next: {}", f.next) };
-        writeln!(out, "{word:8}  {}: {}{next}", f.thing, f.cause)?;
+        let label = if f.verdict == Verdict::Good { "note" } else { "fix" };
+        let next = if f.next.is_empty() { String::new() } else { format!("\n      {label}: {}", f.next) };
+        writeln!(out, "{word:4}  {}: {}{next}", f.thing, f.cause)?;
     }
     Ok(())
 }
@@ -129,13 +133,13 @@ fn told(config: &Config, measured: &[Measured], proposal: &Proposal, args: &Args
     let mut text = String::from("\n");
     for m in measured {
         let (who, what) = match &m.source {
-            Source::Here => ("this machine", "wake-ups"),
+            Source::Here => ("this machine", "timer wake-ups"),
             Source::Voter(name) => (name.as_str(), "heartbeats"),
         };
-        text += &format!("{who}: {} {what}, the latest {} too late\n", m.count, duration::show_micros(m.tail.longest));
+        text += &format!("{who}: {} {what}, maximum delay {}\n", m.count, duration::show_micros(m.tail.longest));
     }
     if measured.len() < config.shared.voters.len() {
-        text += "not all voters were heard: while the agents run, their heartbeats are measured too\n";
+        text += "some members were not measured; heartbeats can only be measured while the agents are running\n";
     }
     let Proposal { stall, profile, interval, lease, takeover } = proposal;
     let line = match profile {
@@ -144,14 +148,15 @@ fn told(config: &Config, measured: &[Measured], proposal: &Proposal, args: &Args
     };
     let timing = config.shared.timing;
     let now = match timing.lease_ns - timing.interval_ns.min(timing.lease_ns) {
-        bears if bears < *stall => "The lease that is configured is too short for that",
-        _ if (timing.interval_ns, timing.lease_ns) == (*interval, *lease) => "That is what is configured",
-        _ if timing.lease_ns <= *lease => "The lease that is configured bears that",
-        _ => "The lease that is configured is longer than need be",
+        bears if bears < *stall => "The configured lease is too short",
+        _ if (timing.interval_ns, timing.lease_ns) == (*interval, *lease) => "This matches the configuration",
+        _ if timing.lease_ns <= *lease => "The configured lease is long enough",
+        _ => "The configured lease is longer than necessary",
     };
     text += &format!(
-        "\nproposed for {} false failovers a year: {line}\n  a stall of {} must be outlasted; a takeover begins {} after the last \
-         heartbeat. {now}. Run this on every node, and take the longest\n",
+        "\nRecommended timing (false failovers per year: {}): {line}\n  The lease must outlast a stall of {}. \
+         Failover begins {} after the last heartbeat.\n  {now}.\n  Run this command on every node and use the \
+         longest recommended lease.\n",
         args.false_failovers_per_year,
         duration::show_micros(*stall),
         duration::show(*takeover),

@@ -74,7 +74,7 @@ fn lost_peer_of(words: &[OsString]) -> Option<&str> {
 /// Another program takes the place of this one; it returns only when that cannot be.
 fn replaced_by(program: &mut Command) -> ExitCode {
     let error = program.exec();
-    eprintln!("baton: {} cannot be run: {error}", program.get_program().display());
+    eprintln!("baton: cannot run {}: {error}", program.get_program().display());
     ExitCode::from(FROZEN)
 }
 
@@ -82,7 +82,10 @@ fn replaced_by(program: &mut Command) -> ExitCode {
 pub(super) fn run(file: Option<&Path>, socket: Option<&Path>) -> ExitCode {
     let asked = match told("DRBD_RESOURCE") {
         Some(resource) => leave(file, socket, &resource, peer()),
-        None => Err("DRBD_RESOURCE is not set: this is for DRBD to call, as its handler `fence-peer`".to_owned()),
+        None => {
+            Err("DRBD_RESOURCE is not set; this command is meant to be run by DRBD as its `fence-peer` handler"
+                .to_owned())
+        }
     };
     verdict(asked)
 }
@@ -100,11 +103,11 @@ fn peer() -> Option<IpAddr> {
 fn verdict(answer: Result<String, String>) -> ExitCode {
     match answer {
         Ok(text) => {
-            println!("{text}; the writes may go on");
+            println!("{text}; DRBD may resume I/O");
             ExitCode::from(OUTDATED)
         }
         Err(why) => {
-            eprintln!("baton: the writes stay frozen: {why}");
+            eprintln!("baton: DRBD I/O stays suspended: {why}");
             ExitCode::from(FROZEN)
         }
     }

@@ -15,7 +15,14 @@ use baton_import::source::ImportError;
 use baton_joining::{files::FileError, guest::JoinError};
 
 /// The list in `--help`.
-pub(super) const HELP: &str = "Exit codes: 0 done, 1 an error, 2 wrong usage or configuration, 3 the cluster refused,\n4 no agent or no quorum, 5 no answer in time (an order may still be carried out)";
+pub(super) const HELP: &str = "\
+Exit codes:
+  0  Success
+  1  Other error
+  2  Invalid usage or configuration
+  3  The cluster refused the request
+  4  The agent is unreachable, or there is no quorum
+  5  Timed out (the request may still take effect)";
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +87,7 @@ impl Failure {
             Self::Config(e) => eprint!("{}", e.render(colour())),
             // `baton events | head` is no failure worth a word.
             Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return Exit::Done,
-            Self::Output(e) => eprintln!("baton: the output could not be written: {e}"),
+            Self::Output(e) => eprintln!("baton: cannot write the output: {e}"),
             Self::Agent(e) => eprintln!("baton: {}", shown::plain(&format!("{e:#}"))),
             // What another machine says may hold anything.
             Self::Join(_) => eprintln!("baton: {}", causes(self).replace(char::is_control, " ")),

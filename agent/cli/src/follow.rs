@@ -18,12 +18,15 @@ pub(super) fn is_down(group: &GroupStatus) -> bool {
 
 /// What starts or stops now, and what it waits for; none if nothing of that is known.
 pub(super) fn progress(group: &GroupStatus) -> Option<String> {
+    let name = &group.name;
     let under_way = group.runs.iter().flat_map(|r| r.run.resources.iter().map(move |resource| (&r.node, resource)));
     let lines = under_way.filter_map(|(node, r)| match r.state {
-        RunState::Starting | RunState::Stopping => Some(format!("{} {} on {node}", r.state.as_str(), r.name)),
-        RunState::Failed => {
-            Some(format!("{} failed on {node}: {}", r.name, r.last_error.as_deref().unwrap_or("see the log there")))
-        }
+        RunState::Starting | RunState::Stopping => Some(format!("{} {name}/{} on {node}", r.state.as_str(), r.name)),
+        RunState::Failed => Some(format!(
+            "{name}/{} failed on {node}: {}",
+            r.name,
+            r.last_error.as_deref().unwrap_or("see the agent log on that node")
+        )),
         _ => None,
     });
     let fence = group.fence.iter().map(|fence| format!("waiting until {} is fenced", fence.node));
@@ -36,7 +39,8 @@ pub(super) fn blocked(group: &GroupStatus) -> Option<String> {
     let (node, why) = group.blocked().next()?;
     let name = &group.name;
     Some(format!(
-        "{name} is blocked on {node}: {why}; it is tried again, and `baton group cleanup {name}` tries at once"
+        "{name} is blocked on {node}: {why}. Baton keeps retrying; run `baton group cleanup {name}` to retry \
+         now"
     ))
 }
 

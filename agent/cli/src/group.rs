@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    client::{Client, ClientError, LOGGED_WITHIN},
+    client::{Client, ClientError, LOGGED_WITHIN, NOT_APPLIED},
     exit::{Exit, Failure},
     follow, table,
 };
@@ -26,45 +26,57 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// All groups: owner, state, and what stands against them
+    /// List all groups with their owner and state
     List {
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// One group, with each of its resources
+    /// Show a group and the state of each of its resources
+    ///
+    /// The state is collected from the group's nodes. A node that does not respond within half a second is omitted.
     Show {
-        /// The group
+        /// Name of the group
         group: String,
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Let a group run again that was stopped
+    /// Start a stopped group
+    ///
+    /// Waits until the group is running. Exits with code 5 if the group is blocked.
     Start(Change),
-    /// Stop a group wherever it runs, until `start`
+    /// Stop a group and keep it stopped
+    ///
+    /// Waits until the group has stopped. Exits with code 5 if the group is blocked. The group stays stopped until
+    /// you run `baton group start`.
     Stop(Change),
-    /// Forget what failed of a group, try again at once what could not be stopped, and let every node take it again
+    /// Clear a group's failures and retry failed stops
+    ///
+    /// Applies to all nodes of the group. Nodes on which the group has failed become eligible again.
     Cleanup {
-        /// The group
+        /// Name of the group
         group: String,
-        /// Forget the failures of this resource alone
+        /// Clear only the failures of this resource
         resource: Option<String>,
     },
-    /// Let a node have the group although its replica lacks writes, because whoever had them is lost for good. Those writes are gone then
+    /// Allow a node with an outdated replica to run a group (loses data)
+    ///
+    /// Use this only if the node with the newest data is permanently lost. The writes that are missing from the
+    /// outdated replica are lost.
     AcceptLoss {
-        /// The group
+        /// Name of the group
         group: String,
-        /// The node
+        /// Node with the outdated replica
         node: String,
     },
 }
 
 #[derive(Debug, clap::Args)]
 struct Change {
-    /// The group
+    /// Name of the group
     group: String,
-    /// Return when the order is taken, not when it is carried out
+    /// Return as soon as the request is accepted
     #[arg(long)]
     no_wait: bool,
 }
@@ -100,9 +112,14 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         }
         Verb::AcceptLoss { group, node } => {
             let lacks = |s: &StatusReport| s.group(group).is_some_and(|g| g.outdated.contains(node));
+            let was_outdated = lacks(&client.status()?);
             client.order(&Request::AcceptLoss { group: group.clone(), node: node.clone() })?;
-            client.wait(LOGGED_WITHIN, "the log does not say so", |s| !lacks(s))?;
-            writeln!(out, "{node} may have {group}, with the data that it has")?;
+            client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| !lacks(s))?;
+            if was_outdated {
+                writeln!(out, "{node} may now run {group} with the data that it has")?;
+            } else {
+                writeln!(out, "the replica of {group} on {node} is not outdated; nothing to do")?;
+            }
             Ok(Exit::Done)
         }
         Verb::Start(change) => switch(change, false, &mut client),
@@ -114,12 +131,13 @@ fn pretty(value: &impl serde::Serialize) -> Result<String, ClientError> {
     serde_json::to_string_pretty(value).map_err(ClientError::Garbled)
 }
 
-fn named<'a>(status: &'a StatusReport, name: &str) -> Result<&'a GroupStatus, ClientError> {
+/// Finds a group in the status, or lists the groups that exist.
+pub(super) fn named<'a>(status: &'a StatusReport, name: &str) -> Result<&'a GroupStatus, ClientError> {
     let known = || status.groups.iter().map(|g| g.name.as_str());
     status.group(name).ok_or_else(|| ClientError::Refused {
         kind: baton_api::protocol::ErrorKind::Refused,
         message: format!(
-            "no group is called \"{}\"{}; the groups are: {}",
+            "unknown group \"{}\"{}; the groups are: {}",
             name.escape_debug(),
             did_you_mean(name, known()),
             known().collect::<Vec<_>>().join(", ")
@@ -155,18 +173,24 @@ fn switch(change: &Change, stop: bool, client: &mut Client) -> Result<Exit, Fail
         }
         let waits = now.stopped == stop && !stop && now.owner.is_none();
         if waits && status.stopped {
-            writeln!(io::stdout().lock(), "{group} will be started with the others, by `baton cluster start`")?;
+            writeln!(
+                io::stdout().lock(),
+                "{group} is not running yet, because the cluster is stopped; run `baton cluster start`"
+            )?;
             return Ok(Exit::Done);
         }
         if waits && (status.maintenance || now.maintenance) {
-            writeln!(io::stdout().lock(), "{group} will be started when the maintenance is over")?;
+            writeln!(
+                io::stdout().lock(),
+                "{group} is not running yet; it will start when maintenance mode is turned off"
+            )?;
             return Ok(Exit::Done);
         }
         let limit = if now.stopped != stop || waits { TAKEN_WITHIN } else { LIMIT };
         if start.elapsed() >= limit {
             let verb = if stop { "stopped" } else { "started" };
             return Err(Failure::Late(format!(
-                "the order was taken, but {group} was not {verb} within {} s: {}",
+                "the request was accepted, but {group} has not {verb} after {} s: {}",
                 limit.as_secs(),
                 now.why
             )));
@@ -179,8 +203,8 @@ fn done(group: &GroupStatus, stop: bool) -> Result<Exit, Failure> {
     let mut out = io::stdout().lock();
     let name = &group.name;
     match &group.owner {
-        _ if stop => writeln!(out, "{name} is stopped; `baton group start {name}` starts it again")?,
-        Some(owner) => writeln!(out, "{name} is owned by {owner}, epoch {}", group.epoch)?,
+        _ if stop => writeln!(out, "{name} is stopped; run `baton group start {name}` to start it again")?,
+        Some(owner) => writeln!(out, "{name} is running on {owner}")?,
         None => {}
     }
     Ok(Exit::Done)

@@ -23,21 +23,29 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum From {
-    /// Read keepalived.conf, of both machines or of one: lb1=A.conf lb2=B.conf
+    /// Convert keepalived.conf from one or both machines
+    ///
+    /// Writes the configuration to standard output or `--output`, and reports on standard error how each line was
+    /// converted. Values that neither the original nor the options provide are written as "TODO", which `baton
+    /// check` rejects.
     Keepalived(Keepalived),
-    /// Read a CIB of Pacemaker, as `cibadmin --query` writes it
+    /// Convert a Pacemaker CIB, as printed by `cibadmin --query`
+    ///
+    /// Writes the configuration to standard output or `--output`, and reports on standard error how each element
+    /// was converted. Values that neither the original nor the options provide are written as "TODO", which `baton
+    /// check` rejects.
     Pacemaker(Pacemaker),
 }
 
 #[derive(Debug, clap::Args)]
 struct Keepalived {
-    /// The file of a machine; `-` is standard input
+    /// The keepalived.conf of each machine, optionally with its name; `-` is standard input
     #[arg(required = true, value_name = "[NAME=]FILE")]
     files: Vec<String>,
-    /// The priority of a machine whose own file is not at hand: lb2=100
+    /// VRRP priority of a machine whose file is not available, such as lb2=100
     #[arg(long = "priority", value_name = "NAME=NUMBER", value_parser = priority)]
     priorities: Vec<(String, u8)>,
-    /// What a template has in place of a value, and the value: '{{ vip }}=192.0.2.10/24'
+    /// Replace a template placeholder with a value, such as '{{ vip }}=192.0.2.10/24'
     #[arg(long = "replace", value_name = "TEXT=VALUE", value_parser = replacement)]
     replacements: Vec<(String, String)>,
     #[command(flatten)]
@@ -46,7 +54,7 @@ struct Keepalived {
 
 #[derive(Debug, clap::Args)]
 struct Pacemaker {
-    /// The XML; `-` is standard input
+    /// CIB in XML; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -56,19 +64,20 @@ struct Pacemaker {
 /// What the original does not say: the options of `baton cluster init`.
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// A node: NAME=ADDRESS on the backplane; further links and devices to the clients behind commas: lb1=10.0.0.1,10.1.0.1,front=eth0
+    /// A node and its backplane address (repeatable). Append further addresses and the client-facing interface with
+    /// commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
     #[arg(long = "node", value_name = "NAME=ADDRESS")]
     nodes: Vec<Machine>,
-    /// A machine that only votes
+    /// An arbiter (a member that only votes) and its backplane address (repeatable)
     #[arg(long = "arbiter", value_name = "NAME=ADDRESS")]
     arbiters: Vec<Machine>,
-    /// The cluster's name [default: baton]
+    /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
-    /// Write the configuration into this file [default: standard output]
+    /// Write the configuration to this file [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Replace the file if it is there already; the old one is kept beside it
+    /// Replace an existing output file, and keep the old one as FILE.old
     #[arg(long, requires = "output")]
     force: bool,
 }
@@ -81,7 +90,7 @@ impl Common {
 }
 
 fn priority(text: &str) -> Result<(String, u8), String> {
-    let help = || "write NAME=NUMBER, 1 to 255, such as lb2=100".to_owned();
+    let help = || "expected NAME=NUMBER with a number from 1 to 255, such as lb2=100".to_owned();
     let (name, number) = text.split_once('=').ok_or_else(help)?;
     Ok((name.to_owned(), number.parse().ok().filter(|n| *n > 0).ok_or_else(help)?))
 }
@@ -91,7 +100,7 @@ fn replacement(text: &str) -> Result<(String, String), String> {
     let (from, to) = text
         .rsplit_once('=')
         .filter(|(from, _)| !from.is_empty())
-        .ok_or("write TEXT=VALUE, such as '{{ vip }}=192.0.2.10/24'")?;
+        .ok_or("expected TEXT=VALUE, such as '{{ vip }}=192.0.2.10/24'")?;
     Ok((from.to_owned(), to.to_owned()))
 }
 
@@ -120,7 +129,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     write(&imported, common)?;
     let mut report = imported.ledger.report();
     if !imported.questions.is_empty() {
-        report.push_str("\nThe original does not say:\n");
+        report.push_str("\nMissing from the original configuration:\n");
         imported.questions.iter().for_each(|question| report.extend(["- ", question, "\n"]));
     }
     // What is quoted may hold anything.
@@ -135,6 +144,6 @@ fn write(imported: &Imported, common: &Common) -> Result<(), Failure> {
     };
     let mode = if imported.secret { MODE_SECRET } else { MODE };
     files::place(file, imported.toml.as_bytes(), mode, common.force)?;
-    writeln!(io::stdout().lock(), "{0} is written; next: baton cluster init --config {0}", file.display())?;
+    writeln!(io::stdout().lock(), "wrote {0}; next, run: baton cluster init --config {0}", file.display())?;
     Ok(())
 }

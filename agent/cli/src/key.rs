@@ -16,7 +16,7 @@ use clap::Subcommand;
 use super::{
     client::{Client, LOOK},
     exit::{Exit, Failure},
-    table,
+    keygen, table,
 };
 use baton_api::status::{StatusReport, VoterStatus};
 use baton_config::{self as config, ClusterKey, OtherKeyRole};
@@ -33,19 +33,30 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Show by which key each machine signs and which others it accepts, as fingerprints, and what comes next
+    /// Generate a new cluster key file
+    ///
+    /// The file is created with mode 0600. To replace the key of a running cluster, use `baton key add` instead.
+    Generate(keygen::Args),
+    /// Show the key fingerprints of each member and the next rotation step
     List,
-    /// Write a new random key into this machine's key file, to be accepted beside the present one
+    /// Add a new key to this member's key file (rotation step 1)
+    ///
+    /// The agent accepts the new key in addition to the current one. Copy the key file to every member, then reload
+    /// the agents one at a time.
     Add,
-    /// Sign by the new key, and accept the old one still; refused until all machines accept the new one
+    /// Sign with the new key and still accept the old one (rotation step 2)
+    ///
+    /// Refused until all members accept the new key. Run it on every member, followed by a reload.
     Switch(Change),
-    /// Accept the old key no more; refused until all machines sign by the new one
+    /// Stop accepting the old key (rotation step 3)
+    ///
+    /// Refused until all members sign with the new key. Run it on every member, followed by a reload.
     Retire(Change),
 }
 
 #[derive(Debug, clap::Args)]
 struct Change {
-    /// Do not ask whether the others are ready; those that are not are cut off
+    /// Do not check that the other members are ready; those that are not lose contact with this one
     #[arg(long)]
     force: bool,
 }
@@ -56,6 +67,9 @@ pub(super) fn run(
     file: Option<&Path>,
     connect: impl FnOnce() -> Result<Client, Failure>,
 ) -> Result<Exit, Failure> {
+    if let What::Generate(args) = &args.what {
+        return keygen::run(args);
+    }
     if let What::List = args.what {
         let status = connect()?.status()?;
         writeln!(io::stdout().lock(), "{}{}", table::keys(&status), next_step(&status))?;
@@ -65,23 +79,28 @@ pub(super) fn run(
     let key = ClusterKey::read(&path)?;
     let shown = path.display();
     let (key, next) = match &args.what {
-        What::List | What::Add => {
+        What::Generate(_) | What::List | What::Add => {
             if key.turn().is_some() {
                 return Err(Failure::Wrong(format!(
-                    "{shown} has a second key already: go on with `baton key switch` or `baton key retire`; `baton key list` says which"
+                    "{shown} already contains a second key; run `baton key list` to see whether `baton key \
+                     switch` or `baton key retire` is next"
                 )));
             }
             let next = format!(
-                "{shown} has a second key now, which is to be accepted. Copy the file to all machines of the cluster, for example:\n  \
-                 scp -p {shown} root@lb2:{shown}\nThen `systemctl reload baton` on one after the other, and `baton key switch`"
+                "added a new key to {shown}. Copy the file to every member of the cluster, for example:\n  scp \
+                 -p {shown} root@lb2:{shown}\nThen run `systemctl reload baton` on one member at a time, and \
+                 continue with `baton key switch`"
             );
             (key.before(&ClusterKey::random()?), next)
         }
         What::Switch(change) => {
             let turned = key.turned().ok_or_else(|| {
-                let what =
-                    if key.turn() == Some(OtherKeyRole::Old) { "is by the new key already" } else { "has no next key" };
-                Failure::Wrong(format!("{shown} {what}; `baton key list` says what comes next"))
+                let what = if key.turn() == Some(OtherKeyRole::Old) {
+                    "already signs with the new key"
+                } else {
+                    "contains no new key"
+                };
+                Failure::Wrong(format!("{shown} {what}; run `baton key list` to see the next step"))
             })?;
             if !change.force {
                 ready(&told(&mut connect()?)?, &turned, "does not accept the new key", |v, new| v.keys.contains(new))?;
@@ -89,27 +108,34 @@ pub(super) fn run(
             (
                 turned,
                 format!(
-                    "{shown} signs by the new key from the next `systemctl reload baton` on. Do both on all machines"
+                    "{shown} now signs with the new key. Run `systemctl reload baton` to apply it, then repeat \
+                     both commands on every other member"
                 ),
             )
         }
         What::Retire(change) => {
             match key.turn() {
-                None => return Err(Failure::Wrong(format!("{shown} has one key alone: there is none to retire"))),
+                None => {
+                    return Err(Failure::Wrong(format!("{shown} contains only one key, so there is none to retire")));
+                }
                 Some(OtherKeyRole::Next) => {
                     return Err(Failure::Wrong(format!(
-                        "{shown} signs by the old key still: `baton key switch` comes first; `baton key list` shows all machines"
+                        "{shown} still signs with the old key; run `baton key switch` first (`baton key list` \
+                         shows all members)"
                     )));
                 }
                 Some(OtherKeyRole::Old) => {}
             }
             if !change.force {
-                ready(&told(&mut connect()?)?, &key, "signs by the other key", |v, kept| v.keys.first() == Some(kept))?;
+                ready(&told(&mut connect()?)?, &key, "does not sign with the new key", |v, kept| {
+                    v.keys.first() == Some(kept)
+                })?;
             }
             (
                 key.alone(),
                 format!(
-                    "{shown} has one key alone, from the next `systemctl reload baton` on. Do both on all machines"
+                    "removed the old key from {shown}. Run `systemctl reload baton` to apply it, then repeat \
+                     both commands on every other member"
                 ),
             )
         }
@@ -144,12 +170,13 @@ fn ready(
     match status.voters.iter().find(|v| !is_ready(v, &wanted)) {
         None => Ok(()),
         Some(v) if v.keys.is_empty() => Err(Failure::NotReady(format!(
-            "{} has not said which keys it accepts: start its agent, or take it out of the configuration; `--force` goes on, and cuts it \
-             off until it has the same key file; `baton key list` shows all machines",
+            "{} has not reported which keys it accepts; start its agent or remove it from the configuration \
+             (see `baton key list`). With `--force`, it is cut off until it has the same key file",
             v.name
         ))),
         Some(v) => Err(Failure::NotReady(format!(
-            "{} {lacks} yet: give it the same key file, and `systemctl reload baton` there; `baton key list` shows all machines",
+            "{} {lacks} yet; copy the same key file to it and run `systemctl reload baton` there (see `baton \
+             key list`)",
             v.name
         ))),
     }
@@ -162,13 +189,16 @@ fn next_step(status: &StatusReport) -> String {
     let signs = |key: Option<&String>| all(&|v| v.keys.first() == key);
     let accept = |key: Option<&String>| key.is_some_and(|key| all(&|v| v.keys.contains(key)));
     let text = if all(&|v| v.keys.len() == 1 && v.keys == own) {
-        "one key, and all machines have it; `baton key add` begins a change"
+        "all members use the same single key; run `baton key add` to start a rotation"
     } else if signs(own.first()) && accept(own.get(1)) {
-        "all machines accept both keys and sign by the same one: `baton key switch` on each, or `baton key retire` if that is done"
+        "all members accept both keys and sign with the same one; run `baton key switch` on each, or `baton \
+         key retire` if you have already switched"
     } else if accept(own.first()) && accept(own.get(1)) {
-        "the machines sign by different keys, and accept both: `baton key switch` and `systemctl reload baton` where the old one signs"
+        "all members accept both keys but sign with different ones; run `baton key switch` and `systemctl \
+         reload baton` on those that still sign with the old key"
     } else {
-        "the machines accept different keys: finish the last step on all of them, each with `systemctl reload baton`"
+        "the members accept different keys; finish the last step on each of them, including `systemctl reload \
+         baton`"
     };
     text.to_owned()
 }
@@ -176,5 +206,5 @@ fn next_step(status: &StatusReport) -> String {
 fn key_file(file: Option<&Path>) -> Result<PathBuf, Failure> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
     config::key_file_of(file, &config::read(file)?)
-        .ok_or_else(|| Failure::Wrong(format!("{} names no `key_file` under [cluster]", file.display())))
+        .ok_or_else(|| Failure::Wrong(format!("{} has no `key_file` in [cluster]", file.display())))
 }

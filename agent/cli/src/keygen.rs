@@ -1,4 +1,4 @@
-//! `baton keygen`: a new cluster key.
+//! `baton key generate` and `baton keygen`: a new cluster key.
 
 use std::{
     io::{self, Write as _},
@@ -11,8 +11,8 @@ use baton_config::ClusterKey;
 /// Arguments of `baton keygen`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The new key file; it must not be there yet
-    #[arg(value_name = "F")]
+    /// Key file to create; an existing file is never overwritten
+    #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
@@ -22,7 +22,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     let file = args.file.display();
     writeln!(
         io::stdout().lock(),
-        "{file} is new, and yours alone (mode 0600). Copy it to all machines of the cluster, for example:\n  scp -p {file} root@lb2:{file}"
+        "created {file} (mode 0600). Copy it to every member of the cluster, for example:\n  scp -p {file} \
+         root@lb2:{file}"
     )?;
     Ok(Exit::Done)
 }

@@ -1,4 +1,4 @@
-//! The command line: one file a subcommand. docs/reference/cli-usage.md has the same words.
+//! The command line: one file per subcommand. docs/reference/cli.md is generated from these definitions.
 
 mod agent;
 mod ban;
@@ -14,6 +14,7 @@ mod explain;
 mod fence;
 mod follow;
 mod group;
+mod help;
 mod import;
 mod keeper;
 mod key;
@@ -37,14 +38,18 @@ mod timeline;
 mod top;
 mod voter;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::OnceLock,
+};
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 pub use self::exit::Exit;
 use self::{client::Client, exit::Failure};
 use baton_config::{self as config, Config};
-use baton_host::process;
+use baton_host::{process, version};
 
 /// The entry points of the agent, which this crate cannot depend on.
 #[derive(Clone, Copy, Debug)]
@@ -66,15 +71,15 @@ pub enum Preflight {
     Reload,
 }
 
-/// Keeps a virtual IP alive on exactly one node of a cluster.
+/// A high-availability daemon that keeps virtual IPs and services running on exactly one node
 #[derive(Debug, Parser)]
-#[command(name = "baton", version, after_help = exit::HELP)]
+#[command(name = "baton", version = full_version())]
 struct Cli {
-    /// The configuration [default: /etc/baton/baton.toml]
-    #[arg(long, global = true, value_name = "FILE")]
+    /// Configuration file [default: /etc/baton/baton.toml]
+    #[arg(long, global = true, value_name = "FILE", help_heading = help::GLOBAL_OPTIONS)]
     config: Option<PathBuf>,
-    /// The control socket of the agent [default: the one in the configuration's run_dir, or /run/baton/control.sock]
-    #[arg(long, global = true, value_name = "PATH")]
+    /// Control socket of the agent [default: control.sock in the configured run_dir, or /run/baton/control.sock]
+    #[arg(long, global = true, value_name = "PATH", help_heading = help::GLOBAL_OPTIONS)]
     socket: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
@@ -82,72 +87,147 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the agent on this machine, in the foreground
-    Agent(agent::Args),
-    /// Show the cluster as this machine's agent sees it (exit code 4 without a quorum)
-    Status(status::Args),
-    /// Watch the cluster and its failovers in the terminal; it changes nothing until you confirm an order
-    Top,
-    /// Say why a group is where it is, or nowhere, and what to do about it
-    Explain(explain::Args),
-    /// Show what this machine's agent saw: failovers phase by phase, failures, and what operators switched
-    Events(events::Args),
-    /// Draw a change of owner for a report: the records of all machines laid over one another, as SVG
-    Timeline(timeline::Args),
-    /// Move a group to a node; open connections go on where packets can be steered
-    Move(move_group::Args),
-    /// Keep a group off a node, for a time or until `clear`
-    Ban(ban::Args),
-    /// End the bans of a group, and its return to another node
-    Clear(ban::ClearArgs),
-    /// Form a new cluster; stop all groups for work on the power or the network, and start them again
+    /// Create or join a cluster; stop or start all groups
     Cluster(cluster::Args),
-    /// Take all groups off a node, until `online`; open connections go on where packets can be steered
-    Standby(standby::Args),
-    /// Let a node own groups again
-    Online(online::Args),
-    /// Show who votes, and change it: add, remove or replace a voter
-    Voter(voter::Args),
-    /// Show groups, start and stop them, and forget what failed of them
+    /// Convert a keepalived or Pacemaker configuration
+    Import(import::Args),
+    /// Check this machine and recommend heartbeat and lease timing
+    ///
+    /// Reports each check as OK, WARN or FAIL, then measures latency. Works with or without a running agent. Exits
+    /// with code 2 if a check fails or the configuration is invalid.
+    Doctor(doctor::Args),
+    /// Run the agent in the foreground
+    ///
+    /// The systemd unit runs this command. Set `BATON_LOG=debug` for more detailed logs. The variable uses the filter
+    /// syntax of the tracing library; `BATON_LOG=info` adds the messages of the Raft library.
+    Agent(agent::Args),
+    /// Show the health of the cluster, its groups and its members
+    ///
+    /// Shows the cluster as the local agent sees it, starting with a verdict: OK, DEGRADED or DOWN. Exits with code 4
+    /// if there is no quorum.
+    Status(status::Args),
+    /// Watch the cluster in an interactive terminal view
+    ///
+    /// Changes nothing unless you confirm an action.
+    Top,
+    /// Explain why a group runs where it does, or why it is not running
+    ///
+    /// Shows each member's score and what makes it ineligible, and suggests what to run next. Without a group, it
+    /// covers all groups.
+    Explain(explain::Args),
+    /// List failovers, failures and operator actions
+    Events(events::Args),
+    /// Draw the timeline of a failover or switchover as SVG
+    Timeline(timeline::Args),
+    /// Create a support bundle (secrets redacted)
+    ///
+    /// The archive contains the status, events, metrics, configuration, `baton doctor` results, network settings and
+    /// the agent log. Works even if the agent is unreachable. Review the files before you share them.
+    Report(report::Args),
+    /// Move a group to another node
+    ///
+    /// Without a node, the group moves to the standby that would take over in a failover. Where packets can be
+    /// forwarded, open connections stay on the old owner until they close. The command waits until the group is
+    /// running and those connections have drained. Ctrl-C stops the waiting, not the move.
+    ///
+    /// Exits with code 1 if the move was aborted or the group did not stay on the target, 3 if it was refused, and 5
+    /// if it timed out or the group is blocked.
+    #[command(visible_alias = "switchover")]
+    Move(move_group::Args),
+    /// Prevent a group from running on a node
+    ///
+    /// The group leaves the node as soon as another node is eligible. It does not return while the ban lasts, even if
+    /// all other nodes fail.
+    Ban(ban::Args),
+    /// Remove a group's bans and cancel a scheduled move back
+    ///
+    /// Undoes `baton ban`, and cancels the return that `baton move --for` scheduled.
+    #[command(visible_alias = "clear")]
+    Unban(ban::ClearArgs),
+    /// List, start and stop resource groups; clear failures
     Group(group::Args),
-    /// Try the devices that switch nodes off, and use them; or tell the cluster yourself that a machine is off
-    Fence(fence::Args),
-    /// Restart or reload a single resource, or stop managing it
+    /// Restart, reload or unmanage a single resource
     Resource(resource::Args),
-    /// Keep Baton from acting on its own: nothing is moved, started again or stopped for a failure
+    /// Move all groups off a node and keep them off
+    ///
+    /// Waits up to 30 s until the node owns no groups, and then until its open connections have drained. Ctrl-C stops
+    /// the waiting, not the standby. The node stays on standby until you run `baton online`.
+    #[command(visible_alias = "drain")]
+    Standby(standby::Args),
+    /// Allow a node on standby to run groups again
+    ///
+    /// Groups without `failback` stay where they are.
+    Online(online::Args),
+    /// Suspend or resume automatic failover and recovery
+    ///
+    /// In maintenance mode, Baton reports failures but does not move groups or restart resources. A node that loses
+    /// its lease still stops serving, and its groups have no owner until maintenance mode is turned off.
     Maintenance(maintenance::Args),
-    /// Replace this machine's agent by the installed one, while the VIPs go on answering
-    Restart(restart::Args),
-    /// Beat on for an agent that restarts
+    /// List, add, remove and replace cluster members
+    #[command(visible_alias = "voter")]
+    Member(voter::Args),
+    /// Test fence devices, power nodes off or on, confirm a manual fence
+    Fence(fence::Args),
+    /// Validate a configuration file
+    ///
+    /// Reports all errors at once. Also checks DRBD's configuration if a group uses it, and reports running resources
+    /// that an agent with this file could not stop. Exits with code 2 if there are errors; warnings do not change the
+    /// exit code.
+    Check(check::Args),
+    /// Work with the configuration file
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Preview where groups would run, without changing anything
+    ///
+    /// Shows the placement, the reasons and the steps for a configuration file. Starts from the state of the running
+    /// cluster if the local agent is reachable.
+    Plan(plan::Args),
+    /// Reload the configuration or binary without moving groups
+    ///
+    /// Validates the configuration, then replaces the local agent with the installed binary while the VIPs keep
+    /// serving. `systemctl reload baton` does the same. In contrast, `systemctl restart baton` moves the groups.
+    #[command(visible_alias = "restart")]
+    Reload(restart::Args),
+    /// Generate, list and rotate cluster keys
+    Key(key::Args),
+    /// Generate a new cluster key file (same as `key generate`)
+    Keygen(keygen::Args),
+    /// Act as DRBD's `fence-peer` handler: exit with 4 if this node may write without its peer, otherwise with 1
+    #[command(hide = true)]
+    DrbdFencePeer,
+    /// Run the restart helper, which sends heartbeats while the agent reloads
     #[command(hide = true)]
     Keeper,
-    /// Run a program that ends with whoever started this
+    /// Run a command and terminate it when the calling process exits
     #[command(hide = true)]
     Supervise(supervise::Args),
     /// Make systemd stop the agent first at shutdown
     #[command(hide = true)]
     ShutdownOrder(shutdown_order::Args),
-    /// Show where groups would be, and what would be done for it; changes nothing
-    Plan(plan::Args),
-    /// Examine this machine, and propose an interval and a lease (exit code 2 if it is not fit)
-    Doctor(doctor::Args),
-    /// Put all that a helper needs into one file, without secrets
-    Report(report::Args),
-    /// Translate a configuration of keepalived or Pacemaker, and say what became of each line
-    Import(import::Args),
-    /// Check a configuration, and show all its mistakes
-    Check(check::Args),
-    /// Say whether DRBD may write without its peer: for its handler `fence-peer`, which knows the exit codes
-    DrbdFencePeer,
-    /// Change the cluster's key while it runs: show who accepts which, add the next one, switch to it, retire the old one
-    Key(key::Args),
-    /// Make a new cluster key
-    Keygen(keygen::Args),
 }
 
-/// What the command line knows: packages have man pages and completions made of it (`examples/reference.rs`).
+#[derive(Debug, Subcommand)]
+enum ConfigCommand {
+    /// Validate a configuration file (same as `baton check`)
+    Check(check::Args),
+}
+
+/// The version with the commit. clap needs a static string.
+fn full_version() -> &'static str {
+    static VERSION: OnceLock<String> = OnceLock::new();
+    VERSION.get_or_init(version::full)
+}
+
+/// The command line with its examples, from which the man pages and shell completions are generated.
 pub fn definition() -> clap::Command {
-    Cli::command()
+    help::with_examples(Cli::command())
+}
+
+/// Parses the arguments. A usage error exits with code 2; `--help` and `--version` exit with code 0.
+fn parse() -> Cli {
+    // Laying out the help takes time, so it is only done when there is something to print.
+    Cli::try_parse()
+        .unwrap_or_else(|error| help::for_terminal(definition()).try_get_matches().err().unwrap_or(error).exit())
 }
 
 /// Parses the arguments of the process and carries the command out.
@@ -156,8 +236,7 @@ pub fn main(agent: Agent) -> ExitCode {
         return exit;
     }
     process::supervise_by(supervise::COMMAND);
-    // Usage errors, --help and --version end the process here: with 2, 0 and 0.
-    let cli = Cli::parse();
+    let cli = parse();
     if let Command::DrbdFencePeer = cli.command {
         return drbd_fence_peer::run(cli.config.as_deref(), cli.socket.as_deref());
     }
@@ -175,6 +254,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
         };
         Ok(Client::connect(path)?)
     };
+    let file = cli.config.as_deref().unwrap_or(Path::new(config::CONFIG_FILE));
     match &cli.command {
         Command::Agent(args) => agent::run(args, cli.config.as_deref(), agent),
         Command::Status(args) => status::run(args, client()?),
@@ -182,29 +262,32 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
         Command::Explain(args) => explain::run(args, client()?),
         Command::Events(args) => events::run(args, client()?),
         Command::Timeline(args) => timeline::run(args, client),
-        Command::Move(args) => move_group::run(args, client()?),
+        Command::Move(args) => move_group::run(args, file, client()?),
         Command::Ban(args) => ban::run(args, client()?),
-        Command::Clear(args) => ban::clear(args, client()?),
+        Command::Unban(args) => ban::clear(args, client()?),
         Command::Cluster(args) => cluster::run(args, cli.config.as_deref(), client),
         Command::Standby(args) => standby::run(args, client()?),
         Command::Online(args) => online::run(args, client()?),
-        Command::Voter(args) => voter::run(args, cli.config.as_deref(), client()?),
+        Command::Member(args) => voter::run(args, cli.config.as_deref(), client()?),
         Command::Group(args) => group::run(args, client()?),
         Command::Fence(args) => fence::run(args, cli.config.as_deref(), client),
         Command::Resource(args) => resource::run(args, client()?),
         Command::Maintenance(args) => maintenance::run(args, client()?),
-        Command::Restart(args) => restart::run(args, client),
+        Command::Reload(args) => restart::run(args, client),
         // Its exit codes are its own; it never comes here.
         Command::DrbdFencePeer => Ok(Exit::Error),
         Command::Keeper => keeper::run(),
         Command::Supervise(args) => supervise::run(args),
         Command::ShutdownOrder(args) => shutdown_order::run(args),
-        Command::Plan(args) => plan::run(args, cli.socket.as_deref()),
+        Command::Plan(args) => plan::run(args, file, cli.socket.as_deref()),
         Command::Doctor(args) => doctor::run(args, cli.config.as_deref()),
         Command::Report(args) => report::run(args, cli.config.as_deref(), client()),
         Command::Import(args) => import::run(args),
-        Command::Check(args) => check::run(args, agent),
+        Command::Check(args) | Command::Config(ConfigCommand::Check(args)) => check::run(args, file, agent),
         Command::Key(args) => key::run(args, cli.config.as_deref(), client),
         Command::Keygen(args) => keygen::run(args),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,13 +1,16 @@
 //! `baton move`: an operator moves a group, and sees how far it is and what its clients saw.
 
+mod target;
+
 use std::{
     io::{self, Write as _},
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
 
 use super::{
-    client::{Client, ClientError, LOGGED_WITHIN},
+    client::{Client, ClientError, LOGGED_WITHIN, NOT_APPLIED},
     exit::{Exit, Failure},
     follow,
     restart::time,
@@ -23,26 +26,26 @@ use baton_telemetry::wall;
 /// Arguments of `baton move`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The group
+    /// Group to move
     group: String,
-    /// The node that shall own it
-    node: String,
-    /// Return when the order is taken, not when it is carried out
+    /// Target node [default: the best eligible standby]
+    node: Option<String>,
+    /// Return as soon as the request is accepted
     #[arg(long)]
     no_wait: bool,
-    /// Return when the node owns the group, without waiting for the open connections on the old owner to end
+    /// Do not wait for open connections on the old owner to drain
     #[arg(long)]
     no_drain: bool,
-    /// Say what would happen, and do nothing
+    /// Show what would happen without moving the group
     #[arg(long)]
     dry_run: bool,
-    /// Move also where open connections break by it
+    /// Move the group even if that breaks open connections
     #[arg(long)]
     force: bool,
-    /// How long to wait until the group runs there; the move itself has no such limit
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time)]
-    within: Nanos,
-    /// Let it go back after this time, such as 2h, to the node that has it now
+    /// How long to wait for the group to run on the target; the move continues after a timeout
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10m", value_parser = time)]
+    timeout: Nanos,
+    /// Move the group back to its current owner after this time, such as 2h
     #[arg(long = "for", value_name = "TIME", value_parser = time)]
     lasts: Option<Nanos>,
 }
@@ -54,8 +57,12 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// Gives the order and waits until the group runs on the node and the old owner's flows have ended. Ctrl-C ends the waiting, not the
 /// move.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let Args { group, node, no_wait, no_drain, dry_run, force, within, lasts } = args;
+pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, Failure> {
+    let Args { group, node, no_wait, no_drain, dry_run, force, timeout, lasts } = args;
+    let node = &match node {
+        Some(node) => node.clone(),
+        None => target::choose(&mut client, file, group)?,
+    };
     let present = client.status()?.groups.into_iter().find(|g| g.name == *group);
     let is_there = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
     let before = present.and_then(|g| g.last_move).map_or(0, |m| m.began_ns);
@@ -65,19 +72,22 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         client.order(&request(true))?;
         client.order(&Request::Lend { group: group.clone(), for_ns })?;
         let lent = |s: &StatusReport| s.groups.iter().any(|g| g.name == *group && g.lent.is_some());
-        let status = client.wait(LOGGED_WITHIN, "the log does not say so", lent)?;
+        let status = client.wait(LOGGED_WITHIN, NOT_APPLIED, lent)?;
         if let Some((home, until)) = status.group(group).and_then(|g| g.lent.as_ref()) {
-            writeln!(io::stdout().lock(), "{group} goes back to {home} at {}", wall::minute(*until))?;
+            writeln!(io::stdout().lock(), "{group} will move back to {home} at {}", wall::minute(*until))?;
         }
     }
     let ordered = client.order(&request(*dry_run));
-    if ordered.is_err() && lasts.is_some() && !dry_run {
+    if ordered.is_err() && lasts.is_some() && !dry_run && !is_there {
         writeln!(
             io::stderr().lock(),
-            "{group} keeps the date at which it goes back; `baton clear {group}` takes it back"
+            "{group} is still scheduled to move back; run `baton unban {group}` to cancel that"
         )?;
     }
     let message = ordered?;
+    if is_there && lasts.is_some() {
+        eprintln!("baton: warning: --for has no effect, because {group} is already on {node}");
+    }
     if *no_wait || *dry_run || is_there {
         writeln!(io::stdout().lock(), "{message}")?;
         return Ok(Exit::Done);
@@ -89,7 +99,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     loop {
         let status = client.status_of(group)?;
         let Some(now) = status.groups.into_iter().find(|g| g.name == *group) else {
-            return Err(Failure::Late(format!("{group} is no group of the cluster any more")));
+            return Err(Failure::Late(format!("group {group} no longer exists")));
         };
         let owned = now.owner.as_deref() == Some(node);
         let newest = now.last_move.as_ref().filter(|m| m.to == *node && (m.began_ns > before || owned));
@@ -101,19 +111,17 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         changed |= owned || matches!(stage, Some(MoveStage::Draining | MoveStage::Done));
         if changed && !owned {
             let there = match &now.owner {
-                Some(other) => format!("{other} has it now"),
-                None => format!("nobody has it now: {}", now.why),
+                Some(other) => format!("it is now on {other}"),
+                None => format!("it now has no owner ({})", now.why),
             };
             let why = follow::failure(&now, node).unwrap_or_else(|| format!("see `baton events` on {node}"));
-            return Err(Failure::Undone(format!(
-                "{group} was moved to {node}, and did not stay there: {why}; {there}"
-            )));
+            return Err(Failure::Undone(format!("{group} was moved to {node} but did not stay there: {why}; {there}")));
         }
         if stage == Some(MoveStage::Abandoned) && !owned && told.is_some() {
             let given_up = newest.and_then(|m| m.given_up.as_deref());
             let why = obstacle(&mut client, &request(true), node, given_up);
             return Err(Failure::Undone(format!(
-                "{group} was not moved to {node}, and goes on where it was: the move was given up; {why}"
+                "the move of {group} to {node} was aborted, and the group keeps its owner: {why}"
             )));
         }
         let progress = follow::progress(&now);
@@ -134,12 +142,13 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
             let why = obstacle(&mut client, &request(true), node, None);
             let limit = TAKEN_WITHIN.as_secs();
             return Err(Failure::Late(format!(
-                "the order was taken, but {group} did not begin to move within {limit} s; {why}"
+                "the request was accepted, but {group} did not start moving within {limit} s; {why}"
             )));
-        } else if start.elapsed() >= Duration::from_nanos(*within) {
-            let limit = duration::show(*within);
+        } else if start.elapsed() >= Duration::from_nanos(*timeout) {
+            let limit = duration::show(*timeout);
             return Err(Failure::Late(format!(
-                "{group} does not run on {node} after {limit}; it is still tried: `baton group show {group}` says how far it is"
+                "{group} is not running on {node} after {limit}; the move continues, see `baton group show \
+                 {group}`"
             )));
         }
         thread::sleep(LOOK);
@@ -150,7 +159,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
 fn obstacle(client: &mut Client, dry: &Request, node: &str, given_up: Option<&str>) -> String {
     match client.order(dry) {
         Err(ClientError::Refused { message, .. }) => message,
-        _ => given_up.map_or_else(|| format!("see the log of the agent on {node}"), str::to_owned),
+        _ => given_up.map_or_else(|| format!("see the agent log on {node}"), str::to_owned),
     }
 }
 
@@ -159,13 +168,13 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     let to = &m.to;
     match m.stage {
-        MoveStage::Preparing => writeln!(out, "{to} prepares to receive {group}")?,
-        MoveStage::Ready => writeln!(out, "{to} is ready to receive, after {}", show(m.prepared_ns))?,
+        MoveStage::Preparing => writeln!(out, "preparing {to} to take over {group}")?,
+        MoveStage::Ready => writeln!(out, "{to} is ready after {}", show(m.prepared_ns))?,
         MoveStage::Draining => {
             let from = m.from.as_deref().unwrap_or("the old owner");
-            writeln!(out, "moved within {}: new connections go to {to}", show(m.moved_ns))?;
+            writeln!(out, "switched over in {}; new connections go to {to}", show(m.moved_ns))?;
             if !no_drain {
-                writeln!(out, "open connections go on on {from} until they end (Ctrl-C stops the waiting, not them)")?;
+                writeln!(out, "draining open connections on {from} (Ctrl-C stops waiting; the drain continues)")?;
             }
         }
         MoveStage::Done => match &m.drained {
@@ -173,8 +182,8 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
                 let ended = d.kept.saturating_sub(d.reset);
                 writeln!(
                     out,
-                    "drained in {}: {} connections were kept, {ended} of them ended by themselves and {} were reset; {} packets \
-                     went to them; {} new flows came to the old owner and were forwarded",
+                    "drained in {}: {} connections kept ({ended} closed normally, {} reset), {} packets \
+                     delivered to them, {} new flows forwarded by the old owner",
                     show(d.lasted_ns),
                     d.kept,
                     d.reset,
@@ -182,10 +191,10 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
                     d.forwarded
                 )?;
             }
-            None if m.steers => writeln!(out, "the old owner did not say what became of its open connections")?,
+            None if m.steers => writeln!(out, "the old owner did not report the result of the drain")?,
             None => writeln!(
                 out,
-                "moved within {}, without a drain: any connections to services on the old owner were reset",
+                "switched over in {} without draining; any connections to services on the old owner were reset",
                 show(m.moved_ns)
             )?,
         },
@@ -195,8 +204,8 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
 }
 
 fn done(group: &str, now: &GroupStatus) -> Result<Exit, Failure> {
-    let owner = now.owner.as_deref().unwrap_or("nobody");
-    writeln!(io::stdout().lock(), "{group} is owned by {owner}, epoch {}", now.epoch)?;
+    let owner = now.owner.as_deref().unwrap_or("no node");
+    writeln!(io::stdout().lock(), "{group} is running on {owner}")?;
     Ok(Exit::Done)
 }
 

@@ -5,23 +5,29 @@ use std::io::{self, Write as _};
 use super::{
     client::{Client, LOGGED_WITHIN},
     exit::{Exit, Failure},
+    standby::node_or_local,
 };
 use baton_api::protocol::Request;
 
 /// Arguments of `baton online`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The node
-    node: String,
+    /// Node to bring back online [default: this node]
+    node: Option<String>,
 }
 
 /// Gives the order and waits until it is in the log. Groups come back only if they are configured to.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let node = &args.node;
+    let node = &node_or_local(args.node.as_deref(), &mut client)?;
     client.order(&Request::Standby { node: node.clone(), on: false, force: false })?;
-    client.wait(LOGGED_WITHIN, &format!("{node} is still on standby"), |s| {
+    let status = client.wait(LOGGED_WITHIN, &format!("{node} is still on standby"), |s| {
         s.voters.iter().any(|v| v.name == *node && !v.standby)
     })?;
-    writeln!(io::stdout().lock(), "{node} may own groups again; those without `failback` stay where they are")?;
+    let mut out = io::stdout().lock();
+    if status.maintenance || status.voters.iter().any(|v| v.name == *node && v.maintenance) {
+        writeln!(out, "{node} is no longer on standby, but takes no groups until maintenance mode is turned off")?;
+    } else {
+        writeln!(out, "{node} is no longer on standby; groups without `failback` stay where they are")?;
+    }
     Ok(Exit::Done)
 }

@@ -25,22 +25,22 @@ use baton_config::{self as config, Config, Shared, did_you_mean};
 /// Arguments of `baton plan`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The configuration
+    /// Configuration file to plan with [default: the value of --config]
     #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// Suppose that this node died
+    file: Option<PathBuf>,
+    /// Simulate the failure of this node (repeatable)
     #[arg(long, value_name = "NODE")]
     down: Vec<String>,
-    /// Suppose that this node is put on standby
+    /// Simulate putting this node on standby (repeatable)
     #[arg(long, value_name = "NODE")]
     standby: Vec<String>,
-    /// Suppose that a group is ordered to a node
+    /// Simulate moving a group to a node
     #[arg(long = "move", num_args = 2, value_names = ["GROUP", "NODE"])]
     order: Vec<String>,
-    /// Do not ask this machine's agent: begin with nothing running and all nodes up
+    /// Ignore the running cluster; start with all nodes online and no groups running
     #[arg(long)]
     empty: bool,
-    /// Read the file as the agent of this voter would [default: `name` in [this], or the host name]
+    /// Read the file as this member [default: `name` in [this], or the host name]
     #[arg(long)]
     name: Option<String>,
     /// Print JSON
@@ -49,14 +49,14 @@ pub(super) struct Args {
 }
 
 /// Makes the plan and prints it. Changes nothing.
-pub(super) fn run(args: &Args, socket: Option<&Path>) -> Result<Exit, Failure> {
-    let loaded = config::load(&args.file, args.name.as_deref())?;
+pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<Exit, Failure> {
+    let loaded = config::load(args.file.as_deref().unwrap_or(default), args.name.as_deref())?;
     if let Some(warnings) = loaded.warnings {
         eprint!("{}", warnings.render(colour()));
     }
     let shared = &loaded.config.shared;
     let (status, mut from) = if args.empty {
-        (None, "nothing running and all nodes up".to_owned())
+        (None, "all nodes online and no groups running".to_owned())
     } else {
         running(&loaded.config, socket)?
     };
@@ -67,12 +67,13 @@ pub(super) fn run(args: &Args, socket: Option<&Path>) -> Result<Exit, Failure> {
     for name in &args.standby {
         world.put_on_standby(node(shared, name)?);
     }
-    if let [group, to] = args.order.as_slice() {
-        if status.is_none() {
-            // Only what has an owner can be moved.
-            world = world.after(&plan(&world));
-            from += ", and then everything started";
-        }
+    if status.is_none() && !args.order.is_empty() {
+        // Only what has an owner can be moved.
+        world = world.after(&plan(&world));
+        from += ", then all groups started";
+    }
+    for pair in args.order.chunks(2) {
+        let [group, to] = pair else { continue };
         order(shared, &mut world, group, node(shared, to)?)?;
     }
     let plan = plan(&world);
@@ -81,7 +82,7 @@ pub(super) fn run(args: &Args, socket: Option<&Path>) -> Result<Exit, Failure> {
     if args.json {
         writeln!(out, "{:#}", as_json(&plan, &from, &names))?;
     } else {
-        write!(out, "from: {from}\n\n{}", plan.render(&names))?;
+        write!(out, "Starting point: {from}\n\n{}", plan.render(&names))?;
     }
     Ok(Exit::Done)
 }
@@ -89,18 +90,18 @@ pub(super) fn run(args: &Args, socket: Option<&Path>) -> Result<Exit, Failure> {
 /// The state of the running cluster, if an agent of it answers here, and what to call it.
 fn running(config: &Config, socket: Option<&Path>) -> Result<(Option<StatusReport>, String), Failure> {
     let path = socket.map_or_else(|| config.socket(), Path::to_path_buf);
-    let empty = "nothing running and all nodes up";
+    let empty = "all nodes online and no groups running";
     let mut client = match Client::connect(path) {
         Ok(client) => client,
-        Err(ClientError::Unreachable { .. }) => return Ok((None, format!("{empty}, because no agent answers here"))),
+        Err(ClientError::Unreachable { .. }) => return Ok((None, format!("{empty} (the local agent is unreachable)"))),
         Err(error) => return Err(error.into()),
     };
     let status = client.status()?;
     if status.cluster != config.shared.name {
-        let why = format!("{empty}, because the agent here is of cluster {}", status.cluster);
+        let why = format!("{empty} (the local agent belongs to cluster {})", status.cluster);
         return Ok((None, why));
     }
-    let from = format!("the running cluster {} as {} sees it", status.cluster, status.node);
+    let from = format!("the running cluster {}, as seen by {}", status.cluster, status.node);
     Ok((Some(status), from))
 }
 
@@ -111,7 +112,7 @@ fn node(shared: &Shared, name: &str) -> Result<VoterId, Failure> {
         _ => {
             let hint = did_you_mean(name, nodes());
             let nodes = nodes().collect::<Vec<_>>().join(", ");
-            Err(Failure::Wrong(format!("no node is called \"{name}\"{hint}; the nodes are: {nodes}")))
+            Err(Failure::Wrong(format!("unknown node \"{name}\"{hint}; the nodes are: {nodes}")))
         }
     }
 }
@@ -123,15 +124,15 @@ fn order(shared: &Shared, world: &mut World, name: &str, to: VoterId) -> Result<
         let names = || shared.groups.keys().map(|g| &*g.0);
         let hint = did_you_mean(name, names());
         let groups = names().collect::<Vec<_>>().join(", ");
-        return Err(Failure::Wrong(format!("no group is called \"{name}\"{hint}; the groups are: {groups}")));
+        return Err(Failure::Wrong(format!("unknown group \"{name}\"{hint}; the groups are: {groups}")));
     };
     let names = |id: VoterId| shared.name_of(id).to_string();
-    let nowhere = group.owner.is_none().then(|| "it has no owner".to_owned());
+    let nowhere = group.owner.is_none().then(|| "the group has no owner".to_owned());
     let unfit = group.against.get(&to).into_iter().flatten().map(ToString::to_string);
     let bound = against_order(world, &id, to);
     let reasons: Vec<String> = nowhere.into_iter().chain(unfit).chain(bound.iter().map(|o| o.text(&names))).collect();
     if !reasons.is_empty() {
-        let message = format!("{name} cannot be moved to {}: {}", names(to), reasons.join(", "));
+        let message = format!("cannot move {name} to {}: {}", names(to), reasons.join(", "));
         return Err(ClientError::Refused { kind: ErrorKind::Refused, message }.into());
     }
     world.order(&id, to);

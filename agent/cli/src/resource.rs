@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use super::{
-    client::{Client, LOGGED_WITHIN},
+    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
     exit::{Exit, Failure},
 };
 use baton_api::protocol::Request;
@@ -17,21 +17,30 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Stop a resource and what requires it, and start them again, where the group runs
+    /// Restart a resource and its dependents on the group's owner
+    ///
+    /// Waits for the result.
     Restart(Resource),
-    /// Apply a resource's changed configuration or certificate: validate on all nodes, then reload the standbys and the owner
+    /// Reload a resource's configuration or certificates
+    ///
+    /// Validates the configuration on every node that runs the resource, then reloads the standbys and finally the
+    /// owner. Works for HAProxy, a systemd unit with `ExecReload=`, a process with `reload_signal`, a script with
+    /// `reload = true`, and an OCF agent with a `reload` action.
     Reload(Resource),
-    /// Let Baton start and stop a resource again
+    /// Let Baton start and stop an unmanaged resource again
     Manage(Resource),
-    /// Take a resource out of Baton's hands: it is neither started, stopped nor restarted
+    /// Stop managing a resource
+    ///
+    /// Baton does not start, stop or restart an unmanaged resource on any node. While the resource is running, its
+    /// group cannot be stopped or moved.
     Unmanage(Resource),
 }
 
 #[derive(Debug, clap::Args)]
 struct Resource {
-    /// The group
+    /// Group that contains the resource
     group: String,
-    /// The resource: a name of the group's [[group.resource]], "haproxy", or "vip"
+    /// Name of a [[group.resource]], or "haproxy", or "vip" for the group's addresses
     resource: String,
 }
 
@@ -52,7 +61,7 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         Verb::Unmanage(named) => (named, true),
     };
     client.order(&Request::Unmanaged { group: group.clone(), resource: resource.clone(), on })?;
-    client.wait(LOGGED_WITHIN, "the log does not say so", |s| {
+    client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| {
         let unmanaged = |name: &String| name == resource;
         s.groups.iter().any(|g| g.name == *group && g.unmanaged.iter().any(unmanaged) == on)
     })?;
@@ -60,10 +69,10 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     match on {
         true => writeln!(
             out,
-            "{resource} of {group} is unmanaged: nobody starts or stops it, and while it runs the group cannot be given up; \
-             `baton resource manage {group} {resource}` ends that"
+            "{group}/{resource} is unmanaged: Baton does not start or stop it, and the group cannot move while \
+             it is running\nrun `baton resource manage {group} {resource}` to undo this"
         )?,
-        false => writeln!(out, "{resource} of {group} is managed again")?,
+        false => writeln!(out, "{group}/{resource} is managed again")?,
     }
     Ok(Exit::Done)
 }

@@ -1,4 +1,4 @@
-//! `baton restart`: the agent on this machine is replaced by what is installed now, while the VIPs go on answering.
+//! `baton reload`: the agent on this machine is replaced by what is installed now, while the VIPs go on answering.
 
 use std::{
     io::{self, Write as _},
@@ -14,16 +14,17 @@ use baton_api::protocol::Request;
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
 
-/// Arguments of `baton restart`.
+/// Arguments of `baton reload`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// For how long the heartbeats go on without the agent; when it has not come up by then, its groups go to other nodes
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
-    within: Nanos,
-    /// End the process instead of replacing it, for a process manager that starts it again
+    /// How long the restart helper sends heartbeats for the agent; if the new agent is not up by then, its groups
+    /// fail over
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10s", value_parser = time)]
+    timeout: Nanos,
+    /// Exit instead of replacing the process, for a process manager that restarts the agent
     #[arg(long)]
     exit: bool,
-    /// Return when the restart begins, not when it is over
+    /// Return as soon as the reload has begun
     #[arg(long)]
     no_wait: bool,
 }
@@ -35,24 +36,26 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Reads a time above 0 from the command line.
 pub(super) fn time(text: &str) -> Result<Nanos, String> {
-    duration::parse(text).filter(|time| *time > 0).ok_or_else(|| "write a time as 10s, 500ms or 2h".to_owned())
+    duration::parse(text)
+        .filter(|time| *time > 0)
+        .ok_or_else(|| "expected a positive duration with a unit, such as 10s, 500ms or 2h".to_owned())
 }
 
 /// Gives the order and waits until another agent's start is in the log.
 pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, Failure>) -> Result<Exit, Failure> {
-    let Args { within, exit, no_wait } = args;
+    let Args { timeout, exit, no_wait } = args;
     let mut client = connect()?;
     let before = client.life()?.incarnation;
     // The agent validates the new configuration first, and has its own timeout for that.
     client.be_patient()?;
-    let message = client.order(&Request::Restart { within_ns: *within, exit: *exit })?;
+    let message = client.order(&Request::Restart { within_ns: *timeout, exit: *exit })?;
     let (start, mut runs) = (Instant::now(), false);
     if *no_wait {
         writeln!(io::stdout().lock(), "{message}")?;
         return Ok(Exit::Done);
     }
     drop(client);
-    while start.elapsed() < Duration::from_nanos(*within) + PATIENCE {
+    while start.elapsed() < Duration::from_nanos(*timeout) + PATIENCE {
         // Nobody answers while there is no agent.
         if let Ok(life) = connect().and_then(|mut client| Ok(client.life()?))
             && life.incarnation > before
@@ -63,7 +66,7 @@ pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, Failure>) ->
                 continue;
             }
             let took = u64::try_from(start.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
-            let text = format!("Baton {} runs, after {}", life.version, duration::show(took));
+            let text = format!("reloaded: Baton {} is running after {}", life.version, duration::show(took));
             writeln!(io::stdout().lock(), "{text}")?;
             return Ok(Exit::Done);
         }
@@ -73,8 +76,9 @@ pub(super) fn run(args: &Args, connect: impl Fn() -> Result<Client, Failure>) ->
         return Err(Failure::Late("the new agent is running, but has no quorum yet; see `baton status`".to_owned()));
     }
     Err(Failure::Late(format!(
-        "the agent has not come up again within {}; see its log, and `baton status` on another voter",
-        duration::show(*within)
+        "the agent did not come back within {}; see `journalctl -u baton`, and run `baton status` on another \
+         member",
+        duration::show(*timeout)
     )))
 }
 

@@ -9,20 +9,24 @@ use super::{
     client::Client,
     exit::{Exit, Failure},
 };
-use baton_api::{protocol::Request, status::StatusReport};
+use baton_api::{
+    protocol::Request,
+    status::{GroupStatus, StatusReport},
+};
+use baton_cluster::ids::Role;
 
 /// Arguments of `baton standby`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The node
-    node: String,
-    /// Return when the order is taken, not when it is carried out
+    /// Node to put on standby [default: this node]
+    node: Option<String>,
+    /// Return as soon as the request is accepted
     #[arg(long)]
     no_wait: bool,
-    /// Return when the node owns nothing, without waiting for the open connections there to end
+    /// Do not wait for open connections on the node to drain
     #[arg(long)]
     no_drain: bool,
-    /// Move the groups even if open connections break
+    /// Move the groups even if that breaks open connections
     #[arg(long)]
     force: bool,
 }
@@ -32,9 +36,27 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Longer than any `drain_timeout`.
 const DRAIN_LIMIT: Duration = Duration::from_secs(25 * 60 * 60);
 
+/// Returns the node that the operator named, or else the one whose agent `client` is connected to.
+pub(super) fn node_or_local(node: Option<&str>, client: &mut Client) -> Result<String, Failure> {
+    if let Some(node) = node {
+        return Ok(node.to_owned());
+    }
+    let status = client.status()?;
+    if status.role == Role::Node {
+        return Ok(status.node);
+    }
+    let nodes: Vec<&str> = status.voters.iter().filter(|v| v.role == Role::Node).map(|v| &*v.name).collect();
+    Err(Failure::Wrong(format!(
+        "{} is an arbiter and runs no groups; specify a node ({})",
+        status.node,
+        nodes.join(", ")
+    )))
+}
+
 /// Gives the order and waits until the node owns nothing, and serves no open connection. Ctrl-C ends the waiting, not the standby.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let Args { node, no_wait, no_drain, force } = args;
+    let node = &node_or_local(node.as_deref(), &mut client)?;
     let message = client.order(&Request::Standby { node: node.clone(), on: true, force: *force })?;
     let mut out = io::stdout().lock();
     if *no_wait {
@@ -46,12 +68,16 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
             && s.groups.iter().all(|g| g.owner.as_deref() != Some(node))
     })?;
     let drains = |s: &StatusReport| s.groups.iter().any(|g| g.draining_on.as_deref() == Some(node));
+    let is_stranded = |g: &&GroupStatus| g.owner.is_none() && g.candidates.is_empty() && !g.stopped && !status.stopped;
+    for GroupStatus { name, .. } in status.groups.iter().filter(is_stranded) {
+        eprintln!("baton: warning: {name} is not running, because no node is eligible; see `baton explain {name}`");
+    }
     if drains(&status) {
-        writeln!(out, "{node} owns nothing; open connections go on there until they end, so leave it on")?;
+        writeln!(out, "draining open connections on {node}; do not shut it down until they have closed")?;
         if !no_drain {
             client.wait(DRAIN_LIMIT, &format!("connections are still open on {node}"), |s| !drains(s))?;
         }
     }
-    writeln!(out, "{node} is on standby and owns nothing; `baton online {node}` ends it")?;
+    writeln!(out, "{node} is on standby and owns no groups; run `baton online {node}` to undo this")?;
     Ok(Exit::Done)
 }

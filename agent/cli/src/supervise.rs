@@ -14,11 +14,11 @@ const BY_SIGNAL: i32 = 128;
 /// Arguments of `baton supervise`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// So many bytes of standard input are for the program
+    /// Number of bytes of standard input to pass to the command
     length: u64,
-    /// The program
+    /// Command to run
     program: OsString,
-    /// Its arguments
+    /// Arguments of the command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }

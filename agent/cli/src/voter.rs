@@ -1,4 +1,4 @@
-//! `baton voter`: who votes on leases and leaders, and how that is changed while the cluster runs.
+//! `baton member`: who votes on leases and leaders, and how that is changed while the cluster runs.
 
 use std::{
     io::{self, Write as _},
@@ -17,7 +17,7 @@ use baton_api::{
     status::{GroupStatus, StatusReport},
 };
 
-/// Arguments of `baton voter`.
+/// Arguments of `baton member`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -26,23 +26,31 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Show all machines of the configuration, and which of them vote
+    /// List the configured members and show which of them vote
     List,
-    /// Let a machine vote that the configuration of all machines names, and that runs
+    /// Add a member to the quorum
+    ///
+    /// The member must be in the configuration of all members, and its agent must be running. Waits up to 30 s for
+    /// the change to take effect.
     Add {
-        /// The machine
+        /// Name of the member
+        #[arg(value_name = "MEMBER")]
         voter: String,
     },
-    /// Take its vote from a machine that owns nothing, be it dead; two nodes that are left need fence devices
+    /// Remove a member from the quorum
+    ///
+    /// The member may be offline, but must own no groups. If only two nodes remain, they need fence devices. Waits
+    /// up to 30 s for the change to take effect.
     Remove {
-        /// The machine
+        /// Name of the member
+        #[arg(value_name = "MEMBER")]
         voter: String,
     },
-    /// Add one machine, then remove another
+    /// Add one member, then remove another
     Replace {
-        /// The machine that shall vote no more
+        /// Member to remove
         old: String,
-        /// The machine that shall vote instead
+        /// Member to add
         new: String,
     },
 }
@@ -74,11 +82,11 @@ pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Clien
 fn check_replacement(status: &StatusReport, old: &str, new: &str) -> Result<(), Failure> {
     let has = |g: &&GroupStatus| [&g.owner, &g.draining_on, &g.moving_to].into_iter().flatten().any(|node| node == old);
     let why = if old == new {
-        format!("{old} cannot take its own place; name two machines")
+        format!("cannot replace {old} with itself; specify two different members")
     } else if !votes(status, old) {
-        format!("{old} does not vote; `baton voter list` shows who does, and `baton voter add {new}` adds one")
+        format!("{old} is not a voting member (see `baton member list`); to add {new}, run `baton member add {new}`")
     } else if let Some(group) = status.groups.iter().find(has) {
-        format!("{old} has {}, or had it until just now; `baton standby {old}` moves everything off it", group.name)
+        format!("{old} still owns, drains or is receiving {}; run `baton standby {old}` first", group.name)
     } else {
         return Ok(());
     };
@@ -99,7 +107,8 @@ fn check_devices(status: &StatusReport, voter: &str, file: Option<&std::path::Pa
     let mut needed = status.fence_devices.iter().filter(|device| device.nodes.iter().any(|node| node != voter));
     match needed.find_map(|device| Some((&device.name, device.error.as_ref()?))) {
         Some((device, why)) => Err(Failure::Wrong(format!(
-            "without {voter} a takeover needs the fence device {device}, which failed when it was last tried: {why}; mend it, and `baton restart` tries it again"
+            "without {voter}, failover depends on fence device {device}, which failed its last test: {why}. \
+             Fix the device, then run `baton reload` to test it again"
         ))),
         None => Ok(()),
     }
@@ -113,13 +122,18 @@ fn change(client: &mut Client, voter: &str, on: bool) -> Result<(), Failure> {
     client.order(&Request::Voter { voter: voter.to_owned(), on })?;
     let what = if on { "does not vote yet" } else { "still votes" };
     let settled = |s: &StatusReport| votes(s, voter) == on && !s.changing;
-    let status = client.wait(LIMIT, &format!("{voter} {what}, or not every owner counts by the change"), settled)?;
+    let status =
+        client.wait(LIMIT, &format!("{voter} {what}, or some owners have not applied the change,"), settled)?;
     let count = status.voters.iter().filter(|v| v.votes).count();
-    let now = if on { "votes now" } else { "votes no more; take it out of the configuration when you like" };
-    writeln!(io::stdout().lock(), "{voter} {now}; there are {count} voters")?;
+    let now = if on {
+        "is now a voting member"
+    } else {
+        "is no longer a voting member and can be removed from the configuration"
+    };
+    writeln!(io::stdout().lock(), "{voter} {now}; the cluster has {count} voting members")?;
     if count == 2 {
-        let next = "write `two_nodes = true` in [cluster] when the file names only them";
-        writeln!(io::stdout().lock(), "they are a pair: each switches the other off before it takes over; {next}")?;
+        let next = "set `two_nodes = true` in [cluster] once the configuration lists only these two";
+        writeln!(io::stdout().lock(), "in a two-node cluster, a node fences its peer before it takes over; {next}")?;
     }
     Ok(())
 }

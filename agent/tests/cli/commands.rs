@@ -141,9 +141,9 @@ fn the_shipped_examples_are_good() {
         let unsafe_volume = content.contains("fence = [\"unsafe\"]");
         let warnings = text(&out.stderr).lines().filter(|line| !line.contains(" this machine")).count();
         assert_eq!(warnings == 0, !unsafe_volume, "{example}: {}", text(&out.stderr));
-        let voters = format!(" {} voters, ", content.matches("\n[[voter]]\n").count());
-        assert!(said.contains("is good: cluster ") && said.contains(&voters), "{example}: {said}");
-        assert!(said.contains(&format!("this machine is {second}")), "{example}: {said}");
+        let voters = format!(" {} members, ", content.matches("\n[[voter]]\n").count());
+        assert!(said.contains("is valid: cluster ") && said.contains(&voters), "{example}: {said}");
+        assert!(said.contains(&format!("this member is {second}")), "{example}: {said}");
     }
 }
 
@@ -232,7 +232,7 @@ fn keygen_makes_a_private_key_once() {
     assert_eq!(keygen(&link).status.code(), Some(1));
     assert!(!dir.path().join("target").exists());
     let other = dir.path().join("other.key");
-    assert!(keygen(&other).status.success());
+    assert!(baton(&["key", "generate", other.to_str().unwrap()]).status.success());
     assert_ne!(fs::read(&other).unwrap(), first, "keys are random");
 }
 
@@ -240,17 +240,28 @@ fn keygen_makes_a_private_key_once() {
 fn without_an_agent_the_exit_code_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("control.sock");
-    for command in [&["status"][..], &["events"], &["move", "web", "lb2"], &["standby", "lb1"], &["online", "lb1"]] {
+    for command in [
+        &["status"][..],
+        &["events"],
+        &["move", "web", "lb2"],
+        &["standby", "lb1"],
+        &["online", "lb1"],
+        &["move", "web"],
+        &["standby"],
+        &["online"],
+        &["reload"],
+        &["restart"],
+    ] {
         let args = [command, &["--socket", socket.to_str().unwrap()]].concat();
         let out = baton(&args);
         assert_eq!(out.status.code(), Some(4), "{args:?}");
-        assert!(text(&out.stderr).contains("no agent answers on"), "{}", text(&out.stderr));
+        assert!(text(&out.stderr).contains("cannot connect to the agent at"), "{}", text(&out.stderr));
     }
 }
 
 #[test]
 fn wrong_usage_is_code_2_and_help_is_code_0() {
-    assert_eq!(baton(&["move", "web"]).status.code(), Some(2));
+    assert_eq!(baton(&["move"]).status.code(), Some(2));
     assert_eq!(baton(&["frobnicate"]).status.code(), Some(2));
     assert_eq!(baton(&[]).status.code(), Some(2));
     let help = baton(&["--help"]);
@@ -258,6 +269,10 @@ fn wrong_usage_is_code_2_and_help_is_code_0() {
     for word in ["agent", "status", "events", "move", "standby", "online", "check", "keygen", "Exit codes"] {
         assert!(text(&help.stdout).contains(word), "{word}");
     }
+    assert!(text(&help.stdout).contains("\nMonitoring:\n  status  "), "{}", text(&help.stdout));
+    assert!(text(&baton(&["help", "move"]).stdout).contains("\nExamples:\n"));
+    let version = text(&baton(&["--version"]).stdout);
+    assert_eq!(version, format!("baton {} ({})\n", env!("CARGO_PKG_VERSION"), env!("BATON_COMMIT")));
 }
 
 #[test]

@@ -61,12 +61,14 @@ fn a_machine_is_examined_and_measured_without_an_agent() {
         "realtime",
         "locked memory",
         "data_dir",
-        "front front0",
-        "XDP on front front0",
-        "backplane links",
-        "who asks on the front",
+        "interface front0",
+        "XDP on interface front0",
     ] {
         of(thing);
+    }
+    // Two nodes and an arbiter on one link is the quick start's cluster. It gets advice, not warnings.
+    for thing in ["backplane links", "VIP reachability probe"] {
+        assert!(of(thing).verdict == Verdict::Good && !of(thing).next.is_empty(), "{findings:?}");
     }
     assert!(findings.iter().all(|f| f.verdict == Verdict::Good || !f.next.is_empty()), "{findings:?}");
     let bad = findings.iter().any(|f| f.verdict == Verdict::Bad);
@@ -85,7 +87,7 @@ fn mistakes_are_findings_too() {
     let out = inside(&["--config", &file, "doctor", "--seconds", "0"]);
     assert_eq!(out.status.code(), Some(2));
     let said = text(&out.stdout);
-    assert!(said.contains("BAD       network devices: backplane address 203.0.113.77"), "{said}");
+    assert!(said.contains("FAIL  network interfaces: backplane address 203.0.113.77"), "{said}");
     fs::write(&file, "[cluster]\n").unwrap();
     let out = baton(&["--config", &file, "doctor", "--seconds", "0"]);
     assert_eq!(out.status.code(), Some(2));

@@ -87,9 +87,9 @@ fn an_operator_looks_at_a_node_and_switches_it() {
 
     for (words, code, said) in [
         (&["list"][..], 0, "strip"),
-        (&["test"], 0, "strip can be used: lb2 is on"),
+        (&["test"], 0, "strip is usable: lb2 is on"),
         (&["status"], 0, "lb2 is on"),
-        (&["status", "lb9"], 2, "no node is called \"lb9\""),
+        (&["status", "lb9"], 2, "unknown node \"lb9\""),
         (&["off", "lb1", "--yes"], 2, "lb1"),
         // No agent runs here that could say what the node owns.
         (&["off", "lb2", "--yes"], 3, "--force"),
@@ -100,10 +100,10 @@ fn an_operator_looks_at_a_node_and_switches_it() {
         assert!(!off.exists(), "{words:?}");
     }
     for (words, said, is_off) in [
-        (&["off", "lb2", "--force", "--yes"][..], "lb2 is off by strip", true),
+        (&["off", "lb2", "--force", "--yes"][..], "lb2 was powered off by strip", true),
         (&["status", "lb2"], "lb2 is off", true),
-        (&["on", "lb2", "--yes"], "lb2 has power", false),
-        (&["reboot", "lb2", "--force", "--yes"], "lb2 has power", false),
+        (&["on", "lb2", "--yes"], "lb2 is powered on", false),
+        (&["reboot", "lb2", "--force", "--yes"], "lb2 is powered on", false),
     ] {
         let answer = fence(&file, words);
         assert!(answer.0 == Some(0) && answer.1.contains(said), "{words:?}: {answer:?}");

@@ -120,25 +120,25 @@ fn machines_join_a_configuration_that_is_there() {
     // Who is not invited, or not clear, gets nothing.
     let known: Token = token.parse().unwrap();
     let wrong = Token::new(known.addresses.clone(), known.port).unwrap().to_string();
-    refused(&other, &wrong, &["--as", "lb2"], 3, "does not accept this token");
+    refused(&other, &wrong, &["--as", "lb2"], 3, "rejected the token");
     refused(&other, &token, &[], 3, "none of the cluster's backplane addresses");
-    refused(&other, &token, &["--as", "lb3"], 3, "no machine \"lb3\"; still to come: lb2, arb");
+    refused(&other, &token, &["--as", "lb3"], 3, "no member \"lb3\" (not joined yet: lb2, arb)");
     refused(&other, &token, &["--as", "lb1"], 3, "lb1 is not invited");
-    refused(&other, &token, &["--as", "lb2", "--front", "eth77"], 3, "the front of lb2 is lo");
-    refused(&other, &token[..20], &[], 2, "it was not copied whole");
+    refused(&other, &token, &["--as", "lb2", "--front", "eth77"], 3, "the interfaces of lb2 to lo");
+    refused(&other, &token[..20], &[], 2, "the token is incomplete or mistyped");
     assert!(!other.parent().unwrap().exists(), "nothing was written");
 
     // Another configuration in the way stays, and so does the place for a key.
     fs::create_dir(lb2.parent().unwrap()).unwrap();
     fs::write(&lb2, "# mine\n").unwrap();
-    refused(&lb2, &token, &["--as", "lb2"], 1, "is there already with another content");
+    refused(&lb2, &token, &["--as", "lb2"], 1, "already exists with different content");
     assert_eq!(fs::read_to_string(&lb2).unwrap(), "# mine\n");
     assert!(!key_beside(&lb2).exists());
-    refused(&other, &token, &["--as", "lb2"], 3, "another machine has joined as lb2 already");
+    refused(&other, &token, &["--as", "lb2"], 3, "another machine has already joined as lb2");
     let out = join(&lb2, &token, &["--as", "lb2", "--force"]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     assert!(
-        text(&out.stdout).contains("This machine is lb2 of cluster lb. Next: baton agent --config"),
+        text(&out.stdout).contains("This machine has joined cluster lb as lb2. Next, run: baton agent --config"),
         "{}",
         text(&out.stdout)
     );
@@ -153,7 +153,7 @@ fn machines_join_a_configuration_that_is_there() {
     // Once more does no harm.
     let again = join(&lb2, &token, &["--as", "lb2"]);
     assert_eq!(again.status.code(), Some(0), "{}", text(&again.stderr));
-    assert!(text(&again.stdout).contains("baton.toml is there already"));
+    assert!(text(&again.stdout).contains("baton.toml is already up to date"));
 
     // A connection that breaks before the files are written keeps the place for the same machine.
     let hello = Hello {
@@ -166,32 +166,32 @@ fn machines_join_a_configuration_that_is_there() {
     let (guest, welcome) = Guest::ask(&known, &hello, |_| {}).unwrap();
     assert_eq!(welcome.name, "arb");
     drop(guest);
-    refused(&other, &token, &["--as", "arb"], 3, "another machine has joined as arb already");
+    refused(&other, &token, &["--as", "arb"], 3, "another machine has already joined as arb");
     assert_eq!(join(&arb, &token, &["--as", "arb"]).status.code(), Some(0));
     assert_eq!(digest(&arb), digest(&lb1));
 
     let (code, said) = init.end();
     assert_eq!(code, Some(0), "{said}");
     for words in
-        ["did not know the token (1 so far)", "lb2 has joined", "arb has joined", "All machines have joined. Next"]
+        ["without a valid token (1 so far)", "lb2 has joined", "arb has joined", "All members have joined. Next"]
     {
         assert!(said.contains(words), "not \"{words}\" in {said}");
     }
-    refused(&other, &token, &["--as", "lb2"], 4, "nobody is there to be joined");
+    refused(&other, &token, &["--as", "lb2"], 4, "cannot connect to the first member");
 }
 
 #[test]
 fn a_configuration_is_written_when_all_nodes_have_said_where_their_clients_are() {
     let (_dir, [_, lb1, lb2, arb]) = machines();
     let nodes = ["--node", "lb1=198.51.100.1", "--node", "lb2=198.51.100.2", "--arbiter", "arb=198.51.100.3"];
-    let own = ["--as", "lb1", "--front", "lo", "--set", "metrics=127.0.0.1:9421"];
+    let own = ["--as", "lb1", "--interface", "lo", "--set", "metrics=127.0.0.1:9421"];
     let init = Init::start(&lb1, &[&nodes[..], &["--vip", "web=192.0.2.1/24"], &own].concat());
     let token = init.token.clone();
     let waits = order(&arb, &["join", &token, "--as", "arb"]).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
     let mut waits = waits.unwrap();
     let mut line = String::new();
     BufReader::new(waits.stderr.as_mut().unwrap()).read_line(&mut line).unwrap();
-    assert!(line.contains("a word from lb2"), "{line}");
+    assert!(line.contains("waiting for lb2 to join"), "{line}");
     assert!(!lb1.exists() && !arb.exists(), "nothing is written before it is complete");
 
     let out = join(&lb2, &token, &["--as", "lb2", "--front", "lo"]);
@@ -206,7 +206,7 @@ fn a_configuration_is_written_when_all_nodes_have_said_where_their_clients_are()
     assert_eq!(again.end().0, Some(5));
     let again = order(&lb1, &[&["init"], &nodes[..]].concat()).output().unwrap();
     assert_eq!(again.status.code(), Some(2));
-    assert!(text(&again.stderr).contains("is there already, and is not changed"), "{}", text(&again.stderr));
+    assert!(text(&again.stderr).contains("already exists and was not changed"), "{}", text(&again.stderr));
 }
 
 #[test]
@@ -226,20 +226,20 @@ fn two_machines_try_the_devices_that_switch_the_other_off() {
     let out = join(&lb2, &init.token, &["--as", "lb2", "--front", "lo"]);
     let said = text(&out.stderr);
     assert_eq!(out.status.code(), Some(0), "{said}");
-    assert!(said.contains("power-lb1") && said.contains("`baton fence test` tries again"), "{said}");
+    assert!(said.contains("power-lb1") && said.contains("then run `baton fence test`"), "{said}");
     let (code, said) = init.end();
     assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("power-lb2 can be used: lb2 is on\nAll machines have joined"), "{said}");
+    assert!(said.contains("power-lb2 is usable: lb2 is on\nAll members have joined"), "{said}");
 }
 
 #[test]
 fn a_token_ends_with_its_time_and_the_rest_is_invited_anew() {
     let (_dir, [lb1, lb2, arb, _]) = machines();
-    let init = Init::start(&lb1, &["--within", "1ms"]);
+    let init = Init::start(&lb1, &["--timeout", "1ms"]);
     let token = init.token.clone();
     let (code, _) = init.end();
     assert_eq!(code, Some(5));
-    refused(&arb, &token, &["--as", "arb"], 4, "`baton cluster init` must still run on the first machine");
+    refused(&arb, &token, &["--as", "arb"], 4, "`baton cluster init` is still running there");
 
     let init = Init::start(&lb1, &["--only", "arb"]);
     assert_ne!(init.token, token);
@@ -253,10 +253,10 @@ fn what_is_wrong_with_the_options_is_said_before_anybody_is_invited() {
     let (_dir, [lb1, new, ..]) = machines();
     for (file, args, words) in [
         (&new, &["--as", "lb1"][..], "--node lb1=10.0.0.1 --node lb2=10.0.0.2"),
-        (&new, &["--node", "lb1=10.0.0.1", "--node", "lb2=10.0.0.2"], "a small one in a cloud"),
-        (&new, &["--node", "lb1"], "write NAME=ADDRESS"),
-        (&lb1, &["--only", "lb2"], "copy it from one of them"),
-        (&lb1, &["--only", "lb9"], "`--only lb9` names no other machine"),
+        (&new, &["--node", "lb1=10.0.0.1", "--node", "lb2=10.0.0.2"], "a small cloud VM"),
+        (&new, &["--node", "lb1"], "expected NAME=ADDRESS"),
+        (&lb1, &["--only", "lb2"], "copy it from a member that has already joined"),
+        (&lb1, &["--only", "lb9"], "invalid `--only lb9`"),
     ] {
         if words.contains("lb9") {
             ClusterKey::generate(&key_beside(&lb1)).unwrap();
@@ -272,14 +272,15 @@ fn what_is_wrong_with_the_options_is_said_before_anybody_is_invited() {
 #[test]
 fn the_commands_of_the_documentation_are_understood() {
     let (_dir, [_, new, ..]) = machines();
-    for page in ["README.md", "docs/getting-started/quick-start.md", "docs/operations/overview.md"] {
+    for page in ["README.md", "docs/getting-started/quick-start.md", "docs/operations/create-a-cluster.md"] {
         let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)).unwrap();
+        let page = page.replace("\\\n", " ");
         let line = page.lines().find_map(|line| line.strip_prefix("baton cluster init ")).expect("an example");
         // On this machine, which has none of the addresses, and without anybody who would join.
         let here = ["--as", "lb1", "--front", "lo", "--listen", "127.0.0.1", "--port", "0", "--within", "1ms"];
         let out = order(&new, &["init"]).args(line.split_whitespace()).args(here).output().unwrap();
         let said = text(&out.stderr);
         assert_eq!(out.status.code(), Some(5), "{said}");
-        assert!(said.contains("lb2, arb did not join within 1ms: nothing was written"), "{said}");
+        assert!(said.contains("lb2, arb did not join within 1ms; nothing was written"), "{said}");
     }
 }

@@ -80,7 +80,7 @@ fn a_plan_says_where_why_and_what_is_to_be_done() {
     let out = baton(&["plan", file.to_str().unwrap()]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     let expected = "\
-from: nothing running and all nodes up, because no agent answers here
+Starting point: all nodes online and no groups running (the local agent is unreachable)
 
 app    on n2: with db
 batch  on n1: the best node that can take it, score 0
@@ -103,11 +103,11 @@ fn suppositions_change_the_plan() {
     assert!(standby.contains("n1: it is on standby"), "{standby}");
     let json = baton(&["plan", file, "--json", "--empty"]);
     let plan: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
-    assert_eq!(plan["from"], "nothing running and all nodes up");
+    assert_eq!(plan["from"], "all nodes online and no groups running");
     assert_eq!(plan["places"]["app"]["node"], "n2");
     assert_eq!(plan["steps"][2]["waits"][0], "db runs");
     let moved = text(&baton(&["plan", file, "--down", "n1", "--move", "db", "n2"]).stderr);
-    assert!(moved.starts_with("baton: db cannot be moved to n2: it has no owner"), "{moved}");
+    assert!(moved.starts_with("baton: cannot move db to n2: the group has no owner"), "{moved}");
 }
 
 #[test]
@@ -115,11 +115,11 @@ fn what_cannot_be_supposed_is_refused() {
     let (_dir, file) = file();
     let file = file.to_str().unwrap();
     for (args, code, words) in [
-        (&["--down", "n3"][..], 2, "no node is called \"n3\" (did you mean \"n1\"?); the nodes are: n1, n2"),
-        (&["--down", "arbiter"], 2, "no node is called \"arbiter\""),
-        (&["--move", "dbb", "n1"], 2, "no group is called \"dbb\" (did you mean \"db\"?)"),
-        (&["--move", "app", "n1"], 3, "app cannot be moved to n1: it must be with db, which is not there"),
-        (&["--move", "db", "n1"], 3, "db cannot be moved to n1: batch is there, from which it must keep apart"),
+        (&["--down", "n3"][..], 2, "unknown node \"n3\" (did you mean \"n1\"?); the nodes are: n1, n2"),
+        (&["--down", "arbiter"], 2, "unknown node \"arbiter\""),
+        (&["--move", "dbb", "n1"], 2, "unknown group \"dbb\" (did you mean \"db\"?)"),
+        (&["--move", "app", "n1"], 3, "cannot move app to n1: it must be with db, which is not there"),
+        (&["--move", "db", "n1"], 3, "cannot move db to n1: batch is there, from which it must keep apart"),
         (&["--move", "app"], 2, "2 values required"),
     ] {
         let out = baton(&[&["plan", file][..], args].concat());

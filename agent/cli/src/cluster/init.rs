@@ -30,42 +30,44 @@ use baton_joining::{
 /// Arguments of `baton cluster init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A node: NAME=ADDRESS on the backplane; further links and devices to the clients behind commas: lb1=10.0.0.1,10.1.0.1,front=eth0
+    /// A node and its backplane address (repeatable). Append further addresses and the client-facing interface with
+    /// commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
     #[arg(long = "node", value_name = "NAME=ADDRESS")]
     nodes: Vec<Machine>,
-    /// A machine that only votes
+    /// An arbiter (a member that only votes) and its backplane address (repeatable). Append ,interface=eth0 to let
+    /// it probe the VIPs
     #[arg(long = "arbiter", value_name = "NAME=ADDRESS")]
     arbiters: Vec<Machine>,
-    /// A VIP, and the group that it moves with: web=192.0.2.10/24
+    /// A VIP and its group, such as web=192.0.2.10/24 (repeatable)
     #[arg(long = "vip", value_name = "GROUP=ADDRESS/PREFIX")]
     vips: Vec<Vip>,
-    /// What switches a node off, of two machines without an arbiter: NODE=AGENT,NAME=VALUE; a password is the file that has it:
-    /// lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password
+    /// Fence agent of a node, required in a two-node cluster without an arbiter (repeatable). Append its parameters
+    /// as ,NAME=VALUE. For a password, give the path of a file that contains it
     #[arg(long = "fence", value_name = "NODE=AGENT")]
     fences: Vec<Fence>,
-    /// The cluster's name [default: baton]
+    /// Cluster name [default: baton]
     #[arg(long, value_name = "CLUSTER")]
     name: Option<String>,
-    /// Its timing: default, quick or fast
+    /// Timing profile: default, quick or fast
     #[arg(long)]
     profile: Option<String>,
-    /// The port of heartbeats and RPC: a second cluster on one machine needs one of its own [default: 7420]
+    /// Port for heartbeats and RPC; each cluster on a machine needs its own [default: 7420]
     #[arg(long, value_name = "PORT")]
     cluster_port: Option<u16>,
     #[command(flatten)]
     own: place::Own,
-    /// Invite only these machines: the others are in the cluster already
+    /// Invite only this member, because the others have already joined (repeatable)
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// The address at which the others reach this machine [default: its backplane addresses]
+    /// Address on which to accept joining members [default: this member's backplane addresses]
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<IpAddr>,
-    /// The TCP port for joining [default: the cluster's port + 1]
+    /// TCP port on which to accept joining members [default: the cluster port + 1]
     #[arg(long)]
     port: Option<u16>,
-    /// How long the token is good for
-    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = time)]
-    within: Nanos,
+    /// How long the token is valid
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = time)]
+    timeout: Nanos,
 }
 
 impl Args {
@@ -107,12 +109,14 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
     let mut invitation = if absent(file) { drafted(args, file)? } else { existing(args, file)? };
     if let Some(unknown) = args.only.iter().find(|only| !invitation.invitees.waits_for().contains(only)) {
         let free = invitation.invitees.waits_for().join(", ");
-        return Err(Failure::Wrong(format!("`--only {unknown}` names no other machine of the configuration: {free}")));
+        return Err(Failure::Wrong(format!(
+            "invalid `--only {unknown}`; the other members in the configuration are: {free}"
+        )));
     }
     if !args.only.is_empty() {
         invitation.invitees.keep(&args.only);
     }
-    let until = Instant::now() + Duration::from_nanos(args.within);
+    let until = Instant::now() + Duration::from_nanos(args.timeout);
     let (host, news) = open(args, &invitation, until)?;
     let mut offered = false;
     loop {
@@ -144,7 +148,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
     fence::try_those_of_others(file)?;
     writeln!(
         io::stdout().lock(),
-        "All machines have joined. Next, on each of them, this one included: {}",
+        "All members have joined. Next, run this on every member, including this one: {}",
         place::start(file)
     )?;
     Ok(Exit::Done)
@@ -163,22 +167,22 @@ fn existing(args: &Args, file: &Path) -> Result<Invitation, Failure> {
     let trial = config::check_text(file, &text, None, &key)?.config;
     if args.describe() && !wrote(args, &trial, &text) {
         return Err(Failure::Wrong(format!(
-            "{} is there already, and is not changed: leave out what describes a cluster (`baton cluster init` alone invites to what the \
-             file says), or move the file away",
+            "{} already exists and was not changed. Run `baton cluster init` without the options that describe \
+             the cluster to use this file, or move the file away",
             file.display()
         )));
     }
     if let Some(key_file) = config::key_file_of(file, &text).filter(|key_file| absent(key_file)) {
         if !args.only.is_empty() {
             return Err(Failure::Wrong(format!(
-                "{} is not there, and the machines that are in the cluster have it: copy it from one of them",
+                "{} does not exist; copy it from a member that has already joined",
                 key_file.display()
             )));
         }
         let undisturbed = Undisturbed::begin();
         files::place(&key_file, key.to_text().as_bytes(), 0o600, false)?;
         drop(undisturbed);
-        writeln!(io::stdout().lock(), "{} is a new key", key_file.display())?;
+        writeln!(io::stdout().lock(), "generated the cluster key {}", key_file.display())?;
     }
     let config = config::load(file, None)?.config;
     place::examine(file)?;
@@ -215,15 +219,17 @@ fn drafted(args: &Args, file: &Path) -> Result<Invitation, Failure> {
     let draft = args.draft();
     if draft.nodes.is_empty() {
         return Err(Failure::Wrong(format!(
-            "there is no {}: write it (config/lb-pair.toml is an example), or describe the cluster here, such as\n  baton cluster init \
-             --node lb1=10.0.0.1 --node lb2=10.0.0.2 --arbiter arb=10.0.0.3 --vip web=192.0.2.10/24",
+            "{} does not exist. Create it (see config/lb-pair.toml for an example), or describe the cluster \
+             with options:\n  baton cluster init --node lb1=10.0.0.1 --node lb2=10.0.0.2 --arbiter \
+             arb=10.0.0.3 --vip web=192.0.2.10/24",
             file.display()
         )));
     }
     if draft.is_pair() && draft.fences.is_empty() {
         return Err(Failure::Wrong(
-            "two machines alone cannot tell a dead one from a broken cable. Name a third one that only votes, any Linux, also a small one in a \
-             cloud:\n  --arbiter arb=10.0.0.3\nor say how each can switch the other's power off (docs/how-to/two-node-cluster.md):\n  --fence \
+            "two nodes cannot distinguish a failed peer from a failed link. Either add an arbiter, which can \
+             be any Linux machine, even a small cloud VM:\n  --arbiter arb=10.0.0.3\nor configure fencing for \
+             both nodes (see docs/how-to/two-node-cluster.md):\n  --fence \
              lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password --fence lb2=…"
                 .to_owned(),
         ));
@@ -265,13 +271,13 @@ fn open(args: &Args, invitation: &Invitation, until: Instant) -> Result<(Arc<Hos
     let port = args.port.unwrap_or_else(|| invitation.port.checked_add(1).unwrap_or(invitation.port - 1));
     let (listeners, failed) = host::bind(&addresses, port);
     for (address, error) in &failed {
-        eprintln!("baton: nobody can join at {address}: {error}");
+        eprintln!("baton: cannot listen on {address}: {error}");
     }
     let bound: Vec<_> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
     let Some(first) = bound.first() else {
         return Err(Failure::Undone(
-            "there is no address at which others could join: bring the backplane up, name another address by `--listen`, or another \
-             port by `--port`"
+            "cannot listen for joining members on any address; bring up the backplane interface, or choose \
+             another address with `--listen` or another port with `--port`"
                 .to_owned(),
         ));
     };
@@ -281,10 +287,11 @@ fn open(args: &Args, invitation: &Invitation, until: Instant) -> Result<(Arc<Hos
     let host = Host::open(listeners, token.psk(), invitation.invitees.clone(), until, sender)?;
     writeln!(
         io::stdout().lock(),
-        "This machine is {}. On each of the others ({}), as root and within {}:\n\n  baton cluster join {token}\n",
+        "This machine is {}. Run this command as root on the other members ({}) within {}:\n\n  baton cluster \
+         join {token}\n",
         invitation.me,
         invitation.invitees.waits_for().join(", "),
-        shown(args.within)
+        shown(args.timeout)
     )?;
     Ok((host, news))
 }
@@ -292,12 +299,12 @@ fn open(args: &Args, invitation: &Invitation, until: Instant) -> Result<(Arc<Hos
 fn tell(news: &News) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match news {
-        News::Came(name, from) => writeln!(out, "{name} is here, from {from}"),
-        News::Joined(name, from) => writeln!(out, "{name} has joined, from {from}"),
+        News::Came(name, from) => writeln!(out, "{name} connected from {from}"),
+        News::Joined(name, from) => writeln!(out, "{name} has joined from {from}"),
         // What another machine says may hold anything.
         News::Failed(from, why) => writeln!(out, "{from} did not join: {}", why.replace(char::is_control, " ")),
         News::Stranger(from, total) => {
-            writeln!(out, "{from} was turned away: it did not know the token ({total} so far)")
+            writeln!(out, "rejected a connection from {from} without a valid token ({total} so far)")
         }
     }
 }
@@ -312,13 +319,14 @@ fn shown(within: Nanos) -> String {
 }
 
 fn late(args: &Args, offered: bool, waits: &[String]) -> Failure {
-    let (missing, within) = (waits.join(", "), shown(args.within));
+    let (missing, within) = (waits.join(", "), shown(args.timeout));
     let next = if offered {
         let only: Vec<String> = waits.iter().map(|name| format!(" --only {name}")).collect();
-        format!("who has joined stays so; `baton cluster init{}` makes a new token for the rest", only.concat())
+        format!("the other members remain joined. Run `baton cluster init{}` to create a new token", only.concat())
     } else {
-        "nothing was written; the same command starts anew, or name their devices: `--node NAME=ADDRESS,front=DEVICE`"
+        "nothing was written. Run the same command again, or specify the interfaces with `--node \
+         NAME=ADDRESS,interface=INTERFACE`"
             .to_owned()
     };
-    Failure::Late(format!("{missing} did not join within {within}: {next}"))
+    Failure::Late(format!("{missing} did not join within {within}; {next}"))
 }

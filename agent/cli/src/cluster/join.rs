@@ -18,11 +18,11 @@ use baton_joining::{guest::Guest, token::Token};
 /// Arguments of `baton cluster join`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// What `baton cluster init` shows on the first machine
+    /// Join token printed by `baton cluster init`
     token: Token,
     #[command(flatten)]
     own: place::Own,
-    /// Replace a key and a configuration that are there already; they are kept as *.old
+    /// Replace an existing key and configuration, and keep the old files as *.old
     #[arg(long)]
     force: bool,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
     let (guest, welcome) = Guest::ask(&args.token, &args.own.hello(file)?, |missing| {
         eprintln!(
-            "let in; what is missing now is a word from {} (Ctrl-C, and the same command later, does no harm)",
+            "token accepted; waiting for {} to join (you can press Ctrl-C and run the same command later)",
             missing.join(", ")
         );
     })?;
@@ -43,6 +43,10 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
     place::examine(file)?;
     fence::try_those_of_others(file)?;
     let (name, cluster) = (&texts.config.this.name, &texts.config.shared.name);
-    writeln!(io::stdout().lock(), "This machine is {name} of cluster {cluster}. Next: {}", place::start(file))?;
+    writeln!(
+        io::stdout().lock(),
+        "This machine has joined cluster {cluster} as {name}. Next, run: {}",
+        place::start(file)
+    )?;
     Ok(Exit::Done)
 }

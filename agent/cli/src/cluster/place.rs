@@ -20,19 +20,19 @@ use baton_joining::{
 /// What is this machine's own.
 #[derive(Debug, clap::Args)]
 pub(super) struct Own {
-    /// Which machine this is [default: by its backplane addresses]
+    /// Member name of this machine [default: detected from its backplane addresses]
     #[arg(long = "as", value_name = "NAME")]
     pub machine: Option<String>,
-    /// Its device towards the clients [default: the one in the VIPs' network]
-    #[arg(long, value_name = "DEVICE")]
+    /// Client-facing interface of this machine (repeatable) [default: the one in the VIPs' subnet]
+    #[arg(long = "interface", visible_alias = "front", value_name = "INTERFACE")]
     pub front: Vec<String>,
-    /// A key under [this], where this machine differs from the first: metrics=10.9.0.2:9420
+    /// Set a key in this machine's [this] section, such as metrics=10.9.0.2:9420 (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     pub settings: Vec<(String, String)>,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, such as metrics=10.9.0.2:9420")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as metrics=10.9.0.2:9420")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Texts {
 /// Checks them as `baton check` does, before anything is written.
 pub(super) fn checked(file: &Path, configuration: String, name: &str, key: &str) -> Result<Texts, Failure> {
     let parsed = ClusterKey::from_text(key)
-        .map_err(|what| Failure::Undone(format!("the first machine's key is none: {what}")))?;
+        .map_err(|what| Failure::Undone(format!("the first member sent an invalid cluster key: {what}")))?;
     let config = config::check_text(file, &configuration, Some(name), &parsed)?.config;
     let key_file = config::key_file_of(file, &configuration).unwrap_or_else(|| file.with_file_name("cluster.key"));
     // Not as it came: a file of another's choice may be written nowhere.
@@ -80,7 +80,8 @@ pub(super) fn metrics(config: &Config) -> Result<(), Failure> {
     let Some(address) = config.this.metrics else { return Ok(()) };
     match TcpListener::bind(SocketAddr::new(address.ip(), 0)) {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Err(Failure::Wrong(format!(
-            "`metrics` is {address} on the first machine, and this one has no such address: name its own by `--set metrics=ADDRESS:{}`",
+            "`metrics` is {address} on the first member, but this machine does not have that address; add \
+             `--set metrics=ADDRESS:{}` with a local address",
             address.port()
         ))),
         _ => Ok(()),
@@ -102,7 +103,7 @@ pub(super) fn write(file: &Path, texts: &Texts, force: bool) -> Result<(), Failu
             Err(error) => {
                 for (path, placed) in &done {
                     if let Err(error) = files::undo(path, placed) {
-                        eprintln!("baton: {} is written, and cannot be taken back: {error}", path.display());
+                        eprintln!("baton: cannot undo the change to {}: {error}", path.display());
                     }
                 }
                 return Err(error.into());
@@ -113,10 +114,10 @@ pub(super) fn write(file: &Path, texts: &Texts, force: bool) -> Result<(), Failu
     for (path, placed) in done {
         let path = path.display();
         match placed {
-            Placed::New => writeln!(io::stdout().lock(), "{path} is written")?,
-            Placed::Same => writeln!(io::stdout().lock(), "{path} is there already")?,
+            Placed::New => writeln!(io::stdout().lock(), "wrote {path}")?,
+            Placed::Same => writeln!(io::stdout().lock(), "{path} is already up to date")?,
             Placed::Replaced(old) => {
-                writeln!(io::stdout().lock(), "{path} is written; the old one is {}", old.display())?
+                writeln!(io::stdout().lock(), "wrote {path}; the previous file was saved as {}", old.display())?
             }
         }
     }

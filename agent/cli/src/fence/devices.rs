@@ -20,10 +20,12 @@ use baton_config::{self as config, CONFIG_FILE, Config, FenceDevice, Voter};
 use baton_resources::fencing::device::{Devices, Heartbeat, Heartbeats};
 use baton_telemetry::wall;
 
+const NO_DEVICES: &str = "no fence devices are configured (see [[fence_device]])";
+
 /// Arguments of `baton fence list`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Listed {
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -31,9 +33,9 @@ pub(super) struct Listed {
 /// Arguments of `baton fence status`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Asked {
-    /// The nodes [default: all that have a device]
+    /// Nodes to query [default: all nodes that have a fence device]
     nodes: Vec<String>,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -41,9 +43,9 @@ pub(super) struct Asked {
 /// Arguments of `baton fence test`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Tested {
-    /// The devices [default: all]
+    /// Devices to test [default: all]
     devices: Vec<String>,
-    /// As JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -64,9 +66,14 @@ pub(super) fn load(file: Option<&Path>) -> Result<Config, Failure> {
 pub(super) fn node<'c>(config: &'c Config, name: &str) -> Result<&'c Voter, Failure> {
     config.shared.voter_named(name).ok_or_else(|| {
         let names: Vec<&str> = config.shared.voters.values().map(|v| &*v.name).collect();
-        let hint = config::did_you_mean(name, names.iter().copied());
-        Failure::Wrong(format!("no node is called \"{name}\"{hint}; there are: {}", names.join(", ")))
+        unknown_node(name, &names)
     })
+}
+
+/// The error for a name that is not one of `members`.
+pub(super) fn unknown_node(name: &str, members: &[&str]) -> Failure {
+    let hint = config::did_you_mean(name, members.iter().copied());
+    Failure::Wrong(format!("unknown node \"{name}\"{hint}; the members are: {}", members.join(", ")))
 }
 
 /// Waits for what the devices do.
@@ -94,11 +101,11 @@ pub(super) fn list(
         return Ok(Exit::Done);
     }
     if devices.is_empty() {
-        writeln!(out, "the configuration has no [[fence_device]]")?;
+        writeln!(out, "{NO_DEVICES}")?;
         return Ok(Exit::Done);
     }
     let mut table: Table = terminal::table();
-    table.set_header(["device", "agent", "level", "switches off", "tried here", "state"]);
+    table.set_header(["DEVICE", "AGENT", "LEVEL", "NODES", "LAST TESTED", "STATE"]);
     for device in devices {
         let tried = device.tried_at.map_or_else(|| "not yet".to_owned(), wall::minute);
         let state = device.error.unwrap_or_else(|| if device.tried_at.is_some() { "usable" } else { "" }.to_owned());
@@ -117,6 +124,9 @@ pub(super) fn status(args: &Asked, file: Option<&Path>) -> Result<Exit, Failure>
     } else {
         args.nodes.iter().map(|name| node(&config, name)).collect::<Result<_, _>>()?
     };
+    if nodes.is_empty() {
+        eprintln!("baton: {NO_DEVICES}");
+    }
     let answers = wait(async {
         let mut answers = Vec::new();
         for node in nodes {
@@ -138,7 +148,9 @@ pub(super) fn status(args: &Asked, file: Option<&Path>) -> Result<Exit, Failure>
         for (node, power, error) in answers {
             match (power, error) {
                 (Some(power), _) => writeln!(out, "{node} is {power}")?,
-                (None, error) => eprintln!("baton: {}", error.unwrap_or_else(|| format!("{node} is unknown"))),
+                (None, error) => {
+                    eprintln!("baton: {}", error.unwrap_or_else(|| format!("the power state of {node} is unknown")))
+                }
             }
         }
     }
@@ -152,7 +164,10 @@ pub(super) fn test(args: &Tested, file: Option<&Path>, agent: Option<Client>) ->
     if let Some(unknown) = args.devices.iter().find(|device| !names.contains(&device.as_str())) {
         let hint = config::did_you_mean(unknown, names.iter().copied());
         let there_are = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        return Err(Failure::Wrong(format!("no fence device is called \"{unknown}\"{hint}; there are: {there_are}")));
+        return Err(Failure::Wrong(format!("unknown fence device \"{unknown}\"{hint}; the devices are: {there_are}")));
+    }
+    if names.is_empty() {
+        eprintln!("baton: {NO_DEVICES}");
     }
     let devices = Devices::new(&config).checked_against(heartbeats(agent));
     let wanted = |name: &&str| args.devices.is_empty() || args.devices.iter().any(|device| device == name);
@@ -165,7 +180,7 @@ pub(super) fn test(args: &Tested, file: Option<&Path>, agent: Option<Client>) ->
             Ok(nodes) => {
                 let nodes: Vec<String> =
                     nodes.iter().map(|(node, power)| format!("{node} is {}", power.word())).collect();
-                writeln!(io::stdout().lock(), "{name} can be used: {}", nodes.join(", "))?;
+                writeln!(io::stdout().lock(), "{name} is usable: {}", nodes.join(", "))?;
             }
             Err(failure) => eprintln!("baton: {failure}"),
         }

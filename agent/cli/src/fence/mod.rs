@@ -23,26 +23,40 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Show the fence devices, whom they switch off, and whether they could be used when the agent here tried them last
+    /// List the fence devices, their nodes and the result of the last local test
     List(devices::Listed),
-    /// Ask the devices whether nodes have power
+    /// Query the power state of nodes
+    ///
+    /// Does not change the power state. Exits with code 1 if a device cannot report it.
     Status(devices::Asked),
-    /// Try devices now, as the agent does regularly; they switch nothing
+    /// Test fence devices without changing any power state
+    ///
+    /// Runs the same test that the agent runs periodically. Exits with code 1 if a device is unusable.
     Test(devices::Tested),
-    /// Power a node off and verify it. It stays off until you power it on
+    /// Power a node off and verify the result
+    ///
+    /// The node stays off until you power it on. Without `--force`, the command is refused (exit code 3) if the
+    /// node owns groups, if it is this machine, or if the local agent is unreachable.
     Off(power::Change),
-    /// Give a node its power
+    /// Power a node on
     On(power::Change),
-    /// Switch a node off, and on again
+    /// Power a node off and on again
+    ///
+    /// Without `--force`, the command is refused (exit code 3) if the node owns groups, if it is this machine, or
+    /// if the local agent is unreachable.
     Reboot(power::Change),
-    /// Show the fences of this node, and the failovers that waited for one
+    /// Show fencing operations and the failovers that waited for one
     History {
-        /// One JSON object a line
+        /// Print one JSON object per line
         #[arg(long)]
         json: bool,
     },
-    /// Confirm that a machine is off: groups that wait for its fence are started elsewhere. If it runs after all, two nodes write to
-    /// one storage, and destroy it
+    /// Confirm manually that a node is powered off
+    ///
+    /// Groups that are waiting for the node to be fenced then start on another node. In a two-node cluster, the
+    /// remaining node continues without its peer.
+    ///
+    /// Warning: if the node is in fact still running, two nodes write to the same storage and corrupt it.
     Confirm(confirm::Args),
 }
 
@@ -73,7 +87,8 @@ pub(super) fn try_those_of_others(file: &Path) -> Result<(), Failure> {
     let names: Vec<String> = of_others.map(|device| device.name.clone()).collect();
     if !names.is_empty() && devices::test(&devices::Tested::these(names), Some(file), None)? != Exit::Done {
         eprintln!(
-            "baton: nobody takes over from a machine that cannot be switched off; once this is mended, `baton fence test` tries again"
+            "baton: warning: failover from a node is not possible while it cannot be fenced; fix the device, \
+             then run `baton fence test`"
         );
     }
     Ok(())

@@ -18,12 +18,12 @@ use baton_resources::fencing::device::{DeviceError, Devices, KeptOff};
 /// Arguments of the three.
 #[derive(Debug, clap::Args)]
 pub(super) struct Change {
-    /// The node
+    /// Name of the node
     node: String,
-    /// Do not ask whether this is meant
+    /// Do not ask for confirmation; required when not run in a terminal
     #[arg(long)]
     yes: bool,
-    /// Also where the node owns groups, or is this machine
+    /// Power off even if the node owns groups, is this machine, or the local agent is unreachable
     #[arg(long)]
     force: bool,
 }
@@ -55,20 +55,20 @@ pub(super) fn run(
         let status;
         (status, agent) = answered.unzip();
         if let Some(why) = hindrance(&config, status.as_ref(), &args.node).filter(|_| !args.force) {
-            return Err(Failure::NotReady(format!("{why}; --force switches it off all the same")));
+            return Err(Failure::NotReady(format!("{why}; use --force to power it off anyway")));
         }
     }
     let question = match verb {
-        Verb::Off => format!("Switch {} off, as if its plug were pulled?", args.node),
-        Verb::On => format!("Switch {} on?", args.node),
-        Verb::Reboot => format!("Switch {} off and on again, as if its plug were pulled?", args.node),
+        Verb::Off => format!("Power off {} immediately, without a clean shutdown?", args.node),
+        Verb::On => format!("Power on {}?", args.node),
+        Verb::Reboot => format!("Power-cycle {} immediately, without a clean shutdown?", args.node),
     };
     if !args.yes {
         if !is_asked() {
-            return Err(Failure::Wrong("nobody can be asked here whether this is meant: add --yes".to_owned()));
+            return Err(Failure::Wrong("cannot ask for confirmation without a terminal; add --yes".to_owned()));
         }
         if !confirms(&question)? {
-            return Err(Failure::Undone("nothing was done".to_owned()));
+            return Err(Failure::Undone("canceled; nothing was changed".to_owned()));
         }
     }
     let undone = |error: DeviceError| Failure::Undone(error.to_string());
@@ -89,11 +89,11 @@ pub(super) fn run(
     if verb != Verb::On {
         let fenced = wait(devices.off(target.id))?.map_err(undone)?;
         let (by, seconds) = (fenced.devices.join(" and "), fenced.took.as_secs_f64());
-        writeln!(io::stdout().lock(), "{} is off by {by}, after {seconds:.1} s", args.node)?;
+        writeln!(io::stdout().lock(), "{} was powered off by {by} in {seconds:.1} s", args.node)?;
     }
     if verb != Verb::Off {
         wait(devices.on(target.id))?.map_err(undone)?;
-        writeln!(io::stdout().lock(), "{} has power", args.node)?;
+        writeln!(io::stdout().lock(), "{} is powered on", args.node)?;
     }
     Ok(Exit::Done)
 }
@@ -104,9 +104,9 @@ fn hindrance(config: &Config, status: Option<&StatusReport>, node: &str) -> Opti
         return Some(format!("{node} is this machine"));
     }
     let Some(status) = status else {
-        return Some(format!("no agent answers here, so nobody knows whether {node} owns anything"));
+        return Some(format!("cannot check whether {node} owns groups, because the local agent is unreachable"));
     };
     let owned = status.groups.iter().filter(|group| group.owner.as_deref() == Some(node));
     let owned: Vec<&str> = owned.map(|group| group.name.as_str()).collect();
-    (!owned.is_empty()).then(|| format!("{node} owns {}: `baton standby {node}` moves it away", owned.join(", ")))
+    (!owned.is_empty()).then(|| format!("{node} owns {} (run `baton standby {node}` first)", owned.join(", ")))
 }

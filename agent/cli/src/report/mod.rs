@@ -25,18 +25,18 @@ use baton_telemetry::wall;
 /// Arguments of `baton report`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The file to write [default: baton-report-DATE.tar.gz here]; one that is there is not overwritten
+    /// Archive to create; an existing file is never overwritten [default: ./baton-report-DATE.tar.gz]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Add the end of this log file, where the agent does not log to the journal
+    /// Include the end of this log file, if the agent does not log to the journal
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
 }
 
 /// What the first file of a report says.
-const README: &str = "A report of Baton. Keys, passwords and the environments of programs are removed (\"[removed]\"), from the\n\
-                      configuration and wherever else they were found. Look through it before you give it away: what no\n\
-                      configuration calls a secret is not recognised as one.\n";
+const README: &str = "Baton support bundle. Keys, passwords and environment values were replaced with \"[removed]\"\n\
+                      in the configuration and wherever else they appeared. Review the files before you share them:\n\
+                      Baton only recognizes secrets that a configuration file identifies as such.\n";
 
 /// Gathers everything, cleans it, and writes the archive. What cannot be had is left out, and says why.
 pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, Failure>) -> Result<Exit, Failure> {
@@ -45,9 +45,9 @@ pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, Failu
     let mut secrets = Secrets::default();
     let configuration = match std::fs::read_to_string(source) {
         Ok(text) => secrets.take_from(&text, folder).unwrap_or_else(|| {
-            format!("# {} is no TOML, so that nobody can tell what is secret in it\n", source.display())
+            format!("# {} was omitted: it is not valid TOML, so its secrets cannot be redacted\n", source.display())
         }),
-        Err(error) => format!("# {} cannot be read: {error}\n", source.display()),
+        Err(error) => format!("# cannot read {}: {error}\n", source.display()),
     };
     let mut parts = vec![("README.txt".to_owned(), README.to_owned())];
     parts.extend(parts::of_agent(client.map_err(|failure| failure.to_string())));
@@ -61,7 +61,12 @@ pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, Failu
     let date = wall::minute(clock::today()).replace([':', ' '], "-");
     let target = args.file.clone().unwrap_or_else(|| format!("baton-report-{date}.tar.gz").into());
     write(&target, &clean)?;
-    writeln!(io::stdout().lock(), "{} has {} files; secrets are removed from them", target.display(), clean.len())?;
+    writeln!(
+        io::stdout().lock(),
+        "wrote {} ({} files). Known secrets are redacted; review the files before you share them",
+        target.display(),
+        clean.len()
+    )?;
     Ok(Exit::Done)
 }
 

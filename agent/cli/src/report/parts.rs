@@ -86,7 +86,7 @@ fn metrics(client: &mut Client) -> String {
     let answer = client.ask(&Request::Metrics {}).and_then(|()| client.hear());
     match answer {
         Ok(Response::Metrics { text }) => text,
-        Ok(_) => "the agent answered something else\n".to_owned(),
+        Ok(_) => "unexpected response from the agent\n".to_owned(),
         Err(error) => format!("{error}\n"),
     }
 }
@@ -116,7 +116,7 @@ pub(super) fn of_machine() -> Vec<Part> {
                 let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 format!("$ {}\n{}{}", line.join(" "), said(&output.stdout), said(&output.stderr))
             }
-            Err(error) => format!("{} did not run: {error}\n", line[0]),
+            Err(error) => format!("cannot run {}: {error}\n", line[0]),
         };
         parts.push((name.to_owned(), text));
     }
@@ -129,7 +129,7 @@ fn devices() -> String {
         for link in link::list(&mut socket)? {
             let addresses = address::list(&mut socket, link.index)?;
             let addresses: Vec<String> = addresses.iter().map(|a| a.ip.to_string()).collect();
-            let state = link.complaint().unwrap_or("it is up");
+            let state = link.complaint().unwrap_or("up");
             // Writing to a String cannot fail.
             _ = writeln!(text, "{} {}: {state}, MTU {}, {}", link.index, link.name, link.mtu, addresses.join(" "));
         }
@@ -153,5 +153,5 @@ pub(super) fn log(path: &Path) -> Part {
         // Half a line could hide half a secret.
         Ok(if start == 0 { text } else { text.split_once('\n').map_or_else(String::new, |(_, rest)| rest.to_owned()) })
     };
-    ("log.txt".to_owned(), read().unwrap_or_else(|error| format!("{} cannot be read: {error}\n", path.display())))
+    ("log.txt".to_owned(), read().unwrap_or_else(|error| format!("cannot read {}: {error}\n", path.display())))
 }

@@ -1,0 +1,97 @@
+//! Chooses the target of `baton move GROUP` when the operator names no node.
+
+use std::{cmp::Reverse, path::Path};
+
+use crate::{
+    client::{Client, ClientError},
+    exit::Failure,
+    group::named,
+};
+use baton_api::{
+    protocol::{ErrorKind, Request, Response},
+    status::StatusReport,
+    world::{Origin, world},
+};
+use baton_cluster::{
+    ids::{GroupId, Role},
+    placement::plan,
+};
+use baton_config as config;
+
+/// A standby that could take the group now.
+#[derive(Debug)]
+struct Standby<'a> {
+    name: &'a str,
+    score: i64,
+    /// The number of groups that it owns.
+    load: usize,
+}
+
+/// Returns the node that would take over the group in a failover.
+pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<String, Failure> {
+    let status = client.status()?;
+    let group = named(&status, name)?;
+    let refuse = |kind, cause: &str| -> Failure {
+        ClientError::Refused { kind, message: format!("cannot move {name}: {cause}") }.into()
+    };
+    if !status.quorum {
+        return Err(refuse(ErrorKind::NoQuorum, "the cluster has no quorum; see `baton status`"));
+    }
+    let Some(owner) = &group.owner else {
+        return Err(refuse(ErrorKind::Refused, &format!("the group is not running; see `baton explain {name}`")));
+    };
+    // Repeating the command follows the move that is in progress.
+    if let Some(target) = &group.moving_to {
+        return Ok(target.clone());
+    }
+    if let Some(node) = planned(&status, file, name, owner).filter(|node| group.candidates.contains(node)) {
+        return Ok(node);
+    }
+    client.ask(&Request::Explain { group: name.to_owned() })?;
+    let Response::Explanation { explanation } = client.hear()? else { return Err(ClientError::Unexpected.into()) };
+    let eligible = explanation.nodes.iter().filter(|c| group.candidates.contains(&c.node));
+    let load = |node: &String| status.groups.iter().filter(|g| g.owner.as_ref() == Some(node)).count();
+    if let Some(node) = best(eligible.map(|c| Standby { name: &c.node, score: c.score, load: load(&c.node) })) {
+        return Ok(node.to_owned());
+    }
+    let is_node = |name: &String| status.voters.iter().any(|v| v.name == *name && v.role == Role::Node);
+    let others = explanation.nodes.iter().filter(|c| c.node != *owner && is_node(&c.node) && !c.against.is_empty());
+    let reasons: Vec<String> = others.map(|c| format!("\n  {}: {}", c.node, c.against.join(", "))).collect();
+    let cause = format!("no other node is eligible; see `baton explain {name}`{}", reasons.concat());
+    Err(refuse(ErrorKind::Refused, &cause))
+}
+
+/// Simulates the owner's failure with the placement code, which also considers the groups that move with this one.
+/// Returns `None` if the configuration file is unreadable or describes another cluster.
+fn planned(status: &StatusReport, file: &Path, group: &str, owner: &str) -> Option<String> {
+    let loaded = config::load(file, Some(&status.node)).ok()?;
+    let shared = &loaded.config.shared;
+    if shared.name != status.cluster {
+        return None;
+    }
+    let mut world = world(shared, Some(status), Origin::Running);
+    world.lose(shared.voter_named(owner)?.id);
+    let node = plan(&world).places.get(&GroupId::new(group))?.node?;
+    Some(shared.name_of(node).to_string())
+}
+
+/// Ranks standbys as placement does for a single group: by score, then by load, then in the order of their IDs.
+fn best<'a>(standbys: impl Iterator<Item = Standby<'a>>) -> Option<&'a str> {
+    standbys.min_by_key(|standby| (Reverse(standby.score), standby.load)).map(|standby| standby.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Standby, best};
+
+    #[test]
+    fn score_outranks_load_and_load_outranks_order() {
+        let of = |standbys: &[(&'static str, i64, usize)]| {
+            best(standbys.iter().map(|&(name, score, load)| Standby { name, score, load }))
+        };
+        assert_eq!(of(&[("lb2", 0, 0), ("lb3", 10, 5)]), Some("lb3"));
+        assert_eq!(of(&[("lb2", 0, 2), ("lb3", 0, 1)]), Some("lb3"));
+        assert_eq!(of(&[("lb2", 0, 1), ("lb3", 0, 1)]), Some("lb2"));
+        assert_eq!(of(&[]), None);
+    }
+}
