@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 /// More addresses than this stand in one list, a line each.
 const SECTIONS_MAX: usize = 2;
 /// A comment's lines are as long as this, at most.
-const WIDTH: usize = 130;
+const WIDTH: usize = 100;
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

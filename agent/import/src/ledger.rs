@@ -28,8 +28,8 @@ impl Fate {
     /// How the report says it.
     const fn word(self) -> &'static str {
         match self {
-            Self::Taken => "taken over",
-            Self::Needless => "left out, not needed",
+            Self::Taken => "converted",
+            Self::Needless => "not needed",
             Self::Changed => "changed",
             Self::Left => "left out",
         }
@@ -114,7 +114,7 @@ impl Ledger {
         let count = |of: Fate| self.notes.values().filter(|n| Self::verdict(n).is_some_and(|(f, _)| f == of)).count();
         writeln!(
             report,
-            "{} lines: {} taken over, {} changed, {} left out, {} not needed",
+            "{} lines: {} converted, {} changed, {} left out, {} not needed",
             self.notes.len(),
             count(Fate::Taken),
             count(Fate::Changed),
@@ -156,8 +156,8 @@ mod tests {
         ledger.note(Place { file, line: 7 }, Fate::Left, "no counterpart");
         assert_eq!(
             ledger.report(),
-            "a.conf:3-6: taken over: a VIP of web\na.conf:7: left out: no counterpart\n4 lines: 3 taken over, 0 changed, 1 left out, \
-             0 not needed\n"
+            "a.conf:3-6: converted: a VIP of web\na.conf:7: left out: no counterpart\n4 lines: 3 converted, 0 \
+             changed, 1 left out, 0 not needed\n"
         );
         let place = |line| Place { file, line };
         assert_eq!(ledger.remarks(place(1), place(7)), ["left out (line 7): no counterpart"]);

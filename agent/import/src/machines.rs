@@ -38,18 +38,18 @@ pub(crate) fn voters(nodes: &[Node], wishes: &Wishes, alone: bool, questions: &m
         let mut voter = voter(voters.len() + 1, &node.name, "node", &addresses, links, "--node", questions);
         if known && voters.is_empty() {
             voter = voter.remark(
-                "The heartbeats take the network that they took before. Better is one of their own, without the clients: \
-                 docs/reference/configuration.md.",
+                "Heartbeats use the same network as before. A dedicated network without client traffic is better; \
+                 see docs/reference/configuration.md.",
             );
         }
         let front: Vec<String> = if node.front.is_empty() { vec![TODO.to_owned()] } else { node.front.clone() };
         if node.front.is_empty() {
             questions.push(format!(
-                "`front` of {0}: the device by which clients reach it: `--node {0}=ADDRESS,front=DEVICE`",
+                "the client-facing interface of {0} (`interfaces`); use `--node {0}=ADDRESS,interface=INTERFACE`",
                 node.name
             ));
         }
-        voters.push(voter.with("front", front));
+        voters.push(voter.with("interfaces", front));
     }
     for arbiter in &wishes.arbiters {
         let number = voters.len() + 1;
@@ -58,8 +58,10 @@ pub(crate) fn voters(nodes: &[Node], wishes: &Wishes, alone: bool, questions: &m
     if voters.len() < VOTERS_MIN && !alone {
         let number = voters.len() + 1;
         let third = voter(number, "arbiter", "arbiter", &[], links, "--arbiter", questions);
-        voters
-            .push(third.remark("A third machine that only votes: without it, the death of one would stop the other."));
+        voters.push(third.remark(
+            "The arbiter is a third machine that only votes. Without it, the failure of one node would stop the \
+                 other.",
+        ));
     }
     voters
 }
@@ -75,7 +77,9 @@ fn voter(
 ) -> Section {
     let mut backplane: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
     if backplane.len() < links {
-        questions.push(format!("`backplane` of {name}: its address between the machines: `{option} {name}=ADDRESS`"));
+        questions.push(format!(
+            "the `backplane` address of {name}, used for cluster traffic; use `{option} {name}=ADDRESS`"
+        ));
         backplane.resize(links, TODO.to_owned());
     }
     Section::default()

@@ -17,13 +17,13 @@ const SAMPLE: usize = 4_096;
 #[derive(Debug, Error)]
 pub enum ImportError {
     /// It cannot be read.
-    #[error("{} cannot be read", .0.display())]
+    #[error("cannot read {}", .0.display())]
     Unreadable(PathBuf, #[source] io::Error),
     /// It is larger than any configuration.
-    #[error("{} is larger than 4 MiB, which no configuration is: name the right file", .0.display())]
+    #[error("{} is larger than 4 MiB; check that it is the configuration file", .0.display())]
     TooLarge(PathBuf),
     /// It is no text.
-    #[error("{} is no text: name the configuration itself, not an archive or a program", .0.display())]
+    #[error("{} is not a text file; specify the configuration file, not an archive or a binary", .0.display())]
     NoText(PathBuf),
     /// It is text of another kind.
     #[error("{0}")]
@@ -42,7 +42,7 @@ pub fn read(path: &Path) -> Result<String, ImportError> {
 pub(crate) fn read_included(path: &Path) -> Result<String, ImportError> {
     let unreadable = |error| ImportError::Unreadable(path.to_owned(), error);
     if !path.metadata().map_err(unreadable)?.is_file() {
-        return Err(unreadable(io::Error::other("it is not a regular file")));
+        return Err(unreadable(io::Error::other("not a regular file")));
     }
     text(path, File::open(path).map_err(unreadable)?)
 }

@@ -32,7 +32,7 @@ fn a_file_of_keepalived_becomes_one_that_check_accepts() {
     let report = text(&out.stderr);
     assert_eq!(out.status.code(), Some(0), "{report}");
     assert!(
-        report.contains("keepalived.conf:1: taken over") && report.contains("keepalived.conf:7: left out: "),
+        report.contains("keepalived.conf:1: converted") && report.contains("keepalived.conf:7: left out: "),
         "{report}"
     );
     assert_eq!(fs::metadata(toml).unwrap().permissions().mode() & 0o777, 0o644);
@@ -51,7 +51,8 @@ fn what_is_not_said_is_refused_by_check_in_its_line() {
     let out = import(&[conf.to_str().unwrap()]);
     let (toml, report) = (text(&out.stdout), text(&out.stderr));
     assert_eq!(out.status.code(), Some(0), "{report}");
-    assert!(report.contains("The original does not say:") && report.contains("--arbiter arbiter=ADDRESS"), "{report}");
+    assert!(report.contains("Missing from the original configuration:"), "{report}");
+    assert!(report.contains("--arbiter arbiter=ADDRESS"), "{report}");
     let file = dir.path().join("baton.toml");
     fs::write(&file, &toml).unwrap();
     let out = baton(&["check", file.to_str().unwrap()]);
@@ -66,5 +67,5 @@ fn what_is_not_said_is_refused_by_check_in_its_line() {
 fn what_cannot_be_translated_is_named() {
     let out = import(&["/nonexistent.conf"]);
     assert_eq!(out.status.code(), Some(2));
-    assert!(text(&out.stderr).contains("/nonexistent.conf cannot be read: "), "{}", text(&out.stderr));
+    assert!(text(&out.stderr).contains("cannot read /nonexistent.conf: "), "{}", text(&out.stderr));
 }

@@ -104,7 +104,7 @@ pub(super) fn addresses(block: &Node, ledger: &mut Ledger) -> Vec<Address> {
                 ("brd" | "broadcast" | "peer" | "preferred_lft" | "valid_lft" | "track_group" | "metric", Some(_)) => {
                     value();
                     if word == "peer" {
-                        ledger.note(node.place, Fate::Left, "`peer`: an address stands for itself here");
+                        ledger.note(node.place, Fate::Left, "`peer` is not supported, so the address has no peer");
                     }
                 }
                 // What the kernel does by itself, or Baton for all addresses.
@@ -119,14 +119,14 @@ pub(super) fn addresses(block: &Node, ledger: &mut Ledger) -> Vec<Address> {
                         ledger.note(
                             node.place,
                             Fate::Changed,
-                            format!("\"{word}\" stands for an address: write that in place of \"TODO\""),
+                            format!("\"{word}\" is a placeholder; replace \"TODO\" with the address"),
                         );
                         last = Some(Address::new(node.place, Ip::Blank(word.to_owned()), 0));
                     }
                     None => ledger.note(
                         node.place,
                         Fate::Left,
-                        format!("\"{word}\" is no address that can move: add it by hand"),
+                        format!("\"{word}\" is not a valid VIP address; add the VIP manually"),
                     ),
                 },
             }
@@ -148,7 +148,7 @@ fn is_blank(node: &Node) -> bool {
 /// An address on the loopback device is for balancers that take its packets there; clients ask on the other devices.
 fn is_heard(device: &str, node: &Node, ledger: &mut Ledger) -> bool {
     if device == "lo" {
-        let text = "it stands on the device towards the clients, not on `lo`, where nobody would hear of it";
+        let text = "the VIP is assigned to the client-facing interface, because clients cannot reach it on `lo`";
         ledger.note(node.place, Fate::Changed, text);
     }
     device != "lo"
@@ -161,7 +161,7 @@ pub(super) fn device(name: &str, node: &Node, ledger: &mut Ledger) -> Option<Str
         ledger.note(
             node.place,
             Fate::Changed,
-            format!("no device is called \"{name}\": `--node NAME=ADDRESS,front=DEVICE` names it"),
+            format!("invalid interface name \"{name}\"; set it with `--node NAME=ADDRESS,interface=INTERFACE`"),
         );
     }
     good.then(|| name.to_owned())
@@ -179,7 +179,7 @@ fn address(word: &str, node: &Node, ledger: &mut Ledger) -> Option<Address> {
         && prefix < 31
         && [0, u32::MAX >> prefix].contains(&(u32::from(v4) & (u32::MAX >> prefix)))
     {
-        let text = format!("{ip} is no host's address of its /{prefix}: it stands for itself, /32");
+        let text = format!("{ip} is not a host address in its /{prefix} subnet, so /32 is used");
         ledger.note(node.place, Fate::Changed, text);
         prefix = 32;
     }
@@ -192,7 +192,7 @@ fn label(text: String, node: &Node, ledger: &mut Ledger) -> Option<String> {
         ledger.note(
             node.place,
             Fate::Changed,
-            format!("the label \"{text}\" is longer than {LABEL_MAX} characters: left out"),
+            format!("the label \"{text}\" is longer than {LABEL_MAX} characters and was removed"),
         );
     }
     fits.then_some(text)
@@ -204,7 +204,7 @@ fn scope(text: &str, node: &Node, ledger: &mut Ledger) -> Option<&'static str> {
         "link" | "253" => Some("link"),
         "host" | "254" => Some("host"),
         other => {
-            ledger.note(node.place, Fate::Changed, format!("scope {other}: it is global"));
+            ledger.note(node.place, Fate::Changed, format!("scope {other} is not supported, so global scope is used"));
             None
         }
     }
@@ -215,7 +215,7 @@ pub(super) fn routes(block: &Node, sources: &[IpAddr], ledger: &mut Ledger) -> V
     let route = |node: &Node| match route(node, sources) {
         Ok(path) => Some(path),
         Err(why) => {
-            ledger.note(node.place, Fate::Left, format!("{why}: add the route by hand, or by a `script` resource"));
+            ledger.note(node.place, Fate::Left, format!("{why}; add the route manually or with a `script` resource"));
             None
         }
     };
@@ -237,7 +237,7 @@ fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
                 while ["inet", "inet6"].contains(&next.as_str()) {
                     next = value();
                 }
-                via = Some(next.parse::<IpAddr>().map_err(|_| format!("\"{next}\" is no next hop"))?);
+                via = Some(next.parse::<IpAddr>().map_err(|_| format!("invalid next hop \"{next}\""))?);
             }
             "dev" | "oif" => device = Some(value()).filter(|name| names::is_device(name)),
             "src" => source = Some(value()),
@@ -250,17 +250,17 @@ fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
             "table" => rest = table(rest, &value())?,
             "onlink" => rest = rest.with("onlink", true),
             "scope" | "proto" | "protocol" | "tos" | "dsfield" | "track_group" => drop(value()),
-            "or" | "nexthop" => return Err("several next hops have no counterpart".to_owned()),
+            "or" | "nexthop" => return Err("multiple next hops are not supported".to_owned()),
             word if to.is_none() => to = Some(word.to_owned()),
-            word => return Err(format!("`{word}` of a route has no counterpart")),
+            word => return Err(format!("the route option `{word}` is not supported")),
         }
     }
     let source =
-        source.map(|text| text.parse::<IpAddr>().map_err(|_| format!("\"{text}\" is no address"))).transpose()?;
-    let to = network(&to.ok_or("it says no destination")?, via.or(source))?;
+        source.map(|text| text.parse::<IpAddr>().map_err(|_| format!("invalid address \"{text}\""))).transpose()?;
+    let to = network(&to.ok_or("the route has no destination")?, via.or(source))?;
     let v4 = !to.contains(':') && !via.or(source).is_some_and(|ip| ip.is_ipv6() && to == "default");
     if via.iter().chain(&source).any(|ip| ip.is_ipv4() != v4) {
-        return Err("it mixes IPv4 and IPv6".to_owned());
+        return Err("the route mixes IPv4 and IPv6".to_owned());
     }
     let mut section = Section::default().with("to", to);
     match kind {
@@ -272,7 +272,7 @@ fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
     }
     if let Some(source) = source {
         if !sources.contains(&source) {
-            return Err(format!("{source}, by which it speaks, is no address that moves along"));
+            return Err(format!("the source address {source} is not a VIP of this instance"));
         }
         section = section.with("source", source.to_string());
     }
@@ -288,7 +288,7 @@ fn network(text: &str, beside: Option<IpAddr>) -> Result<String, String> {
     if text == "::/0" {
         return Ok(if beside.is_some_and(|ip| ip.is_ipv6()) { "default" } else { text }.to_owned());
     }
-    let (ip, prefix) = prefixed(text).ok_or_else(|| format!("\"{text}\" is no network"))?;
+    let (ip, prefix) = prefixed(text).ok_or_else(|| format!("invalid network \"{text}\""))?;
     let Some(prefix) = prefix else { return Ok(ip.to_string()) };
     let first = match ip {
         IpAddr::V4(v4) => {
@@ -309,7 +309,7 @@ fn table(section: Section, text: &str) -> Result<Section, String> {
         _ => match text.parse::<u32>() {
             Ok(254) => Ok(section),
             Ok(number) if number > 0 && number != 255 => Ok(section.with("table", i64::from(number))),
-            _ => Err(format!("the table \"{text}\" has a name: its number is in /etc/iproute2/rt_tables")),
+            _ => Err(format!("the table \"{text}\" must be given as a number (see /etc/iproute2/rt_tables)")),
         },
     }
 }
@@ -319,7 +319,7 @@ pub(super) fn rules(block: &Node, ledger: &mut Ledger) -> Vec<Path> {
     let rule = |node: &Node| match rule(node) {
         Ok(section) => Some(Path { place: node.place, section, device: None }),
         Err(why) => {
-            ledger.note(node.place, Fate::Left, format!("{why}: add the rule by hand, or by a `script` resource"));
+            ledger.note(node.place, Fate::Left, format!("{why}; add the rule manually or with a `script` resource"));
             None
         }
     };
@@ -350,17 +350,17 @@ fn rule(node: &Node) -> Result<Section, String> {
                 let text = value();
                 let number =
                     text.strip_prefix("0x").map_or_else(|| text.parse().ok(), |hex| i64::from_str_radix(hex, 16).ok());
-                section.with("mark", number.ok_or_else(|| format!("the mark \"{text}\" has no counterpart"))?)
+                section.with("mark", number.ok_or_else(|| format!("the mark \"{text}\" is not supported"))?)
             }
             "priority" | "preference" | "pref" | "order" => {
                 section.with("priority", value().parse::<i64>().unwrap_or(1_000).clamp(1, 32_765))
             }
-            word => return Err(format!("`{word}` of a rule has no counterpart")),
+            word => return Err(format!("the rule option `{word}` is not supported")),
         };
     }
     let has = |keys: &[&str]| section.keys.iter().any(|(key, _)| keys.contains(key));
     if !has(&["from", "to"]) || !has(&["table"]) {
-        return Err("it says not for whom, or not by which table".to_owned());
+        return Err("the rule needs a table, and `from` or `to`".to_owned());
     }
     Ok(section)
 }

@@ -60,7 +60,7 @@ pub(super) fn build(lines: Vec<Line>, ledger: &mut Ledger) -> Result<Vec<Node>, 
             match token {
                 Token::Word(word) => {
                     if current.is_none() && !open.is_empty() && OUTERMOST.contains(&word.text.as_str()) {
-                        ledger.note(place, Fate::Changed, "a brace is missing above, and was added");
+                        ledger.note(place, Fate::Changed, "added a missing closing brace before this line");
                         while !open.is_empty() {
                             close(&mut open, &mut level, place);
                         }
@@ -72,17 +72,15 @@ pub(super) fn build(lines: Vec<Line>, ledger: &mut Ledger) -> Result<Vec<Node>, 
                     let head = current.take().or(above).unwrap_or(Node { place, end: place, ..Node::default() });
                     open.push((head, std::mem::take(&mut level)));
                     if open.len() > DEPTH_MAX {
-                        let text = format!(
-                            "line {}: its braces are nested deeper than those of any keepalived.conf",
-                            place.line
-                        );
+                        let text =
+                            format!("line {}: the braces are nested too deeply for a keepalived.conf", place.line);
                         return Err(ImportError::Other(text));
                     }
                 }
                 Token::Close => {
                     level.extend(current.take());
                     if open.is_empty() {
-                        ledger.note(place, Fate::Changed, "a brace too many, taken out");
+                        ledger.note(place, Fate::Changed, "removed an extra closing brace");
                     }
                     close(&mut open, &mut level, place);
                 }
@@ -92,7 +90,7 @@ pub(super) fn build(lines: Vec<Line>, ledger: &mut Ledger) -> Result<Vec<Node>, 
     }
     let end = level.last().map_or_else(Place::default, |node| node.end);
     if let Some((head, _)) = open.first() {
-        ledger.note(head.place, Fate::Changed, "its last brace is missing, and was added");
+        ledger.note(head.place, Fate::Changed, "added the missing closing brace of this block");
     }
     while !open.is_empty() {
         close(&mut open, &mut level, end);

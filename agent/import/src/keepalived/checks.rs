@@ -73,9 +73,9 @@ pub(super) fn probe(node: &Node, ledger: &mut Ledger) -> (Asked, Probe) {
     let weight = i64::from(asked == Asked::File);
     let mut probe =
         Probe { place: node.place, end: node.end, weight, interval: 1_000, rise: 1, fall: 1, ..Probe::default() };
-    taken(ledger, node, "a check");
+    taken(ledger, node, "health check");
     for line in node.inner() {
-        taken(ledger, line, "a check");
+        taken(ledger, line, "health check");
         let number = || line.word(1).parse::<u64>().ok().filter(|n| *n > 0).unwrap_or(1);
         match line.keyword() {
             "script" | "process" | "file" => {
@@ -94,11 +94,15 @@ pub(super) fn probe(node: &Node, ledger: &mut Ledger) -> (Asked, Probe) {
             "rise" => probe.rise = number().min(100),
             "user" => probe.user = Some(line.word(1).to_owned()),
             "quorum" if line.word(1) != "1" => {
-                ledger.note(line.place, Fate::Changed, "one such process is enough: count them by a `command`");
+                ledger.note(
+                    line.place,
+                    Fate::Changed,
+                    "the check passes if at least one such process runs; use a `command` check to count processes",
+                );
             }
             "quorum" | "param_match" | "init_fail" | "init_file" | "delay" | "fork_delay" | "terminate_delay"
             | "quorum_max" => {
-                let text = "a check holds until it fails, and is asked every `interval`";
+                let text = "a check passes until it fails, and runs every `interval`";
                 ledger.note(line.place, Fate::Needless, text);
             }
             _ => keywords::note(line, ledger),
@@ -156,7 +160,7 @@ pub(super) fn translate(
             let Some(probe) =
                 settings.probes.get(&(asked, tracked.name.clone())).filter(|probe| !probe.what.is_empty())
             else {
-                let text = format!("no section says what \"{}\" asks, so keepalived does not ask either", tracked.name);
+                let text = format!("\"{}\" is not defined, so keepalived does not run it either", tracked.name);
                 ledger.note(tracked.place, Fate::Left, text);
                 return None;
             };
@@ -166,7 +170,7 @@ pub(super) fn translate(
     let weight = tracked.weight.unwrap_or(probe.weight);
     let reverse = tracked.reverse != probe.reverse;
     if tracked.asked == Asked::Link && weight == 0 && fronts.contains(&tracked.name) {
-        ledger.note(tracked.place, Fate::Taken, "a front that is down gives its groups up");
+        ledger.note(tracked.place, Fate::Taken, "a node releases its groups when one of its `interfaces` goes down");
         return None;
     }
     let user = probe.user.as_ref().or(settings.script_user.as_ref()).filter(|user| *user != "root");
@@ -174,14 +178,14 @@ pub(super) fn translate(
         ledger.note(
             tracked.place,
             Fate::Left,
-            format!("no device is called \"{}\": add the check by hand", tracked.name),
+            format!("invalid interface name \"{}\"; add the check manually", tracked.name),
         );
         return None;
     }
     let (key, value) = question(tracked.asked, &probe.what, reverse, weight)?;
     let user = user.filter(|_| key == "command").map(|user| ("user", user.clone().into()));
     if key == "process" && value == "keepalived".into() {
-        ledger.note(tracked.place, Fate::Left, "it asks whether keepalived runs, which does not any more");
+        ledger.note(tracked.place, Fate::Left, "this checks whether keepalived is running, which no longer applies");
         return None;
     }
     let mut section = Section::default().with("name", tracked.name.as_str());
@@ -201,14 +205,14 @@ pub(super) fn translate(
         return Some(Check::Weighs(section));
     }
     if probe.rise > 1 {
-        let text =
-            "where it has failed, the machine is asked again after `failure_timeout`, and one good answer is enough";
+        let text = "`rise` is not converted; after a failure, the node is checked again after `failure_timeout`, and \
+            one success is enough";
         ledger.note(probe.place, Fate::Changed, text);
     }
     section = section.with("kind", "check").with(key, value);
     section.keys.extend(user);
     section = section.with("scope", "node").with("on_failure", "move");
-    section = section.with("attempts", i64::try_from(probe.fall).unwrap_or(1));
+    section = section.with("fall", i64::try_from(probe.fall).unwrap_or(1));
     if probe.fall > 1 {
         section = section.with("interval", duration(probe.interval));
     }

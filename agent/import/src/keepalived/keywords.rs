@@ -5,17 +5,17 @@ use super::{
     blocks::Node,
 };
 
-const MAIL: &str = "no mails: Prometheus alerts by config/alerts.yml";
-const VRRP: &str = "there are no advertisements: heartbeats are signed, and go over the backplane";
-const ANNOUNCED: &str = "the new owner announces itself, and another machine looks who answers";
-const REALTIME: &str = "`realtime` of [this], on by default";
-const IPVS: &str = "balances by IPVS: HAProxy does that ([[group.haproxy]], docs/how-to/haproxy.md), or go on with keepalived for it alone, without \
-                    `vrrp_instance`";
-const DOWN: &str = "it is called when a server is down: where it stopped keepalived so that the addresses moved, add a [[group.resource]] \
-                    of `kind = \"check\"` with `tcp` (docs/reference/resources/check.md)";
-const OWN: &str = "stands on the machine whoever is the owner: set it up with the system's own network configuration";
-const FIFO: &str = "`baton events --follow` prints every change, and a [[group.notify]] calls a program for it";
-const TOOLS: &str = "`baton status`, `baton events` and Prometheus show what goes on";
+const MAIL: &str = "Baton sends no email; use the Prometheus alerts in config/alerts.yml";
+const VRRP: &str = "Baton does not use VRRP; it sends signed heartbeats over the backplane";
+const ANNOUNCED: &str = "the new owner sends gratuitous ARP, and another member verifies who responds";
+const REALTIME: &str = "covered by `realtime` in [this], which is enabled by default";
+const IPVS: &str = "IPVS load balancing is not supported; use HAProxy ([[group.haproxy]], docs/how-to/haproxy.md), or \
+    keep keepalived for IPVS only, without `vrrp_instance`";
+const DOWN: &str = "this runs when a server is down; if it stopped keepalived to trigger a failover, add a \
+    [[group.resource]] with `kind = \"check\"` and `tcp` (docs/reference/resources/check.md)";
+const OWN: &str = "this does not depend on the owner; move it to the system's network configuration";
+const FIFO: &str = "use `baton events --follow` to print every change, or [[group.notify]] to run a script";
+const TOOLS: &str = "use `baton status`, `baton events` and Prometheus for monitoring";
 
 /// Those of a `vrrp_instance` that are a part of it.
 const SETTINGS: [&str; 10] = [
@@ -38,8 +38,8 @@ const KNOWN: &[(&str, Fate, &str)] = &[
     ("smtp_", Fate::Needless, MAIL),
     ("no_email_faults", Fate::Needless, MAIL),
     ("email_", Fate::Needless, MAIL),
-    ("router_id", Fate::Needless, "machines have names: [[voter]]"),
-    ("lvs_id", Fate::Needless, "machines have names: [[voter]]"),
+    ("router_id", Fate::Needless, "members are identified by their name in [[voter]]"),
+    ("lvs_id", Fate::Needless, "members are identified by their name in [[voter]]"),
     ("garp_", Fate::Needless, ANNOUNCED),
     ("gna_", Fate::Needless, ANNOUNCED),
     ("vrrp_garp_", Fate::Needless, ANNOUNCED),
@@ -60,25 +60,41 @@ const KNOWN: &[(&str, Fate, &str)] = &[
     ("vrrp_process_name", Fate::Needless, REALTIME),
     ("max_auto_priority", Fate::Needless, REALTIME),
     ("min_auto_priority_delay", Fate::Needless, REALTIME),
-    ("vrrp_startup_delay", Fate::Needless, "a machine serves once a majority has given it a lease"),
+    ("vrrp_startup_delay", Fate::Needless, "a node starts serving when a majority has granted it a lease"),
     (
         "vrrp_iptables",
         Fate::Needless,
-        "the gate keeps packets from a machine without the lease, without a firewall's rule",
+        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
     ),
     (
         "vrrp_ipsets",
         Fate::Needless,
-        "the gate keeps packets from a machine without the lease, without a firewall's rule",
+        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
     ),
-    ("iptables", Fate::Needless, "the gate keeps packets from a machine without the lease, without a firewall's rule"),
-    ("nftables", Fate::Needless, "the gate keeps packets from a machine without the lease, without a firewall's rule"),
-    ("nftables_", Fate::Needless, "the gate keeps packets from a machine without the lease, without a firewall's rule"),
+    (
+        "iptables",
+        Fate::Needless,
+        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
+    ),
+    (
+        "nftables",
+        Fate::Needless,
+        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
+    ),
+    (
+        "nftables_",
+        Fate::Needless,
+        "the eBPF gate drops packets on a node without a lease, so no firewall rule is needed",
+    ),
     ("vrrp_", Fate::Needless, VRRP),
     ("authentication", Fate::Needless, VRRP),
     ("auth_type", Fate::Needless, VRRP),
     ("auth_pass", Fate::Needless, VRRP),
-    ("advert_int", Fate::Needless, "`profile` of [cluster]: a death is noticed after 66 ms by default"),
+    (
+        "advert_int",
+        Fate::Needless,
+        "`profile` in [cluster] sets the timing; by default a failure is detected after 66 ms",
+    ),
     ("mcast_", Fate::Needless, VRRP),
     ("unicast_ttl", Fate::Needless, VRRP),
     ("unicast_fault_no_peers", Fate::Needless, VRRP),
@@ -91,17 +107,18 @@ const KNOWN: &[(&str, Fate, &str)] = &[
     ("lower_prio_no_advert", Fate::Needless, VRRP),
     ("thread_timer_expired", Fate::Needless, VRRP),
     ("accept", Fate::Needless, "the owner accepts all packets"),
-    ("no_accept", Fate::Changed, "the owner accepts all packets: a firewall keeps out what shall not reach it"),
-    ("vmac_xmit_base", Fate::Needless, "no device is added for the address"),
-    ("vmac_", Fate::Needless, "no device is added for the address"),
-    ("use_ipvlan", Fate::Changed, "the addresses stand on the device itself"),
+    ("no_accept", Fate::Changed, "the owner accepts all packets; use a firewall to block unwanted traffic"),
+    ("vmac_xmit_base", Fate::Needless, "Baton does not create an interface for the MAC address"),
+    ("vmac_", Fate::Needless, "Baton does not create an interface for the MAC address"),
+    ("use_ipvlan", Fate::Changed, "the VIPs are assigned directly to the interface"),
     (
         "dont_track_primary",
         Fate::Changed,
-        "a front that is down gives up what is there, whatever device the heartbeats take",
+        "a node releases its groups when a client-facing interface goes down, regardless of which interface carries \
+         the heartbeats",
     ),
-    ("linkbeat_", Fate::Needless, "the kernel tells of links"),
-    ("linkbeat_interfaces", Fate::Needless, "the kernel tells of links"),
+    ("linkbeat_", Fate::Needless, "Baton receives link state changes from the kernel"),
+    ("linkbeat_interfaces", Fate::Needless, "Baton receives link state changes from the kernel"),
     ("lvs_sync_daemon", Fate::Left, IPVS),
     ("lvs_", Fate::Left, IPVS),
     ("checker_", Fate::Left, IPVS),
@@ -117,40 +134,46 @@ const KNOWN: &[(&str, Fate, &str)] = &[
     ("enable_traps", Fate::Needless, TOOLS),
     ("enable_dbus", Fate::Needless, TOOLS),
     ("dbus_", Fate::Needless, TOOLS),
-    ("debug", Fate::Needless, "`BATON_LOG=debug` logs more"),
-    ("log_", Fate::Needless, "`BATON_LOG=debug` logs more"),
-    ("enable_script_security", Fate::Needless, "programs are refused that others than root may change"),
-    ("script_security", Fate::Needless, "programs are refused that others than root may change"),
-    ("dynamic_interfaces", Fate::Needless, "devices may come and go"),
+    ("debug", Fate::Needless, "set `BATON_LOG=debug` for more detailed logs"),
+    ("log_", Fate::Needless, "set `BATON_LOG=debug` for more detailed logs"),
+    ("enable_script_security", Fate::Needless, "Baton always refuses scripts that users other than root can modify"),
+    ("script_security", Fate::Needless, "Baton always refuses scripts that users other than root can modify"),
+    ("dynamic_interfaces", Fate::Needless, "interfaces can be added and removed at any time"),
     ("disable_local_igmp", Fate::Needless, VRRP),
-    ("default_interface", Fate::Needless, "each address names its device"),
+    ("default_interface", Fate::Needless, "each VIP specifies its interface"),
     ("process_names", Fate::Needless, REALTIME),
     ("bfd_", Fate::Needless, REALTIME),
     (
         "bfd_instance",
         Fate::Left,
-        "the backplane's heartbeats notice a dead machine sooner; for another one add a [[group.track]] with `ping`",
+        "the backplane heartbeats detect a failed member sooner; to monitor another host, add a [[group.track]] with \
+         `ping`",
     ),
     (
         "track_bfd",
         Fate::Left,
-        "the backplane's heartbeats notice a dead machine sooner; for another one add a [[group.track]] with `ping`",
+        "the backplane heartbeats detect a failed member sooner; to monitor another host, add a [[group.track]] with \
+         `ping`",
     ),
-    ("net_namespace", Fate::Left, "start the agent in the namespace: `ip netns exec NAME baton agent`"),
-    ("instance", Fate::Needless, "two clusters on a machine differ by `run_dir` and `data_dir` of [this]"),
-    ("use_pid_dir", Fate::Needless, "`run_dir` of [this]"),
-    ("tmp_config_directory", Fate::Needless, "nothing of the kind is written"),
+    ("net_namespace", Fate::Left, "start the agent in the namespace with `ip netns exec NAME baton agent`"),
+    (
+        "instance",
+        Fate::Needless,
+        "to run two clusters on one machine, give them different `run_dir` and `data_dir` in [this]",
+    ),
+    ("use_pid_dir", Fate::Needless, "see `run_dir` in [this]"),
+    ("tmp_config_directory", Fate::Needless, "Baton writes no such files"),
     ("child_wait_time", Fate::Needless, "each resource has a `stop_timeout`"),
-    ("shutdown_script", Fate::Left, "a [[group.resource]] of `kind = \"script\"` is stopped with its group"),
-    ("startup_script", Fate::Left, "a [[group.resource]] of `kind = \"script\"` is started with its group"),
-    ("reload_", Fate::Needless, "`systemctl reload baton` keeps what serves"),
+    ("shutdown_script", Fate::Left, "use a [[group.resource]] with `kind = \"script\"`, which stops with its group"),
+    ("startup_script", Fate::Left, "use a [[group.resource]] with `kind = \"script\"`, which starts with its group"),
+    ("reload_", Fate::Needless, "`systemctl reload baton` reloads without interrupting service"),
     ("config_save_dir", Fate::Needless, "keep the file in version control"),
     ("process_monitor_rcv_bufs", Fate::Needless, REALTIME),
-    ("umask", Fate::Needless, "the systemd unit has it"),
+    ("umask", Fate::Needless, "set it in the systemd unit"),
     ("random_seed", Fate::Needless, VRRP),
     ("rs_init_notifies", Fate::Left, IPVS),
-    ("sync_group_tracking_weight", Fate::Needless, "checks count for the whole group"),
-    ("global_tracking", Fate::Needless, "checks count for the whole group"),
+    ("sync_group_tracking_weight", Fate::Needless, "checks always apply to the whole group"),
+    ("global_tracking", Fate::Needless, "checks always apply to the whole group"),
     ("delay_loop", Fate::Left, IPVS),
     ("lb_", Fate::Left, IPVS),
 ];
@@ -170,7 +193,7 @@ pub(super) fn note(node: &Node, ledger: &mut Ledger) {
     match known {
         Some((_, fate, text)) => all(node, *fate, text, ledger),
         None => {
-            let text = format!("`{keyword}` is not known: see in keepalived.conf(5) whether it matters");
+            let text = format!("unknown keyword `{keyword}`; see keepalived.conf(5) to decide whether you need it");
             all(node, Fate::Left, &text, ledger);
         }
     }

@@ -48,7 +48,8 @@ pub(super) fn routers<'s>(sides: &'s [Side], ledger: &mut Ledger) -> Vec<Router<
             match routers.iter_mut().max_by_key(|router| like(router)).filter(|router| like(router) > 0) {
                 Some(router) => {
                     if router.instances().any(|(_, other)| other.router != instance.router) {
-                        let text = "its `virtual_router_id` differs between the machines, so both had the addresses: here it is one group";
+                        let text = "`virtual_router_id` differs between the nodes, so both had the VIPs; the instances \
+                            are now one group";
                         ledger.note(instance.place, Fate::Changed, text);
                     }
                     router.on[side] = Some(instance);

@@ -112,7 +112,7 @@ fn import_all(originals: &[Original], sources: &[Source], wishes: &Wishes) -> Re
         match marks.iter().position(|known| *known == Some(mark.as_str())).map(|at| &names[at]) {
             Some(name) if *name != mark => ledger.note(place, Fate::Taken, format!("@{mark} is {name}")),
             _ if !ledger.knows(place) => {
-                ledger.note(place, Fate::Left, format!("for {mark}, which is none of the machines"));
+                ledger.note(place, Fate::Left, format!("applies to {mark}, which is not one of the nodes"));
             }
             _ => {}
         }

@@ -131,8 +131,7 @@ fn unread_script(tracked: &Tracked, settings: &Settings, ledger: &mut Ledger) ->
     match command::stops_keepalived(&script, Path::new(ledger.name(probe.place.file))) {
         None => return Some(script),
         Some(true) => {
-            let text =
-                format!("{script} stops keepalived so that the addresses move: let it exit with 1 there instead");
+            let text = format!("{script} stops keepalived to trigger a failover; make it exit with status 1 instead");
             ledger.note(tracked.place, Fate::Changed, text);
         }
         Some(false) => {}
@@ -193,14 +192,14 @@ fn notify(notice: &Notice, of_group: bool, side: &Side, ledger: &mut Ledger) -> 
         "notify_fault" => Some("fault"),
         "notify_stop" => Some("stop"),
         other => {
-            let text = format!("`{other}` has no counterpart: `baton events --follow` tells a program of every change");
+            let text = format!("`{other}` is not supported; use `baton events --follow` to receive every change");
             ledger.note(notice.place, Fate::Left, text);
             return None;
         }
     };
     ledger.note(notice.place, Fate::Taken, "[[group.notify]]");
     if of_group && state.is_none() {
-        ledger.note(notice.place, Fate::Changed, "its first argument is INSTANCE, not GROUP");
+        ledger.note(notice.place, Fate::Changed, "the script's first argument is INSTANCE instead of GROUP");
     }
     let mut section = Section::default().with("name", notice.event.as_str());
     section.keys.extend(state.map(|state| ("on", [state].into())));

@@ -105,10 +105,10 @@ impl Original {
         ImportError::Other(match text.chars().next() {
             None => format!("{file} is empty"),
             Some('<') => format!(
-                "{file} is XML, not keepalived.conf: a CIB of Pacemaker is read by `baton import pacemaker {file}`"
+                "{file} is XML, not a keepalived.conf; to import a Pacemaker CIB, run `baton import pacemaker {file}`"
             ),
             Some(_) => {
-                format!("{file} has no section of keepalived.conf, such as `vrrp_instance`: name the right file")
+                format!("{file} has no keepalived section such as `vrrp_instance`; check the file name")
             }
         })
     }
@@ -130,7 +130,7 @@ impl Reading<'_> {
                 // The value of a macro keeps its lines.
                 line.push(if own { '\n' } else { ' ' });
                 line.push_str(more);
-                self.ledger.note(Place { file, line: next + 1 }, Fate::Taken, "belongs to the line above");
+                self.ledger.note(Place { file, line: next + 1 }, Fate::Taken, "continuation of the previous line");
             }
             self.line(place, &line, path)?;
         }
@@ -151,7 +151,7 @@ impl Reading<'_> {
         self.expanded_bytes += bytes;
         if self.nesting > NESTING_MAX || self.expanded_bytes > EXPANDED_BYTES_MAX {
             let at = format!("{}:{}", path.display(), place.line);
-            return Err(ImportError::Other(format!("{at}: its macros and sequences expand to too much text")));
+            return Err(ImportError::Other(format!("{at}: the macros and sequences expand to too much text")));
         }
         Ok(())
     }
@@ -170,14 +170,15 @@ impl Reading<'_> {
         }
         if let Some((name, value)) = macros::definition(line) {
             let (fate, text) = if self.macros.define(name, value.trim()) {
-                (Fate::Taken, "a macro, followed where it is used")
+                (Fate::Taken, "macro, expanded where it is used")
             } else {
-                (Fate::Left, "it names itself: what it stands for has to be written here")
+                (Fate::Left, "the macro refers to itself; replace it with its value")
             };
             self.ledger.note(place, fate, text);
             return Ok(());
         }
-        let endless = || ImportError::Other(format!("{}:{}: its macros have no end", path.display(), place.line));
+        let endless =
+            || ImportError::Other(format!("{}:{}: the macro expansion does not terminate", path.display(), place.line));
         if line.trim_start().starts_with("~SEQ(") {
             // Its numbers may be macros; what is behind them has the sequence's own.
             let end = line.find(')').unwrap_or(line.len());
@@ -193,7 +194,7 @@ impl Reading<'_> {
         self.count_expansion(followed.len().saturating_sub(line.len()), place, path)?;
         let says_something = |line: &str| lines::tokens(line).iter().any(|token| matches!(token, Token::Word(_)));
         if !says_something(&followed) && says_something(line) {
-            self.ledger.note(place, Fate::Taken, "its macro stands for nothing here");
+            self.ledger.note(place, Fate::Taken, "the macro expands to nothing");
         }
         let changed = followed != line;
         for line in followed.lines() {
@@ -203,7 +204,7 @@ impl Reading<'_> {
                 continue;
             }
             if line.trim_start().starts_with("{%") {
-                self.ledger.note(place, Fate::Left, "an instruction of a template: import the file that it makes");
+                self.ledger.note(place, Fate::Left, "template directive; import the rendered file instead");
                 continue;
             }
             let tokens = lines::tokens(line);
@@ -224,19 +225,24 @@ impl Reading<'_> {
     fn include(&mut self, place: Place, pattern: &str, from: &Path) -> Result<(), ImportError> {
         let files = find(pattern, from);
         if files.is_empty() {
-            let text = format!("{pattern} is not here: copy it to where {} is, and import again", from.display());
+            let text =
+                format!("{pattern} was not found; copy it to the directory of {} and import again", from.display());
             self.ledger.note(place, Fate::Left, text);
             return Ok(());
         }
-        self.ledger.note(place, Fate::Taken, "its files are followed");
+        self.ledger.note(place, Fate::Taken, "the included files were read");
         for file in files {
             let known = file.canonicalize().unwrap_or_else(|_| file.clone());
             if self.inside.contains(&known) {
-                self.ledger.note(place, Fate::Left, format!("{} includes itself: it is read once", file.display()));
+                self.ledger.note(
+                    place,
+                    Fate::Left,
+                    format!("{} includes itself and was read only once", file.display()),
+                );
                 continue;
             }
             if self.inside.len() >= DEPTH_MAX || self.files >= FILES_MAX {
-                let text = format!("{}:{}: more files are included than can be followed", from.display(), place.line);
+                let text = format!("{}:{}: too many included files", from.display(), place.line);
                 return Err(ImportError::Other(text));
             }
             match source::read_included(&file) {

@@ -103,7 +103,7 @@ pub(super) fn read(blocks: &[Node], ledger: &mut Ledger) -> Settings {
                 for inner in node.inner() {
                     match inner.keyword() {
                         "script_user" => {
-                            taken(ledger, inner, "as whom programs are called");
+                            taken(ledger, inner, "default `user` of scripts");
                             settings.script_user = Some(inner.word(1).to_owned()).filter(|user| !user.is_empty());
                         }
                         _ => keywords::note(inner, ledger),
@@ -123,7 +123,7 @@ pub(super) fn read(blocks: &[Node], ledger: &mut Ledger) -> Settings {
 }
 
 fn instance(node: &Node, ledger: &mut Ledger) -> Instance {
-    taken(ledger, node, "a group");
+    taken(ledger, node, "[[group]]");
     let mut i = Instance {
         name: node.word(1).to_owned(),
         place: node.place,
@@ -135,41 +135,40 @@ fn instance(node: &Node, ledger: &mut Ledger) -> Instance {
         let one_value =
             ["state", "priority", "interface", "virtual_router_id", "advert_int"].contains(&inner.keyword());
         if one_value && inner.words.len() > 2 {
-            let text = format!("keepalived reads \"{}\" and no more of this line", inner.word(1));
+            let text = format!("keepalived reads only \"{}\" and ignores the rest of this line", inner.word(1));
             ledger.note(inner.place, Fate::Changed, text);
         }
         match inner.keyword() {
             "virtual_ipaddress" | "virtual_ipaddress_excluded" => {
-                inner.inner().iter().for_each(|line| taken(ledger, line, "its addresses"));
-                taken(ledger, inner, "its addresses");
+                inner.inner().iter().for_each(|line| taken(ledger, line, "[[group.vip]]"));
+                taken(ledger, inner, "[[group.vip]]");
                 i.addresses.extend(address::addresses(inner, ledger));
             }
             "interface" => {
-                taken(ledger, inner, "its device");
+                taken(ledger, inner, "interface of the VIPs");
                 i.interface = address::device(inner.word(1), inner, ledger);
             }
             "state" => {
-                taken(ledger, inner, "the machines' order is in `prefer`");
+                taken(ledger, inner, "`prefer` ranks the nodes");
                 i.master = inner.word(1).eq_ignore_ascii_case("MASTER");
             }
             "virtual_router_id" => {
-                taken(ledger, inner, "groups have names");
+                taken(ledger, inner, "groups are identified by name");
                 i.router = inner.word(1).parse().ok();
             }
             "priority" => {
-                taken(ledger, inner, "a score in `prefer`");
+                taken(ledger, inner, "score in `prefer`");
                 i.priority_place = Some(inner.place);
                 let number = inner.word(1).parse().ok().filter(|p| *p > 0);
                 i.priority_blank = number.is_none();
                 i.priority = number.unwrap_or_else(|| {
-                    let text =
-                        format!("\"{}\" is no priority: keepalived takes {PRIORITY}, and so does this", inner.word(1));
+                    let text = format!("invalid priority \"{}\"; using {PRIORITY}, as keepalived does", inner.word(1));
                     ledger.note(inner.place, Fate::Changed, text);
                     PRIORITY
                 });
             }
             "nopreempt" => {
-                taken(ledger, inner, "`failback` is off");
+                taken(ledger, inner, "`failback` is disabled");
                 i.stays = Some(inner.place);
             }
             "preempt" => taken(ledger, inner, "`failback`"),
@@ -206,7 +205,7 @@ fn instance(node: &Node, ledger: &mut Ledger) -> Instance {
             "virtual_rules" => false,
             _ => continue,
         };
-        let text = if routes { "its routes" } else { "its rules" };
+        let text = if routes { "[[group.route]]" } else { "[[group.rule]]" };
         taken(ledger, inner, text);
         inner.inner().iter().for_each(|line| taken(ledger, line, text));
         if routes {
@@ -219,15 +218,15 @@ fn instance(node: &Node, ledger: &mut Ledger) -> Instance {
 }
 
 fn sync_group(node: &Node, ledger: &mut Ledger) -> SyncGroup {
-    taken(ledger, node, "one group");
+    taken(ledger, node, "merged into one group");
     let mut group =
         SyncGroup { name: node.word(1).to_owned(), place: node.place, end: node.end, ..SyncGroup::default() };
     for inner in node.inner() {
         match inner.keyword() {
             "group" => {
-                taken(ledger, inner, "one group");
+                taken(ledger, inner, "merged into one group");
                 for member in inner.inner() {
-                    taken(ledger, member, "one group");
+                    taken(ledger, member, "merged into one group");
                     group.members.extend(member.words.iter().map(|word| word.text.clone()));
                 }
             }
@@ -238,7 +237,7 @@ fn sync_group(node: &Node, ledger: &mut Ledger) -> SyncGroup {
                 && !inner.keyword().contains("track")
                 && inner.keyword() != "smtp_alert" =>
             {
-                taken(ledger, inner, "one group");
+                taken(ledger, inner, "merged into one group");
                 group.members.push(inner.keyword().to_owned());
             }
             _ => keywords::note(inner, ledger),
@@ -256,9 +255,9 @@ fn tracked(node: &Node, to: &mut Vec<Tracked>, ledger: &mut Ledger) -> bool {
         "track_interface" => Asked::Link,
         _ => return false,
     };
-    taken(ledger, node, "its checks");
+    taken(ledger, node, "health checks");
     for line in node.inner() {
-        taken(ledger, line, "its checks");
+        taken(ledger, line, "health checks");
         to.extend(checks::tracked(line, asked));
     }
     true
@@ -275,16 +274,21 @@ fn notice(node: &Node, to: &mut Vec<Notice>, ledger: &mut Ledger) -> bool {
         _ => (String::new(), [].as_slice()),
     };
     if line.is_empty() {
-        ledger.note(node.place, Fate::Left, "it names no program");
+        ledger.note(node.place, Fate::Left, "no script is specified");
     } else if to.iter().any(|known| known.event == node.keyword()) {
-        let text = format!("a second `{}`, which keepalived does not call either", node.keyword());
+        let text = format!("duplicate `{}`, which keepalived ignores too", node.keyword());
         ledger.note(node.place, Fate::Left, text);
     } else {
         let mut notice = Notice { place: node.place, event: node.keyword().to_owned(), line, user: None };
         match rest.first() {
             Some(word) if command::is_user(&word.text) => notice.user = Some(word.text.clone()),
             Some(_) => {
-                ledger.note(node.place, Fate::Changed, "without quotes keepalived takes the first argument for a user, and calls nothing: here all are arguments");
+                ledger.note(
+                    node.place,
+                    Fate::Changed,
+                    "without quotes, keepalived treats the first argument as a user name and runs nothing; Baton \
+                     passes all arguments to the script",
+                );
                 rest.iter().for_each(|word| notice.line.extend([" ", &word.text]));
             }
             None => {}

@@ -66,7 +66,10 @@ fn two_files_become_one() {
                     [[vip]]\naddress = '192.0.2.10/24'\n[[vip]]\naddress = '192.0.2.11/24'";
     assert_eq!(config["group"][0], toml(expected), "{report}");
     // Each has one front, under its own name.
-    assert_eq!((&config["voter"][0]["front"][0], &config["voter"][1]["front"][0]), (&"eth0".into(), &"ens3".into()));
+    assert_eq!(
+        (&config["voter"][0]["interfaces"][0], &config["voter"][1]["interfaces"][0]),
+        (&"eth0".into(), &"ens3".into())
+    );
 }
 
 #[test]
@@ -116,13 +119,13 @@ vrrp_instance web {
         group["resource"][0],
         toml(
             "name = 'ready'\nkind = 'check'\ncommand = ['/x/ready.sh', 'now']\nuser = 'haproxy'\nscope = 'node'\n\
-             on_failure = 'move'\nattempts = 2\ninterval = '5s'\ntimeout = '5s'\nmonitor_interval = '5s'"
+             on_failure = 'move'\nfall = 2\ninterval = '5s'\ntimeout = '5s'\nmonitor_interval = '5s'"
         )
     );
     // A failure of `alive` moves the group, and its end moves it back: that is what the guess is for.
     assert_eq!(group["prefer"], toml("lb1 = 100\nlb2 = 99"));
     assert!(questions.len() == 2 && questions[0].contains("--priority lb2="), "{questions:?}");
-    assert!(report.contains("a.conf:22: left out: no section says what \"absent\" asks"), "{report}");
+    assert!(report.contains("a.conf:22: left out: \"absent\" is not defined"), "{report}");
 }
 
 #[test]
@@ -141,11 +144,11 @@ vrrp_instance web {
     let (config, report, questions) = one(text);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 110\nlb2 = 90"), "{report}");
     assert!(questions.is_empty(), "{questions:?}");
-    assert!(report.contains("a.conf:7: left out: for lb3, which is none of the machines"), "{report}");
+    assert!(report.contains("a.conf:7: left out: applies to lb3, which is not one of the nodes"), "{report}");
     // Under other names than the machines': in their order.
     let (config, report, _) = one(&text.replace("lb2", "left").replace("lb1", "right"));
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 90\nlb2 = 110"), "{report}");
-    assert!(report.contains("a.conf:1: taken over: a macro, followed where it is used; @left is lb1"), "{report}");
+    assert!(report.contains("a.conf:1: converted: macro, expanded where it is used; @left is lb1"), "{report}");
 }
 
 #[test]
@@ -178,7 +181,7 @@ fn included_files_are_found_beside_the_copy_and_end() {
     let (config, report, _) = import(&folder);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 77\nlb2 = 76"), "{report}");
     for told in [
-        "prio.conf:1: taken over",
+        "prio.conf:1: converted",
         "more/x.conf:1-2: left out",
         "a.conf:6: left out: a.conf includes itself",
         "a.conf:8: left out: none.conf",
@@ -205,7 +208,7 @@ vrrp_instance b {
   }
 ");
     assert_eq!(config["group"].as_array().map(Vec::len), Some(2), "{report}");
-    assert!(report.contains("a.conf:7: changed: a brace is missing above"), "{report}");
+    assert!(report.contains("a.conf:7: changed: added a missing closing brace"), "{report}");
 }
 
 #[test]
@@ -217,9 +220,9 @@ fn what_is_no_configuration_is_refused_in_a_sentence() {
     };
     assert!(refused("").contains("is empty"));
     assert!(refused("<cib/>").contains("baton import pacemaker"));
-    assert!(refused("frontend web\n bind :80\n").contains("no section of keepalived.conf"));
-    assert!(refused(&"a {\n".repeat(100_000)).contains("nested deeper"));
-    assert!(refused("$A=$B$B\n$B=$A\n$A\n").contains("no end"));
+    assert!(refused("frontend web\n bind :80\n").contains("no keepalived section"));
+    assert!(refused(&"a {\n".repeat(100_000)).contains("nested too deeply"));
+    assert!(refused("$A=$B$B\n$B=$A\n$A\n").contains("does not terminate"));
 }
 
 /// An instance with what a test is about.
@@ -288,8 +291,8 @@ fn scripts_that_stop_keepalived_have_to_fail_instead() {
     let (config, report, questions) = import(&files(&[("a.conf", &text), ("a.sh", script)]));
     assert!(report.contains("a.conf:18: changed: /etc/keepalived/a.sh stops keepalived"), "{report}");
     assert!(questions.iter().any(|question| question.contains("whether /etc/keepalived/b.sh stops")), "{questions:?}");
-    assert!(report.contains("a.conf:20: left out: it asks whether keepalived runs"), "{report}");
-    assert!(report.contains("a.conf:10-11: left out, not needed: nothing tracks it"), "{report}");
+    assert!(report.contains("a.conf:20: left out: this checks whether keepalived is running"), "{report}");
+    assert!(report.contains("a.conf:10-11: not needed: nothing tracks this check"), "{report}");
     assert_eq!(config["group"][0]["resource"].as_array().map(Vec::len), Some(2));
 }
 
@@ -297,9 +300,9 @@ fn scripts_that_stop_keepalived_have_to_fail_instead() {
 fn addresses_on_the_loopback_device_are_for_clients() {
     let (config, report, _) =
         one(&instance("web", 7, "virtual_ipaddress {\n 192.0.2.10/24 dev lo\n 192.0.2.11/24 use_vmac\n }"));
-    assert_eq!(config["voter"][0]["front"], Value::Array(vec!["eth0".into()]), "{report}");
+    assert_eq!(config["voter"][0]["interfaces"], Value::Array(vec!["eth0".into()]), "{report}");
     assert_eq!(config["group"][0]["virtual_mac"], "00:00:5e:00:01:07".into());
-    assert!(report.contains("a.conf:5: changed: it stands on the device towards the clients"), "{report}");
+    assert!(report.contains("a.conf:5: changed: the VIP is assigned to the client-facing interface"), "{report}");
 }
 
 #[test]
@@ -318,7 +321,7 @@ fn macros_of_several_lines_have_lines_for_some_machines() {
     let (config, report, _) = one(text);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 120\nlb2 = 90"), "{report}");
     assert_eq!(config["group"][0]["vip"][1]["address"], "192.0.2.2/24".into(), "{report}");
-    assert!(report.contains("a.conf:9: taken over: its macro stands for nothing here"), "{report}");
+    assert!(report.contains("a.conf:9: converted: the macro expands to nothing"), "{report}");
 }
 
 #[test]
@@ -329,11 +332,11 @@ fn the_report_says_which_addresses_the_backplane_has() {
         "unicast_src_ip 10.0.0.1\n unicast_peer {\n 10.0.0.2\n }\n virtual_ipaddress { 192.0.2.10/24 }",
     );
     let (_, report, _) = one(&text);
-    assert!(report.contains("a.conf:4-6: left out, not needed: `backplane` has the addresses of `--node`"), "{report}");
+    assert!(report.contains("a.conf:4-6: not needed: `backplane` uses the addresses from `--node`"), "{report}");
     let folder = files(&[("a.conf", &text)]);
     let source = Source { machine: None, path: folder.path().join("a.conf") };
     let imported = super::import(&[source], &Wishes::default()).expect("a configuration");
-    assert!(imported.ledger.report().contains("a.conf:4-6: taken over: `backplane`"), "{}", imported.ledger.report());
+    assert!(imported.ledger.report().contains("a.conf:4-6: converted: `backplane`"), "{}", imported.ledger.report());
     assert!(imported.toml.contains("backplane = [\"10.0.0.2\"]"), "{}", imported.toml);
 }
 

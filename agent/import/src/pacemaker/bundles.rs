@@ -41,7 +41,7 @@ impl<'u> Index<'u> {
         let mut find = |name: &str| {
             let found = self.0.get(name).copied();
             if found.is_none() {
-                ledger.note(place, Fate::Left, format!("no resource is called \"{name}\""));
+                ledger.note(place, Fate::Left, format!("unknown resource \"{name}\""));
             }
             found
         };
@@ -62,7 +62,11 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
         let Some((one, other)) = index.both(*place, resource, with, ledger) else { continue };
         let bound = *score == INFINITY || *score > 0 && *promoted;
         if *score != INFINITY && bound {
-            ledger.note(*place, Fate::Changed, "where the promoted one is, always: a finite score is only a wish");
+            ledger.note(
+                *place,
+                Fate::Changed,
+                "the resource now always runs with the promoted instance, although a finite score is only a preference",
+            );
         }
         if bound && !everywhere(one) && !everywhere(other) {
             let (from, to) = (home[one].max(home[other]), home[one].min(home[other]));
@@ -100,10 +104,11 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
                         *sum = (*sum + score).clamp(-INFINITY, INFINITY);
                     }
                     (Some(_), Some(_)) if *score < 0 => {
-                        ledger.note(*place, Fate::Left, "other constraints keep these two together");
+                        ledger.note(*place, Fate::Left, "other constraints keep these two resources together");
                     }
                     (None, _) | (_, None) if score.abs() != INFINITY => {
-                        let text = "one of the two runs on all nodes: a [[group.track]] weighs whether a service runs on a node";
+                        let text = "one of the two resources runs on all nodes; use a [[group.track]] to prefer nodes \
+                            where a service is running";
                         ledger.note(*place, Fate::Left, text);
                     }
                     _ => {}
@@ -113,11 +118,12 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
                 let Some((first, then)) = index.both(*place, first, then, ledger) else { continue };
                 match (bundle_of(first), bundle_of(then)) {
                     (Some(a), Some(b)) if a != b && (everywhere(first) || everywhere(then)) => {
-                        let text = "each node starts what runs everywhere by itself, and tries again until it runs";
+                        let text = "each node starts cloned services independently, and retries until they run";
                         ledger.note(*place, Fate::Changed, text);
                     }
                     (Some(a), Some(b)) if *optional && a == b => {
-                        let text = "only a wish, within one group: its resources start in the order of their sections";
+                        let text =
+                            "optional ordering within one group; the resources start in the order of their sections";
                         ledger.note(*place, Fate::Left, text);
                     }
                     (Some(a), Some(b)) if *optional => {
@@ -125,14 +131,16 @@ pub(super) fn find(units: &[Unit], constraints: &[Constraint], ledger: &mut Ledg
                     }
                     (Some(a), Some(b)) if a == b => edges.entry(a).or_default().push((first, then, *place)),
                     (Some(a), Some(b)) if reaches(&bundles, a, b) => {
-                        ledger.note(*place, Fate::Left, "these wait for one another in a circle already");
+                        ledger.note(*place, Fate::Left, "this ordering would create a cycle");
                     }
                     (Some(a), Some(b)) => {
                         bundles[b].after.insert(a);
                     }
-                    (None, Some(_)) => {
-                        ledger.note(*place, Fate::Needless, "what runs on all machines is there when a group starts")
-                    }
+                    (None, Some(_)) => ledger.note(
+                        *place,
+                        Fate::Needless,
+                        "services that run on all nodes are already running when a group starts",
+                    ),
                     _ => {}
                 }
             }
@@ -186,7 +194,11 @@ fn sorted(mut left: Vec<usize>, edges: &[(usize, usize, Place)], units: &[Unit],
             |unit: usize| edges.iter().find(|(first, then, _)| *then == unit && first != then && left.contains(first));
         let next = left.iter().position(|unit| waits(*unit).is_none()).unwrap_or_else(|| {
             if let Some((.., place)) = left.first().and_then(|unit| waits(*unit)) {
-                ledger.note(*place, Fate::Left, "these wait for one another in a circle: the file's order counts");
+                ledger.note(
+                    *place,
+                    Fate::Left,
+                    "these ordering constraints form a cycle, so the order in the file is used",
+                );
             }
             0
         });

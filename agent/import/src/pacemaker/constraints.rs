@@ -42,14 +42,14 @@ pub(super) fn read(node: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> Ve
         let id = attribute(node, "id");
         match node.tag_name().name() {
             _ if id.starts_with("cli-") => {
-                let text = "left behind by an order to move or ban, not by whoever configured this: `baton move` and `baton ban` give such";
+                let text = "leftover from a move or ban command; use `baton move` or `baton ban` if you still need it";
                 lines.all(node, Fate::Left, text, ledger);
             }
             "rsc_location" => location(node, place, lines, &mut constraints, ledger),
             "rsc_colocation" => colocation(node, place, lines, &mut constraints, ledger),
             "rsc_order" => order(node, place, lines, &mut constraints, ledger),
             other => {
-                lines.all(node, Fate::Left, &format!("`{other}` has no counterpart"), ledger);
+                lines.all(node, Fate::Left, &format!("`{other}` is not supported"), ledger);
             }
         }
     }
@@ -106,7 +106,8 @@ fn location(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constr
                 to.extend(resources.iter().map(reach));
             }
             _ => {
-                let text = "a rule over attributes has no counterpart: a [[group.track]] asks the thing itself, such as `ping`";
+                let text = "rules based on node attributes are not supported; use a [[group.track]] that checks the \
+                     condition directly, for example with `ping`";
                 lines.all(rule, Fate::Left, text, ledger);
             }
         }
@@ -123,7 +124,7 @@ fn location(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constr
 
 fn colocation(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constraint>, ledger: &mut Ledger) {
     let Some(score) = score(node.attribute("score").unwrap_or("INFINITY")) else {
-        lines.all(node, Fate::Left, "its score is no number", ledger);
+        lines.all(node, Fate::Left, "the score is not a number", ledger);
         return;
     };
     let promoted = ["Master", "Promoted"].contains(&attribute(node, "with-rsc-role"));
@@ -146,7 +147,8 @@ fn order(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constrain
     let kind = node.attribute("kind").unwrap_or("Mandatory");
     let optional = kind != "Mandatory" || node.attribute("score").and_then(score) == Some(0);
     if kind == "Serialize" {
-        let text = "taking turns has no counterpart but `starts_at_once`, which counts for all groups of a node";
+        let text = "serialized ordering is not supported; the closest setting is `max_concurrent_starts`, which \
+            applies to all groups on a node";
         lines.all(node, Fate::Left, text, ledger);
         return;
     }

@@ -55,18 +55,20 @@ impl Lines {
 /// Reads a CIB. What people have instead, text of crm or pcs, is named with the way to the XML.
 pub(super) fn parse<'t>(text: &'t str, name: &str) -> Result<Document<'t>, ImportError> {
     let other = |text: String| Err(ImportError::Other(text));
-    let help = "on a node of the cluster, `cibadmin --query >cib.xml` writes the XML that can be imported";
+    let help = "run `cibadmin --query >cib.xml` on a cluster node to export the CIB";
     match text.trim_start().chars().next() {
-        None => return other(format!("{name} is empty: {help}")),
+        None => return other(format!("{name} is empty; {help}")),
         Some('<') => {}
-        Some(_) => return other(format!("{name} is no XML, but text as crm and pcs show it: {help}")),
+        Some(_) => {
+            return other(format!("{name} is not XML (the text output of crm and pcs cannot be imported); {help}"));
+        }
     }
     let options = ParsingOptions { nodes_limit: ELEMENTS_MAX, ..ParsingOptions::default() };
     // What stands before the declaration keeps it from being one.
     match Document::parse_with_options(text.trim_start(), options) {
         Ok(document) if document.descendants().any(|node| node.has_tag_name("configuration")) => Ok(document),
-        Ok(_) => other(format!("{name} is XML, but no CIB of Pacemaker: {help}")),
-        Err(error) => other(format!("{name} is no whole XML: {error}: {help}")),
+        Ok(_) => other(format!("{name} is XML, but not a Pacemaker CIB; {help}")),
+        Err(error) => other(format!("{name} is not well-formed XML ({error}); {help}")),
     }
 }
 

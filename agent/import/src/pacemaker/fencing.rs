@@ -41,7 +41,7 @@ const LEVELS_MAX: i64 = 9;
 /// By device, the level of the topology at which it is tried.
 pub(super) fn levels(configuration: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> BTreeMap<String, i64> {
     let Some(topology) = child(configuration, "fencing-topology") else { return BTreeMap::new() };
-    lines.all(topology, Fate::Taken, "`level` of a [[fence_device]]", ledger);
+    lines.all(topology, Fate::Taken, "`level` in [[fence_device]]", ledger);
     let level = |node: Node<'_, '_>| attribute(node, "index").parse::<i64>().unwrap_or(1).clamp(1, LEVELS_MAX);
     children(topology, "fencing-level")
         .flat_map(|node| {
@@ -63,7 +63,7 @@ pub(super) fn devices(
         let p = &of_glue(p, ledger);
         if !p.agent.starts_with("fence_") || ["fence_watchdog", "fence_kdump"].contains(&p.agent.as_str()) {
             let text = format!(
-                "{} is no fence agent that switches power: `fence_ipmilan` and others do (docs/how-to/fencing.md)",
+                "{} is not a power fencing agent; use one such as `fence_ipmilan` (docs/how-to/fencing.md)",
                 p.agent
             );
             ledger.note(p.place, Fate::Left, text);
@@ -74,10 +74,14 @@ pub(super) fn devices(
         if plugs.is_empty() && p.parameter(&says).is_none() && !OWN.contains(&p.agent.as_str()) {
             // The agent was asked for its list, in which Pacemaker looked for the nodes' names.
             plugs = members.iter().map(|member| (member.name.clone(), vec![member.known_as.clone()])).collect();
-            ledger.note(p.place, Fate::Changed, "it does not say whom it switches off: here all nodes, by their names");
+            ledger.note(
+                p.place,
+                Fate::Changed,
+                "the device does not list its nodes, so it is used for all nodes, with their names as plugs",
+            );
         }
         if plugs.is_empty() {
-            let text = "it does not say whom it switches off (`pcmk_host_list`): add a [[fence_device]] by hand";
+            let text = "the device does not list its nodes (`pcmk_host_list`); add a [[fence_device]] manually";
             ledger.note(p.place, Fate::Left, text);
             continue;
         }
@@ -103,7 +107,10 @@ pub(super) fn devices(
             let place = |(key, _): &(String, String)| (key.clone(), format!("/etc/baton/{name}.{key}"));
             let places: Vec<(String, String)> = secrets.into_iter().map(place).collect();
             for (key, place) in &places {
-                questions.push(format!("{place}, on all machines, mode 0600: `{key}` of the fence device {name}"));
+                questions.push(format!(
+                    "the secret file {place}; create it on all members with mode 0600, containing `{key}` for \
+                         fence device {name}"
+                ));
             }
             let places = places.into_iter().map(|(key, place)| (key, place.into()));
             device = device.with("secrets", Value::Table(places.collect()));
@@ -111,7 +118,7 @@ pub(super) fn devices(
         if let Some(level) = levels.get(&p.id).filter(|level| **level > 1) {
             device = device.with("level", *level);
         }
-        ledger.note(p.place, Fate::Taken, "a [[fence_device]]");
+        ledger.note(p.place, Fate::Taken, "[[fence_device]]");
         devices.push((device, nodes));
     }
     devices
@@ -121,7 +128,7 @@ pub(super) fn devices(
 fn of_glue(p: &Primitive, ledger: &mut Ledger) -> Primitive {
     let mut p = p.clone();
     if p.agent == "external/ipmi" {
-        ledger.note(p.place, Fate::Changed, "fence_ipmilan does the same as external/ipmi");
+        ledger.note(p.place, Fate::Changed, "external/ipmi was replaced with the equivalent fence_ipmilan");
         p.agent = "fence_ipmilan".to_owned();
         let named = p.parameter(&["pcmk_host_list", "pcmk_host_map"]).is_some();
         p.parameters.retain(|(name, _)| name != "passwd_method" && !(named && name == "hostname"));

@@ -87,7 +87,7 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
     let section = match (p.class.as_str(), p.agent.as_str()) {
         ("ocf", "IPaddr2" | "IPaddr" | "IPv6addr") => return vip(p, ledger),
         ("ocf", agent) if SHARED_BY_ALL.contains(&agent) => {
-            let text = "one machine at a time has the storage, so it needs no lock manager";
+            let text = "only one node uses the storage at a time, so no lock manager is needed";
             ledger.note(p.place, Fate::Left, text);
             return Made::Nothing;
         }
@@ -95,7 +95,7 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
             ledger.note(
                 p.place,
                 Fate::Left,
-                "a remote node has no agent: make it a [[voter]], or watch it by a `check`",
+                "remote nodes are not supported; make the machine a [[voter]], or monitor it with a `check` resource",
             );
             return Made::Nothing;
         }
@@ -138,12 +138,16 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
         ("systemd" | "lsb" | "service" | "upstart", agent) => {
             let agent = agent.strip_prefix(INIT_SCRIPTS).unwrap_or(agent);
             if agent.starts_with('/') {
-                ledger.note(p.place, Fate::Changed, "systemd does not know this init script: a `script` calls it");
+                ledger.note(
+                    p.place,
+                    Fate::Changed,
+                    "systemd has no unit for this init script, so a `script` resource runs it",
+                );
                 begin().with("kind", "script").with("command", ["/bin/sh", "-c", INIT_AS_SCRIPT, agent])
             } else {
                 let whole = [".service", ".target", ".socket", ".timer"].iter().any(|end| agent.ends_with(end));
                 if p.class != "systemd" {
-                    ledger.note(p.place, Fate::Changed, "systemd has a unit for every init script");
+                    ledger.note(p.place, Fate::Changed, "uses the unit that systemd generates for the init script");
                 }
                 let unit = if whole { agent.to_owned() } else { format!("{agent}.service") };
                 begin().with("kind", "systemd").with("unit", unit)
@@ -151,7 +155,8 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
         }
         ("ocf", agent) if agent.contains('/') => {
             let text = format!(
-                "{agent} is no agent's name: put it into /usr/lib/ocf/resource.d, and name it by an `ocf` resource"
+                "{agent} is not a valid agent name; install the agent in /usr/lib/ocf/resource.d and add an `ocf` \
+                 resource"
             );
             ledger.note(p.place, Fate::Left, text);
             return Made::Nothing;
@@ -174,7 +179,8 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
                     ledger.note(
                         p.place,
                         Fate::Changed,
-                        "it runs on one node here: better have systemd run it on each, behind HAProxy",
+                        "the resource now runs on only one node; consider running it under systemd on every node, \
+                         behind HAProxy",
                     );
                 }
             }
@@ -187,7 +193,7 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
         }
         _ => {
             let text = format!(
-                "{} has no counterpart: run it by a `script` (docs/reference/resources/script.md)",
+                "{} is not supported; use a `script` resource (docs/reference/resources/script.md)",
                 p.full_name()
             );
             ledger.note(p.place, Fate::Left, text);
@@ -238,11 +244,11 @@ fn vip(p: &Primitive, ledger: &mut Ledger) -> Made {
     let given = p.parameter(&["ip", "ipv6addr"]).unwrap_or_default();
     let (address, own) = given.split_once('/').map_or((given, None), |(address, prefix)| (address, Some(prefix)));
     let Ok(address) = address.trim().parse::<IpAddr>() else {
-        ledger.note(p.place, Fate::Left, format!("\"{given}\" is no address: add a [[group.vip]] by hand"));
+        ledger.note(p.place, Fate::Left, format!("invalid address \"{given}\"; add a [[group.vip]] manually"));
         return Made::Nothing;
     };
     if address.is_loopback() || address.is_multicast() || address.is_unspecified() {
-        ledger.note(p.place, Fate::Left, format!("{address} is no address that clients could reach"));
+        ledger.note(p.place, Fate::Left, format!("{address} cannot be a VIP, because clients cannot reach it"));
         return Made::Nothing;
     }
     let longest = if address.is_ipv4() { 32 } else { 128 };
@@ -251,7 +257,8 @@ fn vip(p: &Primitive, ledger: &mut Ledger) -> Made {
         .and_then(prefix)
         .filter(|p| (1..=longest).contains(p));
     if mask.is_none() {
-        let text = "it has no prefix length, which IPaddr2 took from the device: it stands for itself here, as good for clients";
+        let text = "no prefix length is set (IPaddr2 took it from the interface), so /32 or /128 is used, which works \
+             equally well for clients";
         ledger.note(p.place, Fate::Changed, text);
     }
     let mut prefix = mask.unwrap_or(longest);
@@ -262,7 +269,7 @@ fn vip(p: &Primitive, ledger: &mut Ledger) -> Made {
         ledger.note(
             p.place,
             Fate::Changed,
-            format!("{address} is no host's address of its /{prefix}: it stands for itself, /32"),
+            format!("{address} is not a host address in its /{prefix} subnet, so /32 is used"),
         );
         prefix = 32;
     }
@@ -272,7 +279,7 @@ fn vip(p: &Primitive, ledger: &mut Ledger) -> Made {
     let label = p.parameter(&["iflabel"]).zip(device.as_ref()).map(|(label, device)| format!("{device}:{label}"));
     let label = label.filter(|label| label.len() <= 15 && address.is_ipv4());
     for operation in &p.operations {
-        ledger.note(operation.place, Fate::Needless, "addresses are watched all the time");
+        ledger.note(operation.place, Fate::Needless, "Baton monitors VIPs continuously");
     }
     Made::Vip { address, prefix, device, label }
 }
@@ -310,7 +317,8 @@ fn times(p: &Primitive, mut section: Section, ledger: &mut Ledger) -> Section {
     for operation in p.operations.iter().filter(|op| !ignored(op)) {
         if !["", "restart"].contains(&operation.on_fail.as_str()) {
             let text = format!(
-                "on-fail={}: it is restarted, then moved; what cannot be stopped blocks its group",
+                "on-fail={} is not supported; a failed resource is restarted, then moved, and a resource that fails \
+                 to stop blocks its group",
                 operation.on_fail
             );
             ledger.note(operation.place, Fate::Changed, text);

@@ -55,7 +55,7 @@ pub(crate) fn import_text(text: &str, name: &str, wishes: &Wishes) -> Result<Imp
     let mut ledger = Ledger::default();
     let lines = Lines::of(text, document.input_text(), ledger.file(name));
     let Some(configuration) = document.descendants().find(|node| node.has_tag_name("configuration")) else {
-        return Err(ImportError::Other(format!("{name} has no configuration")));
+        return Err(ImportError::Other(format!("{name} has no <configuration> element")));
     };
     let primitives = configuration.descendants().filter(|node| node.has_tag_name("primitive")).count();
     if primitives > PRIMITIVES_MAX {
@@ -70,11 +70,11 @@ pub(crate) fn import_text(text: &str, name: &str, wishes: &Wishes) -> Result<Imp
     complete(&mut members, wishes);
     let mut defaults = Defaults::default();
     if let Some(node) = section("rsc_defaults") {
-        lines.all(node, Fate::Taken, "holds for all groups", &mut ledger);
+        lines.all(node, Fate::Taken, "applied to all groups", &mut ledger);
         defaults.meta = pairs(node, "meta_attributes");
     }
     if let Some(node) = section("op_defaults") {
-        lines.all(node, Fate::Taken, "holds for all resources", &mut ledger);
+        lines.all(node, Fate::Taken, "applied to all resources", &mut ledger);
         let timeout = pairs(node, "meta_attributes").into_iter().find(|(name, _)| name == "timeout");
         defaults.timeout = timeout.and_then(|(_, value)| resources::milliseconds(&value));
     }
@@ -115,7 +115,7 @@ fn members(nodes: Node<'_, '_>, wishes: &Wishes, lines: &Lines, ledger: &mut Led
         lines.all(
             node,
             Fate::Left,
-            "a remote node has no agent: make it a [[voter]], or watch it by a `check`",
+            "remote nodes are not supported; make the machine a [[voter]], or monitor it with a `check` resource",
             ledger,
         );
     }
@@ -127,25 +127,33 @@ fn members(nodes: Node<'_, '_>, wishes: &Wishes, lines: &Lines, ledger: &mut Led
     let mut members = Vec::new();
     for (position, node) in own.into_iter().enumerate() {
         let known_as = uname(node);
-        lines.all(node, Fate::Taken, "a [[voter]]", ledger);
+        lines.all(node, Fate::Taken, "[[voter]]", ledger);
         for pair in node.descendants().filter(|pair| pair.has_tag_name("nvpair")) {
             let on = resources::is_true(attribute(pair, "value"));
             match attribute(pair, "name") {
-                "standby" if on => {
-                    lines.note(pair, Fate::Left, &format!("`baton standby {known_as}`, once the cluster runs"), ledger)
-                }
+                "standby" if on => lines.note(
+                    pair,
+                    Fate::Left,
+                    &format!("run `baton standby {known_as}` when the cluster is up"),
+                    ledger,
+                ),
                 "maintenance" if on => {
-                    let text = format!("`baton maintenance on --node {known_as}`, once the cluster runs");
+                    let text = format!("run `baton maintenance on --node {known_as}` when the cluster is up");
                     lines.note(pair, Fate::Left, &text, ledger);
                 }
                 "cpu" | "memory" | "hv_memory" | "standby" | "maintenance" => {}
-                _ => lines.note(pair, Fate::Needless, "an attribute that an agent or a rule asked for", ledger),
+                _ => lines.note(pair, Fate::Needless, "node attribute used by an agent or a rule", ledger),
             }
         }
         let name = match given.get(position) {
             Some(name) if renamed => (*name).clone(),
             None if renamed => {
-                lines.all(node, Fate::Left, "the command line names fewer nodes: `--node NAME=ADDRESS`", ledger);
+                lines.all(
+                    node,
+                    Fate::Left,
+                    "the command line lists fewer nodes; add this one with `--node NAME=ADDRESS`",
+                    ledger,
+                );
                 continue;
             }
             _ => names::proper(&known_as),

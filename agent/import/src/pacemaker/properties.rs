@@ -11,14 +11,14 @@ use super::{
     document::{Lines, attribute, child, children, pairs},
 };
 
-const MAJORITY: &str = "a majority decides, always";
-const FENCES: &str = "`fence` of a [[group]] says what keeps a dead owner from its storage (docs/how-to/fencing.md)";
-const TIMING: &str = "`profile` of [cluster] sets the timing";
-const OWN: &str = "written by the cluster itself";
+const MAJORITY: &str = "Baton always requires a quorum";
+const FENCES: &str = "`fence` in [[group]] sets how storage is protected from a failed owner (docs/how-to/fencing.md)";
+const TIMING: &str = "`profile` in [cluster] sets the timing";
+const OWN: &str = "internal Pacemaker value";
 
 /// What becomes of the properties that are known.
 const PROPERTIES: &[(&str, Fate, &str)] = &[
-    ("cluster-name", Fate::Taken, "`name` of [cluster]"),
+    ("cluster-name", Fate::Taken, "`name` in [cluster]"),
     ("no-quorum-policy", Fate::Needless, MAJORITY),
     ("expected-quorum-votes", Fate::Needless, MAJORITY),
     ("stonith-enabled", Fate::Changed, FENCES),
@@ -32,17 +32,17 @@ const PROPERTIES: &[(&str, Fate, &str)] = &[
     ("dc-version", Fate::Needless, OWN),
     ("cluster-infrastructure", Fate::Needless, OWN),
     ("last-lrm-refresh", Fate::Needless, OWN),
-    ("symmetric-cluster", Fate::Taken, "`nodes` of a [[group]]"),
-    ("maintenance-mode", Fate::Left, "`baton maintenance on`, once the cluster runs"),
-    ("stop-all-resources", Fate::Left, "`baton cluster stop`, once the cluster runs"),
-    ("placement-strategy", Fate::Needless, "`needs` of a [[group]] count wherever a [[voter]] has a `capacity`"),
-    ("enable-acl", Fate::Needless, "root gives orders; `status_group` of [this] may look"),
-    ("start-failure-is-fatal", Fate::Needless, "`migration_threshold` of a [[group]]"),
-    ("default-resource-stickiness", Fate::Taken, "`stickiness` of a [[group]]"),
-    ("node-health-", Fate::Left, "a [[group.track]] asks whether a machine is well"),
-    ("migration-limit", Fate::Needless, "`starts_at_once` of [this]"),
-    ("batch-limit", Fate::Needless, "`starts_at_once` of [this]"),
-    ("pe-", Fate::Needless, "`baton events` keeps what happened"),
+    ("symmetric-cluster", Fate::Taken, "`nodes` in [[group]]"),
+    ("maintenance-mode", Fate::Left, "run `baton maintenance on` when the cluster is up"),
+    ("stop-all-resources", Fate::Left, "run `baton cluster stop` when the cluster is up"),
+    ("placement-strategy", Fate::Needless, "`needs` in [[group]] applies whenever a [[voter]] has a `capacity`"),
+    ("enable-acl", Fate::Needless, "only root can make changes; `status_group` in [this] grants read-only access"),
+    ("start-failure-is-fatal", Fate::Needless, "see `migration_threshold` in [[group]]"),
+    ("default-resource-stickiness", Fate::Taken, "`stickiness` in [[group]]"),
+    ("node-health-", Fate::Left, "use a [[group.track]] to check the health of a node"),
+    ("migration-limit", Fate::Needless, "see `max_concurrent_starts` in [this]"),
+    ("batch-limit", Fate::Needless, "see `max_concurrent_starts` in [this]"),
+    ("pe-", Fate::Needless, "`baton events` shows the history"),
     ("cluster-", Fate::Needless, TIMING),
     ("dc-deadtime", Fate::Needless, TIMING),
     ("election-timeout", Fate::Needless, TIMING),
@@ -62,7 +62,7 @@ pub(super) fn read(config: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> 
     for set in children(config, "cluster_property_set") {
         lines.note(set, Fate::Taken, "", ledger);
         for rule in children(set, "rule") {
-            lines.all(rule, Fate::Left, "a time or an attribute at which these hold has no counterpart", ledger);
+            lines.all(rule, Fate::Left, "properties that depend on a time or an attribute are not supported", ledger);
         }
         for pair in children(set, "nvpair") {
             let (name, value) = (attribute(pair, "name"), attribute(pair, "value"));
@@ -70,7 +70,7 @@ pub(super) fn read(config: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> 
             let begins = |known: &str| known.ends_with('-') && name.starts_with(known);
             let known = exact.or_else(|| PROPERTIES.iter().find(|(known, ..)| begins(known)));
             let (fate, text) =
-                known.map_or((Fate::Needless, "the state of an agent"), |(_, fate, text)| (*fate, *text));
+                known.map_or((Fate::Needless, "state stored by a resource agent"), |(_, fate, text)| (*fate, *text));
             lines.note(pair, fate, text, ledger);
             if !found.iter().any(|(known, _)| known == name) {
                 found.push((name.to_owned(), value.to_owned()));
@@ -83,12 +83,12 @@ pub(super) fn read(config: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> 
 /// The programs that are called at every change, as each group has them.
 pub(super) fn alerts(configuration: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> Vec<Section> {
     let Some(alerts) = child(configuration, "alerts") else { return Vec::new() };
-    lines.all(alerts, Fate::Taken, "[[group.notify]] of each group", ledger);
+    lines.all(alerts, Fate::Taken, "[[group.notify]] in every group", ledger);
     let mut programs: Vec<Section> = Vec::new();
     for alert in children(alerts, "alert") {
         let path = attribute(alert, "path");
         if !path.starts_with('/') {
-            lines.all(alert, Fate::Left, "it names no program by its whole path", ledger);
+            lines.all(alert, Fate::Left, "the alert agent's path is not absolute", ledger);
             continue;
         }
         let recipients: Vec<&str> = children(alert, "recipient").map(|r| attribute(r, "value")).collect();
@@ -116,8 +116,8 @@ pub(super) fn alerts(configuration: Node<'_, '_>, lines: &Lines, ledger: &mut Le
 /// Notes what becomes of the sections that have neither resources nor constraints.
 pub(super) fn others(cib: Node<'_, '_>, configuration: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) {
     for (section, fate, text) in [
-        ("acls", Fate::Needless, "root gives orders; `status_group` of [this] may look"),
-        ("tags", Fate::Needless, "groups have names"),
+        ("acls", Fate::Needless, "only root can make changes; `status_group` in [this] grants read-only access"),
+        ("tags", Fate::Needless, "groups are identified by name"),
     ] {
         if let Some(node) = child(configuration, section) {
             lines.all(node, fate, text, ledger);
@@ -128,6 +128,6 @@ pub(super) fn others(cib: Node<'_, '_>, configuration: Node<'_, '_>, lines: &Lin
     }
     lines.note(configuration, Fate::Taken, "", ledger);
     if let Some(status) = child(cib, "status") {
-        lines.all(status, Fate::Needless, "the state of the moment", ledger);
+        lines.all(status, Fate::Needless, "runtime status", ledger);
     }
 }

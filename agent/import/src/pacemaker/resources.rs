@@ -105,23 +105,30 @@ pub(super) fn read(resources: Node<'_, '_>, defaults: &Defaults, lines: &Lines, 
     for node in resources.children().filter(Node::is_element) {
         let inner = match node.tag_name().name() {
             "template" => {
-                lines.all(node, Fate::Taken, "a template, followed where it is used", ledger);
+                lines.all(node, Fate::Taken, "template, expanded where it is used", ledger);
                 continue;
             }
             "primitive" | "group" | "clone" | "master" => node,
             other => {
-                let text =
-                    format!("a `{other}` has no counterpart: run it by a [[group.resource]] of `kind = \"process\"`");
+                let text = format!("`{other}` is not supported; use a [[group.resource]] with `kind = \"process\"`");
                 lines.all(node, Fate::Left, &text, ledger);
                 continue;
             }
         };
         lines.all(node, Fate::Taken, "", ledger);
         for rule in node.descendants().filter(|inner| inner.has_tag_name("rule")) {
-            lines.all(rule, Fate::Changed, "what it sets holds always, and on all nodes", ledger);
+            lines.all(
+                rule,
+                Fate::Changed,
+                "the rule is ignored, so its settings apply at all times and on all nodes",
+                ledger,
+            );
         }
         for set in node.descendants().filter(|inner| inner.has_attribute("id-ref") && !inner.has_tag_name("rule")) {
-            let text = format!("what it refers to, \"{}\", is not followed: copy it here", attribute(set, "id-ref"));
+            let text = format!(
+                "the reference to \"{}\" is not followed; copy the referenced settings here",
+                attribute(set, "id-ref")
+            );
             lines.note(set, Fate::Left, &text, ledger);
         }
         let meta: BTreeMap<String, String> = pairs(inner, "meta_attributes").into_iter().collect();

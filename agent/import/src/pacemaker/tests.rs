@@ -99,7 +99,7 @@ fn places_and_wishes_are_told_apart() {
     assert_eq!(groups[1]["nodes"], Value::Array(vec!["b".into()]));
     assert_eq!(groups[1]["prefer_after"], Value::Array(vec!["one".into()]));
     assert_eq!(groups[2]["after"], Value::Array(vec!["one".into()]));
-    for told in ["left behind by an order to move", "in a circle"] {
+    for told in ["leftover from a move or ban command", "would create a cycle"] {
         assert!(report.contains(told), "{told}: {report}");
     }
 }
@@ -127,7 +127,7 @@ fn a_clone_runs_everywhere_in_the_first_group_that_needs_it_or_in_its_own() {
     ];
     assert_eq!(resources, expected.map(toml).iter().collect::<Vec<_>>(), "{report}");
     assert!(groups[1].get("after").is_none(), "a group would wait for wherever the clone's group is");
-    assert!(report.contains("controld runs on all machines"), "{report}");
+    assert!(report.contains("controld runs on all nodes"), "{report}");
 }
 
 #[test]
@@ -177,10 +177,10 @@ fn a_file_with_passwords_is_a_secret() {
 fn what_is_no_cib_is_refused_with_the_way_to_one() {
     for (text, why) in [
         ("", "is empty"),
-        ("node 1: a\nprimitive ip IPaddr2 params ip=192.0.2.1\n", "text as crm and pcs show it"),
-        ("Cluster Name: db\nCorosync Nodes:\n a b\n", "text as crm and pcs show it"),
-        ("<html></html>", "no CIB"),
-        ("<cib><configuration>", "no whole XML"),
+        ("node 1: a\nprimitive ip IPaddr2 params ip=192.0.2.1\n", "text output of crm and pcs"),
+        ("Cluster Name: db\nCorosync Nodes:\n a b\n", "text output of crm and pcs"),
+        ("<html></html>", "not a Pacemaker CIB"),
+        ("<cib><configuration>", "not well-formed XML"),
     ] {
         let said = refused(text);
         assert!(said.contains(why) && said.contains("cibadmin --query"), "{said}");
@@ -196,7 +196,7 @@ fn nodes_that_the_cib_does_not_have_come_from_the_command_line() {
     assert_eq!(config["voter"].as_array().map(Vec::len), Some(3), "{}", imported.toml);
     let (config, imported) = import_with(&text.replace("<node id='1' uname='a'/>", ""), &[]).expect("a configuration");
     assert_eq!(config["voter"][1]["name"], "TODO-2".into(), "{}", imported.toml);
-    assert!(imported.questions.iter().any(|question| question.contains("the name of machine 1")));
+    assert!(imported.questions.iter().any(|question| question.contains("the name of node 1")));
 }
 
 #[test]
@@ -274,8 +274,8 @@ fn parameters_of_several_sets_count_and_the_first_wins() {
     let primitive = format!("<primitive id='ip' class='ocf' provider='heartbeat' type='IPaddr2'>\n{sets}</primitive>");
     let (groups, report) = groups(&cib(&primitive, ""));
     assert_eq!(groups[0]["vip"][0]["address"], "192.0.2.11/24".into(), "{report}");
-    assert!(report.contains("changed: what it sets holds always"), "{report}");
+    assert!(report.contains("changed: the rule is ignored"), "{report}");
     let (_, report) =
         self::groups(&cib(&primitive.replace("</primitive>", "\n<operations id-ref='other'/></primitive>"), ""));
-    assert!(report.contains("left out: what it refers to, \"other\""), "{report}");
+    assert!(report.contains("left out: the reference to \"other\""), "{report}");
 }
