@@ -43,8 +43,8 @@ pub(super) fn check(
                 "group \"{group}\" writes to {device} without fencing, so a failed owner could keep writing after a \
                  failover"
             );
-            let help = "two writers can corrupt a database; set `fence = [\"manual\"]` in the group. If concurrent writers \
-                 are safe, set `fence = [\"local\"]`. If nothing writes, mount with `options = \"ro\"`";
+            let help = "two writers can corrupt a database; set `fence = [\"manual\"]` in the group. If concurrent \
+                writers are safe, set `fence = [\"local\"]`. If nothing writes, mount with `options = \"ro\"`";
             m.warning(&resource.span, message, help);
         }
         return Vec::new();
@@ -60,8 +60,8 @@ pub(super) fn check(
         if fences.contains(fence) {
             m.error(&word.span, format!("fencing method \"{}\" is listed twice", word.value), "remove the duplicate");
         } else if !fences.is_empty() {
-            let help = "use \"local\" if every node has its own storage; if any storage is shared, use one of \"drbd\", \
-                 \"rbd\", \"device\", \"watchdog\", \"manual\" and \"unsafe\"";
+            let help = "use \"local\" if every node has its own storage; if any storage is shared, use one of \
+                \"drbd\", \"rbd\", \"device\", \"watchdog\", \"manual\" and \"unsafe\"";
             m.error(&word.span, "a group can have only one fencing method", help);
         } else {
             fences.push(*fence);
@@ -82,8 +82,8 @@ pub(super) fn check(
     check_beside(&fences, resources, m);
     match replicated(resources) {
         None if fences.contains(&Fence::Drbd) => {
-            let help = "add the resource of kind \"drbd\" that the other resources depend on, or choose another fencing \
-                 method";
+            let help = "add the resource of kind \"drbd\" that the other resources depend on, or choose another \
+                fencing method";
             m.error(&given.span, format!("group \"{group}\" uses DRBD fencing but has no DRBD resource"), help);
         }
         Some((_, drbd)) if fences.contains(&Fence::Local) => {
@@ -94,8 +94,8 @@ pub(super) fn check(
     }
     if fences == [Fence::Unsafe] && !resources.iter().any(is_image) {
         let message = format!("group \"{group}\" has no fencing for its storage (`fence = [\"unsafe\"]`)");
-        let help = "a hung node that lost its lease can write while another node has the filesystem mounted, which corrupts \
-             it; use \"unsafe\" only for testing, or if something else prevents this";
+        let help = "a hung node that lost its lease can write while another node has the filesystem mounted, which \
+            corrupts it; use \"unsafe\" only for testing, or if something else prevents this";
         m.warning(&given.span, message, help);
     }
     fences

@@ -117,8 +117,8 @@ fn check_config(
             && !said.contains(&span)
         {
             let message = format!("{} is already used by group \"{other}\" on node \"{}\"", file.display(), node.name);
-            let help = "an HAProxy instance belongs to one group; put the VIPs in one group, or use a separate file for \
-                 this group";
+            let help = "an HAProxy instance belongs to one group; put the VIPs in one group, or use a separate file \
+                for this group";
             m.error(&span, message, help);
             said.push(span);
         }

@@ -192,8 +192,8 @@ fn check_migrating(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes
             "\"{}\" cannot be live-migrated because it requires \"{below}\", which runs on only one node at a time",
             first.name
         );
-        let help = "remove `migrate`, so that the VM shuts down for a switchover, or put its disks on storage outside the \
-             group that both nodes can access at the same time (NFS, or Ceph through QEMU)";
+        let help = "remove `migrate`, so that the VM shuts down for a switchover, or put its disks on storage outside \
+            the group that both nodes can access at the same time (NFS, or Ceph through QEMU)";
         m.error(&place.span, message, help);
     }
 }

@@ -34,8 +34,8 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
             "the weighted checks never move group \"{name}\", because their total weight is {weights} and \
              `stickiness` is {stickiness}"
         );
-        let help = "to let a check move the group, set its `weight` higher than `stickiness`; the current weights matter \
-             only when the group has no owner";
+        let help = "to let a check move the group, set its `weight` higher than `stickiness`; the current weights \
+            matter only when the group has no owner";
         m.warning(&track.span, message, help);
     }
 }

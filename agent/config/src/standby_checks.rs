@@ -31,7 +31,8 @@ pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
         if let Some(name) = names.find(|name| name.value == check.name) {
             let message =
                 format!("the check \"{}\" has `scope = \"primary\"`, but cannot choose the owner", check.name);
-            let help = "remove `on_failure = \"ignore\"`, and write `requires = []` if it follows a resource that runs only on the owner";
+            let help = "remove `on_failure = \"ignore\"`, and set `requires = []` if it follows a resource that runs \
+                only on the owner";
             m.error(&name.span, message, help);
         }
     }

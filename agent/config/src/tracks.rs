@@ -44,8 +44,8 @@ impl RawTrack {
         let (interval_ns, timeout_ns) = read_times(&mut t, INTERVAL, m);
         let weight = t.integer(m, "weight", 1, SCORE_MAX);
         if t.any("weight").is_none() {
-            let help = "set how much a node's score drops while the check fails, such as `weight = 200`; a weight above \
-                 `stickiness` moves the group";
+            let help = "set how much a node's score drops while the check fails, such as `weight = 200`; a weight \
+                above `stickiness` moves the group";
             t.missing(m, "weight", help);
         }
         let rise = read_count(&mut t, "rise", m).unwrap_or(RISE);

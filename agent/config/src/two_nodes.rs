@@ -12,8 +12,8 @@ use super::{
 use baton_cluster::ids::{GroupId, VoterId};
 
 /// What a third vote costs.
-const ARBITER: &str = "an arbiter, which is a [[voter]] with `role = \"arbiter\"` on any third Linux machine that both nodes can \
-     reach, such as a small cloud VM";
+const ARBITER: &str = "an arbiter, which is a [[voter]] with `role = \"arbiter\"` on any third Linux machine that both \
+    nodes can reach, such as a small cloud VM";
 
 /// The number of voters, where the file says that there are two.
 pub(super) fn check_count(two: &At<bool>, voters: &[RawVoter], m: &mut Mistakes<'_>) {
