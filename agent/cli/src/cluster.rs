@@ -84,8 +84,8 @@ fn switch(stop: bool, Change { no_wait }: &Change, mut client: Client) -> Result
     let text = match (stop, no_wait) {
         (true, true) => "stopping all groups",
         (true, false) => {
-            "all groups are stopped, and stay stopped across reboots; the machines can be powered off\nrun \
-             `baton cluster start` to start the groups again"
+            "all groups are stopped, and stay stopped across reboots; the machines can be powered off\n\
+             run `baton cluster start` to start the groups again"
         }
         (false, true) => "starting all groups",
         (false, false) if not_started > 0 => "the cluster is started, but some groups are not running",

@@ -15,6 +15,10 @@ use super::{
 use baton_config::{self as config, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measured, Proposal, Source, Verdict};
 
+/// How the status warning about blocked heartbeats begins. The last form comes from agents older than 0.2.0.
+const UNSENT_HEARTBEATS: [&str; 3] =
+    ["heartbeats cannot be sent", "this member cannot send heartbeats", "heartbeats of this machine are not sent"];
+
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -85,7 +89,7 @@ fn unreached(config: &Config) -> Vec<Finding> {
             let next = "fix the cause on this machine or on that member, then check `baton status`";
             let mut found: Vec<Finding> =
                 hindered.map(|(name, why)| bad(format!("connection to {name}"), why, next)).collect();
-            let refused = status.warnings.iter().filter(|w| w.starts_with("heartbeats cannot be sent"));
+            let refused = status.warnings.iter().filter(|w| UNSENT_HEARTBEATS.iter().any(|start| w.starts_with(start)));
             found.extend(
                 refused
                     .map(|why| bad("heartbeats".to_owned(), why.clone(), "allow outgoing heartbeats in the firewall")),

@@ -96,7 +96,7 @@ pub(super) fn run(
         What::Switch(change) => {
             let turned = key.turned().ok_or_else(|| {
                 let what = if key.turn() == Some(OtherKeyRole::Old) {
-                    "already signs with the new key"
+                    "already has the new key as its signing key"
                 } else {
                     "contains no new key"
                 };
@@ -108,8 +108,8 @@ pub(super) fn run(
             (
                 turned,
                 format!(
-                    "{shown} now signs with the new key. Run `systemctl reload baton` to apply it, then repeat \
-                     both commands on every other member"
+                    "made the new key the signing key in {shown}. Run `systemctl reload baton` to apply it, \
+                     then repeat both commands on every other member"
                 ),
             )
         }
@@ -120,8 +120,8 @@ pub(super) fn run(
                 }
                 Some(OtherKeyRole::Next) => {
                     return Err(Failure::Wrong(format!(
-                        "{shown} still signs with the old key; run `baton key switch` first (`baton key list` \
-                         shows all members)"
+                        "the old key is still the signing key in {shown}; run `baton key switch` first \
+                         (`baton key list` shows all members)"
                     )));
                 }
                 Some(OtherKeyRole::Old) => {}

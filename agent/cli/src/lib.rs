@@ -170,7 +170,7 @@ enum Command {
     Fence(fence::Args),
     /// Validate a configuration file
     ///
-    /// Reports all errors at once. Also checks DRBD's configuration if a group uses it, and reports running resources
+    /// Reports all errors in one run. Also checks DRBD's configuration if a group uses it, and reports running resources
     /// that an agent with this file could not stop. Exits with code 2 if there are errors; warnings do not change the
     /// exit code.
     Check(check::Args),

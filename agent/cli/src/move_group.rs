@@ -120,9 +120,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         if stage == Some(MoveStage::Abandoned) && !owned && told.is_some() {
             let given_up = newest.and_then(|m| m.given_up.as_deref());
             let why = obstacle(&mut client, &request(true), node, given_up);
-            return Err(Failure::Undone(format!(
-                "the move of {group} to {node} was aborted, and the group keeps its owner: {why}"
-            )));
+            return Err(Failure::Undone(format!("the move of {group} to {node} was aborted: {why}")));
         }
         let progress = follow::progress(&now);
         if said != progress {

@@ -110,9 +110,9 @@ fn spares(config: &Config) -> Vec<Finding> {
     let mut found = Vec::new();
     let voters = config.shared.voters.values();
     if voters.clone().count() > 1 && voters.clone().all(|voter| voter.links.len() < 2) {
-        found.push(Finding::note(
+        found.push(Finding::doubtful(
             "backplane links",
-            "one link; if its switch fails, all nodes lose their leases and stop serving",
+            "only one link; if its switch fails, all nodes lose their leases and stop serving",
             "for redundancy, add a second `backplane` address on another switch to each member; the \
              client-facing network will do",
         ));

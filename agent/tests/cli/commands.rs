@@ -35,12 +35,12 @@ fn a_change_of_owner_is_drawn_from_the_records_of_all_machines() {
     let first = file("a", [record("lb2", 7), record("lb2", 8), notice.to_owned()].join("\n"));
     let second = file("b", [record("arbiter", 8), "cut o".to_owned()].join("\n"));
     let picture = text(&baton(&["timeline", &first, &second]).stdout);
-    assert!(picture.starts_with("<svg") && picture.contains("epoch 8"), "{picture}");
+    assert!(picture.starts_with("<svg") && picture.contains("web@8"), "{picture}");
     assert!(picture.find(">lb2<").unwrap() < picture.find(">arbiter<").unwrap(), "{picture}");
-    assert!(text(&baton(&["timeline", &first, "--group", "web", "--epoch", "7"]).stdout).contains("epoch 7"));
+    assert!(text(&baton(&["timeline", &first, "--group", "web", "--epoch", "7"]).stdout).contains("web@7"));
     let nothing = baton(&["timeline", &file("c", notice.to_owned())]);
     assert_eq!(nothing.status.code(), Some(2));
-    assert!(text(&nothing.stderr).contains("has no change of owner"));
+    assert!(text(&nothing.stderr).contains("contains no failover"));
 }
 
 fn keygen(path: &Path) -> Output {
@@ -105,7 +105,7 @@ fn every_bad_configuration_is_refused_with_exactly_its_mistakes() {
                 );
             }
         }
-        let head = format!("{}: {expected} mistake{} ", file.display(), if expected == 1 { "" } else { "s" });
+        let head = format!("{}: {expected} error{} ", file.display(), if expected == 1 { "" } else { "s" });
         assert!(flat(&report).contains(&head), "{}: not \"{head}\" in\n{report}", source.display());
         assert_eq!(
             report.matches("help: ").count(),
@@ -160,7 +160,7 @@ fn an_even_number_of_voters_is_only_warned_of() {
     let out = baton(&["check", file.to_str().unwrap()]);
     assert_eq!(out.status.code(), Some(0));
     assert!(
-        flat(&text(&out.stderr)).contains("an even number of voters (4) survives no more deaths than 3"),
+        flat(&text(&out.stderr)).contains("an even number of members (4) tolerates no more failures than 3 members"),
         "{}",
         text(&out.stderr)
     );
@@ -175,10 +175,10 @@ fn what_would_never_do_anything_is_warned_of() {
     let file = dir.path().join("baton.toml");
     let track = "\n[[group.track]]\nname = \"up\"\nweight = 50\ncommand = [\"/nonexistent/check\"]\n";
     for (changed, words) in [
-        (content.replace("failback = false", "failback = true"), "group \"web\" never goes back"),
-        (content.replace("failback = false", "failback_delay = \"60s\""), "`failback` is not set"),
-        (content.clone() + track, "the checks that weigh never move group \"web\""),
-        (content.clone() + track, "web/up: the program /nonexistent/check cannot be found"),
+        (content.replace("failback = false", "failback = true"), "group \"web\" never fails back"),
+        (content.replace("failback = false", "failback_delay = \"60s\""), "`failback` is not enabled"),
+        (content.clone() + track, "the weighted checks never move group \"web\""),
+        (content.clone() + track, "web/up: /nonexistent/check cannot be found"),
     ] {
         fs::write(&file, changed).unwrap();
         let out = baton(&["check", file.to_str().unwrap()]);
@@ -201,13 +201,13 @@ fn files_that_are_no_configuration_are_refused() {
     let empty = dir.path().join("empty.toml");
     fs::write(&empty, "").unwrap();
     for (path, words) in [
-        (binary.as_path(), "it is not UTF-8 text"),
+        (binary.as_path(), "the file is encoded as UTF-16"),
         (&latin, "latin.toml:2:"),
-        (&keepalived, "this is a configuration of keepalived"),
-        (&huge, "it is larger than 4 MiB"),
-        (&empty, "the file has no section [cluster]"),
-        (dir.path(), "it is not a regular file"),
-        (Path::new("/nonexistent/baton.toml"), "it cannot be read"),
+        (&keepalived, "this looks like a configuration file for keepalived"),
+        (&huge, "the file is larger than 4 MiB"),
+        (&empty, "missing section [cluster]"),
+        (dir.path(), "not a regular file"),
+        (Path::new("/nonexistent/baton.toml"), "cannot read the file"),
     ] {
         let out = baton(&["check", path.to_str().unwrap()]);
         assert_eq!(out.status.code(), Some(2));
@@ -224,7 +224,7 @@ fn keygen_makes_a_private_key_once() {
     let first = fs::read(&path).unwrap();
     let again = keygen(&path);
     assert_eq!(again.status.code(), Some(1));
-    assert!(text(&again.stderr).contains("is there already and is not overwritten"));
+    assert!(text(&again.stderr).contains("already exists and was not overwritten"));
     assert_eq!(fs::read(&path).unwrap(), first);
     // A link to nowhere is not followed either.
     let link = dir.path().join("link.key");

@@ -66,10 +66,10 @@ fn a_machine_is_examined_and_measured_without_an_agent() {
     ] {
         of(thing);
     }
-    // Two nodes and an arbiter on one link is the quick start's cluster. It gets advice, not warnings.
-    for thing in ["backplane links", "VIP reachability probe"] {
-        assert!(of(thing).verdict == Verdict::Good && !of(thing).next.is_empty(), "{findings:?}");
-    }
+    assert_eq!(of("backplane links").verdict, Verdict::Doubtful, "one link is a single point of failure");
+    // Two nodes and an arbiter is the standard setup. It gets advice, not a warning.
+    let probe = of("VIP reachability probe");
+    assert!(probe.verdict == Verdict::Good && probe.next.contains("probe_interface"), "{probe:?}");
     assert!(findings.iter().all(|f| f.verdict == Verdict::Good || !f.next.is_empty()), "{findings:?}");
     let bad = findings.iter().any(|f| f.verdict == Verdict::Bad);
     assert_eq!(out.status.code(), Some(if bad { 2 } else { 0 }), "{findings:?}");

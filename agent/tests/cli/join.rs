@@ -275,7 +275,8 @@ fn the_commands_of_the_documentation_are_understood() {
     for page in ["README.md", "docs/getting-started/quick-start.md", "docs/operations/create-a-cluster.md"] {
         let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)).unwrap();
         let page = page.replace("\\\n", " ");
-        let line = page.lines().find_map(|line| line.strip_prefix("baton cluster init ")).expect("an example");
+        let line =
+            page.lines().find_map(|line| line.trim_start().strip_prefix("baton cluster init ")).expect("an example");
         // On this machine, which has none of the addresses, and without anybody who would join.
         let here = ["--as", "lb1", "--front", "lo", "--listen", "127.0.0.1", "--port", "0", "--within", "1ms"];
         let out = order(&new, &["init"]).args(line.split_whitespace()).args(here).output().unwrap();

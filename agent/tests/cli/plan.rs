@@ -82,12 +82,12 @@ fn a_plan_says_where_why_and_what_is_to_be_done() {
     let expected = "\
 Starting point: all nodes online and no groups running (the local agent is unreachable)
 
-app    on n2: with db
-batch  on n1: the best node that can take it, score 0
-db     on n2: the best node that can take it, score 10
+app    on n2: colocated with db
+batch  on n1: best eligible node, score 0
+db     on n2: best eligible node, score 10
 1. start batch on n1
 2. start db on n2
-3. start app on n2, once db runs and db is on n2
+3. start app on n2, when db is running and db is on n2
 ";
     assert_eq!(text(&out.stdout), expected);
 }
@@ -97,15 +97,18 @@ fn suppositions_change_the_plan() {
     let (_dir, file) = file();
     let file = file.to_str().unwrap();
     let down = text(&baton(&["plan", file, "--down", "n2"]).stdout);
-    assert!(down.contains("db     nowhere: n1: batch is there, from which it must keep apart"), "{down}");
-    assert!(down.contains("app    nowhere: it must be with db, which is nowhere"), "{down}");
+    assert!(
+        down.contains("db     not placed: n1: the node runs batch, which the group must be kept apart from"),
+        "{down}"
+    );
+    assert!(down.contains("app    not placed: must be colocated with db, which is not running"), "{down}");
     let standby = text(&baton(&["plan", file, "--standby", "n1"]).stdout);
-    assert!(standby.contains("n1: it is on standby"), "{standby}");
+    assert!(standby.contains("n1: the node is in standby mode"), "{standby}");
     let json = baton(&["plan", file, "--json", "--empty"]);
     let plan: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(plan["from"], "all nodes online and no groups running");
     assert_eq!(plan["places"]["app"]["node"], "n2");
-    assert_eq!(plan["steps"][2]["waits"][0], "db runs");
+    assert_eq!(plan["steps"][2]["waits"][0], "db is running");
     let moved = text(&baton(&["plan", file, "--down", "n1", "--move", "db", "n2"]).stderr);
     assert!(moved.starts_with("baton: cannot move db to n2: the group has no owner"), "{moved}");
 }
@@ -118,8 +121,16 @@ fn what_cannot_be_supposed_is_refused() {
         (&["--down", "n3"][..], 2, "unknown node \"n3\" (did you mean \"n1\"?); the nodes are: n1, n2"),
         (&["--down", "arbiter"], 2, "unknown node \"arbiter\""),
         (&["--move", "dbb", "n1"], 2, "unknown group \"dbb\" (did you mean \"db\"?)"),
-        (&["--move", "app", "n1"], 3, "cannot move app to n1: it must be with db, which is not there"),
-        (&["--move", "db", "n1"], 3, "cannot move db to n1: batch is there, from which it must keep apart"),
+        (
+            &["--move", "app", "n1"],
+            3,
+            "cannot move app to n1: the group must be colocated with db, which is not on the node",
+        ),
+        (
+            &["--move", "db", "n1"],
+            3,
+            "cannot move db to n1: the node runs batch, which the group must be kept apart from",
+        ),
         (&["--move", "app"], 2, "2 values required"),
     ] {
         let out = baton(&[&["plan", file][..], args].concat());

@@ -93,7 +93,9 @@ fn metrics(client: &mut Client) -> String {
 
 /// Why groups are where they are, for those of which there is something to say.
 fn explanations(client: &mut Client, status: &StatusReport) -> String {
-    let doubtful = |name: &String| status.warnings.iter().any(|w| w.split(' ').any(|word| word == name));
+    let is_separator = |c: char| c.is_whitespace() || "/:;,()`".contains(c);
+    let words = || status.warnings.iter().flat_map(|warning| warning.split(is_separator));
+    let doubtful = |name: &String| words().any(|word| word == name || word.strip_suffix('.') == Some(name));
     let mut text = String::new();
     for group in status.groups.iter().map(|g| &g.name).filter(|name| doubtful(name)) {
         match client.ask(&Request::Explain { group: group.clone() }).and_then(|()| client.hear()) {
