@@ -1,7 +1,12 @@
-//! Tells people when something needs one, by the ways of `[[this.alert]]`.
+//! Sends the agent's own alerts to the receivers in `[[this.alert]]`.
 //!
-//! It looks at the agent's own status every few seconds, on the main thread: no failover waits for it. What it told outlives the agent in its
-//! run directory, so that a restart tells nobody again.
+//! The status is evaluated every few seconds on the main thread, so a failover never waits for an alert. Delivered
+//! alerts are recorded in the run directory, so that a reload does not send them again.
+
+#[cfg(test)]
+mod tests;
+mod tls;
+mod webhook;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +22,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tracing::{info, warn};
+use ureq::Proxy;
 
+use self::webhook::Webhook;
 use super::backend::Handle;
 use baton_api::{
     Backend as _,
@@ -27,19 +34,21 @@ use baton_config::{self as config, AlertKind, AlertTo};
 use baton_host::process::Ended;
 use baton_resources::program_call::Caller;
 
-/// An agent that has only just started knows little of the others.
+/// The delay before the first evaluation. An agent that has just started knows little about the other members.
 const SETTLING: Duration = Duration::from_secs(5);
-/// How often the status is looked at, and how long it may take.
-const LOOK: Duration = Duration::from_secs(2);
-/// Alertmanager forgets what is not repeated.
+/// How often the status is evaluated, and how long collecting it may take.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often active alerts are posted again. Alertmanager resolves an alert that is not repeated.
 const REPEAT: Duration = Duration::from_secs(60);
-/// How long a message may take.
-const SENDING: Duration = Duration::from_secs(30);
+/// How long one request or command may take.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before the first retry. It doubles with each failure, up to `min_interval`.
+const FIRST_RETRY: Duration = Duration::from_secs(5);
 
-/// An alert that goes on, by its labels.
+/// Active alerts, by their labels.
 type Firing = BTreeMap<BTreeMap<String, String>, Fired>;
 
-/// Since when it goes on, by the wall clock.
+/// An alert with its start time on this machine's wall clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Fired {
     #[serde(flatten)]
@@ -47,32 +56,35 @@ struct Fired {
     since_ns: u64,
 }
 
-/// Follows the status for as long as the agent runs. Ends at once where nobody is to be told.
+/// Evaluates the status for as long as the agent runs. Returns immediately if no receiver is configured.
 pub(super) async fn follow(handle: Arc<Handle>) {
     let this = &handle.config.this;
     if this.alerts.is_empty() {
         return;
     }
     let (sender, _) = watch::channel(Arc::new(Vec::<(AlertKind, Fired)>::new()));
-    // Since when each has been found, by both clocks; without the first one it was told before a restart.
+    // When each alert was first found, by the monotonic clock (`None` if it predates a reload) and the wall clock.
     let mut known: BTreeMap<BTreeMap<String, String>, (Option<Instant>, u64)> = BTreeMap::new();
     for (number, alert) in this.alerts.iter().enumerate() {
         let file = |ending: &str| this.run_dir.join(format!("alert-{}.{ending}", number + 1));
-        let way = match &alert.to {
-            AlertTo::Url(url) => Way::Post(url.clone()),
+        let receiver = match &alert.to {
+            AlertTo::Url { url, ca_file } => {
+                Receiver::Webhook(Webhook::new(url, ca_file.clone(), Proxy::try_from_env()))
+            }
             AlertTo::Command { words, user } => {
-                Way::Call(words.clone(), Caller::new(file("log"), file("process")).as_user(user.clone()))
+                Receiver::Command(words.clone(), Caller::new(file("log"), file("process")).as_user(user.clone()))
             }
         };
         let names = (handle.config.shared.name.clone(), this.name.to_string());
-        let alert_sender = AlertSender { number: number + 1, config: alert.clone(), way, record: file("told"), names };
+        let alert_sender =
+            AlertSender { number: number + 1, config: alert.clone(), receiver, record: file("told"), names };
         let sent = alert_sender.recorded();
         known.extend(sent.iter().map(|(labels, fired)| (labels.clone(), (None, fired.since_ns))));
         tokio::spawn(alert_sender.run(sent, sender.subscribe()));
     }
     sleep(SETTLING).await;
     loop {
-        if let Ok(report) = timeout(LOOK, handle.status()).await {
+        if let Ok(report) = timeout(POLL_INTERVAL, handle.status()).await {
             let now = wall_now();
             let found = alerts::find(&report, &handle.history().since(0), now);
             known.retain(|labels, _| found.iter().any(|f| f.alert.labels == *labels));
@@ -85,92 +97,118 @@ pub(super) async fn follow(handle: Arc<Handle>) {
             });
             sender.send_replace(Arc::new(firing.collect()));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// How one is told.
-enum Way {
-    Post(String),
-    Call(Vec<String>, Caller),
+/// The content of one notification.
+struct Message<'a> {
+    firing: &'a Firing,
+    resolved: &'a [Fired],
+    /// How long the receiver keeps a firing alert that is not repeated, for example because this agent has died.
+    lifetime: Duration,
 }
 
-/// One who is told.
-struct AlertSender {
-    number: usize,
-    config: config::Alert,
-    way: Way,
-    record: PathBuf,
-    /// The cluster's and the node's.
-    names: (String, String),
-}
-
-impl AlertSender {
-    async fn run(self, mut sent: Firing, mut news: watch::Receiver<Arc<Vec<(AlertKind, Fired)>>>) {
-        let mut last = Instant::now();
-        while news.changed().await.is_ok() {
-            let mine = wanted(&news.borrow_and_update(), &self.config.on);
-            let over: Vec<Fired> =
-                sent.iter().filter(|(labels, _)| !mine.contains_key(*labels)).map(|(_, f)| f.clone()).collect();
-            let new = mine.keys().any(|labels| !sent.contains_key(labels));
-            let repeats = matches!(self.way, Way::Post(_)) && !mine.is_empty() && last.elapsed() >= REPEAT;
-            if !new && over.is_empty() && !repeats {
-                continue;
-            }
-            last = Instant::now();
-            match timeout(SENDING, self.send(&mine, &over)).await {
-                Ok(Ok(())) => {
-                    if new || !over.is_empty() {
-                        info!(alert = self.number, goes_on = mine.len(), over = over.len(), "sent");
-                    }
-                    sent = mine;
-                    self.remember(&sent);
-                }
-                Ok(Err(error)) => warn!(alert = self.number, error, "it could not be sent, and is tried again"),
-                Err(_late) => warn!(alert = self.number, "it took longer than 30 s, and is tried again"),
-            }
-            // Whatever happens meanwhile goes into the next message.
-            sleep(Duration::from_nanos(self.config.pause_ns)).await;
-        }
+impl Message<'_> {
+    /// Encodes the message as JSON for a receiver whose wall clock shows `now_ns`.
+    fn body(&self, now_ns: u64) -> String {
+        let local_now = wall_now();
+        let start = |fired: &Fired| now_ns.saturating_sub(local_now.saturating_sub(fired.since_ns));
+        let expiry = now_ns.saturating_add(nanos(self.lifetime));
+        let firing = self.firing.values().map(|f| (&f.alert, start(f), Some(expiry)));
+        alerts::body(firing.chain(self.resolved.iter().map(|f| (&f.alert, start(f), Some(now_ns)))))
     }
 
-    async fn send(&self, goes_on: &Firing, over: &[Fired]) -> Result<(), String> {
-        let now = wall_now();
-        // It ends by itself if this agent dies and nobody repeats it.
-        let patience = 4 * self.config.pause_ns.max(u64::try_from(REPEAT.as_nanos()).unwrap_or(u64::MAX));
-        let going = goes_on.values().map(|f| (&f.alert, f.since_ns, Some(now.saturating_add(patience))));
-        let body = alerts::body(going.chain(over.iter().map(|f| (&f.alert, f.since_ns, Some(now)))));
-        match &self.way {
-            Way::Post(url) => {
-                let url = url.clone();
-                tokio::task::spawn_blocking(move || post(&url, &body)).await.map_err(|error| error.to_string())?
-            }
-            Way::Call(words, caller) => {
-                let answer = caller.call(words.clone(), self.environment(goes_on, over, body)).await;
-                match answer {
-                    Ok(answer) if answer.ended == Ended::Code(0) => Ok(()),
-                    Ok(answer) => Err(answer.words()),
-                    Err(error) => Err(error.to_string()),
-                }
-            }
-        }
-    }
-
-    fn environment(&self, goes_on: &Firing, over: &[Fired], body: String) -> Vec<(String, String)> {
-        let shown: Vec<&Fired> = if goes_on.is_empty() { over.iter().collect() } else { goes_on.values().collect() };
+    /// The environment of an alert command.
+    fn environment(&self, (cluster, node): &(String, String)) -> Vec<(String, String)> {
+        let (state, shown): (_, Vec<&Fired>) = if self.firing.is_empty() {
+            ("resolved", self.resolved.iter().collect())
+        } else {
+            ("firing", self.firing.values().collect())
+        };
         let summaries = shown.iter().filter_map(|f| f.alert.annotations.get("summary")).map(String::as_str);
-        let state = if goes_on.is_empty() { "resolved" } else { "firing" };
-        let (cluster, node) = &self.names;
-        let summary = summaries.collect::<Vec<_>>().join("\n");
         [
             ("CLUSTER", cluster.clone()),
             ("NODE", node.clone()),
             ("STATE", state.to_owned()),
-            ("SUMMARY", summary),
-            ("ALERTS", body),
+            ("SUMMARY", summaries.collect::<Vec<_>>().join("\n")),
+            ("ALERTS", self.body(wall_now())),
         ]
         .map(|(name, value)| (format!("BATON_{name}"), value))
         .into()
+    }
+}
+
+/// Where alerts are sent.
+enum Receiver {
+    Webhook(Webhook),
+    Command(Vec<String>, Caller),
+}
+
+/// Delivers alerts to one receiver.
+struct AlertSender {
+    /// The position of the `[[this.alert]]` section, from 1. Logs use it because the URL may contain secrets.
+    number: usize,
+    config: config::Alert,
+    receiver: Receiver,
+    record: PathBuf,
+    /// The names of the cluster and of this member.
+    names: (String, String),
+}
+
+impl AlertSender {
+    async fn run(mut self, mut sent: Firing, mut active: watch::Receiver<Arc<Vec<(AlertKind, Fired)>>>) {
+        let min_interval = Duration::from_nanos(self.config.pause_ns);
+        let lifetime = 4 * min_interval.max(REPEAT);
+        let mut last_delivery = Instant::now();
+        let (mut last_error, mut retry_delay) = (None, FIRST_RETRY);
+        while active.changed().await.is_ok() {
+            let firing = wanted(&active.borrow_and_update(), &self.config.on);
+            let resolved: Vec<Fired> =
+                sent.iter().filter(|(labels, _)| !firing.contains_key(*labels)).map(|(_, f)| f.clone()).collect();
+            let changed = !resolved.is_empty() || firing.keys().any(|labels| !sent.contains_key(labels));
+            let repeats = matches!(self.receiver, Receiver::Webhook(_))
+                && !firing.is_empty()
+                && last_delivery.elapsed() >= REPEAT;
+            if !changed && !repeats {
+                continue;
+            }
+            match self.send(&Message { firing: &firing, resolved: &resolved, lifetime }).await {
+                Ok(()) => {
+                    if changed || last_error.is_some() {
+                        info!(alert = self.number, firing = firing.len(), resolved = resolved.len(), "alerts sent");
+                    }
+                    (last_delivery, last_error, retry_delay) = (Instant::now(), None, FIRST_RETRY);
+                    sent = firing;
+                    self.remember(&sent);
+                    // Changes during this time are combined into the next message.
+                    sleep(min_interval).await;
+                }
+                Err(error) => {
+                    if last_error.as_ref() != Some(&error) {
+                        warn!(alert = self.number, error, "alert delivery failed; retrying");
+                    }
+                    last_error = Some(error);
+                    sleep(retry_delay.min(min_interval)).await;
+                    retry_delay = retry_delay.saturating_mul(2);
+                }
+            }
+        }
+    }
+
+    /// Succeeds only if the receiver accepted the message, with a 2xx status or exit code 0.
+    async fn send(&mut self, message: &Message<'_>) -> Result<(), String> {
+        match &mut self.receiver {
+            Receiver::Webhook(webhook) => webhook.send(message).await,
+            Receiver::Command(words, caller) => {
+                match timeout(SEND_TIMEOUT, caller.call(words.clone(), message.environment(&self.names))).await {
+                    Ok(Ok(answer)) if answer.ended == Ended::Code(0) => Ok(()),
+                    Ok(Ok(answer)) => Err(answer.words()),
+                    Ok(Err(error)) => Err(error.to_string()),
+                    Err(_elapsed) => Err(format!("the command timed out after {} s", SEND_TIMEOUT.as_secs())),
+                }
+            }
+        }
     }
 
     fn recorded(&self) -> Firing {
@@ -181,7 +219,7 @@ impl AlertSender {
     fn remember(&self, sent: &Firing) {
         let text = serde_json::to_vec(&sent.values().collect::<Vec<_>>()).unwrap_or_default();
         if let Err(error) = fs::write(&self.record, text) {
-            warn!(record = %self.record.display(), %error, "what was told cannot be remembered: a restart tells it again");
+            warn!(file = %self.record.display(), %error, "cannot record delivered alerts; a reload will resend them");
         }
     }
 }
@@ -190,13 +228,10 @@ fn wanted(found: &[(AlertKind, Fired)], on: &BTreeSet<AlertKind>) -> Firing {
     found.iter().filter(|(kind, _)| on.contains(kind)).map(|(_, f)| (f.alert.labels.clone(), f.clone())).collect()
 }
 
-fn post(url: &str, body: &str) -> Result<(), String> {
-    let agent = ureq::Agent::config_builder().timeout_global(Some(SENDING)).build().new_agent();
-    let sent = agent.post(url).content_type("application/json").send(body);
-    sent.map(drop).map_err(|error| error.to_string())
+fn wall_now() -> u64 {
+    nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-fn wall_now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,4 +1,4 @@
-//! The TLS connection of an `https` check.
+//! The TLS connection of an `https` check. The agent's alerts use the same certificate verification.
 
 use std::{
     path::Path,
@@ -40,7 +40,7 @@ pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<
 }
 
 /// Builds the settings of one connection. A `ca_file` is read each time, so a renewed certificate applies at once.
-fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
+pub fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
     #[expect(deprecated, reason = "a health check needs no post-quantum key exchange, and ring is small")]
     let provider = Arc::new(crypto::ring::default_provider());
     let (pinned, roots) = match tls {

@@ -1,0 +1,115 @@
+//! Posts alerts to an HTTP or HTTPS URL in Alertmanager's format.
+//!
+//! Alertmanager compares `startsAt` and `endsAt` with its own clock: it silently treats an alert as resolved if
+//! `endsAt` has passed. We therefore write both in the receiver's time, which we learn from its `Date` header.
+
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use percent_encoding::percent_decode_str;
+use ureq::{
+    Agent, Proxy,
+    http::{StatusCode, header},
+    unversioned::{
+        resolver::DefaultResolver,
+        transport::{Connector as _, DefaultConnector},
+    },
+};
+
+use super::{Message, SEND_TIMEOUT, nanos, tls::TlsConnector, wall_now};
+use baton_config::kinds::Tls;
+
+/// A message whose timestamps were off by more than this is sent again with corrected ones.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// A receiver of alerts. It does not implement `Debug`, because the URL may contain secrets.
+pub(super) struct Webhook {
+    agent: Agent,
+    /// The URL without the user name and password.
+    url: String,
+    authorization: Option<String>,
+    /// The receiver's wall clock at its last response, in nanoseconds, and when that response arrived.
+    receiver_clock: Option<(u64, Instant)>,
+}
+
+impl Webhook {
+    /// Creates a client. Without a `ca_file`, certificates are verified against the system's trust store.
+    pub(super) fn new(url: &str, ca_file: Option<PathBuf>, proxy: Option<Proxy>) -> Self {
+        // A redirect would turn the POST into a GET without the alerts, and the response would look like a success.
+        let config = Agent::config_builder()
+            .timeout_global(Some(SEND_TIMEOUT))
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .max_idle_connections(0)
+            .proxy(proxy)
+            .build();
+        let connector = DefaultConnector::new().chain(TlsConnector(ca_file.map_or(Tls::SystemRoots, Tls::CaFile)));
+        let agent = Agent::with_parts(config, connector, DefaultResolver::default());
+        let (url, authorization) = split_credentials(url);
+        Self { agent, url, authorization, receiver_clock: None }
+    }
+
+    /// Sends a message. It counts as delivered only if the status is 2xx. Errors never contain the URL.
+    pub(super) async fn send(&mut self, message: &Message<'_>) -> Result<(), String> {
+        let (mut status, clock_error) = self.post(message).await?;
+        if clock_error > CLOCK_TOLERANCE {
+            (status, _) = self.post(message).await?;
+        }
+        if status.is_success() {
+            Ok(())
+        } else if status.is_redirection() {
+            Err(format!("the receiver responded with HTTP {status}; redirects are not followed, so correct `url`"))
+        } else {
+            Err(format!("the receiver responded with HTTP {status}"))
+        }
+    }
+
+    /// Sends one request. Returns the status, and by how much we had misjudged the receiver's clock.
+    async fn post(&mut self, message: &Message<'_>) -> Result<(StatusCode, Duration), String> {
+        let body = message.body(self.receiver_now());
+        let mut request = self.agent.post(&self.url).content_type("application/json");
+        if let Some(authorization) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        let response = tokio::task::spawn_blocking(move || request.send(body).map(|r| r.into_parts().0))
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(describe)?;
+        let date = response.headers.get(header::DATE).and_then(|date| date.to_str().ok());
+        let date = date.and_then(|date| httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok());
+        let Some(date) = date.map(nanos) else { return Ok((response.status, Duration::ZERO)) };
+        let clock_error = Duration::from_nanos(date.abs_diff(self.receiver_now()));
+        self.receiver_clock = Some((date, Instant::now()));
+        Ok((response.status, clock_error))
+    }
+
+    /// Estimates the receiver's wall clock. `Date` is rounded down, so the end of an alert is not in the future.
+    fn receiver_now(&self) -> u64 {
+        self.receiver_clock.map_or_else(wall_now, |(date, received)| date.saturating_add(nanos(received.elapsed())))
+    }
+}
+
+/// Removes `user:password@` from a URL, and returns it as an `Authorization` header with the escapes decoded.
+fn split_credentials(url: &str) -> (String, Option<String>) {
+    let split = url.split_once("://").and_then(|(scheme, rest)| {
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let (credentials, host) = authority.rsplit_once('@')?;
+        let separator = if credentials.contains(':') { "" } else { ":" };
+        let decoded: Vec<u8> = percent_decode_str(credentials).chain(separator.bytes()).collect();
+        Some((format!("{scheme}://{host}{path}"), Some(format!("Basic {}", STANDARD.encode(decoded)))))
+    });
+    split.unwrap_or_else(|| (url.to_owned(), None))
+}
+
+fn describe(error: ureq::Error) -> String {
+    match error {
+        // These errors can quote the URL.
+        ureq::Error::BadUri(_) | ureq::Error::Http(_) => "`url` is not a valid URL".to_owned(),
+        ureq::Error::Timeout(_) => format!("no response within {} s", SEND_TIMEOUT.as_secs()),
+        ureq::Error::Io(error) => error.to_string(),
+        other => other.to_string(),
+    }
+}
