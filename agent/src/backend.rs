@@ -8,28 +8,39 @@ use tokio::{
 };
 
 use super::{
+    event_exchange::EventExchange,
     fence_devices::Trials,
     inputs::{Input, Plan, Request},
     restart::Wanted,
 };
 use baton_api::{
     Backend, OrderError, outlook,
-    protocol::ErrorKind,
+    protocol::{ErrorKind, MissingMember},
     resource_order::ResourceOrder,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
     core::OrderRefused,
-    entry::{Attribute, Scope, StandingOrder, Switch},
-    ids::{GroupId, Nanos, VoterId},
+    entry::Attribute,
+    ids::{GroupId, Nanos, Role, VoterId},
     message::Order,
+    names,
     storage_questions::{Ask, AskRefused},
 };
 use baton_config::{Config, Shared};
 use baton_host::causes::causes;
 use baton_netlink::{conntrack, sockets::Sockets};
+use baton_quorum::Formation;
 use baton_resources::ocf::peers::Peers;
-use baton_telemetry::{history::History, metrics::Snapshot};
+use baton_telemetry::{
+    event::Event,
+    history::History,
+    metrics::Snapshot,
+    notice::Notice,
+    recorder::{MoveRequest, Recorder},
+};
+
+mod confirmation;
 
 /// How long the driver may take to answer an order.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
@@ -38,11 +49,16 @@ const PASSING_TIME: Duration = Duration::from_secs(3);
 const PASSING_LOOK: Duration = Duration::from_millis(50);
 /// How long the log may take to answer a question. The core itself gives up earlier, unless it is stuck.
 const LOG_TIME: Duration = Duration::from_secs(5);
+/// How long a request waits for a cluster that is being formed. This is enough if all members are running.
+const FORMATION_TIME: Duration = Duration::from_secs(1);
 
 /// The handle of the servers.
 pub struct Handle {
     pub(super) config: Arc<Config>,
     pub(super) history: History,
+    pub(super) recorder: Recorder,
+    pub(super) events: Arc<EventExchange>,
+    pub(super) formation: Formation,
     pub(super) driver: mpsc::UnboundedSender<Input>,
     pub(super) restarts: mpsc::UnboundedSender<Wanted>,
     pub(super) trials: Arc<Trials>,
@@ -70,34 +86,12 @@ impl Handle {
         std::future::pending().await
     }
 
-    /// What switching something does, in words.
-    fn switching(&self, what: &Switch, on: bool) -> String {
-        let of = |scope: &Scope| match scope {
-            Scope::Cluster => "the cluster".to_owned(),
-            Scope::Node(node) => self.config.shared.name_of(*node).to_string(),
-            Scope::Group(group) => group.to_string(),
-        };
-        match (what, on) {
-            (Switch::Maintenance(scope), true) => format!("{} goes into maintenance", of(scope)),
-            (Switch::Maintenance(scope), false) => format!("the maintenance of {} ends", of(scope)),
-            (Switch::Stopped(group), true) => format!("stopping {group}"),
-            (Switch::Stopped(group), false) => format!("{group} may be started"),
-            (Switch::Unmanaged(group, resource), true) => format!("{resource} of {group} is left alone"),
-            (Switch::Unmanaged(group, resource), false) => format!("{resource} of {group} is managed again"),
-        }
-    }
-
-    /// What a standing order does, in words.
-    fn standing(&self, what: &StandingOrder) -> String {
-        let name = |node: &VoterId| self.config.shared.name_of(*node);
-        match what {
-            StandingOrder::Ban { group, node, .. } => format!("{group} leaves {}, and does not come back", name(node)),
-            StandingOrder::Allow { group, node } => format!("{group} may be on {} again", name(node)),
-            StandingOrder::Lend { group, .. } => format!("{group} will come back"),
-            StandingOrder::Keep { group } => format!("{group} may stay where it is"),
-            StandingOrder::Clear { group } => format!("{group} may be anywhere again, and stays where it is"),
-            StandingOrder::Halt(true) => "stopping all groups".to_owned(),
-            StandingOrder::Halt(false) => "all groups may be started".to_owned(),
+    /// Refuses a move to an arbiter.
+    fn refuse_arbiter(&self, order: &Order) -> Result<(), OrderError> {
+        let Order::Move { group, to, .. } = order else { return Ok(()) };
+        match self.config.shared.voters.get(to).filter(|member| member.role == Role::Arbiter) {
+            Some(member) => Err(format!("cannot move {group} to {}: arbiters cannot run groups", member.name).into()),
+            None => Ok(()),
         }
     }
 
@@ -146,11 +140,11 @@ impl Handle {
             let runs = self.runs(group.clone()).await;
             let failure = runs.iter().find(|r| r.node == *name).and_then(|r| r.run.failure());
             let failure = failure.map_or_else(String::new, |why| format!(" ({why})"));
-            format!("{failure}; mend that, and `baton group cleanup {group}` lets it try again")
+            format!("{failure}; fix the cause, then run `baton group cleanup {group}`")
         } else {
-            "; mend that, or name another node".to_owned()
+            "; fix the cause or choose another node".to_owned()
         };
-        Err(OrderError { kind, message: format!("{name} cannot take {group}: {reason}{next}") })
+        Err(OrderError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
     }
 }
 
@@ -165,6 +159,37 @@ impl Backend for Handle {
 
     fn history(&self) -> &History {
         &self.history
+    }
+
+    async fn formed(&self) -> Result<(), OrderError> {
+        let deadline = Instant::now() + FORMATION_TIME;
+        while let Some(missing) = self.formation.waiting_for() {
+            if Instant::now() >= deadline {
+                let message = if missing.is_empty() {
+                    "this member has no cluster state and cannot join yet; see the agent log".to_owned()
+                } else {
+                    format!("cluster is not formed yet: waiting for {}", names::list(missing))
+                };
+                // Scripts know this situation by the exit code of a timeout.
+                return Err(OrderError { kind: ErrorKind::Timeout, message });
+            }
+            sleep(PASSING_LOOK).await;
+        }
+        Ok(())
+    }
+
+    async fn remote_events(&self) -> (Vec<Event>, Vec<MissingMember>) {
+        let peers: Vec<VoterId> = self.config.shared.voters.keys().copied().filter(|id| *id != self.me()).collect();
+        self.events.collect(&peers).await
+    }
+
+    fn announce_move(&self, request: MoveRequest) {
+        // Without a driver, the command itself times out.
+        drop(self.driver.send(Input::Request(Request::AnnounceMove(request))));
+    }
+
+    fn record(&self, notice: Notice) {
+        self.recorder.notice(notice);
     }
 
     async fn status(&self) -> StatusReport {
@@ -193,25 +218,8 @@ impl Backend for Handle {
     }
 
     async fn order(&self, order: Order) -> Result<String, OrderError> {
-        let text = match &order {
-            Order::Move { group, to, .. } => format!("moving {group} to {}", self.config.shared.name_of(*to)),
-            Order::Standby { node, on: true } => {
-                format!("moving everything off {}", self.config.shared.name_of(*node))
-            }
-            Order::Standby { node, on: false } => {
-                format!("{} may own groups again", self.config.shared.name_of(*node))
-            }
-            Order::Off { group, node } => {
-                format!("{} is off, and has nothing of {group} any more", self.config.shared.name_of(*node))
-            }
-            Order::Accept { group, node } => {
-                format!("what {}'s replica of {group} lacks is given up", self.config.shared.name_of(*node))
-            }
-            Order::Standing(what) => self.standing(what),
-            Order::Voter { voter, on: true } => format!("{} is to vote", self.config.shared.name_of(*voter)),
-            Order::Voter { voter, on: false } => format!("{} is to vote no more", self.config.shared.name_of(*voter)),
-            Order::Switch { what, on } => self.switching(what, *on),
-        };
+        let text = self.confirmation(&order);
+        self.refuse_arbiter(&order)?;
         if let Some(text) = self.already_there(&order).await {
             return Ok(text);
         }
@@ -238,7 +246,7 @@ impl Backend for Handle {
     async fn ask_log(&self, group: GroupId, ask: Ask) -> Result<String, OrderError> {
         let text = match &ask {
             Ask::Outdate { replica } => {
-                format!("{} cannot have {group} until it has caught up", self.config.shared.name_of(*replica))
+                format!("{} cannot run {group} until its replica is in sync", self.config.shared.name_of(*replica))
             }
             Ask::Claim { client, .. } => format!("{client} may write to the storage of {group}"),
         };
@@ -288,7 +296,7 @@ impl Backend for Handle {
 
     async fn remember(&self, what: Attribute) -> Result<String, OrderError> {
         match timeout(ANSWER_TIME, self.ask(|reply| Request::Remember(what, reply))).await {
-            Ok(Ok(())) => Ok("it is remembered".to_owned()),
+            Ok(Ok(())) => Ok("attribute stored".to_owned()),
             Ok(Err(message)) => Err(OrderError { kind: ErrorKind::NoQuorum, message }),
             Err(_late) => Err(late()),
         }
@@ -314,18 +322,19 @@ impl Backend for Handle {
     }
 
     async fn plan(&self, order: Order) -> Result<String, OrderError> {
+        self.refuse_arbiter(&order)?;
         if let Some(text) = self.already_there(&order).await {
             return Ok(text);
         }
         let plan = self.ask_plan(order.clone()).await?;
-        let Order::Move { group, to, .. } = order else { return Ok("nothing stands against it".to_owned()) };
+        let Order::Move { group, to, .. } = order else { return Ok("the command would be accepted".to_owned()) };
         let to = self.config.shared.name_of(to);
         let open = connections(&plan);
         let stops_first = self.config.shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
         let outlook = match &plan.breaks {
-            None if stops_first => will_break(open, "its resources are stopped before they start there"),
-            None if plan.forwards => "conntrackd carries the forwarded connections over".to_owned(),
-            None => format!("{} go on where they are until they end", counted(open)),
+            None if stops_first => will_break(open, "the resources must stop before they can start on the target"),
+            None if plan.forwards => "conntrackd keeps the forwarded connections open".to_owned(),
+            None => format!("{} would stay on the old owner until they close", counted(open)),
             Some(why) => will_break(open, why.why),
         };
         Ok(format!("{group} would move to {to}; {outlook}"))
@@ -361,8 +370,8 @@ fn will_break(open: Option<usize>, why: &str) -> String {
 fn late() -> OrderError {
     OrderError {
         kind: ErrorKind::Timeout,
-        message:
-            "the agent's core gave no answer in 3 s: it is still looking for the other voters, or stuck; see its log"
-                .to_owned(),
+        message: "the agent did not respond within 3 s; it is still connecting to the other members, or is hung \
+             (see the agent log)"
+            .to_owned(),
     }
 }

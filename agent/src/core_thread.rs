@@ -19,6 +19,7 @@ use tracing::{error, info, warn};
 use super::{
     drains::Drains,
     driver::{self, Driver, Ended},
+    event_exchange::EventMessage,
     executor::{Executor, ExecutorContext},
     fence_permission::Permission,
     first_packet,
@@ -50,7 +51,7 @@ use baton_host::{clock, realtime};
 use baton_keeper::{KeeperConnection, Last};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_netlink::watch::Watch;
-use baton_quorum::{PROPOSE_DEADLINE, Quorum, QuorumConfig, incarnation, state_machine::AppliedEvent};
+use baton_quorum::{Formation, PROPOSE_DEADLINE, Quorum, QuorumConfig, incarnation, state_machine::AppliedEvent};
 use baton_resources::{
     Notifier,
     fencing::{device::PowerSwitch, watchdog::Watchdog},
@@ -81,6 +82,8 @@ pub(super) struct Parts {
     /// What resets this machine.
     pub(super) watchdog: Watchdog,
     pub(super) recorder: Recorder,
+    pub(super) formation: Formation,
+    pub(super) event_inbox: mpsc::Sender<(VoterId, EventMessage)>,
     pub(super) starts: mpsc::UnboundedSender<first_packet::Started>,
     pub(super) drains: Drains,
     pub(super) sender: mpsc::UnboundedSender<Input>,
@@ -115,7 +118,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     let Parts { pulse: shared, switch, watchdog, recorder, starts, drains, sender, mut inputs, .. } = parts;
     let config = Arc::clone(&facts.config);
     let (me, timing, realtime) = (config.this.id, config.shared.timing, config.this.realtime);
-    let mine = config.me().ok_or_else(|| anyhow!("this machine is not among the voters"))?;
+    let mine = config.me().ok_or_else(|| anyhow!("this machine has no [[voter]] section in the configuration"))?;
     let locals: Vec<IpAddr> = mine.links.iter().map(|l| l.address).collect();
     let peers: Vec<(VoterId, Vec<IpAddr>)> = config
         .shared
@@ -227,12 +230,12 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         propose_deadline: PROPOSE_DEADLINE,
         on_log_thread: Some(Box::new(move || {
             if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
-                warn!(%error, "the log is written without realtime priority");
+                warn!(%error, "cannot set real-time priority for the Raft log thread");
             }
         })),
     };
-    info!("looking for the other voters");
-    let started = Quorum::start(quorum_config, Arc::clone(&channel));
+    info!("connecting to the other members");
+    let started = Quorum::start_observed(quorum_config, Arc::clone(&channel), parts.formation);
     let mut early = Vec::new();
     let (quorum, mut applied) = tokio::select! {
         started = started => started.map_err(|error| refused::prepare_next(&config, facts.incarnation, error))?,
@@ -269,11 +272,14 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     tokio::task::spawn_local({
         let sender = sender.clone();
         async move {
+            let mut throttle = driver::LogThrottle::default();
             while let Some((from, bytes)) = messages.recv().await {
                 match serde_json::from_slice(&bytes) {
                     Ok(message) => drop(sender.send(Input::Message(from, message))),
                     Err(error) => {
-                        warn!(%from, %error, "a message could not be read; is another version running there?")
+                        if throttle.is_due(clock::now(), from.to_string()) {
+                            warn!(member = %from.name(), %error, "cannot decode message; check its version");
+                        }
                     }
                 }
             }
@@ -341,6 +347,8 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             flapping: BTreeMap::new(),
             watchdog,
             config_drift: driver::ConfigDrift::new(&config.shared),
+            service: driver::ServiceWatch::new(config.shared.groups.keys()),
+            event_inbox: parts.event_inbox,
             starts,
         },
         facts,
@@ -357,7 +365,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     if driver.is_outlived()
         && let Err(error) = incarnation::condemn(&config.this.data_dir, own)
     {
-        warn!(%error, "the next start will not know that this data folder is an old copy");
+        warn!(%error, "cannot mark `data_dir` as an outdated copy");
     }
     if let Some(keeper) = driver.lifecycle.keeper.take() {
         keeper.end();
@@ -388,7 +396,8 @@ fn leave(mut driver: Driver, pulse: Pulse) {
     if let Some(left) = left
         && let Err(error) = left.go(&last)
     {
-        error!(error = %anyhow::Error::new(error), "nobody beats for this machine while its agent restarts; its lease runs out");
+        let error = anyhow::Error::new(error);
+        error!(%error, "cannot hand heartbeats to the restart helper; the lease will expire during the reload");
     }
     drop(driver);
 }
@@ -402,6 +411,7 @@ fn set_gates(kernel: &Kernel, slots: &Slots) -> BTreeMap<GroupId, (Epoch, GateRo
 
 /// Hands the network's changes to the driver; a watch that breaks is told of, and tried again.
 async fn watch_network(mut watch: Watch, sender: mpsc::UnboundedSender<Input>) {
+    let mut throttle = driver::LogThrottle::default();
     loop {
         match watch.next().await {
             Ok(event) => {
@@ -410,7 +420,9 @@ async fn watch_network(mut watch: Watch, sender: mpsc::UnboundedSender<Input>) {
                 }
             }
             Err(error) => {
-                error!(%error, "the network watch failed");
+                if throttle.is_due(clock::now(), error.to_string()) {
+                    error!(%error, "cannot monitor network changes; retrying");
+                }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use tokio::{io::unix::AsyncFd, sync::mpsc};
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::{
     executor::{Executor, Job},
@@ -28,6 +28,7 @@ use baton_telemetry::recorder::Recorder;
 
 mod commands;
 mod config_drift;
+mod downtime;
 mod lease_log;
 mod members;
 mod newest_start;
@@ -51,6 +52,7 @@ mod wanted;
 mod withheld_vips;
 
 pub use config_drift::ConfigDrift;
+pub use downtime::{ServiceReport, ServiceWatch};
 pub use lease_log::LeaseLog;
 pub use newest_start::Starts;
 pub use node_attributes::{AttributeReply, AttributeWrites};
@@ -157,6 +159,7 @@ impl Driver {
             let now = clock::now();
             self.release_withheld_vips(now);
             self.follow_lease(now);
+            self.observe_service(now);
             self.begin_without_vote(now);
             self.extend_keeper();
             self.compare_configs(now);
@@ -269,7 +272,7 @@ impl Driver {
             return false;
         }
         if late {
-            warn!("not all groups could be given up in time; their leases run out with this agent");
+            warn!("timed out releasing groups; they fail over when the lease expires");
         }
         if let Some(stopping) = self.lifecycle.stopping.take() {
             // The receiver may be gone: it only waits out of courtesy.
@@ -291,6 +294,7 @@ impl Driver {
             }
             Input::Restored(state) => self.core.restore(now, state),
             Input::Message(from, message) => self.receive_message(now, from, message),
+            Input::Send(to, message) => self.send(to, &message),
             Input::ProposalFailed(entry) => self.core.on_proposal_failed(now, &entry),
             // Whoever asked may have stopped waiting, and goes on with what it has.
             Input::Release(entry, reply) => drop(reply.send(self.core.complete(now, entry))),
@@ -298,11 +302,11 @@ impl Driver {
             Input::MembersChanged => self.raft.changing_members = false,
             Input::RaftEnded => {
                 let why = self.raft.quorum.failure().unwrap_or_default();
-                self.lifecycle.broken = Some(format!("the replicated log has stopped: {why}"));
+                self.lifecycle.broken = Some(format!("the Raft log failed: {why}"));
             }
             Input::Executor(report) => self.executor_says(now, report),
             Input::Drained(group, epoch, summary) => {
-                info!(%group, epoch, "the connections that drained here have ended");
+                debug!(%group, epoch, "all drained connections have closed");
                 self.core.on_drained(now, &group, epoch, summary);
             }
             Input::Network(event) => {
@@ -311,7 +315,7 @@ impl Driver {
                 self.backplane.steering.note(&event);
                 self.observed.reachability.look_again(now, &event);
                 for (device, up) in self.gate.network.note(&event) {
-                    info!(device, up, "front link changed");
+                    info!(interface = %device, up, "interface state changed");
                 }
                 if interfaces_changed {
                     self.gate.watch.interfaces_changed();
@@ -350,6 +354,8 @@ impl Driver {
             Request::ResourceOrder(resource_order, reply) => self.begin_resource_order(now, &resource_order, reply),
             Request::Ask(group, ask, reply) => self.ask(now, group, ask, reply),
             Request::Vouch(node, forced, reply) => drop(reply.send(self.vouched(now, node, forced))),
+            Request::AnnounceMove(request) => self.announce_move(now, request),
+            Request::EventSources(reply) => drop(reply.send(self.event_sources(now))),
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::Remember(what, reply) => self.remember(what, reply),
             Request::Runs(group, reply) => self.query_runs(now, &group, reply),
@@ -358,12 +364,12 @@ impl Driver {
             Request::MayRestart(reply) => drop(reply.send(self.may_restart())),
             Request::FencePending(reply) => drop(reply.send(self.fence_pending())),
             Request::Restart(left) => {
-                info!("restarting: giving up the leadership alone");
+                info!("reloading; groups stay on this node");
                 self.core.begin_restart(now);
                 (self.lifecycle.restarting, self.lifecycle.leaving) = (true, left);
             }
             Request::Stop { done, within } => {
-                info!("stopping: giving up what this node owns");
+                info!("stopping agent; releasing all groups");
                 self.core.begin_shutdown(now);
                 self.lifecycle.stopping = Some(Stopping { done, deadline: now.saturating_add(within), at_rest: false });
             }
@@ -394,7 +400,7 @@ impl Driver {
                 }
             }
         }
-        warn!(steps = STEPS_MAX, "the core is still not content; it goes on at its next deadline");
+        warn!(steps = STEPS_MAX, "the state machine did not converge; retrying at the next deadline");
         None
     }
 
@@ -402,7 +408,7 @@ impl Driver {
         match serde_json::to_vec(message) {
             // A message may be lost: the core repeats what matters.
             Ok(bytes) => drop(self.backplane.channel.send(to, &bytes)),
-            Err(error) => error!(%error, "a message could not be encoded"),
+            Err(error) => error!(%error, "cannot encode a peer message"),
         }
     }
 }

@@ -32,7 +32,7 @@ use baton_resources::{
     ResourceEvent,
     ocf::peers::{Memory, Peers},
 };
-use baton_telemetry::metrics::Snapshot;
+use baton_telemetry::{metrics::Snapshot, recorder::MoveRequest};
 
 /// How long a release waits for the core to name the next owner.
 const COMPLETE_LIMIT: Duration = Duration::from_millis(20);
@@ -51,6 +51,8 @@ pub enum Input {
     Restored(State),
     /// A letter of another agent.
     Message(VoterId, PeerMessage),
+    /// A message to send to another agent.
+    Send(VoterId, PeerMessage),
     /// An entry could not be proposed, or its fate is unknown.
     ProposalFailed(Entry),
     /// Another voter gives a group up through this one: what shall go into the log?
@@ -115,6 +117,10 @@ pub enum Request {
     Vouch(VoterId, bool, oneshot::Sender<Result<(), crate::driver::ConfirmRefused>>),
     /// A storage resource, or a helper of its driver, asks the log about a group.
     Ask(GroupId, Ask, oneshot::Sender<Result<(), AskRefused>>),
+    /// An operator is about to move groups.
+    AnnounceMove(MoveRequest),
+    /// The other members, each with the reason why its events cannot be collected, if there is one.
+    EventSources(oneshot::Sender<Vec<(VoterId, Option<&'static str>)>>),
     /// The status.
     Status(oneshot::Sender<StatusReport>),
     /// The cluster as OCF agents see it.
@@ -179,6 +185,6 @@ pub fn remembering(sender: mpsc::UnboundedSender<Input>) -> Memory {
     Memory::new(look, move |what| {
         let (reply, answer) = oneshot::channel();
         drop(keeper.send(Input::Request(Request::Remember(what, reply))));
-        Box::pin(async move { answer.await.unwrap_or_else(|_ended| Err("the agent ends".to_owned())) })
+        Box::pin(async move { answer.await.unwrap_or_else(|_ended| Err("the agent is stopping".to_owned())) })
     })
 }

@@ -7,6 +7,7 @@ mod core_thread;
 mod drains;
 mod driver;
 mod early_reload;
+mod event_exchange;
 mod executor;
 mod fence_devices;
 mod fence_permission;
@@ -37,6 +38,7 @@ mod settings;
 mod shutdown_drain;
 mod slots;
 mod stacks;
+mod start_events;
 mod status;
 mod steering;
 mod timer;
@@ -54,6 +56,7 @@ use self::{
     core_thread::{Parts, spawn_core},
     drains::Drains,
     driver::WithheldVips,
+    event_exchange::EventExchange,
     fence_devices::Trials,
     local_health::LocalHealth,
     power_on::PowerOn,
@@ -72,7 +75,7 @@ use baton_host::clock;
 use baton_host::rcu;
 use baton_host::realtime::{self, PriorityBoost};
 use baton_kernel::interfaces::Interfaces;
-use baton_quorum::incarnation;
+use baton_quorum::{Formation, incarnation};
 use baton_resources::{
     fencing::{
         device::{Heartbeat, Heartbeats, PowerSwitch},
@@ -84,8 +87,9 @@ use baton_telemetry::{history::History, log, recorder::Recorder};
 
 /// Runs the agent until SIGTERM or SIGINT, or until it cannot go on.
 pub fn run(config: Config) -> anyhow::Result<()> {
-    early_reload::hold().context("cannot hold back SIGHUP")?;
+    early_reload::hold().context("cannot block SIGHUP")?;
     let config = Arc::new(config);
+    baton_cluster::names::register(config.shared.voters.values().map(|v| (v.id, Arc::clone(&v.name))));
     let program = Program::of_this_process()?;
     if config.this.realtime {
         realtime::lock_memory()?;
@@ -95,20 +99,20 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let boost = config.this.realtime.then(PriorityBoost::begin).transpose()?;
     panics::end_the_process();
     privileges::drop_unneeded(&config);
-    log::detach(config.this.realtime).context("cannot start the thread that writes the log lines")?;
+    log::detach(config.this.realtime).context("cannot start the logging thread")?;
     // Before anything in the kernel is touched: a second agent would close the gates of the one that runs.
     let _only = instance_lock::take(&config.this.data_dir)?;
     rcu::clean_up();
     let interfaces = Interfaces::find(&config)?;
     // A start that found no network counts for nothing: one of an old copy of the folder could be counted up to the newest.
     let incarnation = incarnation::advance(&config.this.data_dir)?;
-    info!(node = %config.this.name, id = %config.this.id, incarnation, "starting");
+    info!(node = %config.this.name, id = %config.this.id, incarnation, "starting agent");
     let health = Arc::new(LocalHealth::default());
     health.check_network(&config);
     let mut vip_history = VipHistory::read(&config.this.data_dir);
     let aside = vip_history.clear(&config);
     if let Err(error) = tools::install(&config.this.run_dir, program.path()) {
-        warn!(%error, "OCF agents will not find what they call of Pacemaker's");
+        warn!(%error, "cannot install the Pacemaker helper commands; OCF agents that call them will fail");
     }
     let (kernel, keeper, slots) = kernel_side::take(&config, incarnation, &interfaces, &aside, vip_history.rows())?;
     if config.this.realtime {
@@ -118,9 +122,11 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     vip_history.note(&config, slots.rows(), &aside, false)();
     early_reload::listen().context("cannot listen for SIGHUP")?;
     let kernel = Arc::new(kernel);
-    let orders = restart::orders(&config, incarnation, &slots).context("this machine is not among the voters")?;
+    let orders = restart::orders(&config, incarnation, &slots)
+        .context("this machine has no [[voter]] section in the configuration")?;
 
-    let history = History::open(&config.this.data_dir).context("cannot open the failover records in data_dir")?;
+    let history = History::open(&config.this.data_dir).context("cannot open the event history in `data_dir`")?;
+    history.track(config.shared.groups.keys());
     let names = config.shared.voters.values().map(|v| (v.id, Arc::clone(&v.name))).collect();
     let recorder = Recorder::start(config.this.id, names, history.clone()).context("cannot start the recorder")?;
 
@@ -155,13 +161,24 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let devices = fence_devices::follow(Arc::clone(&config), switch.clone(), Arc::clone(&trials), sender.clone());
     let routers = forwarded_flows::Sampler::new(Arc::clone(&config), sender.clone());
     let sampling = Arc::clone(&routers).follow();
-    let follower = async {
-        tokio::join!(packets, checks, devices, power_on.run(), sampling);
+    let events = Arc::new(EventExchange::new(history.clone(), sender.clone()));
+    let (event_inbox, event_messages) = mpsc::channel(event_exchange::INBOX_MAX);
+    let (exchange, formation) = (Arc::clone(&events), Formation::default());
+    let record_start = {
+        let (config, reloaded, recorder) = (Arc::clone(&config), keeper.is_some(), recorder.clone());
+        move || start_events::record(&config, reloaded, &recorder)
+    };
+    let follower = async move {
+        tokio::task::spawn_blocking(record_start);
+        tokio::join!(packets, checks, devices, power_on.run(), sampling, exchange.serve(event_messages));
     };
     let kept_off = switch.kept_off.clone();
     let handle = Handle {
         config: Arc::clone(&config),
         history,
+        recorder: recorder.clone(),
+        events,
+        formation: formation.clone(),
         driver: sender.clone(),
         restarts,
         trials,
@@ -183,6 +200,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         switch,
         watchdog: watchdog.clone(),
         recorder,
+        formation,
+        event_inbox,
         starts,
         drains,
         sender: sender.clone(),

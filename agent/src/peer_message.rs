@@ -11,6 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use super::{driver::ServiceReport, event_exchange::EventMessage};
 use baton_api::resource_order::ResourceOrder;
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
@@ -18,7 +19,7 @@ use baton_cluster::{
 };
 use baton_config::Sections;
 use baton_kernel::Flow;
-use baton_telemetry::run::GroupRun;
+use baton_telemetry::{recorder::MoveRequest, run::GroupRun};
 
 /// Flows in one letter: some 100 bytes each. What else the receiver's core has to do gets its turn in between.
 pub const FLOWS_MAX: usize = 512;
@@ -98,6 +99,12 @@ pub enum PeerMessage {
     WhoHas(Question),
     /// The answer to that.
     Heard(Heard),
+    /// Whether the sender's groups are served. Like the next two, it is sent only to agents that can read it.
+    Service(Vec<ServiceReport>),
+    /// An operator on the sender is about to move groups.
+    MoveRequest(MoveRequest),
+    /// A request for the event history, or a page of it.
+    Events(EventMessage),
 }
 
 /// The owner of a group asks who answers for its VIPs on the receiver's front.

@@ -26,8 +26,12 @@ use super::{
 use baton_api::{OrderError, protocol::ErrorKind};
 use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos, Role};
 use baton_config::Config;
-use baton_host::files;
+use baton_host::{files, shown};
 use baton_keeper::{self as keeper, Hello, Left, Orders};
+use baton_telemetry::{
+    notice::{Happened, Notice},
+    recorder::Recorder,
+};
 
 /// How long a keeper beats at most when nothing else is asked for.
 pub const WITHIN: Nanos = 10_000 * MILLISECOND;
@@ -73,7 +77,7 @@ pub struct Program {
 impl Program {
     /// To be asked at the start, when the file at the path is still what runs.
     pub fn of_this_process() -> anyhow::Result<Self> {
-        let itself = env::current_exe().context("it cannot be told which file this program is")?;
+        let itself = env::current_exe().context("cannot find the path of the running binary")?;
         let mut words = env::args_os();
         let name = words.next().unwrap_or_else(|| "baton".into());
         // By the name that it was called by: an upgrade may put another file behind a symbolic link.
@@ -95,7 +99,7 @@ impl Program {
         if found.is_file() && found.permissions().mode() & 0o111 != 0 {
             return Ok(());
         }
-        Err(format!("{path} is no program"))
+        Err(format!("{path} is not an executable file"))
     }
 
     /// Runs the binary at the path to validate the current configuration. Anything except a clean
@@ -115,14 +119,17 @@ impl Program {
         }
         let errors = String::from_utf8_lossy(&output.stderr);
         let errors: String = errors.trim_end().chars().take(ERRORS_MAX).collect();
-        Err(format!("its next start would fail ({}), so the running agent is unchanged:\n{errors}", output.status))
+        Err(format!(
+            "the new agent would fail to start ({}), so the running agent is unchanged:\n{errors}",
+            output.status
+        ))
     }
 
     /// Becomes what is at the path now. Returns only if that fails.
     pub fn execute(self) -> anyhow::Error {
-        info!(program = %self.path.display(), "starting again");
+        info!(binary = %self.path.display(), "executing the new agent");
         if let Err(error) = early_reload::hold() {
-            warn!(%error, "a reload that comes while the agent starts will end it");
+            warn!(%error, "cannot block SIGHUP; another reload during startup would terminate the agent");
         }
         baton_telemetry::log::flush();
         let attempt = || Command::new(&self.path).arg0(&self.name).args(&self.arguments).exec();
@@ -132,7 +139,7 @@ impl Program {
             std::thread::sleep(EXECUTE_PACE);
             error = attempt();
         }
-        anyhow!(error).context(format!("{} cannot be executed", self.path.display()))
+        anyhow!(error).context(format!("cannot execute {}", self.path.display()))
     }
 }
 
@@ -164,14 +171,24 @@ impl Restarter {
     }
 
     /// Prepares a restart: the driver agrees, and a keeper is ready. `Some` if it begins; whoever asked is told in any case.
-    pub async fn prepare(&self, wanted: Wanted, driver: &mpsc::UnboundedSender<Input>) -> Option<Request> {
+    pub async fn prepare(
+        &self,
+        wanted: Wanted,
+        driver: &mpsc::UnboundedSender<Input>,
+        recorder: &Recorder,
+    ) -> Option<Request> {
         let Wanted { within, exit, reply } = wanted;
         let prepared = self.try_prepare(within, driver).await;
         if let Err(refused) = &prepared {
-            warn!(why = %refused, "the agent does not restart");
+            // Validation errors quote the configuration file, and the status page shows events to anyone.
+            let text = match refused.message.split_once('\n') {
+                Some((summary, errors)) => format!("{summary} {}", shown::quoted(errors)),
+                None => refused.message.clone(),
+            };
+            recorder.notice(Notice::plain(Happened::ReloadFailed, text));
         }
-        let how = if exit { "ends, to be started again" } else { "restarts" };
-        let text = format!("the agent {how}; its heartbeats go on for {} ms at most", within / MILLISECOND);
+        let how = if exit { "is exiting so that it can be restarted" } else { "is reloading" };
+        let text = format!("the agent {how}; heartbeats continue for up to {} ms", within / MILLISECOND);
         let answer = prepared.as_ref().map(|_| text).map_err(OrderError::clone);
         if let Some(reply) = reply {
             // Whoever asked may have gone.
@@ -190,8 +207,8 @@ impl Restarter {
         self.program.check().map_err(refuse)?;
         if let Some(thread) = blocked_threads::thread().await {
             return Err(refuse(format!(
-                "its thread \"{thread}\" waits for a disk that does not answer, and until it does the next program could not \
-                 start: all groups would leave this node; see dmesg which disk it is, and try again when it answers"
+                "cannot reload while thread \"{thread}\" is blocked on disk I/O, because all groups would fail over; \
+                 find the disk with `dmesg`, and try again when it responds"
             )));
         }
         self.program.validate(&self.identity, CHECK_TIME).await.map_err(refuse)?;
@@ -210,8 +227,7 @@ impl Restarter {
                 Heartbeats::SameKeeper => return Ok(None),
             },
             _ => {
-                let message =
-                    "the agent's core gave no answer: it is still looking for the other voters, or stuck; see its log";
+                let message = "the agent is still connecting to the other members, or is hung; see the agent log";
                 return Err(OrderError { kind: ErrorKind::Timeout, message: message.to_owned() });
             }
         };
@@ -234,7 +250,7 @@ async fn wait_for_fence(driver: &mpsc::UnboundedSender<Input>) -> bool {
     if !pending().await {
         return false;
     }
-    info!("the reload waits until the other node is fenced");
+    info!("reload is waiting until the other node is fenced");
     let deadline = Instant::now() + FENCE_TIME;
     while Instant::now() < deadline && pending().await {
         tokio::time::sleep(FENCE_INTERVAL).await;
@@ -246,8 +262,8 @@ async fn wait_for_fence(driver: &mpsc::UnboundedSender<Input>) -> bool {
 fn check_space(data_dir: &Path) -> Result<(), String> {
     files::takes(data_dir, START_BYTES).map_err(|error| {
         format!(
-            "the next program could not start, because {} cannot be written to: {error}; make room there (`df -h {0}`, `df -i {0}`), \
-             and try again",
+            "the new agent could not start because {} is not writable ({error}); free some space (`df -h {0}`, \
+             `df -i {0}`) and try again",
             data_dir.display()
         )
     })
@@ -316,6 +332,6 @@ mod tests {
         let gone = Program { path: "/nonexistent/baton".into(), ..program.clone() };
         assert!(gone.check().unwrap_err().contains("/nonexistent/baton"));
         let folder = Program { path: "/".into(), ..program };
-        assert!(folder.check().unwrap_err().contains("no program"));
+        assert!(folder.check().unwrap_err().contains("not an executable file"));
     }
 }

@@ -92,13 +92,13 @@ pub(super) fn serve(
                 }
             };
             let next = if restart.exit { Next::End } else { Next::Restart };
-            if let Some(request) = restarter.prepare(restart, &driver).await
+            if let Some(request) = restarter.prepare(restart, &driver, &handle.recorder).await
                 && driver.send(Input::Request(request)).is_ok()
             {
                 return match tokio::time::timeout(STOP_WITHIN + END_WITHIN, &mut end).await {
                     Ok(ended) => outcome(ended, next),
                     Err(_late) => {
-                        bail!("the core thread did not end in time for a restart; the leases run out by themselves")
+                        bail!("the core thread did not stop in time for the reload; the lease will expire")
                     }
                 };
             }
@@ -123,7 +123,7 @@ pub(super) fn serve(
         notifications.stop().await;
         match ended {
             Ok(ended) => outcome(ended, Next::End),
-            Err(_late) => bail!("the core thread did not end in time; the leases run out by themselves"),
+            Err(_late) => bail!("the core thread did not stop in time; the lease will expire"),
         }
     });
     runtime.shutdown_background();
@@ -156,6 +156,6 @@ fn outcome(ended: Result<anyhow::Result<Ended>, oneshot::error::RecvError>, rest
         Ok(Ok(Ended::Restarting)) => Ok(restart),
         Ok(Ok(Ended::Halted(reason))) => bail!(reason),
         Ok(Err(error)) => Err(error),
-        Err(_gone) => bail!("the core thread ended without a word; the lines above say more"),
+        Err(_gone) => bail!("the core thread exited unexpectedly; see the preceding log lines"),
     }
 }

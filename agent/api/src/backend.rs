@@ -5,7 +5,7 @@ use std::future::Future;
 use thiserror::Error;
 
 use super::{
-    protocol::ErrorKind,
+    protocol::{ErrorKind, MissingMember},
     resource_order::ResourceOrder,
     status::{NodeRun, StatusReport},
 };
@@ -17,7 +17,7 @@ use baton_cluster::{
 };
 use baton_config::Shared;
 use baton_resources::ocf::peers::Peers;
-use baton_telemetry::{history::History, metrics::Snapshot};
+use baton_telemetry::{event::Event, history::History, metrics::Snapshot, notice::Notice, recorder::MoveRequest};
 
 /// The running agent, as seen by its servers. They ask from an ordinary runtime, never from the realtime one.
 pub trait Backend: Send + Sync + 'static {
@@ -29,6 +29,22 @@ pub trait Backend: Send + Sync + 'static {
 
     /// The failover records.
     fn history(&self) -> &History;
+
+    /// Fails if the agent is still waiting for the other members at its first start, and so can answer nothing.
+    fn formed(&self) -> impl Future<Output = Result<(), OrderError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// The events of the other members, and the members that could not be queried. Returns within a few seconds.
+    fn remote_events(&self) -> impl Future<Output = (Vec<Event>, Vec<MissingMember>)> + Send {
+        async { (Vec::new(), Vec::new()) }
+    }
+
+    /// Tells all members which operator is about to move groups.
+    fn announce_move(&self, _request: MoveRequest) {}
+
+    /// Adds an event to the history and the agent log.
+    fn record(&self, _notice: Notice) {}
 
     /// The state now. The servers give up on it after a few seconds.
     fn status(&self) -> impl Future<Output = StatusReport> + Send;

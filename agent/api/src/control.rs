@@ -11,8 +11,11 @@ use std::{
 use thiserror::Error;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{UnixListener, UnixStream, unix::OwnedWriteHalf},
-    sync::{Semaphore, broadcast::error::RecvError},
+    net::{
+        UnixListener, UnixStream,
+        unix::{OwnedWriteHalf, UCred},
+    },
+    sync::Semaphore,
     time::timeout,
 };
 
@@ -30,9 +33,14 @@ use baton_cluster::{
 };
 use baton_host::process::account;
 use baton_resources::Others;
-use baton_telemetry::metrics::{self, Format};
+use baton_telemetry::{
+    metrics::{self, Format},
+    notice::Notice,
+};
 
+mod events;
 mod named;
+mod operator;
 mod reload;
 
 use named::{group_and_voter, group_named, resource_named, standing, switched, voter_named};
@@ -54,27 +62,25 @@ const RESTART_ANSWER_TIME: Duration = Duration::from_secs(40);
 #[derive(Debug, Error)]
 pub enum ControlError {
     /// Another agent answers on it.
-    #[error("another agent answers on {path}; stop it first, or give this one a `run_dir` of its own")]
+    #[error("another agent is listening on {path}; stop it, or set a different `run_dir`")]
     InUse {
         /// The socket.
         path: PathBuf,
     },
     /// Something else is in the way.
-    #[error("{path} is there and is no socket; remove it, or give the agent a `run_dir` of its own")]
+    #[error("{path} exists and is not a socket; remove it, or set a different `run_dir`")]
     NoSocket {
         /// The path.
         path: PathBuf,
     },
     /// There is no such group.
-    #[error(
-        "`status_group` is \"{group}\", a group that this system does not know; make it (groupadd), or take the line out"
-    )]
+    #[error("`status_group` \"{group}\" does not exist; create it with `groupadd`, or remove the setting")]
     NoGroup {
         /// Its name.
         group: String,
     },
     /// The system says no.
-    #[error("the control socket {path} cannot be opened")]
+    #[error("cannot open the control socket {path}")]
     Io {
         /// The socket.
         path: PathBuf,
@@ -154,7 +160,7 @@ impl Control {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(e) => {
-                    tracing::warn!(error = %e, "the control socket accepted nobody");
+                    tracing::warn!(error = %e, "cannot accept a control connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -164,7 +170,7 @@ impl Control {
                 // The socket's mode let nobody in but the group.
                 (false, true) => Rights::Look,
                 (false, false) => {
-                    tracing::warn!("somebody but root spoke to the control socket, and was not heard");
+                    tracing::warn!("rejected a control connection from a user other than root");
                     continue;
                 }
             };
@@ -185,7 +191,7 @@ impl Control {
                             refuse(
                                 &mut writer,
                                 ErrorKind::Busy,
-                                format!("{CLIENTS_MAX} clients are connected already; try again"),
+                                format!("too many clients (the limit is {CLIENTS_MAX}); try again"),
                             )
                             .await,
                         );
@@ -210,6 +216,7 @@ fn is_root_or_self(stream: &UnixStream) -> bool {
 
 /// Serves one client until it leaves, is too slow, or sends something too long.
 async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Rights) -> io::Result<()> {
+    let client = stream.peer_cred()?;
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
     let mut line = Vec::new();
@@ -224,12 +231,13 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
                 return refuse(
                     &mut writer,
                     ErrorKind::BadRequest,
-                    format!("a request has at most {REQUEST_BYTES_MAX} bytes"),
+                    format!("request too long (the limit is {REQUEST_BYTES_MAX} bytes)"),
                 )
                 .await;
             }
             Some(_) => {
-                return refuse(&mut writer, ErrorKind::BadRequest, "the request ends without a newline".into()).await;
+                return refuse(&mut writer, ErrorKind::BadRequest, "the request does not end with a newline".into())
+                    .await;
             }
         }
         match serde_json::from_slice::<Request>(&line) {
@@ -237,11 +245,14 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
                 refuse(
                     &mut writer,
                     ErrorKind::Refused,
-                    "orders are for root; you may ask for status and events".into(),
+                    "permission denied: only root can change the cluster; you can read status and events".into(),
                 )
                 .await?;
             }
-            Ok(Request::Events { follow, since }) => events(&mut reader, &mut writer, backend, follow, since).await?,
+            Ok(Request::Events { follow, since }) => {
+                events::of_this_member(&mut reader, &mut writer, backend, follow, since).await?;
+            }
+            Ok(Request::ClusterEvents {}) => events::of_cluster(&mut writer, backend).await?,
             Ok(request) => {
                 let limit = match request {
                     Request::Restart { .. } => RESTART_ANSWER_TIME,
@@ -249,18 +260,35 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
                     Request::RestartResource { .. } | Request::ReloadResource { .. } => Duration::MAX,
                     _ => ANSWER_TIME,
                 };
-                let response = match timeout(limit, answer(backend, request)).await {
+                let response = match timeout(limit, answer_and_record(backend, request, client)).await {
                     Ok(response) => response,
                     Err(_late) => {
-                        error(ErrorKind::Timeout, "the agent gave no answer in time; an order may still be carried out")
+                        error(ErrorKind::Timeout, "the agent did not respond in time; a command may still take effect")
                     }
                 };
                 send(&mut writer, &response).await?;
             }
-            Err(e) => refuse(&mut writer, ErrorKind::BadRequest, format!("this is no request: {e}")).await?,
+            Err(e) => refuse(&mut writer, ErrorKind::BadRequest, format!("invalid request: {e}")).await?,
         }
     }
     Ok(())
+}
+
+/// Handles a request. If it is a command and is accepted, records who gave it.
+async fn answer_and_record<B: Backend>(backend: &B, request: Request, client: UCred) -> Response {
+    if let Err(not_formed) = backend.formed().await {
+        return error(not_formed.kind, not_formed.message);
+    }
+    let Some(command) = operator::describe(&request) else { return answer(backend, request).await };
+    let user = operator::name(client).await;
+    if let Some(request) = operator::move_request(backend, &request, &user) {
+        backend.announce_move(request);
+    }
+    let response = answer(backend, request).await;
+    if matches!(response, Response::Done { .. }) {
+        backend.record(Notice { operator: Some(user), ..command });
+    }
+    response
 }
 
 async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
@@ -275,7 +303,7 @@ async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
         Request::Explain { group } => match group_named(backend, &group) {
             Ok(_) => match explain(backend.shared(), &backend.status().await, &group) {
                 Some(explanation) => Response::Explanation { explanation: Box::new(explanation) },
-                None => error(ErrorKind::Refused, format!("the status has no group {group} yet; try again")),
+                None => error(ErrorKind::Refused, format!("group {group} is not in the cluster state yet; try again")),
             },
             Err(message) => error(ErrorKind::Refused, message),
         },
@@ -283,12 +311,12 @@ async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
             let snapshot = backend.metrics().await;
             match metrics::render(&snapshot, &backend.history().stats(), Format::Classic) {
                 Ok(text) => Response::Metrics { text },
-                Err(e) => error(ErrorKind::Refused, format!("the metrics could not be written: {e}")),
+                Err(e) => error(ErrorKind::Refused, format!("cannot encode the metrics: {e}")),
             }
         }
         Request::Peers {} => Response::Peers { peers: backend.peers().await },
         // Streamed by the caller.
-        Request::Events { .. } => Response::End {},
+        Request::Events { .. } | Request::ClusterEvents {} => Response::End {},
         order => match carry_out(backend, order).await {
             Ok(message) => Response::Done { message },
             Err(e) => error(e.kind, e.message),
@@ -369,38 +397,6 @@ async fn outdate<B: Backend>(backend: &B, (group, replica): (GroupId, VoterId)) 
     backend.ask_log(group, Ask::Outdate { replica }).await
 }
 
-/// Sends what was recorded; with `follow` goes on until the client leaves.
-async fn events<B: Backend>(
-    reader: &mut (impl tokio::io::AsyncRead + Unpin),
-    writer: &mut OwnedWriteHalf,
-    backend: &B,
-    follow: bool,
-    since: u64,
-) -> io::Result<()> {
-    let mut news = backend.history().follow();
-    let mut seen = since;
-    for event in backend.history().since(since) {
-        seen = event.seq();
-        send(writer, &Response::Event { event: (*event).clone() }).await?;
-    }
-    if !follow {
-        return send(writer, &Response::End {}).await;
-    }
-    let mut byte = [0; 1];
-    loop {
-        tokio::select! {
-            // Whatever a follower says, it ends the stream: so does its end.
-            _ = reader.read(&mut byte) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            event = news.recv() => match event {
-                Ok(event) if event.seq() > seen => send(writer, &Response::Event { event: (*event).clone() }).await?,
-                Ok(_) => (),
-                Err(RecvError::Lagged(records)) => send(writer, &Response::Skipped { records }).await?,
-                Err(RecvError::Closed) => return send(writer, &Response::End {}).await,
-            },
-        }
-    }
-}
-
 fn error(kind: ErrorKind, message: impl Into<String>) -> Response {
     Response::Error { kind, message: message.into() }
 }
@@ -412,7 +408,7 @@ async fn refuse(writer: &mut OwnedWriteHalf, kind: ErrorKind, message: String) -
 async fn send(writer: &mut OwnedWriteHalf, response: &Response) -> io::Result<()> {
     let mut line = serde_json::to_vec(response)?;
     if line.len() >= RESPONSE_BYTES_MAX {
-        line = serde_json::to_vec(&error(ErrorKind::Refused, "the answer is too long; ask for less"))?;
+        line = serde_json::to_vec(&error(ErrorKind::Refused, "the response is too large"))?;
     }
     line.push(b'\n');
     timeout(CLIENT_TIME, writer.write_all(&line)).await?

@@ -5,8 +5,9 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use axum::{
     Json, Router,
     body::Body,
-    extract::{DefaultBodyLimit, State},
+    extract::{DefaultBodyLimit, Request, State},
     http::{HeaderMap, StatusCode, Uri, header},
+    middleware::{self, Next},
     response::{Html, IntoResponse, Response},
     routing::get,
 };
@@ -54,6 +55,7 @@ impl Http {
             .route("/live.js", get(script))
             .route("/status", get(status::<B>))
             .route("/metrics", get(metrics::<B>))
+            .route_layer(middleware::from_fn_with_state(Arc::clone(&backend), require_formed::<B>))
             .layer(DefaultBodyLimit::max(0))
             .with_state(backend);
         let served = axum::serve(Limited::new(self.listener, CONNECTIONS_MAX, LIFE), routes);
@@ -64,9 +66,17 @@ impl Http {
     }
 }
 
+/// Names the missing members while the cluster is being formed, instead of letting the request time out.
+async fn require_formed<B: Backend>(State(backend): State<Arc<B>>, request: Request, next: Next) -> Response {
+    match backend.formed().await {
+        Ok(()) => next.run(request).await,
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
+    }
+}
+
 /// The agent is up, but the part that knows is not answering.
 fn late() -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, "the agent gave no answer in time\n").into_response()
+    (StatusCode::SERVICE_UNAVAILABLE, "the agent did not respond in time\n").into_response()
 }
 
 /// The same without what checks and other programs said: nobody knows what is in it, and anybody may read here.
@@ -85,7 +95,7 @@ fn public<T: Serialize + DeserializeOwned>(told: &T) -> serde_json::Result<T> {
 }
 
 fn unwritten(error: &serde_json::Error) -> Response {
-    (StatusCode::INTERNAL_SERVER_ERROR, format!("the status could not be written: {error}\n")).into_response()
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot encode the status: {error}\n")).into_response()
 }
 
 async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
@@ -119,7 +129,7 @@ async fn live<B: Backend>(State(page_cache): State<Arc<PageCache<B>>>, uri: Uri,
             let kind = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
             (kind, Body::from_stream(pieces)).into_response()
         }
-        None => (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open already\n").into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "too many status pages are open\n").into_response(),
     }
 }
 
@@ -130,8 +140,6 @@ async fn metrics<B: Backend>(State(backend): State<Arc<B>>, headers: HeaderMap) 
     };
     match metrics::render(&snapshot, &backend.history().stats(), format) {
         Ok(text) => ([(header::CONTENT_TYPE, format.content_type())], text).into_response(),
-        Err(e) => {
-            (StatusCode::INTERNAL_SERVER_ERROR, format!("the metrics could not be written: {e}\n")).into_response()
-        }
+        Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot encode the metrics: {e}\n")).into_response(),
     }
 }

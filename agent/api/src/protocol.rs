@@ -40,6 +40,9 @@ pub enum Request {
         #[serde(default)]
         since: u64,
     },
+    /// The events of all members, unmerged and in no particular order. Answer: one [`Response::Event`] each,
+    /// [`Response::Missing`] if a member could not be queried, then [`Response::End`].
+    ClusterEvents {},
     /// Move a group. Answer: [`Response::Done`] when the order was accepted.
     Move {
         /// The group.
@@ -225,7 +228,14 @@ pub enum Request {
 impl Request {
     /// Whether it changes nothing, and shows nothing that only root may see.
     pub fn only_looks(&self) -> bool {
-        matches!(self, Self::Status { .. } | Self::Explain { .. } | Self::Metrics {} | Self::Events { .. })
+        matches!(
+            self,
+            Self::Status { .. }
+                | Self::Explain { .. }
+                | Self::Metrics {}
+                | Self::Events { .. }
+                | Self::ClusterEvents {}
+        )
     }
 }
 
@@ -263,6 +273,11 @@ pub enum Response {
         /// How many.
         records: u64,
     },
+    /// The events of these members are missing or incomplete.
+    Missing {
+        /// The members.
+        members: Vec<MissingMember>,
+    },
     /// No more events.
     End {},
     /// The order was accepted.
@@ -277,6 +292,15 @@ pub enum Response {
         /// What, why, and what to do.
         message: String,
     },
+}
+
+/// A member whose events could not be collected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingMember {
+    /// The member's name.
+    pub name: String,
+    /// The reason, for example "unreachable".
+    pub reason: String,
 }
 
 /// The kinds of no; the command line turns them into exit codes.

@@ -4,7 +4,7 @@
 use super::page::html::Html;
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
-    record::{PhaseName, Record, cause_sentence},
+    record::{PhaseName, Record},
     timeline::{Bar, Stage, ticks},
     wall,
 };
@@ -18,6 +18,8 @@ const LINE: usize = 19;
 const TOP: usize = 86;
 /// Characters of a label that fit.
 const LABEL_MAX: usize = 40;
+/// The color of a failed start.
+const FAILED: &str = "#b01e17";
 
 /// A machine's part of the picture.
 struct Lane<'a> {
@@ -39,7 +41,7 @@ pub fn svg(records: &[&Record]) -> String {
     out.raw("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 ").number(WIDTH).raw(" ").number(height);
     out.raw("\" width=\"").number(WIDTH).raw("\" height=\"").number(height);
     out.raw("\" font-family=\"system-ui,sans-serif\" font-size=\"13\" fill=\"#15201e\"><rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>");
-    title(&mut out, about, whole);
+    title(&mut out, about);
     out.raw("<svg x=\"").number(LABELS).raw("\" width=\"").number(CHART).raw("\" height=\"").number(height);
     out.raw("\" overflow=\"visible\" fill=\"#56645f\">");
     for tick in ticks(whole) {
@@ -62,13 +64,13 @@ pub fn svg(records: &[&Record]) -> String {
     out.as_str().to_owned()
 }
 
-fn title(out: &mut Html, about: &Record, whole: Nanos) {
+fn title(out: &mut Html, about: &Record) {
     let (from, to) = about.owners();
     out.raw("<text x=\"16\" y=\"30\" font-size=\"20\" font-weight=\"600\">");
-    out.text(about.group.as_deref().unwrap_or("nothing moved")).raw(": ").text(from).raw(" → ");
-    out.text(to).raw(" in ").time(whole).raw("</text><text x=\"16\" y=\"50\" fill=\"#56645f\">");
-    out.text(&wall::wall(about.wall_ns)).raw(", epoch ").number(about.epoch).raw(", because ");
-    out.text(cause_sentence(about.cause, about.reason)).raw("</text>");
+    out.text(about.group.as_deref().unwrap_or("no group")).raw(": ").text(from).raw(" → ").text(to);
+    out.raw(", ").text(&about.outcome()).raw("</text><text x=\"16\" y=\"50\" fill=\"#56645f\">");
+    out.text(&wall::wall(about.wall_ns)).raw(", ").raw(about.kind()).raw(" ").text(&about.id().unwrap_or_default());
+    out.raw(", because ").text(&about.explanation()).raw("</text>");
 }
 
 fn lanes<'a>(records: &[&'a Record]) -> Vec<Lane<'a>> {
@@ -87,6 +89,7 @@ fn lanes<'a>(records: &[&'a Record]) -> Vec<Lane<'a>> {
 }
 
 fn line(out: &mut Html, lane: &Lane<'_>, bar: &Bar<'_>, y: usize, whole: Nanos) {
+    let fill = if bar.phase == PhaseName::StartFailed { FAILED } else { colour(bar.phase.stage()) };
     let mut label = bar.label();
     if label.chars().count() > LABEL_MAX {
         label = label.chars().take(LABEL_MAX - 1).chain(['…']).collect();
@@ -96,8 +99,8 @@ fn line(out: &mut Html, lane: &Lane<'_>, bar: &Bar<'_>, y: usize, whole: Nanos) 
     // What has no width is not drawn; with its outline the shortest can be seen.
     let length = (bar.to_ns - bar.from_ns).max(whole / 1_000 + 1);
     out.raw("\" height=\"12\" overflow=\"visible\"><rect height=\"11\" x=\"").share(lane.shift + bar.from_ns, whole);
-    out.raw("\" width=\"").share(length, whole).raw("\" fill=\"").raw(colour(bar.phase.stage()));
-    out.raw("\" stroke=\"").raw(colour(bar.phase.stage())).raw("\"/></svg>");
+    out.raw("\" width=\"").share(length, whole).raw("\" fill=\"").raw(fill);
+    out.raw("\" stroke=\"").raw(fill).raw("\"/></svg>");
     if let Some(took) = bar.took() {
         out.raw("<text text-anchor=\"end\" x=\"").number(WIDTH - 16).raw("\" y=\"").number(y).raw("\">");
         out.time(took).raw("</text>");

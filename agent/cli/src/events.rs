@@ -1,4 +1,4 @@
-//! `baton events`: what the agent saw happen: changes of owner, phase by phase, and what else befell groups and their resources.
+//! `baton events`: failovers, switchovers, outages and other events of the cluster.
 
 use std::io::{self, Write as _};
 
@@ -8,93 +8,144 @@ use super::{
     exit::{Exit, Failure},
     terminal::Terminal,
 };
-use baton_api::protocol::{Request, Response};
+use baton_api::protocol::{ErrorKind, Request, Response};
 use baton_telemetry::{
     event::Event,
+    merge::merge,
     notice::Happened,
     record::{PhaseName, Record},
 };
 
 /// Arguments of `baton events`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(super) struct Args {
-    /// One JSON object a line
+    /// Print one JSON object per line (this member's events, unless --cluster is given)
     #[arg(long)]
     json: bool,
-    /// Go on with each new event, until interrupted
+    /// Keep printing this member's new events until interrupted
     #[arg(long)]
     follow: bool,
-    /// Only events with a larger number
-    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
-    since: u64,
-    /// Only changes of owner
+    /// Show this member's events that have a higher sequence number
+    #[arg(long, value_name = "NUMBER")]
+    since: Option<u64>,
+    /// Show only failovers and switchovers
     #[arg(long)]
     failovers: bool,
-    /// Only what is about this group
+    /// Show only the events of this group
     #[arg(long)]
     group: Option<String>,
-    /// Only fences, and failovers that waited for one
+    /// Show only fencing, and failovers that waited for it
     #[arg(long)]
     fences: bool,
+    /// Show only the events that this member recorded
+    #[arg(long)]
+    local: bool,
+    /// Collect the events of all members (the default for text output)
+    #[arg(long, conflicts_with_all = ["local", "follow", "since"])]
+    cluster: bool,
+    /// Show every phase of the failover protocol
+    #[arg(long, short)]
+    verbose: bool,
 }
 
 impl Args {
-    /// Those of `baton fence history`.
+    /// The arguments for `baton fence history`.
     pub(super) fn of_fences(json: bool) -> Self {
-        Self { json, follow: false, since: 0, failovers: false, group: None, fences: true }
+        Self { json, fences: true, ..Self::default() }
+    }
+
+    /// Whether to collect from all members. Each member has its own sequence numbers, and scripts rely on them.
+    fn is_cluster_wide(&self) -> bool {
+        self.cluster || !(self.local || self.json || self.follow || self.since.is_some())
     }
 
     fn wants(&self, event: &Event) -> bool {
         let waited = |record: &Record| record.phases.iter().any(|phase| phase.phase == PhaseName::FenceAwaited);
-        let fenced = matches!(event, Event::Notice(notice) if matches!(notice.what, Happened::NodeFenced | Happened::FenceFailed));
+        let fences = [Happened::NodeFenced, Happened::FenceFailed];
+        let fenced = matches!(event, Event::Notice(notice) if fences.contains(&notice.what));
         (!self.failovers || event.failover().is_some())
             && (!self.fences || fenced || event.failover().is_some_and(waited))
             && self.group.as_deref().is_none_or(|group| event.group() == Some(group))
     }
 }
 
-/// With bars on a terminal, as plain lines elsewhere.
-fn shown(event: &Event, terminal: Option<Terminal>) -> String {
+/// Formats an event with bars on a terminal, and as plain lines elsewhere.
+fn shown(event: &Event, terminal: Option<Terminal>, verbose: bool) -> String {
     match (terminal, event) {
+        (_, Event::Failover(record)) if verbose => record.render_verbose(),
         (None, _) => event.render(),
         (Some(terminal), Event::Failover(record)) => bars::render(record, terminal),
         (Some(terminal), Event::Notice(_)) => terminal.fold(&event.render(), 2),
     }
 }
 
-/// Prints the events, oldest first.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    client.ask(&Request::Events { follow: args.follow, since: args.since })?;
-    if args.follow {
-        client.be_patient()?;
-    }
-    let terminal = Terminal::of_stdout();
-    let mut out = io::stdout().lock();
-    // Whether the last one had several lines; none before the first.
-    let mut before: Option<bool> = None;
+/// Passes each event of the agent's response to `each`, and warns about events that are missing.
+fn receive(client: &mut Client, mut each: impl FnMut(Event) -> Result<(), Failure>) -> Result<(), Failure> {
     loop {
         match client.hear()? {
-            Response::Event { event } if !args.wants(&event) => continue,
-            Response::Event { event } if args.json => {
-                writeln!(out, "{}", serde_json::to_string(&event).map_err(ClientError::Garbled)?)?;
-                before = Some(false);
-            }
-            Response::Event { event } => {
-                let long = event.failover().is_some();
-                let gap = if before.is_some_and(|before| before || long) { "\n" } else { "" };
-                writeln!(out, "{gap}{}", shown(&event, terminal))?;
-                before = Some(long);
-            }
+            Response::Event { event } => each(event)?,
             Response::Skipped { records } => {
-                eprintln!("baton: {records} events came faster than they were read, and are left out here")
+                eprintln!("baton: skipped {records} events because the output was too slow")
             }
-            Response::End {} => break,
+            Response::Missing { members } => {
+                for member in members {
+                    eprintln!("baton: events of {} are missing ({})", member.name, member.reason);
+                }
+            }
+            Response::End {} => return Ok(()),
             _ => return Err(ClientError::Unexpected.into()),
         }
-        out.flush()?;
+    }
+}
+
+/// Returns the unmerged events of all members, or only those of this member.
+pub(super) fn collect(client: &mut Client, local: bool) -> Result<Vec<Event>, Failure> {
+    let mut events = Vec::new();
+    client.ask(&if local { Request::Events { follow: false, since: 0 } } else { Request::ClusterEvents {} })?;
+    let received = receive(client, |event| {
+        events.push(event);
+        Ok(())
+    });
+    match received {
+        Err(Failure::Client(ClientError::Refused { kind: ErrorKind::BadRequest, .. })) if !local => {
+            eprintln!("baton: events of the other members are missing (this agent runs an older version)");
+            collect(client, true)
+        }
+        received => received.map(|()| events),
+    }
+}
+
+/// Prints the events, oldest first.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+    let terminal = Terminal::of_stdout();
+    let mut out = io::stdout().lock();
+    // Whether the previous event had several lines; `None` before the first.
+    let mut before: Option<bool> = None;
+    let mut print = |event: Event| -> Result<(), Failure> {
+        if !args.wants(&event) {
+            return Ok(());
+        }
+        let long = event.failover().is_some();
+        if args.json {
+            writeln!(out, "{}", serde_json::to_string(&event).map_err(ClientError::Garbled)?)?;
+        } else {
+            let gap = if before.is_some_and(|before| before || long) { "\n" } else { "" };
+            writeln!(out, "{gap}{}", shown(&event, terminal, args.verbose))?;
+        }
+        before = Some(long);
+        Ok(out.flush()?)
+    };
+    if args.is_cluster_wide() {
+        merge(collect(&mut client, false)?).into_iter().try_for_each(&mut print)?;
+    } else {
+        client.ask(&Request::Events { follow: args.follow, since: args.since.unwrap_or(0) })?;
+        if args.follow {
+            client.be_patient()?;
+        }
+        receive(&mut client, &mut print)?;
     }
     if before.is_none() {
-        eprintln!("nothing of the kind is recorded");
+        eprintln!("no matching events");
     }
     Ok(Exit::Done)
 }

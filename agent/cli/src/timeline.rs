@@ -1,4 +1,4 @@
-//! `baton timeline`: a change of owner as a picture for a report.
+//! `baton timeline`: draws a failover as an SVG image.
 
 use std::{
     fs,
@@ -7,45 +7,49 @@ use std::{
 };
 
 use super::{
-    client::{Client, ClientError},
+    client::Client,
+    events,
     exit::{Exit, Failure},
 };
-use baton_api::{
-    protocol::{Request, Response},
-    timeline_svg,
-};
+use baton_api::timeline_svg;
 use baton_telemetry::{event::Event, record::Record};
 
 /// Arguments of `baton timeline`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// What `baton events --json` printed on each machine; without files what this machine's agent recorded
+    /// Output of `baton events --json` from each member [default: collect from the running members]
     files: Vec<PathBuf>,
-    /// The newest one of this group, instead of the newest of all
+    /// Draw this group's latest failover [default: the latest of any group]
     #[arg(long)]
     group: Option<String>,
-    /// The one that began this epoch of the group
+    /// Draw the failover that began this epoch (8 for web@8)
     #[arg(long, requires = "group")]
     epoch: Option<u64>,
-    /// Where to write the picture, instead of standard output
+    /// Write the image to this file instead of standard output
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Use only the events that this member recorded
+    #[arg(long, conflicts_with = "files")]
+    local: bool,
 }
 
 /// Writes the picture as SVG.
 pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>) -> Result<Exit, Failure> {
-    let records = if args.files.is_empty() { recorded(client()?)? } else { read(&args.files)? };
+    let records = if args.files.is_empty() { recorded(client()?, args.local)? } else { read(&args.files)? };
     let wanted = |record: &&Record| {
         let of_group = args.group.as_ref().is_none_or(|group| record.group.as_ref() == Some(group));
         record.group.is_some() && of_group && args.epoch.is_none_or(|epoch| record.epoch == epoch)
     };
-    let Some(newest) = records.iter().filter(wanted).max_by_key(|record| record.wall_ns) else {
-        return Err(Failure::Wrong(
-            "no such change of owner is recorded there: see `baton events --failovers`".to_owned(),
-        ));
+    // Within a group, epochs give the order even if the members' clocks differ.
+    let order = |record: &&Record| match (&args.group, args.epoch) {
+        (_, Some(_)) => (0, record.to.is_some()),
+        (Some(_), None) => (record.epoch, record.to.is_none()),
+        (None, None) => (record.wall_ns, false),
     };
-    // A group's epoch names one entry of the log.
-    let same = |record: &&Record| record.group == newest.group && record.epoch == newest.epoch;
+    let Some(newest) = records.iter().filter(wanted).max_by_key(order) else {
+        return Err(Failure::Wrong("no matching failover is recorded; see `baton events --failovers`".to_owned()));
+    };
+    let same = |record: &&Record| record.id() == newest.id();
     let mut found: Vec<&Record> = records.iter().filter(same).collect();
     // Who took over has the most to tell.
     found.sort_by_key(|record| (Some(&record.recorded_by) != record.to.as_ref(), record.recorded_by.clone()));
@@ -58,17 +62,8 @@ pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>)
     Ok(Exit::Done)
 }
 
-fn recorded(mut client: Client) -> Result<Vec<Record>, Failure> {
-    client.ask(&Request::Events { follow: false, since: 0 })?;
-    let mut records = Vec::new();
-    loop {
-        match client.hear()? {
-            Response::Event { event: Event::Failover(record) } => records.push(record),
-            Response::Event { .. } | Response::Skipped { .. } => {}
-            Response::End {} => return Ok(records),
-            _ => return Err(ClientError::Unexpected.into()),
-        }
-    }
+fn recorded(mut client: Client, local: bool) -> Result<Vec<Record>, Failure> {
+    Ok(events::collect(&mut client, local)?.iter().filter_map(Event::failover).cloned().collect())
 }
 
 fn read(files: &[PathBuf]) -> Result<Vec<Record>, Failure> {
@@ -82,7 +77,7 @@ fn read(files: &[PathBuf]) -> Result<Vec<Record>, Failure> {
         if records.len() == before {
             let file = file.display();
             return Err(Failure::Wrong(format!(
-                "{file} has no change of owner: give what `baton events --json` printed"
+                "{file} contains no failover; expected the output of `baton events --json`"
             )));
         }
     }

@@ -16,18 +16,18 @@ pub(super) fn prepare_next(config: &Config, own: Incarnation, error: QuorumError
         QuorumError::Forgotten { peer, incarnation, .. } | QuorumError::Overruled { peer, incarnation } if relearns => {
             let name = config.shared.name_of(peer);
             match learn_anew(folder, incarnation) {
-                Ok(None) => anyhow!("the log of this machine is gone: its next start learns it from {name}"),
+                Ok(None) => anyhow!("this node's Raft log is missing; the next start copies it from {name}"),
                 Ok(Some(aside)) => anyhow!(
-                    "an operator has started {name} alone while this machine was off. What only this one had written is in {}, and its next start \
-                     learns the log from {name}",
+                    "an operator started {name} alone while this node was down. The old state of this node was moved \
+                     to {}, and the next start copies the Raft log from {name}",
                     aside.display()
                 ),
-                Err(error) => anyhow::Error::new(error).context("the log here is of no use, and cannot be put aside"),
+                Err(error) => anyhow::Error::new(error).context("cannot move the outdated Raft log aside"),
             }
         }
         QuorumError::Forgotten { .. } => {
             if let Err(error) = incarnation::forget(folder, own) {
-                warn!(%error, "starts of this empty data folder are counted: the folder that was lost may be refused once it is back");
+                warn!(%error, "cannot reset the start counter; a restored `data_dir` may be rejected");
             }
             error.into()
         }

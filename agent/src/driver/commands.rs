@@ -9,7 +9,7 @@ use crate::{
 };
 use baton_cluster::{
     command::{Command, Fact},
-    entry::VotersEntry,
+    entry::{Cause, VotersEntry},
     ids::VoterId,
 };
 use baton_config::duration;
@@ -23,27 +23,25 @@ impl Driver {
             Command::SetFloor { peer, floor } => self.gate.kernel.tables().set_floor(peer, floor),
             Command::SetGate { group, epoch, role } => {
                 let Some(slot) = self.gate.slots.of(&group) else {
-                    debug!(%group, "the log names a group that the configuration here does not");
+                    debug!(%group, "group is in the cluster state but not in the configuration");
                     return None;
                 };
                 if !self.gate.kernel.tables().set_gate(slot, epoch, role) {
                     // The configuration allows no more groups than there are rows: a gate that cannot be moved is no gate.
-                    return Some(format!("group {group} has no row in the gate (row {slot})"));
+                    return Some(format!("cannot set the gate of group {group}: slot {slot} does not exist"));
                 }
                 self.gate_is_set(group, epoch, role, slot);
             }
             Command::SetElectorate(electorate) => {
                 let voters = (1..=VoterId::MAX).map(VoterId).filter(|voter| electorate.voters & voter.bit() != 0);
                 let names: Vec<String> = voters.map(|v| self.facts.config.shared.name_of(v).to_string()).collect();
+                let lease = duration::show(electorate.lease_ns);
                 if names.is_empty() {
-                    info!("this machine has no vote, and so no lease");
+                    info!("this member has no vote and cannot hold a lease");
                 } else if electorate.others_needed() == Some(0) {
-                    info!(
-                        "this machine serves for {} after each of its own heartbeats",
-                        duration::show(electorate.lease_ns)
-                    );
+                    info!(%lease, "this node renews its lease without other members");
                 } else {
-                    info!("leases of {} need a majority of {}", duration::show(electorate.lease_ns), names.join(", "));
+                    info!(%lease, members = %names.join(","), "lease requires a majority");
                 }
                 self.gate.kernel.set_electorate(electorate);
             }
@@ -62,10 +60,10 @@ impl Driver {
                 self.order(&group, |wanted| wanted.order(stage));
                 // Clients wait for the start, and not for these.
                 self.moves.drains.end(group.clone());
-                info!(%group, epoch, "starting, because {}", cause_sentence(cause, reason));
+                info!(%group, epoch, cause = cause_sentence(cause, reason), "starting group");
             }
             Command::Stop { group, epoch } => {
-                info!(%group, epoch, "stopping");
+                info!(%group, epoch, "stopping group");
                 self.moves.drains.end(group.clone());
                 self.order(&group, |wanted| wanted.order_stop(epoch));
             }
@@ -86,7 +84,7 @@ impl Driver {
             Command::Pair(command) => self.carry_out_pair(command),
             Command::Resume => self.raft.quorum.resume(),
             Command::StepAside { to } => {
-                info!(%to, "stepping aside as raft leader");
+                info!(to = %to.name(), "transferring leadership");
                 self.raft.quorum.step_aside();
             }
             Command::Record(fact) => self.record(fact),
@@ -103,25 +101,18 @@ impl Driver {
         }
         if let Fact::Refused(entry) = fact {
             self.raft.entries_refused += 1;
-            debug!(entry, "an entry was refused by its compare-and-set");
+            debug!(entry, "Raft entry rejected by compare-and-set");
         }
         if let Fact::Seat(what) = &fact {
             self.seat_changed(what);
         }
-        if let Fact::Voters(what) = &fact {
-            let name = |voter: &VoterId| self.facts.config.shared.name_of(*voter).to_string();
-            match what {
-                VotersEntry::Admit { voter, .. } => {
-                    info!("{} is admitted as a voter, and does not count yet", name(voter))
-                }
-                VotersEntry::Both => info!("majorities with and without the new voter are needed now"),
-                VotersEntry::Remove(voter) => info!("{} is no voter any more", name(voter)),
-                VotersEntry::Vacate(voter) => {
-                    info!("{} is no voter any more: the other two are a pair, and fence each other", name(voter));
-                }
-                VotersEntry::Lease(lease) => info!("the cluster's lease is {} now", duration::show(*lease)),
-                VotersEntry::Settled => info!("the change of voters or lease is in force everywhere"),
+        match &fact {
+            Fact::Voters(VotersEntry::Both) => info!("membership change in progress; old and new majority required"),
+            Fact::Voters(VotersEntry::Settled) => info!("membership or lease change is in effect on all members"),
+            Fact::OwnerChanged { group, epoch, from: Some(owner), cause: Cause::Silent, .. } => {
+                self.owner_lost(now, group, epoch.saturating_sub(1), *owner);
             }
+            _ => {}
         }
         self.moves.shown.fact(now, &fact, self.core.state());
         self.recorder.fact(now, fact);

@@ -18,6 +18,8 @@ pub struct LeaseLog {
     lost_at: Option<Nanos>,
     /// Whether it was said that the kernel refuses heartbeats.
     refused: bool,
+    /// Whether the last loss was caused by a lack of quorum.
+    pub(super) cut_off: bool,
     /// How often it was lost while most voters were heard.
     pub disturbed: u64,
 }
@@ -33,24 +35,23 @@ enum Loss {
     Unacknowledged,
 }
 
-/// It follows on "this node has lost its lease and serves nothing until it has one again: ".
+impl Loss {
+    /// The next step for the operator.
+    const fn hint(&self) -> &'static str {
+        match self {
+            Self::Stall => "check the hypervisor, swap and load; `baton doctor` suggests a longer lease",
+            Self::CutOff(_) => "if they are running, check the backplane links, switch and firewalls",
+            Self::Unacknowledged => "check outgoing firewall rules; if this recurs, run `baton doctor`",
+        }
+    }
+}
+
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stall => f.write_str(
-                "this machine stood still for longer than the lease; see what held it up (its hypervisor, swap, load), and \
-                 `baton doctor` for a lease that outlasts it",
-            ),
-            Self::CutOff(silent) => write!(
-                f,
-                "{} cannot be heard. If they run, this machine is cut off: look at its backplane links, their switch and the firewalls \
-                 (`baton status` names the links, `baton doctor` the port)",
-                silent.join(" and ")
-            ),
-            Self::Unacknowledged => f.write_str(
-                "the other voters are heard and do not acknowledge it, so they miss its heartbeats: look for a firewall or a fault on the \
-                 way out of this machine; if it happens now and then, see `baton doctor` for a longer lease",
-            ),
+            Self::Stall => f.write_str("this machine stalled for longer than the lease"),
+            Self::CutOff(silent) => write!(f, "cannot reach {}", silent.join(", ")),
+            Self::Unacknowledged => f.write_str("the other members do not acknowledge this node's heartbeats"),
         }
     }
 }
@@ -71,7 +72,7 @@ impl Driver {
     pub(super) fn follow_lease(&mut self, now: Nanos) {
         let refusal = self.refused_heartbeats();
         if let Some(why) = refusal.as_ref().filter(|_| !self.observed.lease_log.refused) {
-            warn!("{why}");
+            warn!(detail = why, "cannot send heartbeats");
         }
         self.observed.lease_log.refused = refusal.is_some();
         let held = self.gate.kernel.tables().lease_end() > now;
@@ -81,8 +82,8 @@ impl Driver {
         self.observed.lease_log.held = held;
         if held {
             match self.observed.lease_log.lost_at.take() {
-                Some(lost) => info!("this node has a lease again, after {}", duration::show_micros(now - lost)),
-                None => info!("this node has a lease: it may serve"),
+                Some(lost) => info!(after = %duration::show_micros(now - lost), "lease regained"),
+                None => info!("lease acquired"),
             }
             return;
         }
@@ -90,10 +91,11 @@ impl Driver {
         let lease = self.facts.config.shared.timing.lease_ns;
         let stall = self.backplane.pulse.stall_ended(lease);
         let loss = judge(now, lease, stall, &self.last_heard());
-        if !matches!(loss, Loss::CutOff(_)) {
+        self.observed.lease_log.cut_off = matches!(loss, Loss::CutOff(_));
+        if !self.observed.lease_log.cut_off {
             self.observed.lease_log.disturbed += 1;
         }
-        warn!("this node has lost its lease and serves nothing until it has one again: {loss}");
+        warn!(cause = loss.to_string(), hint = loss.hint(), "lease lost; this node has stopped serving");
     }
 
     /// Why the kernel does not send this machine's heartbeats, if it does not.
@@ -103,12 +105,12 @@ impl Driver {
         let port = self.facts.config.shared.port;
         let next = if error.kind() == io::ErrorKind::PermissionDenied {
             format!(
-                "a firewall on this very machine drops UDP port {port} on its way out; see `nft list ruleset`, and let UDP and TCP port {port} pass"
+                "the local firewall drops outgoing UDP port {port}; allow UDP and TCP port {port} (`nft list ruleset`)"
             )
         } else {
-            "see `ip -brief address` and `ip route` for the backplane".to_owned()
+            "check the backplane with `ip -brief address` and `ip route`".to_owned()
         };
-        Some(format!("heartbeats of this machine are not sent ({error}): {next}"))
+        Some(format!("this member cannot send heartbeats ({error}): {next}"))
     }
 
     /// When the last heartbeat of each other voter came.

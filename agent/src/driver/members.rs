@@ -6,6 +6,7 @@ use tracing::{info, warn};
 
 use super::{Driver, Input};
 use baton_cluster::ids::VoterId;
+use baton_host::clock;
 
 /// After a step that failed, somebody else may lead, or a majority be gone.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -22,12 +23,18 @@ impl Driver {
         let Some(step) = self.raft.quorum.members_step(&voters, seat, &reached) else {
             return;
         };
-        info!("the members of the replicated log follow the voters");
+        // A step is retried five times per second while there is no quorum.
+        let is_logged = self.waiting.log_throttle.is_due(clock::now(), "Raft membership".to_owned());
+        if is_logged {
+            info!("updating Raft membership");
+        }
         self.raft.changing_members = true;
         let (quorum, sender) = (std::sync::Arc::clone(&self.raft.quorum), self.sender.clone());
         tokio::task::spawn_local(async move {
             if let Err(error) = quorum.change_members(step).await {
-                warn!(%error, "the members of raft could not be changed yet");
+                if is_logged {
+                    warn!(%error, "cannot update Raft membership; retrying");
+                }
                 tokio::time::sleep(PAUSE).await;
             }
             // The driver ends before its tasks only at a stop.

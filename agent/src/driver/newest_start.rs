@@ -35,10 +35,10 @@ impl Driver {
         if seen == Some(own) && !self.raft.starts_known.introduced {
             self.raft.starts_known.outlived = true;
             self.lifecycle.broken = Some(format!(
-                "the log knows another start of voter {} under the same incarnation, {own}: the data folder here is an old copy, or another \
-                 machine uses the number. Let this machine join under a new voter number, with a new folder (docs/troubleshooting/messages.md, \"A disk \
-                 was wiped\")",
-                self.me
+                "the cluster has already seen member {} start with the same start counter ({own}). Either `data_dir` \
+                 is an old copy, or another machine uses the same member ID. Rejoin with a new ID and an empty \
+                 `data_dir` (docs/operations/replace-a-failed-node.md)",
+                self.me.name()
             ));
         }
         self.raft.starts_known.outlived && matches!(input, Input::Applied { .. } | Input::Restored(_))

@@ -35,7 +35,7 @@ impl Driver {
         // One of an earlier version could not read the log. One that was never heard cannot have become older meanwhile.
         let unheard = !state.attributes.is_empty();
         if !state.voters.keys().all(|v| self.core.report_of(*v).map_or(unheard, |r| r.protocol >= Protocol::RELEASED)) {
-            let why = "not all voters have been heard, or one has an earlier version that cannot read it";
+            let why = "a member has not been seen yet, or runs a version that does not support attributes";
             return drop(reply.send(Err(why.to_owned())));
         }
         let (quorum, sender) = (Arc::clone(&self.raft.quorum), self.sender.clone());

@@ -70,7 +70,7 @@ impl Driver {
         let before = std::mem::replace(&mut own.lost, lost.clone());
         for group in before.keys().chain(lost.keys()).filter(|group| before.get(*group) != lost.get(*group)) {
             if let Some(check) = self.observed.own_addresses.failed_check(group) {
-                warn!(%group, "this node is the last choice for the group: {}", check.why);
+                warn!(%group, detail = check.why, "node address lost; this node is now the last choice for the group");
             }
             self.update_score(now, group);
         }

@@ -76,9 +76,9 @@ impl Pair {
         if !devices.has(other) {
             // `baton check` asks for the devices where the file says that there are two machines, and this one names a third.
             warn!(
-                "no fence device switches {name} off, and until a third machine votes nobody takes over from it: put its [[fence_device]] back, or \
-                 see `baton voter list` for whom to add",
-                name = config.shared.name_of(other)
+                node = %config.shared.name_of(other),
+                hint = "restore its [[fence_device]], or add a third member (`baton member list`)",
+                "no fence device for the other node; its groups cannot fail over"
             );
         }
         let worker = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -130,7 +130,7 @@ impl Driver {
 
     /// Why one of two machines cannot go on after a sleep. Asked before the core steps, which would write a permission to fence.
     pub(super) fn has_overslept(&self) -> Option<String> {
-        let why = "this machine was asleep, and the other may have taken over: the agent has to start again";
+        let why = "this machine was suspended and the other node may have taken over; the agent must restart";
         (self.raft.pair.is_some() && self.backplane.pulse.slept.load(Relaxed)).then(|| why.to_owned())
     }
 
@@ -160,7 +160,7 @@ impl Driver {
         match command {
             PairCommand::Permit(on) => {
                 if let Err(error) = pair.permission.give(on) {
-                    error!(%error, "the permission to fence {name} cannot be written: this machine does not take over from it");
+                    error!(node = %name, %error, "cannot save the permission to fence; failover is disabled");
                 }
             }
             PairCommand::ProbeFront(number) => {
@@ -229,7 +229,7 @@ impl Driver {
             PairReport::PowerState(number, off) => self.core.on_power_state(now, number, off),
             PairReport::Front(number, probe) => self.core.on_front_probe(now, number, probe),
             PairReport::SeatRefused(number, why) => {
-                info!(why, "this machine does not go on alone");
+                info!(reason = why, "this node cannot continue alone");
                 self.core.on_seat_refused(now, number, why);
             }
             // The next view shows it.
@@ -247,19 +247,22 @@ impl Driver {
     pub(super) fn vouched(&mut self, now: Nanos, node: VoterId, forced: bool) -> Result<(), ConfirmRefused> {
         let name = self.facts.config.shared.name_of(node);
         if self.core.pair_status().is_none_or(|pair| pair.other != node) {
-            return Err(ConfirmRefused { message: format!("this machine does not wait for {name}"), transient: false });
+            return Err(ConfirmRefused {
+                message: format!("this node is not waiting for {name} to be fenced"),
+                transient: false,
+            });
         }
         self.core.on_power_vouched(now, forced).map_err(|refused| ConfirmRefused {
             transient: matches!(refused, VouchRefused::Alive | VouchRefused::Serving),
             message: match refused {
                 VouchRefused::Alive => {
-                    format!("{name} is alive: its heartbeats arrive; to take over from it, use `baton standby {name}`")
+                    format!("{name} is still sending heartbeats; to move its groups, run `baton standby {name}`")
                 }
                 VouchRefused::Serving => format!(
                     "another machine answers for a VIP, so {name} may be running; power it off with \
                      `baton fence off {name} --force`, and confirm again"
                 ),
-                VouchRefused::Alone => "this machine is already running alone".to_owned(),
+                VouchRefused::Alone => "this node is already running alone".to_owned(),
                 VouchRefused::Behind => format!(
                     "{name} may have continued alone and have newer state: start {name}. If it is lost, discard that \
                      state with `baton fence confirm {name} --forget`, and keep it off until the backplane works"
@@ -305,12 +308,12 @@ impl Driver {
         let name = |voter| self.facts.config.shared.name_of(voter);
         match what {
             SeatEntry::Alone { node, other, left: false, .. } => {
-                warn!("{} is fenced, and {} goes on alone", name(*other), name(*node));
+                warn!(node = %name(*node), fenced = %name(*other), "continuing with one node after fencing");
             }
             SeatEntry::Alone { node, other, left: true, .. } => {
-                info!("{} has left, and {} goes on alone", name(*other), name(*node));
+                info!(node = %name(*node), stopped = %name(*other), "continuing with one node after a clean shutdown");
             }
-            SeatEntry::Pair => info!("both machines are a pair again"),
+            SeatEntry::Pair => info!("both nodes are in the cluster again"),
         }
     }
 }

@@ -5,15 +5,15 @@ use std::{
     sync::Arc,
 };
 
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::mpsc::{Sender, UnboundedSender};
 
 use super::{
     AttributeWrites, Checks, ConfigDrift, LeaseLog, LogThrottle, Pair, PendingResourceOrders, Questions, Reachability,
     RunQueries, Starts, Stopping, WithheldVips,
 };
 use crate::{
-    drains::Drains, first_packet::Started, isolator::Isolator, link_quality::Quality, network::Network,
-    peer_message::HandoverInbox, planned_moves::Moves, slots::Slots, steering::Steering,
+    drains::Drains, event_exchange::EventMessage, first_packet::Started, isolator::Isolator, link_quality::Quality,
+    network::Network, peer_message::HandoverInbox, planned_moves::Moves, slots::Slots, steering::Steering,
 };
 use baton_backplane::{channel::Channel, pulse::PulseShared};
 use baton_cluster::ids::{Epoch, GroupId, Index, VoterId};
@@ -148,6 +148,10 @@ pub struct Observed {
     pub config_drift: ConfigDrift,
     /// What was said about the lease.
     pub lease_log: LeaseLog,
+    /// Whether the groups are served, for the event history.
+    pub service: super::ServiceWatch,
+    /// Relays the peers' messages about event histories to the main thread.
+    pub event_inbox: Sender<(VoterId, EventMessage)>,
     /// Where starts are told whose first packet is to be timed.
     pub starts: UnboundedSender<Started>,
 }

@@ -25,7 +25,7 @@ const FLOWS_WITHIN: Nanos = 1_000 * MILLISECOND;
 
 const NOT_REPLICATED: &str =
     "the owner forwards them with NAT or connection tracking, and no conntrackd copies that state to the other node";
-const ALSO_SERVES: &str = "the group of a router moves in one step, which ends connections to services on its owner";
+const ALSO_SERVES: &str = "a router's group moves in one step, which closes connections to services on the owner";
 
 impl Driver {
     /// What an order would do.
@@ -64,7 +64,7 @@ impl Driver {
                 let here = peer.and_then(|peer| self.backplane.steering.obstacle(peer, self.gate.kernel.answers()));
                 // An agent that has just started has not told the others yet, and has not heard them.
                 here.unwrap_or(Obstacle {
-                    why: "one of the two nodes cannot steer packets to the other (its log says why)",
+                    why: "one of the two nodes cannot forward packets to the other (see its agent log)",
                     lasts: false,
                 })
             }),
@@ -80,7 +80,7 @@ impl Driver {
             PeerMessage::Flows { group, epoch, flows, last } => {
                 let Some(slot) = self.gate.slots.of(&group) else { return };
                 if let Err(error) = self.gate.kernel.learn_flows(slot, &flows) {
-                    warn!(%group, %error, "the flows that the old owner serves could not be noted: they move");
+                    warn!(%group, %error, "cannot store the UDP flows of the old owner; they move to this node");
                 }
                 if last {
                     self.gate.kernel.tables().flows_received(slot, epoch + 1);
@@ -91,6 +91,10 @@ impl Driver {
             PeerMessage::ResourceOrder { number, resource_order } => {
                 self.resource_order(now, &resource_order, Ticket { asker: from, number });
             }
+            PeerMessage::Service(reports) => self.service_reported(now, reports),
+            PeerMessage::MoveRequest(request) => self.recorder.request(request),
+            // If the inbox is full, the request times out.
+            PeerMessage::Events(message) => drop(self.observed.event_inbox.try_send((from, message))),
             PeerMessage::WhoHas(question) => self.ask_the_front(from, question),
             PeerMessage::Heard(heard) => self.heard(now, from, heard),
             PeerMessage::ResourceOrderAnswer { number, answer } => {
@@ -195,7 +199,7 @@ impl Driver {
         else {
             return;
         };
-        info!(%group, epoch, "draining");
+        info!(%group, epoch, "draining connections");
         let vips = configured.vips.iter().map(|vip| vip.address).collect();
         self.moves.drains.begin(Drain {
             group: group.clone(),

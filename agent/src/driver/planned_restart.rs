@@ -21,19 +21,18 @@ impl Driver {
         let new_keeper =
             Heartbeats::NewKeeper(self.backplane.pulse.interval(self.facts.config.shared.timing.interval_ns));
         if !self.gate.kernel.answers() {
-            Err("no BPF program answers heartbeats on this machine, so nothing would while the agent restarts; stop it and start it \
-                 again (`systemctl restart baton`): its groups move first"
+            Err("reload needs BPF, which this member does not use; run `systemctl restart baton` instead, which \
+                 moves its groups first"
                 .to_owned())
         } else if self.lifecycle.stopping.is_some() || self.lifecycle.restarting {
-            Err("the agent is about to end already".to_owned())
+            Err("the agent is already stopping or reloading".to_owned())
         } else if self.waits_for_partner() {
             // The operator may be fixing the fence device, which is the only way to end the wait.
             Ok(if self.lifecycle.keeper.is_some() { Heartbeats::SameKeeper } else { new_keeper })
         } else if self.lifecycle.keeper.is_some() || !(self.core.is_started() || self.has_no_vote()) {
-            Err("the agent has just been started, and its start is not in the log yet; try again in a moment"
-                .to_owned())
+            Err("the agent has just started and has not rejoined the cluster yet; try again in a moment".to_owned())
         } else if let Some((group, _)) = moving {
-            Err(format!("group {group} is being moved from or to this node; try again when that is over"))
+            Err(format!("group {group} is moving from or to this node; try again when the move has finished"))
         } else {
             Ok(new_keeper)
         }
@@ -68,16 +67,13 @@ impl Driver {
         self.gate.kernel.publish(self.facts.incarnation);
         self.backplane.pulse.quiet.store(false, Release);
         keeper.end();
-        info!(
-            after_ms = (clock::now() - self.facts.started) / MILLISECOND,
-            "the gates went on, and follow this agent now"
-        );
+        info!(after_ms = (clock::now() - self.facts.started) / MILLISECOND, "reload complete");
     }
 
     /// The keeper ended before that: nothing is kept, and the start goes on in the ordinary way.
     pub(super) fn begin_anew(&mut self, now: Nanos) {
         if self.lifecycle.keeper.take().is_some() {
-            warn!("the keeper has ended before this agent's start was in the log: the gates close until it is");
+            warn!("restart helper exited early; this node stops serving until it has rejoined the cluster");
             self.forget_kept(now);
         }
     }

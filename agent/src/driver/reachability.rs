@@ -33,7 +33,7 @@ use baton_config::{Config, Group};
 use baton_kernel::Tables;
 use baton_netlink::{address::host_prefix, link::Mac, watch::Event};
 use baton_resources::check::ping::ping;
-use baton_telemetry::mark::Mark;
+use baton_telemetry::{mark::Mark, outage::Service};
 
 /// After a start, so that the announcement has arrived everywhere.
 const FIRST: Nanos = 20 * MILLISECOND;
@@ -172,9 +172,7 @@ impl Driver {
     /// Returns why the agent must restart, if a front interface was re-created without the gate's programs.
     pub(super) fn unusable_device(&self) -> Option<String> {
         self.gate.network.ungated().map(|device| {
-            format!(
-                "front interface {device} was re-created without the gate; the agent must restart (systemd does this)"
-            )
+            format!("interface {device} was re-created without the gate; the agent must restart (systemd does this)")
         })
     }
 
@@ -240,7 +238,7 @@ impl Driver {
             if answered {
                 answered_before.insert((by, address));
             } else if wrong.is_empty() && answered_before.contains(&(by, address)) {
-                wrong.push(format!("{address} no longer answers echo requests; check the owner's routes and firewall"));
+                wrong.push(format!("{address} no longer responds to ping; check the owner's routes and firewall"));
             }
         }
         let Some(check) = self.observed.reachability.checks.get_mut(&group).filter(|check| check.open == Some(number))
@@ -259,7 +257,7 @@ impl Driver {
         if wrong.is_empty() {
             (check.next, check.logged_at, check.ill) = (now + if first { FIRST_PING } else { WELL }, None, 0);
             if was_wrong {
-                info!(%group, epoch, by = %name, "the VIPs are answered for by this node again");
+                info!(%group, epoch, probed_by = %name, "VIPs are reachable again");
                 // Whoever could not hear of it meanwhile may still follow another machine.
                 self.executor.send(Job::Announce(group.clone()));
             }
@@ -273,7 +271,7 @@ impl Driver {
             let what = wrong.join("; ");
             if tells {
                 check.logged_at = Some(now);
-                error!(%group, epoch, by = %name, what, "clients may not reach the VIPs: they are announced again");
+                error!(%group, epoch, probed_by = %name, error = what, "VIPs may be unreachable; resending ARP");
             }
             if first {
                 let what = format!("{name}: {what}");
@@ -297,10 +295,10 @@ impl Driver {
         let (mine, others): (Vec<Mac>, Vec<Mac>) = macs.iter().map(|mac| Mac(*mac)).partition(|mac| is_mine(*mac));
         let others: Vec<String> = others.iter().map(Mac::to_string).collect();
         match (macs, &others[..]) {
-            ([], _) => Some(format!("nobody answers for {address}")),
+            ([], _) => Some(format!("no ARP or NDP reply for {address}")),
             (_, []) => None,
             _ => {
-                let too = if mine.is_empty() { "" } else { ", beside this node" };
+                let too = if mine.is_empty() { "" } else { ", in addition to this node" };
                 Some(format!("{} answers for {address}{too}", others.join(" and ")))
             }
         }
@@ -338,13 +336,14 @@ impl Driver {
         let logged_at = self.observed.reachability.logged_at.get(&address);
         if logged_at.is_none_or(|(at, of)| *of != mac || now.saturating_sub(*at) >= LOG_EVERY) {
             self.observed.reachability.logged_at.insert(address, (now, mac));
-            error!(%group, %address, %mac, times, "another machine claims a VIP: find the one with this Ethernet address");
+            error!(%group, %address, %mac, count = times, "VIP conflict; find the machine with this MAC address");
         }
         let state = self.core.state().groups.get(&group);
         let here = state.is_some_and(|state| state.owner == Some(self.me) && state.epoch == epoch);
         if release && here && !self.in_maintenance(&group) {
-            warn!(%group, epoch, "the group is given up here, as `on_conflict` says");
+            warn!(%group, epoch, "releasing group because of a VIP conflict (`on_conflict`)");
             let reason = format!("{mac} claims {address}");
+            self.group_failed(now, &group, epoch, Service::Failed, &reason);
             self.recorder.mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason });
             self.core.on_yielded(now, &group, epoch);
         }

@@ -15,7 +15,8 @@ use baton_config::{Kind, kinds::Scope};
 use baton_resources::{ResourceEvent, What, check::CheckState};
 use baton_telemetry::{
     mark::Mark,
-    notice::{Happened, Notice},
+    notice::{CHECK, Happened, Notice},
+    outage::Service,
 };
 
 impl Driver {
@@ -23,6 +24,7 @@ impl Driver {
         match report {
             Report::Started(group, epoch) => {
                 self.core.on_started(now, &group, epoch);
+                self.observed.service.started(&group, epoch);
                 self.observed.reachability.begin(now, &group, epoch);
                 if let Some(slot) = self.gate.slots.of(&group) {
                     // Nobody follows the starts any more when the process is about to end.
@@ -32,7 +34,7 @@ impl Driver {
             Report::Stopped(group, epoch) => self.core.on_stopped(now, &group, epoch),
             Report::Received(group, movement) => self.core.on_received(now, &group, movement),
             Report::ReceiveFailed(group, movement, reason) => {
-                error!(%group, movement, %reason, "the group cannot be moved here");
+                error!(%group, error = reason, "cannot prepare to receive group");
                 self.core.on_receive_failed(now, &group, movement, reason);
             }
             Report::Fenced(group, writer, outcome) => self.fenced(now, &group, writer, outcome),
@@ -42,19 +44,21 @@ impl Driver {
             Report::Message(to, message) => self.send(to, &message),
             Report::Readiness(group, unready) => {
                 if let Some(why) = &unready {
-                    warn!(%group, why, "the group could not be taken over here");
+                    warn!(%group, reason = why, "this node is not ready to take over the group");
                 }
                 self.core.on_readiness(now, &group, unready);
             }
             Report::Failed(group, epoch, reason) => {
-                error!(%group, epoch, reason, "the group has failed here and is given up");
+                error!(%group, epoch, error = reason, "group failed; releasing it");
+                self.group_failed(now, &group, epoch, Service::Failed, &reason);
                 self.core.on_start_failed(now, &group, epoch);
             }
             Report::Run(group, run) => {
                 self.observed.runs.insert(group, run);
             }
             Report::StartFailed(group, epoch, reason) => {
-                error!(%group, epoch, reason, "the group could not be started here");
+                error!(%group, epoch, error = reason, "group failed to start");
+                self.group_failed(now, &group, epoch, Service::StartFailed, &reason);
                 self.core.on_start_failed(now, &group, epoch);
             }
         }
@@ -76,11 +80,12 @@ impl Driver {
                 let release = release && !self.in_maintenance(&group);
                 if let Some(epoch) = self.owned_epoch(&group).filter(|_| release) {
                     let reason = format!("{resource}: {status}");
+                    self.group_failed(now, &group, epoch, Service::Failed, &reason);
                     self.recorder.mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason });
                     self.core.on_start_failed(now, &group, epoch);
                 }
             }
-            What::Restarted => tell(Happened::ResourceRestarted, "it sees to that itself"),
+            What::Restarted => tell(Happened::ResourceRestarted, "automatic restart"),
             What::Ill(why) => tell(Happened::ResourceIll, &why),
             What::Well => tell(Happened::ResourceWell, ""),
             What::Warning(text) => {
@@ -105,13 +110,16 @@ impl Driver {
         let decides = configured.decides_eligibility(resource);
         let follows_primary = matches!(&resource.kind, Kind::Check(check) if check.scope == Scope::Primary);
         let owned = self.owned_epoch(group);
-        let notice = |happened, text: &str| self.recorder.notice(Notice::of(happened, group, text).resource(name));
+        let notice = |happened, text: &str| {
+            let notice = Notice::of(happened, group, text).resource(name);
+            self.recorder.notice(Notice { action: Some(CHECK.to_owned()), ..notice });
+        };
         let key = (group.clone(), name.to_owned());
         let veto = match state {
             CheckState::Pending => Some((Veto::Pending, String::new())),
             CheckState::Passing => {
                 if follows_primary {
-                    info!(%group, check = name, "this node is the primary");
+                    info!(resource = %format_args!("{group}/{name}"), "this node is the primary");
                 } else if self.observed.failing_checks.contains(&key) {
                     notice(Happened::ResourceWell, "");
                 }
@@ -122,7 +130,7 @@ impl Driver {
                 None
             }
             CheckState::Failing(why) if follows_primary => {
-                info!(%group, check = name, why, "this node is not the primary");
+                info!(resource = %format_args!("{group}/{name}"), reason = why, "this node is not the primary");
                 self.observed.failing_checks.insert(key);
                 Some((Veto::NotPrimary, why))
             }
@@ -132,6 +140,7 @@ impl Driver {
                 if !decides {
                     self.executor.send(Job::Died(group.clone(), name.to_owned(), why));
                 } else if let Some(epoch) = owned.filter(|_| !self.in_maintenance(group)) {
+                    self.group_failed(now, group, epoch, Service::Failed, &format!("health check {group}/{reason}"));
                     self.recorder
                         .mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason: reason.clone() });
                 }

@@ -69,7 +69,11 @@ impl Driver {
     ) {
         let concerned = match self.concerned(resource_order) {
             Ok(concerned) if self.waiting.resource_orders.open.len() < OPEN_MAX => concerned,
-            Ok(_) => return drop(reply.send(Err(format!("{OPEN_MAX} requests wait already; try again")))),
+            Ok(_) => {
+                return drop(
+                    reply.send(Err(format!("too many pending requests (the limit is {OPEN_MAX}); try again"))),
+                );
+            }
             Err(why) => return drop(reply.send(Err(why))),
         };
         self.waiting.resource_orders.last += 1;
@@ -116,8 +120,8 @@ impl Driver {
         for number in done {
             let Some(mut pending) = self.waiting.resource_orders.open.remove(&number) else { continue };
             for node in pending.waiting {
-                let late = "it gave no answer in time; it may still be working, or run an earlier version of Baton";
-                pending.answers.insert(node, Err(if is_silent(&node) { "it is silent" } else { late }.to_owned()));
+                let late = "timed out; the node may still be working, or may run an older version of Baton";
+                pending.answers.insert(node, Err(if is_silent(&node) { "unreachable" } else { late }.to_owned()));
             }
             let said = pending.answers.iter().map(|(node, answer)| {
                 let (Ok(text) | Err(text)) = answer;
@@ -136,12 +140,12 @@ impl Driver {
         let (Some(state), Some(configured)) =
             (self.core.state().groups.get(group), self.facts.config.shared.groups.get(group))
         else {
-            return Err(format!("the log does not know the group {group} yet; `baton status` says more"));
+            return Err(format!("group {group} is not in the cluster state yet; see `baton status`"));
         };
         match resource_order {
             ResourceOrder::Restart { .. } => match state.owner {
                 Some(owner) => Ok(vec![owner]),
-                None => Err(format!("group {group} has no owner now, so nothing of it runs; `baton status` says why")),
+                None => Err(format!("group {group} is not running on any node; see `baton explain {group}`")),
             },
             ResourceOrder::Reload { node, .. } => Ok(vec![*node]),
             ResourceOrder::Cleanup { .. } => Ok(configured.nodes.clone()),
@@ -170,13 +174,13 @@ impl Driver {
         let state = self.core.state();
         let owns = self.owned_epoch(group).is_some();
         if !self.core.settings().may_run(group) {
-            Err(format!("its configuration does not let {group} run here"))
+            Err(format!("this node's configuration does not allow it to run {group}"))
         } else if action == Action::Restart && !owns {
-            Err(format!("it does not own {group} any more; give the order again"))
+            Err(format!("this node no longer owns {group}; run the command again"))
         } else if owns && !self.core.runs(group) {
-            Err(format!("{group} is being started or stopped here; try again when that is over"))
+            Err(format!("{group} is starting or stopping; try again when it has finished"))
         } else if state.unmanaged(group).contains(resource) {
-            Err(format!("{resource} is unmanaged; `baton resource manage {group} {resource}` ends that"))
+            Err(format!("{group}/{resource} is unmanaged; run `baton resource manage {group} {resource}` first"))
         } else {
             Ok(())
         }
@@ -191,15 +195,15 @@ impl Driver {
         self.executor.send(Job::Cleanup(group.clone(), resource.map(str::to_owned)));
         let mut done = Vec::new();
         if failures > 0 {
-            done.push(format!("{failures} failures are forgotten"));
+            done.push(format!("cleared {failures} failure{}", if failures == 1 { "" } else { "s" }));
         }
         if self.core.cleanup(now, group) {
-            done.push("it refuses the group no longer".to_owned());
+            done.push("the node is eligible again".to_owned());
         }
         if blocked {
-            done.push("the stop that failed is tried again".to_owned());
+            done.push("retrying the failed stop".to_owned());
         }
-        let text = if done.is_empty() { "nothing stood against it".to_owned() } else { done.join(", ") };
+        let text = if done.is_empty() { "nothing to clean up".to_owned() } else { done.join(", ") };
         let notice = Notice::of(Happened::CleanedUp, group, &*text);
         self.recorder.notice(Notice { resource: resource.map(str::to_owned), ..notice });
         text

@@ -24,7 +24,7 @@ pub struct LogThrottle(BTreeMap<String, Nanos>);
 
 impl LogThrottle {
     /// Whether it is to be logged now.
-    fn is_due(&mut self, now: Nanos, what: String) -> bool {
+    pub fn is_due(&mut self, now: Nanos, what: String) -> bool {
         self.0.retain(|_, at| now.saturating_sub(*at) < LOG_EVERY);
         if self.0.contains_key(&what) {
             return false;
@@ -47,8 +47,11 @@ impl Driver {
     pub(super) fn fenced(&mut self, now: Nanos, group: &GroupId, writer: Writer, outcome: Result<String, String>) {
         let node = self.facts.config.shared.name_of(writer.node);
         match &outcome {
-            Ok(fences) => info!(%group, %node, fences, "fenced"),
-            Err(why) => warn!(%group, %node, why, "the group waits: the node that had it is not fenced"),
+            Ok(fences) => info!(%group, %node, fences, "node fenced"),
+            Err(why) if self.waiting.log_throttle.is_due(now, format!("fence {group}/{node}: {why}")) => {
+                warn!(%group, %node, error = why, "fencing failed; the group cannot start yet");
+            }
+            Err(_) => {}
         }
         self.core.on_fenced(now, group, writer, outcome);
     }
@@ -65,7 +68,7 @@ impl Driver {
         if self.core.state().storage.get(&group).is_some_and(|storage| !storage.outdated.contains_key(&node)) {
             let name = self.facts.config.shared.name_of(node);
             if self.waiting.log_throttle.is_due(now, format!("{group}/{name}")) {
-                warn!(%group, node = %name, "a replica lacks writes, and the log did not know");
+                warn!(%group, node = %name, "replica is out of date; marking it as outdated");
             }
             let (reply, _nobody) = oneshot::channel();
             self.ask(now, group, Ask::Outdate { replica: node }, reply);
@@ -77,7 +80,7 @@ impl Driver {
             if let Err(refused) = &answer {
                 let why = causes(refused);
                 if self.waiting.log_throttle.is_due(now, format!("{group}: {why}")) {
-                    warn!(%group, why, "the log gave no leave to write to the group's storage");
+                    warn!(%group, error = why, "permission to write to storage denied");
                 }
             }
             // Whoever asked may have given up.

@@ -23,12 +23,12 @@ impl Driver {
         match holds {
             Ok(()) => {
                 if self.observed.checks.remove(&check).is_some() {
-                    info!(%group, check = name, "it holds here again");
+                    info!(%group, check = %name, "weighted check recovered");
                 }
             }
             Err(why) => {
                 if !self.observed.checks.contains_key(&check) {
-                    warn!(%group, check = name, why, "it does not hold here: this node is less preferred");
+                    warn!(%group, check = %name, error = why, "weighted check failed; lowering this node's score");
                 }
                 self.observed.checks.insert(check.clone(), why);
             }
@@ -57,11 +57,11 @@ impl Driver {
         let lately = duration::show(REMEMBERED);
         if times > before.unwrap_or(0) {
             let node = self.name(self.me);
-            warn!(%group, check = name, node, "it comes and goes: it has failed {times} times within {lately}");
+            warn!(%group, check = %name, %node, failures = times, window = %lately, "weighted check is flapping");
         }
         let of_group = self.observed.flapping.iter().filter(|((of, _), _)| of == group);
         let which: Vec<String> =
-            of_group.map(|((_, name), times)| format!("{name} has failed {times} times within {lately}")).collect();
+            of_group.map(|((_, name), times)| format!("{name} failed {times} times in the last {lately}")).collect();
         self.core.on_flapping(now, group, (!which.is_empty()).then(|| which.join(", ")));
     }
 

@@ -67,7 +67,7 @@ impl Driver {
         if withheld != self.gate.withheld_vips.withheld
             && let Err(error) = self.free(withheld)
         {
-            error!(error, "VIPs that are new to their group stay held; this is tried again");
+            error!(error, "cannot enable new VIPs; retrying");
             self.gate.withheld_vips.next = now + AGAIN;
             return;
         }
@@ -81,7 +81,7 @@ impl Driver {
         );
         // A disk may hang. What is not written is held again at the next start.
         if let Err(error) = thread::Builder::new().name("vips".into()).spawn(write) {
-            warn!(%error, "the next start will hold VIPs until it has heard all nodes");
+            warn!(%error, "cannot save the VIP history; after the next start, new VIPs wait for all nodes");
         }
     }
 
@@ -96,7 +96,7 @@ impl Driver {
             if vips.is_empty() {
                 continue;
             }
-            info!(group = %group.id, "no other node serves these VIPs by another group, and this one does: {}", listed(&vips));
+            info!(group = %group.id, vips = listed(&vips), "enabling new VIPs");
             let still_withheld = group.vips.iter().map(|vip| vip.address).filter(|vip| withheld.has(vip)).collect();
             self.executor.publish(&group.id, |wanted| {
                 wanted.withheld = Some(still_withheld);

@@ -24,6 +24,22 @@ impl Event {
         }
     }
 
+    /// The name of the member that recorded the event.
+    pub fn recorded_by(&self) -> &str {
+        match self {
+            Self::Notice(notice) => &notice.recorded_by,
+            Self::Failover(record) => &record.recorded_by,
+        }
+    }
+
+    /// The time of the event by that member's clock, in nanoseconds since 1970.
+    pub const fn wall_ns(&self) -> u64 {
+        match self {
+            Self::Notice(notice) => notice.wall_ns,
+            Self::Failover(record) => record.wall_ns,
+        }
+    }
+
     pub(super) const fn set_seq(&mut self, seq: u64) {
         match self {
             Self::Notice(notice) => notice.seq = seq,

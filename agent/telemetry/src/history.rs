@@ -19,10 +19,15 @@ use super::{
     event::Event,
     log2::Log2,
     notice::{Happened, Notice},
+    outage::{Change, Counter},
     record::{PhaseName, Record},
     recorder::STACK_BYTES,
 };
-use baton_cluster::entry::Cause;
+use baton_cluster::{
+    entry::Cause,
+    ids::{GroupId, Nanos},
+};
+use baton_host::clock;
 
 /// Changes of owner in memory; and as many other events, so that a resource that fails again and again drives no failover out.
 const KEPT_MAX: usize = 256;
@@ -53,6 +58,7 @@ struct State {
     last_seq: u64,
     kept: VecDeque<Arc<Event>>,
     stats: Stats,
+    downtime: BTreeMap<GroupId, Counter>,
 }
 
 /// Numbers over all records since the agent's start, for the metrics.
@@ -62,6 +68,8 @@ pub struct Stats {
     pub failovers: BTreeMap<Cause, u64>,
     /// Everything else: what happened, to which group and resource; both are empty where it was about neither.
     pub notices: BTreeMap<(Happened, String, String), u64>,
+    /// For how long each group was not served, including an outage that is still going on.
+    pub downtime: BTreeMap<String, Nanos>,
     /// Rounds that moved nothing.
     pub fruitless_rounds: u64,
     /// How long each phase took, from the phase before it.
@@ -148,10 +156,22 @@ impl History {
 
     /// The numbers for the metrics.
     pub fn stats(&self) -> Stats {
-        let mut stats = self.state().stats.clone();
+        let mut state = self.state();
+        let (mut stats, now) = (state.stats.clone(), clock::now());
+        stats.downtime = state.downtime.iter_mut().map(|(id, counter)| (id.to_string(), counter.read(now))).collect();
         stats.dropped = self.0.dropped.load(Ordering::Relaxed);
         stats.unwritten = self.0.unwritten.load(Ordering::Relaxed);
         stats
+    }
+
+    /// Starts the downtime counters of these groups at zero.
+    pub fn track<'a>(&self, groups: impl IntoIterator<Item = &'a GroupId>) {
+        self.state().downtime.extend(groups.into_iter().map(|group| (group.clone(), Counter::default())));
+    }
+
+    /// Updates the downtime counter of a group.
+    pub(super) fn count_downtime(&self, group: GroupId, change: Change) {
+        self.state().downtime.entry(group).or_default().apply(change);
     }
 
     /// The counter of facts and marks that were dropped.
@@ -229,7 +249,7 @@ fn write_records(path: &Path, waiting: &Receiver<Arc<Event>>, failed: impl Fn())
     while let Ok(event) = waiting.recv() {
         if let Err(e) = append(path, &event) {
             failed();
-            tracing::warn!(error = %e, path = %path.display(), "an event was not written");
+            tracing::warn!(error = %e, path = %path.display(), "cannot write to the event file");
         }
     }
 }
@@ -269,6 +289,10 @@ mod tests {
             wall_ns: 0,
             total_ns: 0,
             phases: Vec::new(),
+            downtime_ns: None,
+            ongoing: false,
+            error: None,
+            operator: None,
         };
         for seq in 1..=2_500 {
             record.seq = seq;
@@ -290,7 +314,7 @@ mod tests {
         // As version 0.1 wrote it.
         let old = r#"{"seq":4,"recorded_by":"lb2","group":"web","epoch":8,"cause":"order","from":"lb1","to":"lb2","wall_ns":1,"total_ns":5,"phases":[{"phase":"committed","at_ns":10,"took_ns":0}]}"#;
         fs::write(&path, format!("\n{old}\n\n{{\"seq\":9,\"rec")).unwrap();
-        let mut notice = Notice::of(Happened::GroupBlocked, &baton_cluster::ids::GroupId::new("db"), "busy");
+        let mut notice = Notice::of(Happened::GroupBlocked, &GroupId::new("db"), "busy");
         notice.seq = 5;
         append(&path, &notice.clone().into()).unwrap();
         let mut state = State::default();
@@ -315,9 +339,13 @@ mod tests {
             wall_ns: 0,
             total_ns: 0,
             phases: Vec::new(),
+            downtime_ns: None,
+            ongoing: false,
+            error: None,
+            operator: None,
         };
         history.add(record);
-        let group = baton_cluster::ids::GroupId::new("db");
+        let group = GroupId::new("db");
         for _ in 0..1_000 {
             history.add(Notice::of(Happened::ResourceFailed, &group, "again").resource("data"));
         }

@@ -167,7 +167,9 @@ impl Mark {
             Self::GateOpen { .. } => (PhaseName::GateOpen, String::new()),
             Self::GateClosed { .. } => (PhaseName::GateClosed, String::new()),
             Self::Diverted { .. } => (PhaseName::Diverted, String::new()),
-            Self::AddressesAdded { count, .. } => (PhaseName::AddressAdded, format!("{count} VIPs")),
+            Self::AddressesAdded { count, .. } => {
+                (PhaseName::AddressAdded, format!("{count} VIP{}", if *count == 1 { "" } else { "s" }))
+            }
             Self::Announced { .. } => (PhaseName::Announced, String::new()),
             Self::ResourceStarted { resource, .. } => (PhaseName::ResourceStarted, resource.clone()),
             Self::ResourcePromoted { resource, .. } => (PhaseName::ResourcePromoted, resource.clone()),

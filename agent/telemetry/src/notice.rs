@@ -3,13 +3,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::wall::{minute, wall};
+use super::wall::minute;
 use baton_cluster::{
     command::Fact,
-    entry::{Scope, StandingOrder, Switch},
-    ids::{Date, GroupId, VoterId},
+    entry::{Scope, StandingOrder, Switch, VotersEntry},
+    ids::{Date, GroupId, Nanos, VoterId},
 };
 use baton_config::duration;
+
+mod text;
+
+/// The `action` of notices about a health check.
+pub const CHECK: &str = "check";
 
 /// What happened. Also the `event` label of the metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -61,9 +66,63 @@ pub enum Happened {
     NodeFenced,
     /// One node of a pair could not fence the other.
     FenceFailed,
+    /// This member can no longer reach a majority.
+    QuorumLost,
+    /// This member can reach a majority again.
+    QuorumRestored,
+    /// The agent was started.
+    AgentStarted,
+    /// The agent was reloaded without moving its groups.
+    AgentReloaded,
+    /// A reload was refused, and the running agent is unchanged.
+    ReloadFailed,
+    /// The agent was started or reloaded with a different cluster configuration.
+    ConfigChanged,
+    /// A member was added or removed, or the lease was changed.
+    MembersChanged,
+    /// The agent accepted a command from an operator.
+    Command,
+    /// A group is served again after an outage that no failover record reports.
+    OutageEnded,
 }
 
 impl Happened {
+    /// All kinds of notices.
+    pub const ALL: [Self; 32] = [
+        Self::ResourceFailed,
+        Self::ResourceRestarted,
+        Self::ResourceIll,
+        Self::ResourceWell,
+        Self::GroupBlocked,
+        Self::GroupUnblocked,
+        Self::CleanedUp,
+        Self::GroupStopped,
+        Self::GroupStarted,
+        Self::ResourceUnmanaged,
+        Self::ResourceManaged,
+        Self::MaintenanceBegan,
+        Self::MaintenanceEnded,
+        Self::StandbyBegan,
+        Self::StandbyEnded,
+        Self::OrderBegan,
+        Self::OrderEnded,
+        Self::MoveAbandoned,
+        Self::Drained,
+        Self::ClusterStopped,
+        Self::ClusterStarted,
+        Self::NodeFenced,
+        Self::FenceFailed,
+        Self::QuorumLost,
+        Self::QuorumRestored,
+        Self::AgentStarted,
+        Self::AgentReloaded,
+        Self::ReloadFailed,
+        Self::ConfigChanged,
+        Self::MembersChanged,
+        Self::Command,
+        Self::OutageEnded,
+    ];
+
     /// The name in metrics and JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -90,12 +149,52 @@ impl Happened {
             Self::ClusterStarted => "cluster_started",
             Self::NodeFenced => "node_fenced",
             Self::FenceFailed => "fence_failed",
+            Self::QuorumLost => "quorum_lost",
+            Self::QuorumRestored => "quorum_restored",
+            Self::AgentStarted => "agent_started",
+            Self::AgentReloaded => "agent_reloaded",
+            Self::ReloadFailed => "reload_failed",
+            Self::ConfigChanged => "config_changed",
+            Self::MembersChanged => "members_changed",
+            Self::Command => "command",
+            Self::OutageEnded => "outage_ended",
         }
     }
 
     /// Whether somebody may have to do something about it.
     pub const fn is_bad(self) -> bool {
-        matches!(self, Self::ResourceFailed | Self::ResourceIll | Self::GroupBlocked | Self::FenceFailed)
+        matches!(
+            self,
+            Self::ResourceFailed
+                | Self::ResourceIll
+                | Self::GroupBlocked
+                | Self::FenceFailed
+                | Self::QuorumLost
+                | Self::ReloadFailed
+        )
+    }
+
+    /// Whether every member records the event, and not only the one on which it happens.
+    pub const fn is_cluster_wide(self) -> bool {
+        matches!(
+            self,
+            Self::GroupStopped
+                | Self::GroupStarted
+                | Self::ResourceUnmanaged
+                | Self::ResourceManaged
+                | Self::MaintenanceBegan
+                | Self::MaintenanceEnded
+                | Self::StandbyBegan
+                | Self::StandbyEnded
+                | Self::OrderBegan
+                | Self::OrderEnded
+                | Self::MoveAbandoned
+                | Self::Drained
+                | Self::ClusterStopped
+                | Self::ClusterStarted
+                | Self::MembersChanged
+                | Self::OutageEnded
+        )
     }
 }
 
@@ -125,6 +224,12 @@ pub struct Notice {
     /// The whole message: why, and what to do.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
+    /// For how long clients were not served, in nanoseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime_ns: Option<Nanos>,
+    /// The user who gave the command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<String>,
 }
 
 impl Notice {
@@ -138,9 +243,22 @@ impl Notice {
         Self { node: Some(node), ..Self::plain(what, text) }
     }
 
-    fn plain(what: Happened, text: String) -> Self {
+    /// An event that concerns the recording member or the whole cluster.
+    pub fn plain(what: Happened, text: String) -> Self {
         let (group, resource, node, action) = (None, None, None, None);
-        Self { seq: 0, recorded_by: String::new(), wall_ns: 0, what, group, resource, node, action, text }
+        Self {
+            seq: 0,
+            recorded_by: String::new(),
+            wall_ns: 0,
+            what,
+            group,
+            resource,
+            node,
+            action,
+            text,
+            downtime_ns: None,
+            operator: None,
+        }
     }
 
     /// The same, of a resource of the group.
@@ -187,16 +305,18 @@ impl Notice {
         match what {
             StandingOrder::Ban { group, node, until: end } => {
                 let end = end.as_ref().map_or_else(String::new, until);
-                Self::of(Happened::OrderBegan, group, format!("it is banned from {}{end}", name(*node)))
+                Self::of(Happened::OrderBegan, group, format!("banned from {}{end}", name(*node)))
             }
             StandingOrder::Lend { group, until: end } => {
-                Self::of(Happened::OrderBegan, group, format!("it is away from its node{}", until(end)))
+                Self::of(Happened::OrderBegan, group, format!("moved temporarily{}", until(end)))
             }
             StandingOrder::Allow { group, node } => {
-                Self::of(Happened::OrderEnded, group, format!("it may be on {} again", name(*node)))
+                Self::of(Happened::OrderEnded, group, format!("no longer banned from {}", name(*node)))
             }
-            StandingOrder::Keep { group } => Self::of(Happened::OrderEnded, group, "it need not go back any more"),
-            StandingOrder::Clear { group } => Self::of(Happened::OrderEnded, group, "it may be on each of its nodes"),
+            StandingOrder::Keep { group } => Self::of(Happened::OrderEnded, group, "the temporary move is over"),
+            StandingOrder::Clear { group } => {
+                Self::of(Happened::OrderEnded, group, "all bans and temporary moves cleared")
+            }
             StandingOrder::Halt(true) => Self::plain(Happened::ClusterStopped, String::new()),
             StandingOrder::Halt(false) => Self::plain(Happened::ClusterStarted, String::new()),
         }
@@ -206,12 +326,12 @@ impl Notice {
     pub(super) fn moved(fact: &Fact, name: impl Fn(VoterId) -> String) -> Option<Self> {
         let (what, group, node, text) = match fact {
             Fact::Abandoned { group, to, why, .. } => {
-                let text = why.text(&name(*to)).unwrap_or_else(|| "its target or the owner failed".to_owned());
+                let text = why.text(&name(*to)).unwrap_or_else(|| "the target or the owner failed".to_owned());
                 (Happened::MoveAbandoned, group, to, text)
             }
             Fact::Drained { group, node, summary: Some(s), .. } => {
                 let text = format!(
-                    "after {}; {} were open, {} of them were reset at the end; {} new flows came there and were forwarded",
+                    "duration={} open={} reset={} forwarded={}",
                     duration::show(s.lasted_ns / 1_000_000 * 1_000_000),
                     s.kept,
                     s.reset,
@@ -220,7 +340,7 @@ impl Notice {
                 (Happened::Drained, group, node, text)
             }
             Fact::Drained { group, node, summary: None, .. } => {
-                let text = "it did not say what became of them: it was lost, or its agent restarted";
+                let text = "no connection counts, because the node failed or its agent restarted";
                 (Happened::Drained, group, node, text.to_owned())
             }
             _ => return None,
@@ -228,50 +348,18 @@ impl Notice {
         Some(Self { node: Some(name(*node)), ..Self::of(what, group, text) })
     }
 
-    /// One line for people.
-    pub fn render(&self) -> String {
-        format!("#{} {} {}", self.seq, wall(self.wall_ns), self.line())
-    }
-
-    /// What happened and the message, for a log that has its own time.
-    pub(super) fn line(&self) -> String {
-        let sentence = self.sentence();
-        if self.text.is_empty() { sentence } else { format!("{sentence}: {}", self.text) }
-    }
-
-    /// What happened, without the message.
-    fn sentence(&self) -> String {
-        let group = self.group.as_deref().unwrap_or("the cluster");
-        let resource = self.resource.as_ref().map_or_else(|| group.to_owned(), |name| format!("{name} of {group}"));
-        let place = self.node.as_deref().unwrap_or(group);
-        let here = &self.recorded_by;
-        match self.what {
-            Happened::ResourceFailed => {
-                format!("{resource} failed on {here} ({})", self.action.as_deref().unwrap_or("it says so itself"))
+    /// A member was added or removed, or the lease was changed.
+    pub(super) fn members(what: &VotersEntry, name: impl Fn(VoterId) -> String) -> Option<Self> {
+        let (node, text) = match what {
+            VotersEntry::Admit { voter, .. } => (Some(name(*voter)), format!("adding member {}", name(*voter))),
+            VotersEntry::Remove(voter) => (Some(name(*voter)), format!("removed member {}", name(*voter))),
+            VotersEntry::Vacate(voter) => {
+                (Some(name(*voter)), format!("removed member {}; this is now a two-node cluster", name(*voter)))
             }
-            Happened::NodeFenced => format!("{here} fenced {place}"),
-            Happened::FenceFailed => format!("{here} could not fence {place}"),
-            Happened::ResourceRestarted => format!("{resource} runs again on {here}"),
-            Happened::ResourceIll => format!("{resource} is ill on {here}"),
-            Happened::ResourceWell => format!("{resource} is well again on {here}"),
-            Happened::GroupBlocked => format!("{group} is BLOCKED on {here}"),
-            Happened::GroupUnblocked => format!("{group} is blocked on {here} no more"),
-            Happened::CleanedUp => format!("an operator cleaned up {resource} on {here}"),
-            Happened::GroupStopped => format!("an operator stopped {group}"),
-            Happened::GroupStarted => format!("an operator lets {group} run again"),
-            Happened::ResourceUnmanaged => format!("an operator took {resource} out of Baton's hands"),
-            Happened::ResourceManaged => format!("{resource} is managed again"),
-            Happened::MaintenanceBegan => format!("an operator put {place} into maintenance"),
-            Happened::MaintenanceEnded => format!("the maintenance of {place} is over"),
-            Happened::StandbyBegan => format!("an operator put {place} on standby"),
-            Happened::StandbyEnded => format!("{place} may own groups again"),
-            Happened::OrderBegan => format!("a standing order about {group}"),
-            Happened::OrderEnded => format!("a standing order about {group} is over"),
-            Happened::MoveAbandoned => format!("the move of {group} to {place} was given up"),
-            Happened::Drained => format!("{place} serves connections of {group} no more"),
-            Happened::ClusterStopped => "an operator stopped all groups".to_owned(),
-            Happened::ClusterStarted => "an operator lets all groups run again".to_owned(),
-        }
+            VotersEntry::Lease(lease) => (None, format!("the lease is now {}", duration::show(*lease))),
+            VotersEntry::Both | VotersEntry::Settled => return None,
+        };
+        Some(Self { node, ..Self::plain(Happened::MembersChanged, text) })
     }
 }
 
@@ -280,35 +368,9 @@ mod tests {
     use super::*;
     use baton_cluster::entry::{DrainSummary, Hindrance};
 
-    const ALL: [Happened; 23] = [
-        Happened::ResourceFailed,
-        Happened::ResourceRestarted,
-        Happened::ResourceIll,
-        Happened::ResourceWell,
-        Happened::GroupBlocked,
-        Happened::GroupUnblocked,
-        Happened::CleanedUp,
-        Happened::GroupStopped,
-        Happened::GroupStarted,
-        Happened::ResourceUnmanaged,
-        Happened::ResourceManaged,
-        Happened::MaintenanceBegan,
-        Happened::MaintenanceEnded,
-        Happened::StandbyBegan,
-        Happened::StandbyEnded,
-        Happened::OrderBegan,
-        Happened::OrderEnded,
-        Happened::MoveAbandoned,
-        Happened::Drained,
-        Happened::ClusterStopped,
-        Happened::ClusterStarted,
-        Happened::NodeFenced,
-        Happened::FenceFailed,
-    ];
-
     #[test]
     fn labels_are_the_names_in_json() {
-        for what in ALL {
+        for what in Happened::ALL {
             assert_eq!(serde_json::to_value(what).unwrap(), what.as_str());
         }
     }
@@ -316,11 +378,11 @@ mod tests {
     #[test]
     fn a_failure_names_the_resource_the_action_and_the_whole_message() {
         let group = GroupId::new("db");
-        let notice = Notice::failed(&group, "data", "start", "start of db/data: /dev/x: gone; attach the disk");
+        let notice = Notice::failed(&group, "data", "start", "/dev/x is missing; attach the disk");
         let notice = Notice { seq: 7, recorded_by: "lb1".into(), ..notice };
         assert_eq!(
             notice.render(),
-            "#7 1970-01-01 00:00:00.000Z data of db failed on lb1 (start): start of db/data: /dev/x: gone; attach the disk"
+            "lb1#7 1970-01-01 00:00:00.000Z db/data failed on lb1 (start): /dev/x is missing; attach the disk"
         );
         let line = serde_json::to_string(&notice).unwrap();
         assert_eq!(serde_json::from_str::<Notice>(&line).unwrap(), notice);
@@ -334,12 +396,11 @@ mod tests {
         let drained = |summary| Fact::Drained { group: group.clone(), epoch, node, summary };
         assert_eq!(
             line(drained(Some(summary))).unwrap(),
-            "lb1 serves connections of web no more: after 1.234s; 5 were open, 1 of them were reset at the end; 2 new flows came \
-             there and were forwarded"
+            "drain of web on lb1 is complete: duration=1.234s open=5 reset=1 forwarded=2"
         );
-        assert!(line(drained(None)).unwrap().contains("it was lost"));
+        assert!(line(drained(None)).unwrap().contains("the node failed"));
         let abandoned = Fact::Abandoned { group: group.clone(), epoch, to: node, why: Hindrance::Late };
-        assert!(line(abandoned).unwrap().starts_with("the move of web to lb1 was given up: "));
+        assert!(line(abandoned).unwrap().starts_with("the move of web to lb1 was aborted: "));
         assert_eq!(line(Fact::Silent(node)), None);
     }
 
@@ -348,13 +409,10 @@ mod tests {
         let of = |switch, on| Notice::switched(&switch, on, |v| format!("lb{v}")).sentence();
         let db = || GroupId::new("db");
         assert_eq!(of(Switch::Maintenance(Scope::Cluster), true), "an operator put the cluster into maintenance");
-        assert_eq!(of(Switch::Maintenance(Scope::Node(VoterId(2))), false), "the maintenance of lb2 is over");
+        assert_eq!(of(Switch::Maintenance(Scope::Node(VoterId(2))), false), "maintenance of lb2 ended");
         assert_eq!(of(Switch::Maintenance(Scope::Group(db())), true), "an operator put db into maintenance");
         assert_eq!(of(Switch::Stopped(db()), true), "an operator stopped db");
-        assert_eq!(
-            of(Switch::Unmanaged(db(), "data".into()), true),
-            "an operator took data of db out of Baton's hands"
-        );
+        assert_eq!(of(Switch::Unmanaged(db(), "data".into()), true), "an operator set db/data to unmanaged");
         assert_eq!(Notice::standby("lb1".into(), true).sentence(), "an operator put lb1 on standby");
     }
 
@@ -363,10 +421,10 @@ mod tests {
         let line = |what| Notice::standing(&what, |v| format!("lb{v}")).line();
         let (group, node) = (GroupId::new("db"), VoterId(2));
         let ban = StandingOrder::Ban { group: group.clone(), node, until: None };
-        assert_eq!(line(ban), "a standing order about db: it is banned from lb2");
+        assert_eq!(line(ban), "placement rule added for db: banned from lb2");
         assert_eq!(
             line(StandingOrder::Allow { group, node }),
-            "a standing order about db is over: it may be on lb2 again"
+            "placement rule removed for db: no longer banned from lb2"
         );
         assert_eq!(line(StandingOrder::Halt(true)), "an operator stopped all groups");
     }

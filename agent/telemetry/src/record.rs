@@ -9,7 +9,7 @@ use baton_cluster::{
     entry::{Cause, MoveReason},
     ids::{Epoch, Nanos},
 };
-use baton_config::duration;
+use baton_config::duration::{self, brief};
 
 /// The phases of a failover. Also the `phase` label of the duration metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -83,6 +83,22 @@ impl PhaseName {
         matches!(self, Self::Seen | Self::Unseen)
     }
 
+    /// Whether the phase is a step of the protocol that only verbose output shows.
+    pub const fn is_internal(self) -> bool {
+        matches!(self, Self::FloorRaised | Self::Proposed)
+    }
+
+    /// The term that the safety argument uses for the phase, if it has its own.
+    const fn protocol_term(self) -> Option<&'static str> {
+        match self {
+            Self::Round => Some("round"),
+            Self::FloorRaised => Some("floor"),
+            Self::Promised => Some("promise"),
+            Self::Proposed => Some("conclusion"),
+            _ => None,
+        }
+    }
+
     /// The name in metrics and JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -123,35 +139,35 @@ impl PhaseName {
     pub const fn sentence(self) -> &'static str {
         match self {
             Self::LastBeat => "last heartbeat",
-            Self::Silent => "found silent",
-            Self::Round => "round began",
-            Self::FloorRaised => "floor raised here",
-            Self::Promised => "promised",
-            Self::Proposed => "conclusion proposed",
-            Self::Released => "released by its owner",
+            Self::Silent => "failure detected",
+            Self::Round => "failover vote started",
+            Self::FloorRaised => "stopped renewing the old lease",
+            Self::Promised => "vote received",
+            Self::Proposed => "failover decision proposed",
+            Self::Released => "released by the old owner",
             Self::Committed => "new owner committed",
-            Self::GateClosed => "gate closed here",
-            Self::ResourceFailed => "a resource failed here",
-            Self::Prepared => "move began",
+            Self::GateClosed => "gate closed",
+            Self::ResourceFailed => "resource failed",
+            Self::Prepared => "move started",
             Self::Ready => "target ready",
-            Self::Diverted => "new flows forwarded from here",
-            Self::Draining => "open flows go on here",
-            Self::ResourceDemoted => "resource demoted here",
-            Self::ResourceSent => "sent from here as it ran",
-            Self::Stopped => "stopped here",
-            Self::FenceAwaited => "waits for a fence",
+            Self::Diverted => "forwarding new connections",
+            Self::Draining => "draining open connections",
+            Self::ResourceDemoted => "resource demoted",
+            Self::ResourceSent => "resource live-migrated",
+            Self::Stopped => "resources stopped",
+            Self::FenceAwaited => "waiting for fencing",
             Self::Fenced => "fenced",
-            Self::GateOpen => "gate open here",
-            Self::AddressAdded => "addresses added",
-            Self::Announced => "announced",
+            Self::GateOpen => "gate opened",
+            Self::AddressAdded => "VIPs added",
+            Self::Announced => "gratuitous ARP sent",
             Self::ResourceStarted => "resource started",
             Self::ResourcePromoted => "resource promoted",
-            Self::Started => "all started",
+            Self::Started => "group started",
             Self::StartFailed => "start failed",
-            Self::FirstPacket => "first packet of a client",
-            Self::Watched => "another machine looks",
-            Self::Seen => "seen from another machine",
-            Self::Unseen => "NOT seen from another machine",
+            Self::FirstPacket => "first client packet",
+            Self::Watched => "reachability probe scheduled",
+            Self::Seen => "VIP reachable from another member",
+            Self::Unseen => "VIP NOT reachable from another member",
         }
     }
 }
@@ -196,6 +212,19 @@ pub struct Record {
     pub total_ns: Nanos,
     /// The phases in the order of time.
     pub phases: Vec<Phase>,
+    /// For how long clients were not served, in nanoseconds. `None` if the group was started for the first time, was
+    /// started or stopped by an operator, or if the figure is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime_ns: Option<Nanos>,
+    /// Whether the outage was still going on when the record was written. A later event has its total.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ongoing: bool,
+    /// The resource failure that made the old owner release the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The user who requested the move, and on which member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<String>,
 }
 
 impl Record {
@@ -204,41 +233,114 @@ impl Record {
         self.phases.iter().find(|p| p.phase == name).map(|p| p.at_ns)
     }
 
-    /// A text of several lines for people: a head line, then one line a phase.
+    /// The identity of the change, which is the same on all members: `web@8` for the start of epoch 8, and
+    /// `web@8-down` if the group was left without an owner.
+    pub fn id(&self) -> Option<String> {
+        let suffix = if self.to.is_some() { "" } else { "-down" };
+        self.group.as_ref().map(|group| format!("{group}@{}{suffix}", self.epoch))
+    }
+
+    /// Whether the group was not served as a result: the start failed, or no node could take over.
+    pub fn is_failure(&self) -> bool {
+        self.at(PhaseName::StartFailed).is_some() || self.ongoing && self.to.is_none()
+    }
+
+    /// What kind of change this was.
+    pub const fn kind(&self) -> &'static str {
+        match (self.cause, &self.from, &self.to) {
+            (_, None, _) => "start",
+            (Cause::Order | Cause::Standby | Cause::Shutdown, _, None) => "stop",
+            (Cause::Order | Cause::Standby | Cause::Shutdown, ..) => "switchover",
+            _ => "failover",
+        }
+    }
+
+    /// The headline: what the change meant for clients.
+    pub fn outcome(&self) -> String {
+        match self.downtime_ns {
+            _ if self.group.is_none() => "no failover".to_owned(),
+            _ if self.at(PhaseName::StartFailed).is_some() => "start failed".to_owned(),
+            Some(_) if self.is_failure() => "not served".to_owned(),
+            Some(downtime) if self.ongoing => format!("downtime over {}", brief(downtime)),
+            Some(0) => "no downtime".to_owned(),
+            Some(downtime) => format!("downtime {}", brief(downtime)),
+            None if self.to.is_none() => "stopped".to_owned(),
+            None if self.from.is_none() => "started".to_owned(),
+            None => format!("took {}", brief(self.total_ns)),
+        }
+    }
+
+    /// The cause, with the error or the operator if known. It can follow "because".
+    pub fn explanation(&self) -> String {
+        let cause = cause_sentence(self.cause, self.reason);
+        match (&self.error, &self.operator) {
+            (Some(error), _) => format!("{cause} ({error})"),
+            (None, Some(operator)) => format!("{operator} requested it"),
+            (None, None) => cause.to_owned(),
+        }
+    }
+
+    /// A text of several lines for people: the headline, then one line per phase.
     pub fn render(&self) -> String {
+        self.lines(false)
+    }
+
+    /// Like [`Self::render`], with the internal phases and the terms of the protocol.
+    pub fn render_verbose(&self) -> String {
+        self.lines(true)
+    }
+
+    fn lines(&self, verbose: bool) -> String {
         let mut out = self.head();
-        for p in &self.phases {
-            // A journal that was damaged has any numbers.
-            let since_start = p.at_ns.saturating_sub(self.phases.first().map_or(p.at_ns, |f| f.at_ns));
+        let shown = || self.phases.iter().filter(|p| verbose || !p.phase.is_internal());
+        let start = shown().next().map_or(0, |first| first.at_ns);
+        let mut before = start;
+        for p in shown() {
+            // A damaged file may contain any numbers.
+            let (since_start, took) = (p.at_ns.saturating_sub(start), p.at_ns.saturating_sub(before));
+            before = p.at_ns;
             // Writing to a String cannot fail.
-            _ = write!(out, "\n  {:>10}  {:>+10}  {}", offset(since_start), plus(p.took_ns), p.phase.sentence());
+            _ = write!(out, "\n  {:>10}  {:>+10}  {}", offset(since_start), plus(took), p.phase.sentence());
             if !p.detail.is_empty() {
                 _ = write!(out, " ({})", p.detail);
+            }
+            if let Some(term) = p.phase.protocol_term().filter(|_| verbose) {
+                _ = write!(out, " [{term}]");
             }
         }
         out
     }
 
-    /// The owner of before and the new one, for people.
+    /// The old owner and the new one, for people.
     pub fn owners(&self) -> (&str, &str) {
-        (self.from.as_deref().unwrap_or("nobody"), self.to.as_deref().unwrap_or("nobody"))
+        (self.from.as_deref().unwrap_or("none"), self.to.as_deref().unwrap_or("none"))
     }
 
-    /// What changed hands, why and how long it took, in one line.
+    /// The change, its downtime and its cause, in one line.
     pub fn head(&self) -> String {
-        let cause = cause_sentence(self.cause, self.reason);
         let (from, to) = self.owners();
-        let what = match &self.group {
-            Some(group) => format!("{group} epoch {}: {from} -> {to}", self.epoch),
-            None => format!("a round about {from} that moved nothing"),
+        let what = match self.id() {
+            Some(id) => {
+                format!("{} {id}: {from} -> {to}, {}, because {}", self.kind(), self.outcome(), self.explanation())
+            }
+            None => format!("{from} was declared failed, and no group had to move"),
         };
-        format!(
-            "#{} {} {what}, because {cause}; {} in all, seen by {}",
-            self.seq,
-            wall(self.wall_ns),
-            duration::show(round_us(self.total_ns)),
-            self.recorded_by
-        )
+        format!("{}#{} {} {what}", self.recorded_by, self.seq, wall(self.wall_ns))
+    }
+
+    /// Writes the record to the agent log.
+    pub(super) fn log(&self) {
+        let (from, to) = self.owners();
+        let Some(id) = self.id() else {
+            return tracing::info!(target: "baton::failover", node = %from, "member declared failed, no group moved");
+        };
+        let (kind, result, cause) = (self.kind(), self.outcome(), self.explanation());
+        if self.is_failure() {
+            tracing::warn!(target: "baton::failover", %id, %kind, %from, %to, result, cause, "group is not served");
+        } else {
+            tracing::info!(target: "baton::failover", %id, %kind, %from, %to, result, cause, "owner changed");
+        }
+        tracing::debug!(target: "baton::failover", "{}", self.render_verbose());
     }
 }
 
@@ -259,19 +361,17 @@ const fn round_us(nanos: Nanos) -> Nanos {
 pub fn cause_sentence(cause: Cause, reason: MoveReason) -> &'static str {
     match cause {
         Cause::Initial => "it had no owner yet",
-        Cause::Silent => "the owner was silent",
-        Cause::NoLease => "the owner held no lease",
-        Cause::Wedged => "the owner's agent made no progress",
-        Cause::FrontDown => "the owner's front link went down",
+        Cause::Silent => "the owner was unreachable",
+        Cause::NoLease => "the owner lost its lease",
+        Cause::Wedged => "the owner's agent hung",
+        Cause::FrontDown => "the owner's client interface went down",
         Cause::Order => match reason {
-            MoveReason::Order => "an operator ordered it",
-            MoveReason::Failback => "it went back to the node that it prefers (`failback`)",
-            MoveReason::Checks => "checks spoke against the owner",
-            MoveReason::Constraints => "what binds it to other groups and to its node asked for it",
-            MoveReason::TimeOver => "the time was over for which an operator had moved it",
-            MoveReason::Unsaid => {
-                "it was moved as planned, by an order or by its own rules (`failback`, checks, constraints)"
-            }
+            MoveReason::Order => "an operator requested it",
+            MoveReason::Failback => "it failed back to its preferred node",
+            MoveReason::Checks => "weighted checks failed on the owner",
+            MoveReason::Constraints => "placement constraints required it",
+            MoveReason::TimeOver => "a temporary move expired",
+            MoveReason::Unsaid => "an operator or a placement rule moved it",
         },
         Cause::Standby => "the owner was put on standby",
         Cause::Shutdown => "the owner's agent was stopped",
@@ -306,36 +406,4 @@ baton_parsers::parser!("records", |bytes| {
 });
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn labels_are_the_names_in_json() {
-        for cause in [
-            Cause::Initial,
-            Cause::Silent,
-            Cause::NoLease,
-            Cause::Wedged,
-            Cause::FrontDown,
-            Cause::Order,
-            Cause::Standby,
-            Cause::Shutdown,
-            Cause::Resource,
-            Cause::Restart,
-        ] {
-            assert_eq!(serde_json::to_value(cause).unwrap(), cause_label(cause));
-        }
-        for phase in [
-            PhaseName::LastBeat,
-            PhaseName::FloorRaised,
-            PhaseName::AddressAdded,
-            PhaseName::FirstPacket,
-            PhaseName::FenceAwaited,
-            PhaseName::Fenced,
-            PhaseName::StartFailed,
-            PhaseName::ResourceStarted,
-        ] {
-            assert_eq!(serde_json::to_value(phase).unwrap(), phase.as_str());
-        }
-    }
-}
+mod tests;

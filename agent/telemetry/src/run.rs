@@ -20,7 +20,7 @@ impl GroupRun {
     /// What failed here, or still stands in the way, in words; none if nothing has.
     pub fn failure(&self) -> Option<String> {
         if let Some(why) = &self.blocked {
-            return Some(format!("it is blocked: {why}"));
+            return Some(format!("blocked: {why}"));
         }
         let failed = self.resources.iter().filter_map(|r| Some(format!("{}: {}", r.name, r.last_error.as_ref()?)));
         let stopping = self.resources.iter().filter(|r| r.state == RunState::Stopping);

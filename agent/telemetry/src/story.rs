@@ -11,7 +11,7 @@ use baton_cluster::{
 
 /// How long after its last change of owner, and after the new one has started all, a story waits for marks that may never come (no
 /// client, no packet).
-const SETTLE_NS: Nanos = 2_000 * MILLISECOND;
+pub(super) const SETTLE_NS: Nanos = 2_000 * MILLISECOND;
 /// How long marks wait for the change of owner that they belong to.
 const EARLY_NS: Nanos = 10_000 * MILLISECOND;
 /// How long after the conclusion changes of owner may still belong to a round.
@@ -43,11 +43,18 @@ pub(super) struct Draft {
     pub to: Option<VoterId>,
     /// Sorted by instant, never empty.
     pub steps: Vec<Step>,
-    changed: Nanos,
+    pub changed: Nanos,
     /// Whether its new owner waits for a fence, which may take long.
     waits: bool,
     /// The epoch of the old owner: what stops there names it.
-    ended: Epoch,
+    pub ended: Epoch,
+}
+
+impl Draft {
+    /// Whether this draft describes how an epoch of the group began.
+    pub fn is_about(&self, group: &GroupId, epoch: Epoch) -> bool {
+        self.group.as_ref() == Some(group) && self.epoch == epoch && self.to.is_some()
+    }
 }
 
 /// What is known of the newest round about a node.
@@ -87,6 +94,11 @@ impl Story {
         !self.open.is_empty() || !self.rounds.is_empty() || !self.early.is_empty()
     }
 
+    /// Whether the record of this epoch is still being assembled.
+    pub fn is_open(&self, group: &GroupId, epoch: Epoch) -> bool {
+        self.open.iter().any(|draft| draft.is_about(group, epoch))
+    }
+
     /// Takes a fact of the core.
     pub fn fact(&mut self, at: Nanos, fact: &Fact, name: impl Fn(VoterId) -> String) {
         match fact {
@@ -112,8 +124,8 @@ impl Story {
             Fact::Moving { group, to, ready, steers, reason, .. } => {
                 let (phase, detail) = match (ready, steers) {
                     (false, _) => (PhaseName::Prepared, name(*to)),
-                    (true, true) => (PhaseName::Ready, "open flows will go on".to_owned()),
-                    (true, false) => (PhaseName::Ready, "connections to its VIPs break".to_owned()),
+                    (true, true) => (PhaseName::Ready, "open connections are kept".to_owned()),
+                    (true, false) => (PhaseName::Ready, "open connections will break".to_owned()),
                 };
                 if phase == PhaseName::Prepared {
                     self.planned.remove(group);
@@ -128,7 +140,7 @@ impl Story {
             Fact::Fenced { group, epoch, node, by } => {
                 let by = match by {
                     Voucher::Owner { fences, .. } => fences.clone(),
-                    Voucher::Itself(_) => "itself, it has stopped all".to_owned(),
+                    Voucher::Itself(_) => "stopping its resources".to_owned(),
                     Voucher::Operator(_) => "an operator".to_owned(),
                 };
                 self.fence(at, group, *epoch, PhaseName::Fenced, format!("{} by {by}", name(*node)));

@@ -40,11 +40,11 @@ impl Stage {
     pub const fn word(self) -> &'static str {
         match self {
             Self::Detection => "detection",
-            Self::Agreement => "agreement",
+            Self::Agreement => "vote and commit",
             Self::Handover => "handover",
             Self::Fencing => "fencing",
-            Self::Addresses => "addresses",
-            Self::Resources => "resources",
+            Self::Addresses => "VIPs and gratuitous ARP",
+            Self::Resources => "start",
             Self::Client => "first packet",
         }
     }
@@ -105,10 +105,10 @@ impl Record {
     /// Its time line, in order. What another machine finds when all is over stands at the end: it would stretch the scale.
     pub fn bars(&self) -> Vec<Bar<'_>> {
         // A journal that was damaged has any numbers.
-        let start = self.phases.first().map_or(0, |first| first.at_ns);
+        let shown = || self.phases.iter().filter(|phase| !phase.phase.is_internal());
+        let start = shown().next().map_or(0, |first| first.at_ns);
         let mut before = 0;
-        self.phases
-            .iter()
+        shown()
             .map(|phase| {
                 let at = if phase.phase.is_afterwards() { before } else { phase.at_ns.saturating_sub(start) };
                 let to_ns = at.max(before);
@@ -145,12 +145,13 @@ pub fn together<'a>(records: impl DoubleEndedIterator<Item = &'a Record>) -> Vec
         let alike = |other: &Record| {
             (other.cause, &other.from, &other.to) == (record.cause, &record.from, &record.to)
                 && other.group.is_some() == record.group.is_some()
+                && other.is_failure() == record.is_failure()
                 && other.wall_ns.abs_diff(record.wall_ns) < APART
         };
         match found.iter_mut().rev().take(4).find(|t| alike(t.record)) {
             Some(known) => {
                 known.count += 1;
-                if record.total_ns > known.record.total_ns {
+                if (record.downtime_ns, record.total_ns) > (known.record.downtime_ns, known.record.total_ns) {
                     known.record = record;
                 }
             }
@@ -195,6 +196,10 @@ mod tests {
             wall_ns,
             total_ns: phases.last().map_or(0, |last| last.1 - phases[0].1),
             phases: phases.iter().map(phase).collect(),
+            downtime_ns: None,
+            ongoing: false,
+            error: None,
+            operator: None,
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) fn standing<B: Backend>(backend: &B, request: Request) -> Result<Stan
         }
         Request::Clear { group } => Ok(StandingOrder::Clear { group: group_named(backend, &group)? }),
         Request::Cluster { stopped } => Ok(StandingOrder::Halt(stopped)),
-        _ => Err("this is no standing order".to_owned()),
+        _ => Err("unsupported request".to_owned()),
     }
 }
 
@@ -30,7 +30,7 @@ pub(super) fn standing<B: Backend>(backend: &B, request: Request) -> Result<Stan
 pub(super) fn switched<B: Backend>(backend: &B, request: Request) -> Result<(Switch, bool), String> {
     match request {
         Request::Maintenance { node: Some(_), group: Some(_), .. } => {
-            Err("maintenance is of a node or of a group, not of both; give two orders".to_owned())
+            Err("specify either a node or a group for maintenance, not both".to_owned())
         }
         Request::Maintenance { node: Some(node), group: None, on } => {
             Ok((Switch::Maintenance(Scope::Node(voter_named(backend, &node)?)), on))
@@ -44,13 +44,12 @@ pub(super) fn switched<B: Backend>(backend: &B, request: Request) -> Result<(Swi
             let (group, resource) = resource_named(backend, &group, &resource)?;
             if resource == ADDRESSES {
                 return Err(format!(
-                    "the addresses of {group} follow its gate, and cannot be unmanaged; `baton maintenance on --group {group}` \
-                     leaves the whole group alone"
+                    "the VIPs of {group} cannot be unmanaged; use `baton maintenance on --group {group}` instead"
                 ));
             }
             Ok((Switch::Unmanaged(group, resource), on))
         }
-        _ => Err("this switches nothing".to_owned()),
+        _ => Err("unsupported request".to_owned()),
     }
 }
 
@@ -72,7 +71,7 @@ pub(super) fn group_named<B: Backend>(backend: &B, name: &str) -> Result<GroupId
     match groups.keys().find(|g| *g.0 == *name) {
         Some(group) => Ok(group.clone()),
         None => Err(format!(
-            "no group is called \"{}\"{}; the groups are: {}",
+            "unknown group \"{}\"{}; the groups are: {}",
             name.escape_debug(),
             did_you_mean(name, known()),
             known().collect::<Vec<_>>().join(", ")
@@ -90,7 +89,7 @@ pub(super) fn voter_named<B: Backend>(backend: &B, name: &str) -> Result<VoterId
     match shared.voter_named(name) {
         Some(voter) => Ok(voter.id),
         None => Err(format!(
-            "no voter is called \"{}\"{}; the voters are: {}",
+            "unknown member \"{}\"{}; the members are: {}",
             name.escape_debug(),
             did_you_mean(name, known()),
             known().collect::<Vec<_>>().join(", ")

@@ -13,13 +13,13 @@ pub(super) async fn on_all_nodes<B: Backend>(
 ) -> Result<String, OrderError> {
     let (shared, status) = (backend.shared(), backend.status().await);
     let owner = status.group(&group.0).and_then(|group| shared.voter_named(group.owner.as_deref()?)).map(|v| v.id);
-    let configured = shared.groups.get(group).ok_or_else(|| format!("there is no group {group}"))?;
+    let configured = shared.groups.get(group).ok_or_else(|| format!("unknown group {group}"))?;
     let everywhere = resource == HAPROXY || configured.resources.iter().any(|r| r.name == resource && r.replicates());
     let standbys = configured.nodes.iter().copied().filter(|node| everywhere && Some(*node) != owner);
     let is_alive = |node: &VoterId| status.voters.iter().any(|voter| voter.id == *node && voter.life == Life::Alive);
     let (nodes, down): (Vec<VoterId>, Vec<VoterId>) = standbys.chain(owner).partition(is_alive);
     if nodes.is_empty() {
-        return Err(format!("{resource} of {group} runs nowhere; `baton status` says why").into());
+        return Err(format!("{group}/{resource} is not running on any node; see `baton explain {group}`").into());
     }
     let order = |node: &VoterId, step| {
         let order = ResourceOrder::Reload { group: group.clone(), resource: resource.to_owned(), node: *node, step };
@@ -46,5 +46,5 @@ pub(super) async fn on_all_nodes<B: Backend>(
     if down.is_empty() {
         return Ok(lines.join("\n"));
     }
-    Err(format!("{}\n{} (not reachable)", lines.join("\n"), not_reloaded(&down)).into())
+    Err(format!("{}\n{} (unreachable)", lines.join("\n"), not_reloaded(&down)).into())
 }

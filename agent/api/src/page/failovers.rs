@@ -6,7 +6,7 @@ use super::html::Html;
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     event::Event,
-    record::{Record, cause_sentence},
+    record::{PhaseName, Record},
     timeline::{Stage, Together, ticks, together},
     wall,
 };
@@ -17,17 +17,20 @@ const FAILOVERS: usize = 6;
 const OTHERS: usize = 12;
 /// Phases of one failover: a group of many resources has more, and then the longest are shown.
 const PHASES: usize = 24;
+/// The style of time during which the group had failed.
+const FAILED: &str = "background:var(--down,#b01e17);";
 
 pub(super) fn render(events: &[Arc<Event>]) -> Html {
     let mut out = Html::default();
-    out.raw("<h2>Failovers and moves</h2>");
+    out.raw("<h2>Failovers and switchovers</h2>");
     let records = events.iter().filter_map(|event| event.failover());
     let found = together(records);
     if found.is_empty() {
         out.raw("<p class=\"key\">None recorded.</p>");
         return out;
     }
-    found.iter().take(FAILOVERS).enumerate().for_each(|(number, t)| failover(&mut out, number, t));
+    let scale = found.iter().take(FAILOVERS).map(|t| length(t.record)).max().unwrap_or(0);
+    found.iter().take(FAILOVERS).enumerate().for_each(|(number, t)| failover(&mut out, number, t, scale));
     out.raw("<p class=\"key\">");
     let used = |stage: &Stage| found.iter().take(FAILOVERS).any(|t| t.record.stages().iter().any(|(s, _)| s == stage));
     for stage in Stage::ALL.iter().filter(|stage| used(stage)) {
@@ -37,12 +40,40 @@ pub(super) fn render(events: &[Arc<Event>]) -> Html {
     out
 }
 
-fn failover(out: &mut Html, number: usize, Together { record, count }: &Together<'_>) {
+/// The length of a record's summary bar: the downtime, or the duration if an older agent wrote the record.
+fn length(record: &Record) -> Nanos {
+    record.downtime_ns.unwrap_or(if record.from.is_some() && record.to.is_some() { record.total_ns } else { 0 })
+}
+
+/// Draws the downtime on the scale that all summaries share.
+fn summary_bar(out: &mut Html, record: &Record, scale: Nanos) {
+    let (stages, length) = (record.stages(), length(record));
+    if !record.is_failure() && (stages.is_empty() || length == 0) {
+        return;
+    }
+    // Clients were not served during the last `length` of the phases, and perhaps before the first one.
+    let (mut rest, mut segments) = (length, Vec::new());
+    for (stage, spent) in stages.into_iter().rev().filter(|_| !record.is_failure()) {
+        let part = spent.min(rest);
+        rest -= part;
+        segments.extend((part > 0).then_some((stage, part)));
+    }
+    out.raw("<span class=\"stack\">");
+    if rest > length / 100 || record.is_failure() {
+        out.raw("<i style=\"").raw(FAILED).raw("width:").share(rest, scale).raw("\"></i>");
+    }
+    for (stage, part) in segments.into_iter().rev() {
+        out.raw("<i class=\"").raw(class(stage)).raw("\" style=\"width:").share(part, scale).raw("\"></i>");
+    }
+    out.raw("</span>");
+}
+
+fn failover(out: &mut Html, number: usize, Together { record, count }: &Together<'_>, scale: Nanos) {
     out.raw("<details id=\"f").number(record.seq).raw(if number == 0 { "\" open>" } else { "\">" });
     out.raw("<summary>").raw("<b>");
     match &record.group {
         Some(group) => out.text(group),
-        None => out.raw("a round that moved nothing"),
+        None => out.raw("member declared failed"),
     };
     if *count > 1 {
         out.raw(" and ").number(count - 1).raw(" more");
@@ -52,23 +83,14 @@ fn failover(out: &mut Html, number: usize, Together { record, count }: &Together
     if record.group.is_some() {
         out.raw(" → ").text(to);
     }
-    out.raw("</span> <strong>");
-    if record.total_ns > 0 {
-        out.time(record.total_ns);
+    out.raw(if record.is_failure() { "</span> <strong style=\"color:var(--down)\">" } else { "</span> <strong>" });
+    out.text(&record.outcome()).raw("</strong>");
+    summary_bar(out, record, scale);
+    out.raw("<small>").text(wall::wall(record.wall_ns).get(..19).unwrap_or_default()).raw(" UTC");
+    if let Some(id) = record.id() {
+        out.raw(", ").raw(record.kind()).raw(" ").text(&id).raw(", because ").text(&record.explanation());
     }
-    out.raw("</strong>");
-    let stages = record.stages();
-    // Of a change that only one instant is known of there is nothing to draw.
-    if !stages.is_empty() {
-        out.raw("<span class=\"stack\">");
-        for (stage, spent) in stages {
-            out.raw("<i class=\"").raw(class(stage)).raw("\" style=\"flex:").share(spent, record.total_ns);
-            out.raw("\"></i>");
-        }
-        out.raw("</span>");
-    }
-    out.raw("<small>").text(wall::wall(record.wall_ns).get(..19).unwrap_or_default()).raw(" UTC, ");
-    out.text(cause_sentence(record.cause, record.reason)).raw("</small></summary>");
+    out.raw("</small></summary>");
     phases(out, record);
     out.raw("</details>");
 }
@@ -91,7 +113,9 @@ fn phases(out: &mut Html, record: &Record) {
         }
         out.raw("</span><span><i class=\"")
             .raw(class(bar.phase.stage()))
-            .raw("\" style=\"left:")
+            .raw("\" style=\"")
+            .raw(if bar.phase == PhaseName::StartFailed { FAILED } else { "" })
+            .raw("left:")
             .share(bar.from_ns, whole);
         out.raw(";width:").share(bar.to_ns - bar.from_ns, whole).raw("\"></i></span><span>");
         if let Some(took) = bar.took() {
@@ -103,7 +127,7 @@ fn phases(out: &mut Html, record: &Record) {
     if bars.len() > PHASES {
         out.raw("<p class=\"key\">and ")
             .number(bars.len() - PHASES)
-            .raw(" shorter ones: <code>baton events</code></p>");
+            .raw(" shorter phases; see <code>baton events</code></p>");
     }
 }
 
@@ -134,4 +158,27 @@ pub(super) fn others(events: &[Arc<Event>]) -> Html {
     });
     out.raw("</ul>");
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(epoch: u64, last_phase: &str, downtime_ns: Nanos) -> Arc<Event> {
+        let line = format!(
+            r#"{{"seq":{epoch},"recorded_by":"lb2","group":"web","epoch":{epoch},"cause":"silent","from":"lb1",
+            "to":"lb2","wall_ns":{epoch}0000000000,"total_ns":4000,"downtime_ns":{downtime_ns},"phases":[
+            {{"phase":"committed","at_ns":0,"took_ns":0}},{{"phase":"{last_phase}","at_ns":4000,"took_ns":4000}}]}}"#
+        );
+        Arc::new(serde_json::from_str(&line).unwrap())
+    }
+
+    #[test]
+    fn summaries_show_downtime_on_one_scale_and_a_failed_start_as_a_failure() {
+        let page = render(&[event(1, "started", 0), event(2, "started", 1_000), event(3, "start_failed", 4_000)]);
+        let page = page.as_str();
+        assert!(page.contains("no downtime</strong><small>"), "{page}");
+        assert!(page.contains("downtime 1 µs</strong><span class=\"stack\"><i class=\"s6\" style=\"width:25.0%"));
+        assert!(page.contains(&format!("start failed</strong><span class=\"stack\"><i style=\"{FAILED}width:100.0%")));
+    }
 }

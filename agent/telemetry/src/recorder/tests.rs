@@ -3,11 +3,7 @@
 use std::{fs, io::Write as _, time::Instant};
 
 use super::*;
-use crate::{notice::Happened, record::PhaseName};
-use baton_cluster::{
-    entry::{Cause, Switch},
-    ids::GroupId,
-};
+use baton_cluster::entry::Switch;
 
 const A: VoterId = VoterId(1);
 const B: VoterId = VoterId(2);
@@ -80,12 +76,12 @@ fn what_operators_switch_is_told_at_once_with_names() {
     let recorder = Recorder::start(B, names(), history.clone()).unwrap();
     recorder.fact(clock::now(), Fact::Standby(A, true));
     recorder.fact(clock::now(), Fact::Switched(Switch::Stopped(GroupId::new("web")), true));
-    recorder.notice(Notice::of(Happened::CleanedUp, &GroupId::new("web"), "2 failures are forgotten"));
+    recorder.notice(Notice::of(Happened::CleanedUp, &GroupId::new("web"), "cleared 2 failures"));
     until(|| (history.since(0).len() == 3).then_some(()));
     let told: Vec<String> = history.since(0).iter().map(|event| event.render()).collect();
-    assert!(told[0].starts_with("#1 20") && told[0].ends_with("an operator put lb1 on standby"), "{told:?}");
+    assert!(told[0].starts_with("lb2#1 20") && told[0].ends_with("an operator put lb1 on standby"), "{told:?}");
     assert!(told[1].ends_with("an operator stopped web"), "{told:?}");
-    assert!(told[2].ends_with("an operator cleaned up web on lb2: 2 failures are forgotten"), "{told:?}");
+    assert!(told[2].ends_with("an operator cleaned up web on lb2: cleared 2 failures"), "{told:?}");
 }
 
 #[test]
@@ -109,4 +105,64 @@ fn memory_stays_within_its_bound() {
     assert_eq!(history.since(0).len(), 256);
     assert_eq!(history.since(0).last().unwrap().seq(), 1_001);
     assert_eq!(history.stats().failovers[&Cause::Silent], 1_001, "what is forgotten stays counted");
+}
+
+/// A recorder on the arbiter, and an instant at which `web` was served in epoch 1.
+fn observer() -> (History, Recorder, Nanos) {
+    let history = History::in_memory();
+    let recorder = Recorder::start(VoterId(3), names(), history.clone()).unwrap();
+    let start = clock::now() - 1_000;
+    recorder.service(start, GroupId::new("web"), 1, Service::Up);
+    (history, recorder, start)
+}
+
+fn first_record(history: &History) -> Record {
+    until(|| history.since(0).iter().find_map(|event| event.failover().cloned()))
+}
+
+fn moved(cause: Cause) -> Fact {
+    Fact::OwnerChanged { group: GroupId::new("web"), epoch: 2, from: Some(A), to: Some(B), cause }
+}
+
+#[test]
+fn a_failover_reports_the_downtime_since_the_resource_failed() {
+    let ((history, recorder, start), web) = (observer(), GroupId::new("web"));
+    recorder.service(start + 100, web.clone(), 1, Service::Failed("web/app: exit code 1".into()));
+    recorder.fact(clock::now(), moved(Cause::Resource));
+    recorder.service(start + 800, web, 2, Service::Up);
+    let record = first_record(&history);
+    assert_eq!((record.downtime_ns, record.error.as_deref()), (Some(700), Some("web/app: exit code 1")));
+    assert_eq!(history.stats().downtime["web"], 700);
+}
+
+#[test]
+fn a_lossless_move_has_no_downtime_and_names_the_operator() {
+    let ((history, recorder, _), group) = (observer(), GroupId::new("web"));
+    recorder.request(MoveRequest { operator: "root on lb1".into(), group: Some(group.clone()), standby: None });
+    let reason = MoveReason::Order;
+    let moving = Fact::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
+    recorder.fact(clock::now(), moving);
+    recorder.fact(clock::now(), moved(Cause::Order));
+    recorder.service(clock::now(), group, 2, Service::Up);
+    let head = first_record(&history).head();
+    assert!(head.ends_with("switchover web@2: lb1 -> lb2, no downtime, because root on lb1 requested it"), "{head}");
+}
+
+#[test]
+fn a_failed_start_is_a_failure_on_every_member() {
+    let (history, recorder, start) = observer();
+    recorder.fact(clock::now(), moved(Cause::Silent));
+    recorder.service(start + 100, GroupId::new("web"), 2, Service::StartFailed("no disk".into()));
+    let record = first_record(&history);
+    assert!(record.is_failure() && record.ongoing && record.outcome() == "start failed", "{record:?}");
+    assert!(history.stats().downtime["web"] >= 900, "the current outage is counted");
+}
+
+#[test]
+fn an_outage_without_a_failover_is_an_event() {
+    let ((history, recorder, start), web) = (observer(), GroupId::new("web"));
+    recorder.service(start + 100, web.clone(), 1, Service::Down("no quorum".into()));
+    recorder.service(start + 100 + 5_000 * MILLISECOND, web, 1, Service::Up);
+    let line = until(|| history.since(0).first().map(|event| event.render()));
+    assert!(line.ends_with("service restored for web, downtime 5 s: no quorum"), "{line}");
 }

@@ -443,6 +443,10 @@ pub fn record(epoch: u64) -> Record {
         to: Some("lb1".into()),
         wall_ns: 1_735_689_599_999_000_000,
         total_ns: 71_000_000,
+        downtime_ns: Some(71_000_000),
+        ongoing: false,
+        error: None,
+        operator: None,
         phases: vec![phase(PhaseName::LastBeat, 5_000_000, 0), phase(PhaseName::Announced, 76_000_000, 71_000_000)],
     }
 }
