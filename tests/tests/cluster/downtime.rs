@@ -1,0 +1,160 @@
+//! The downtime that `baton events` reports matches what a client sees, and all members agree on it.
+
+use std::{thread, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use baton_host::clock;
+use baton_lab::{
+    baton::{Baton, GROUP},
+    lock::Exclusive,
+    scene::Scene,
+    topology::Machine,
+    trial::Fault,
+    wait,
+};
+use baton_telemetry::{event::Event, notice::Happened, record::Record};
+
+use super::{EXCUSES, LIMIT, MILLISECOND, SERVED, nobody_answers, on_record, scene, serves, usual};
+
+/// The allowed difference between a reported downtime and the client's longest gap.
+const TOLERANCE: u64 = 2 * EXCUSES;
+
+/// Fails on a node that has an interface named `sick`.
+const CHECK: &str = r#"
+[[group.resource]]
+name = "alive"
+kind = "check"
+command = ["/bin/sh", "-c", "! grep -q sick /proc/net/dev"]
+interval = "100ms"
+scope = "node"
+"#;
+
+fn events(scene: &Scene, machine: &Machine, scope: &str) -> Result<Vec<Event>> {
+    let text = Baton::command(&scene.lab, machine, &["events", "--json", scope])?;
+    text.lines().map(|line| serde_json::from_str(line).with_context(|| format!("invalid event: {line}"))).collect()
+}
+
+/// Waits for a member's record of a change that gave the group to a node and ended an outage, or had none.
+fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<Record> {
+    wait::until_some(LIMIT, &format!("a record with a downtime on {}", machine.name), || {
+        let events = events(scene, machine, "--local")?;
+        let last = events.iter().rev().filter_map(Event::failover).find(|record| record.group.is_some());
+        let is_final = |record: &&Record| record.downtime_ns.is_some() && !record.ongoing;
+        Ok(last.filter(is_final).filter(|record| record.to.as_ref() == Some(&scene.lab.nodes[owner].name)).cloned())
+    })
+}
+
+/// The client's longest time without a response since `from`.
+fn gap_since(scene: &Scene, from: u64) -> u64 {
+    let to = clock::now();
+    // The last responses may still be on their way.
+    thread::sleep(Duration::from_nanos(SERVED));
+    scene.probe.report(from, to).gap_ns
+}
+
+fn matches_client(downtime: Option<u64>, gap: u64) -> Result<()> {
+    let downtime = downtime.context("no downtime is recorded")?;
+    let [reported, seen] = [downtime, gap].map(|nanos| nanos / MILLISECOND);
+    ensure!(downtime.abs_diff(gap) <= TOLERANCE, "{reported} ms are reported, but the client saw {seen} ms");
+    Ok(())
+}
+
+#[test]
+fn a_move_has_no_downtime_and_one_identity_on_all_members() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = scene("downtime-move", usual())?;
+    let owner = scene.steady(LIMIT)?;
+    let (node, target, from) = (&scene.lab.nodes[owner], 1 - owner, clock::now());
+    Baton::move_group(&scene.lab, node, &[GROUP, &scene.lab.nodes[target].name])?;
+    serves(&scene, target)?;
+    matches_client(Some(0), gap_since(&scene, from))?;
+
+    let id = record(&scene, node, target)?.id();
+    for member in scene.lab.voters() {
+        let record = record(&scene, member, target)?;
+        ensure!(record.id() == id && record.outcome() == "no downtime", "{record:?}");
+        let by_operator = record.operator.as_ref().is_some_and(|who| who.ends_with(&format!(" on {}", node.name)));
+        ensure!(by_operator, "{record:?}");
+    }
+    let merged = events(&scene, node, "--cluster")?;
+    let copies: Vec<&Record> = merged.iter().filter_map(Event::failover).filter(|record| record.id() == id).collect();
+    ensure!(copies.len() == 1 && copies[0].recorded_by == scene.lab.nodes[target].name, "{copies:?}");
+    Ok(())
+}
+
+#[test]
+fn a_crash_counts_from_the_last_heartbeat_and_the_dead_member_is_named() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = scene("downtime-crash", usual())?;
+    let owner = scene.steady(LIMIT)?;
+    let from = clock::now();
+    Fault::CutOff.apply(&mut scene, owner)?;
+    serves(&scene, 1 - owner)?;
+    let gap = gap_since(&scene, from);
+
+    let (dead, survivor) = (&scene.lab.nodes[owner].name, &scene.lab.nodes[1 - owner]);
+    let id = record(&scene, survivor, 1 - owner)?.id();
+    for member in scene.lab.voters().filter(|member| member.name != *dead) {
+        let record = record(&scene, member, 1 - owner)?;
+        ensure!(record.id() == id, "{record:?}");
+        matches_client(record.downtime_ns, gap)?;
+    }
+    let output = Baton::order(&scene.lab, survivor, &["events"])?.output()?;
+    let warning = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && warning.contains(&format!("events of {dead} are missing")), "{warning}");
+    Ok(())
+}
+
+#[test]
+fn a_failed_resource_counts_until_another_node_serves() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = scene("downtime-check", usual().with_resources(CHECK))?;
+    let owner = scene.steady(LIMIT)?;
+    let (node, standby, from) = (&scene.lab.nodes[owner], &scene.lab.nodes[1 - owner], clock::now());
+    standby.ns.ip("link add name sick type bridge\n")?;
+    on_record(&scene, 1 - owner, &[&format!("health check {GROUP}/alive failed on {}", standby.name)])?;
+    node.ns.ip("link add name sick type bridge\n")?;
+    nobody_answers(&scene)?;
+    standby.ns.ip("link delete sick\n")?;
+    serves(&scene, 1 - owner)?;
+    let gap = gap_since(&scene, from);
+
+    for member in scene.lab.voters() {
+        matches_client(record(&scene, member, 1 - owner)?.downtime_ns, gap)?;
+        let events = events(&scene, member, "--local")?;
+        let errors = events.iter().filter_map(|event| event.failover()?.error.as_ref());
+        ensure!(errors.filter(|error| error.contains("/alive")).count() > 0, "the check is not named: {events:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_loss_of_quorum_is_recorded_with_its_downtime() -> Result<()> {
+    let _one = Exclusive::take()?;
+    let mut scene = scene("downtime-quorum", usual())?;
+    let owner = scene.steady(LIMIT)?;
+    let (node, from) = (scene.lab.nodes[owner].clone(), clock::now());
+    for member in scene.lab.voters().filter(|member| member.name != node.name) {
+        scene.lab.wires().cut_off(&member.name, &scene.lab.backplanes())?;
+    }
+    nobody_answers(&scene)?;
+    scene.lab.wires().heal()?;
+    scene.steady(LIMIT)?;
+    let gap = gap_since(&scene, from);
+
+    // The group may resume on its owner or fail over, so either kind of event may have the figure.
+    let downtime = |event: &Event| match event {
+        Event::Notice(notice) => notice.downtime_ns,
+        Event::Failover(record) => record.downtime_ns.filter(|_| !record.ongoing),
+    };
+    let longest = wait::until_some(LIMIT, "the outage to be recorded", || {
+        Ok(events(&scene, &node, "--local")?.iter().filter_map(downtime).max().filter(|nanos| *nanos > TOLERANCE))
+    })?;
+    matches_client(Some(longest), gap)?;
+    let events = events(&scene, &node, "--local")?;
+    for what in [Happened::QuorumLost, Happened::QuorumRestored] {
+        let is_recorded = events.iter().any(|event| matches!(event, Event::Notice(notice) if notice.what == what));
+        ensure!(is_recorded, "{what:?} is missing: {events:?}");
+    }
+    Ok(())
+}
