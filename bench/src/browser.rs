@@ -64,14 +64,11 @@ impl Browser {
             message["sessionId"] = self.session.clone();
         }
         write!(self.asks, "{message}\0")
-            .context("the browser has ended; is `chromium` installed (`apt-get install chromium`)?")?;
+            .context("the browser exited; check that it is installed (`apt-get install chromium`)")?;
         loop {
             let mut answer = Vec::new();
             self.answers.read_until(0, &mut answer)?;
-            ensure!(
-                answer.pop() == Some(0),
-                "the browser has ended; is `chromium` installed? It was asked for {method}"
-            );
+            ensure!(answer.pop() == Some(0), "the browser exited during {method}; check that `chromium` is installed");
             let mut answer: Value = serde_json::from_slice(&answer)?;
             // Events come in between.
             if answer["id"] == self.number {
@@ -110,7 +107,7 @@ impl Browser {
         let clip = json!({ "x": 0, "y": 0, "width": width, "height": page["height"], "scale": 1 });
         let wanted = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
         let picture = self.call("Page.captureScreenshot", wanted)?;
-        let picture = BASE64_STANDARD.decode(picture["data"].as_str().context("a picture has data")?)?;
+        let picture = BASE64_STANDARD.decode(picture["data"].as_str().context("the screenshot has no data")?)?;
         fs::write(file, picture).with_context(|| format!("cannot write {}", file.display()))
     }
 }

@@ -30,7 +30,7 @@ const DRAIN: Duration = Duration::from_secs(6);
 /// Options of `evacuate`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The number of evacuations for each size.
+    /// Number of evacuations for each size.
     #[arg(long, default_value_t = 5)]
     trials: usize,
     /// Print one JSON object on standard output.

@@ -27,19 +27,19 @@ const BURNERS: usize = 8;
 /// Options of `failover`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Trials a row.
+    /// Number of trials per row.
     #[arg(long, default_value_t = 30)]
     trials: u32,
-    /// Trials of the row `load`, each as long as --load-seconds.
+    /// Number of trials for the row `load`.
     #[arg(long, default_value_t = 1)]
     load_trials: u32,
-    /// How long the busy loops of the row `load` run.
+    /// Duration of each `load` trial, in seconds.
     #[arg(long, default_value_t = 60)]
     load_seconds: u64,
-    /// Rows, such as `cut-off,sigkill,cut-off+load,load`; all usual ones if left out.
+    /// Rows to run, such as `cut-off,sigkill,cut-off+load,load` (default: the standard set).
     #[arg(long, value_delimiter = ',')]
     rows: Vec<Row>,
-    /// Systems, such as `baton-quick,keepalived-floor`; each of them meets all rows then.
+    /// Systems to test, such as `baton-quick,keepalived-floor`. Each one runs every selected row.
     #[arg(long, value_delimiter = ',')]
     systems: Vec<Contender>,
     /// Print one JSON object on standard output.
@@ -78,7 +78,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         report::print_json(&cells)?;
     }
     let trials: usize = cells.values().map(|cell| cell.samples.len()).sum();
-    ensure!(trials > 0, "no trial gave a result; the lines above say why");
+    ensure!(trials > 0, "no trial produced a result; see the errors above");
     Ok(())
 }
 
@@ -98,7 +98,7 @@ fn meet(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cells) -
         match try_row(stage, *row, load) {
             Ok(sample) => {
                 eprintln!(
-                    "  {row}: gap {:.1} ms, {} lost, two owners {:.1} ms, stall {:.1} ms",
+                    "  {row}: downtime {:.1} ms, {} probes lost, split brain {:.1} ms, stall {:.1} ms",
                     sample.gap_ns as f64 / 1e6,
                     sample.lost,
                     sample.overlap_ns as f64 / 1e6,

@@ -28,10 +28,10 @@ const RESIDENT_TARGET_MIB: f64 = 20.0;
 /// Options of `idle`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The profile: default, quick or fast.
+    /// Timing profile: default, quick or fast.
     #[arg(long, default_value = "quick")]
     profile: String,
-    /// How long to measure.
+    /// Duration of the measurement, in seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
     /// Print one JSON object on standard output.
@@ -44,12 +44,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let _one = Exclusive::take()?;
     let program = Baton::program()?;
     if cfg!(debug_assertions) {
-        eprintln!("this bench was built without optimizations, and so is the agent beside it: use `cargo xtask bench`");
+        eprintln!("the benchmark and the agent were built without optimizations; use `cargo xtask bench`");
     }
     let lab = Lab::new(Spec::usual("idle"))?;
     let mut baton = Baton::new(Profile::named(&arguments.profile)?, gates::INSPECT);
     baton.start(&lab)?;
-    wait::until(LIMIT, "a cluster that is ready", || baton.ready(&lab))?;
+    wait::until(LIMIT, "the cluster to become ready", || baton.ready(&lab))?;
     let owner = baton.owner(&lab)?;
     let began = clock::now();
     let before = usages(&mut baton, &lab)?;
@@ -78,8 +78,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     eprintln!("{table}");
     eprintln!(
-        "targets at quick: at most {CPU_TARGET_PERCENT} % and {RESIDENT_TARGET_MIB} MiB. CPU: user and system time of the process; with all\n\
-         machines in one kernel, the receiver's programs and the acknowledgement's way back are time of the sender."
+        "targets with the quick profile: at most {CPU_TARGET_PERCENT}% CPU and {RESIDENT_TARGET_MIB} MiB.\n\
+         CPU: user and system time of the agent. All machines share one kernel, so the sender of a heartbeat\n\
+         is also charged for the receiver's BPF programs and for the acknowledgment."
     );
     if arguments.json {
         let targets = json!({ "cpu_percent": CPU_TARGET_PERCENT, "resident_mib": RESIDENT_TARGET_MIB });

@@ -33,25 +33,25 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// What a client sees of a failover, beside keepalived.
+    /// Measure client downtime during a failover, compared with keepalived.
     Failover(failover::Arguments),
-    /// From the decision to the client's first answer, for one VIP and for a thousand.
+    /// Measure the time from the failover decision to the first response, with 1 and 1,000 VIPs.
     Takeover(takeover::Arguments),
-    /// What a planned move costs the clients of a service under load, beside keepalived and Pacemaker.
+    /// Measure the effect of a switchover under load, compared with keepalived and Pacemaker.
     Move(moves::Arguments),
-    /// How long `baton standby` takes with up to 256 groups and 4,096 VIPs.
+    /// Measure how long `baton standby` takes with up to 256 groups and 4,096 VIPs.
     Evacuate(evacuate::Arguments),
-    /// What a client sees when one of two machines without an arbiter dies, beside Pacemaker.
+    /// Measure client downtime in a two-node cluster with fencing, compared with Pacemaker.
     Pair(pair::Arguments),
-    /// What the executor adds to a stack of resources, how fast a death is noticed, and how long seventy groups take to fail over.
+    /// Measure executor overhead, crash detection time and the failover of 70 groups.
     Stack(stack::Arguments),
-    /// CPU and memory of an idle agent.
+    /// Measure the CPU and memory usage of idle agents.
     Idle(idle::Arguments),
-    /// How long the leader thinks about where hundreds of groups go when a node dies.
+    /// Measure the time to plan the placement of hundreds of groups after a node fails.
     Placement(placement::Arguments),
-    /// How large the status page is, when a browser paints it and shows a failover, and what open pages cost the agent.
+    /// Measure the size, rendering time, update delay and CPU cost of the status page.
     Page(page::Arguments),
-    /// What the BPF programs cost a packet.
+    /// Measure the time per packet in the BPF programs.
     Programs(programs::Arguments),
 }
 

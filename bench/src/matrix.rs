@@ -91,7 +91,7 @@ impl FromStr for Contender {
     fn from_str(text: &str) -> Result<Self> {
         let found = CONTENDERS.iter().find(|(_, name)| *name == text);
         let names = || CONTENDERS.map(|(_, name)| name).join(", ");
-        found.map(|(c, _)| *c).ok_or_else(|| anyhow!("no system is named `{text}`; there are {}", names()))
+        found.map(|(c, _)| *c).ok_or_else(|| anyhow!("unknown system `{text}`; expected one of: {}", names()))
     }
 }
 

@@ -39,31 +39,31 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// Options of `move`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Moves a row, each in a fresh cluster.
+    /// Number of switchovers per row, each in a new cluster.
     #[arg(long, default_value_t = 5)]
     trials: u32,
-    /// Long-lived connections, each with a request every 50 ms.
+    /// Number of persistent connections, each sending a request every 50 ms.
     #[arg(long, default_value_t = 500)]
     kept: usize,
-    /// New connections a second.
+    /// Number of new connections per second.
     #[arg(long, default_value_t = 200)]
     new: u32,
-    /// Seconds before the move that are the baseline, and seconds from the move on that are counted.
+    /// Seconds to measure before the switchover (the baseline) and after it.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Rows, such as `baton/move,keepalived-0.01s/stop`; all if left out.
+    /// Rows to run, such as `baton/move,keepalived-0.01s/stop` (default: all).
     #[arg(long, value_delimiter = ',')]
     rows: Vec<Row>,
-    /// Times that HAProxy is killed on the owner (Baton only); 0 leaves that out.
+    /// Number of times to kill HAProxy on the owner (Baton only); 0 skips this test.
     #[arg(long, default_value_t = 10)]
     kills: u32,
-    /// Questions of each kind by which the latency of a steered packet is measured; 0 leaves steering out.
+    /// Number of requests for measuring the latency of forwarding; 0 skips the forwarding tests.
     #[arg(long, default_value_t = 5_000)]
     questions: usize,
-    /// Uploads of each kind, steered and not.
+    /// Number of direct uploads, and of forwarded uploads.
     #[arg(long, default_value_t = 10)]
     uploads: usize,
-    /// Baton's profile: default, quick or fast.
+    /// Baton's timing profile: default, quick or fast.
     #[arg(long, default_value = "quick")]
     profile: String,
     /// Print one JSON object on standard output.
@@ -128,7 +128,7 @@ impl FromStr for Row {
     fn from_str(text: &str) -> Result<Self> {
         let all = || ROWS.map(|(row, ..)| row.to_string()).join(", ");
         let found = ROWS.iter().find(|(row, ..)| row.to_string() == text);
-        found.map(|(row, ..)| *row).ok_or_else(|| anyhow!("no row is named `{text}`; there are {}", all()))
+        found.map(|(row, ..)| *row).ok_or_else(|| anyhow!("unknown row `{text}`; expected one of: {}", all()))
     }
 }
 
@@ -161,7 +161,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .and_then(|found| told("killing HAProxy", found));
     let steering = (arguments.questions > 0)
         .then(|| moves_steering::measure(&profile, arguments.questions, arguments.uploads))
-        .and_then(|found| told("steering", found));
+        .and_then(|found| told("forwarding", found));
     moves_report::print_table(&cells, killed.as_ref());
     if let Some(steering) = steering {
         steering.print();
@@ -172,7 +172,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let asked = arguments.trials > 0;
     ensure!(
         !asked || cells.values().any(|cell| !cell.samples.is_empty()),
-        "no trial gave a result; the lines above say why"
+        "no trial produced a result; see the errors above"
     );
     Ok(())
 }
@@ -216,7 +216,7 @@ fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
         }
         Ok(there.then_some(now))
     })
-    .context("nothing moved")?;
+    .context("the VIP did not move")?;
     Ok(Sample {
         connections: spec.kept,
         calm: load.report(begin, ordered)?,

@@ -33,12 +33,12 @@ const LOOK: Duration = Duration::from_millis(50);
 const WATCH: Duration = Duration::from_secs(6);
 /// What is told of each kill: when it was reached first, on any node.
 const PHASES: [(PhaseName, &str); 7] = [
-    (PhaseName::ResourceFailed, "noticed"),
+    (PhaseName::ResourceFailed, "detected"),
     (PhaseName::GateClosed, "gate closed"),
     (PhaseName::Released, "released"),
     (PhaseName::Committed, "committed"),
     (PhaseName::GateOpen, "gate open"),
-    (PhaseName::Announced, "announced"),
+    (PhaseName::Announced, "gratuitous ARP sent"),
     (PhaseName::FirstPacket, "first packet"),
 ];
 /// New connections a second where the time to the first answer is measured: its resolution.
@@ -55,7 +55,7 @@ pub fn trials(profile: &Profile, trials: u32, kept: usize, new: u32) -> Result<K
             Ok(killed) => {
                 let ms = killed.took_ns as f64 / 1e6;
                 eprintln!(
-                    "HAProxy killed, {trial} of {trials}: the other node answers after {ms:.1} ms; {}",
+                    "HAProxy killed, {trial} of {trials}: the other node responded after {ms:.1} ms; {}",
                     killed.seen
                 );
                 row.killed.push(killed);

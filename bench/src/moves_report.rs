@@ -143,13 +143,13 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
         "\nmax",
         "failed\nmedian",
         "\nmax",
-        "SYNs again\nmedian",
+        "SYN retries\nmedian",
         "slowest ms\nmedian",
         "\nmax",
-        "gap ms\nmedian",
+        "pause ms\nmedian",
         "\nmax",
-        "without a move:\nslowest ms",
-        "\ngap ms",
+        "baseline:\nslowest ms",
+        "\npause ms",
         "worst\nstall ms",
         "failed\ntrials",
     ]);
@@ -184,15 +184,18 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
     }
     eprintln!("{table}");
     eprintln!(
-        "broken: connections that were made and ended by a reset, a time-out, or a close without notice.\n\
-         failed: requests without an answer. slowest: of the answered requests, over kept connections from their sending,\n\
-         over new ones from connect(2). gap: the longest time in which no request at all was answered."
+        "broken: established connections that were reset, timed out or closed without notice.\n\
+         failed: requests without a correct response.\n\
+         slowest: the slowest answered request, including connect(2) for a new connection.\n\
+         pause: the longest time without a response on any connection.\n\
+         baseline: the same load without a switchover."
     );
     if let Some(row) = killed {
         let (took, broken, failed) = (row.took(), row.seen(Report::lost), row.seen(|r| r.failed));
         eprintln!(
-            "HAProxy killed on the owner, {} times ({} gave nothing): the other node answers after {} ms (median; max {}; target: \
-             ≤ 5); of {} connections {} broke, {} requests failed (medians)",
+            "HAProxy killed on the owner ({} trials completed, {} failed):\n  \
+             the other node responded after {} ms (median; max {}; target ≤ 5)\n  \
+             {} connections open, {} broken, {} requests failed (medians)",
             took.len(),
             row.failed,
             shown(median(&took)),

@@ -57,12 +57,12 @@ pub fn measure(profile: &Profile, rounds: usize, uploads: usize) -> Result<Steer
     let old = stage.steady(LIMIT)?;
     let (client, target) = (stage.client()?, at_vips(server::PORT)[0]);
     let mut steered = Line::open(&client, target)?;
-    ensure!(steered.ask()?.by == old, "the owner does not answer");
+    ensure!(steered.ask()?.by == old, "the response did not come from the owner");
     let (owner, standby) = (&stage.lab.nodes[old], &stage.lab.nodes[1 - old]);
     let desk = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
     Baton::command(&stage.lab, desk, &["move", "--no-drain", GROUP, &standby.name])?;
     let mut direct = Line::open(&client, target)?;
-    ensure!(direct.ask()?.by == 1 - old && steered.ask()?.by == old, "flows are not where they should be");
+    ensure!(direct.ask()?.by == 1 - old && steered.ask()?.by == old, "a connection is served by the wrong node");
 
     let echo = Echo::start(owner)?;
     let backplane = echo.line(standby)?;
@@ -81,8 +81,8 @@ pub fn measure(profile: &Profile, rounds: usize, uploads: usize) -> Result<Steer
         found.upload_steered.push(steered.upload(UPLOAD_BYTES)?);
     }
     let passed = gates::counters(&stage.lab, 1 - old)?.steered - before;
-    ensure!(passed >= rounds as u64, "only {passed} packets were steered");
-    ensure!(steered.ask()?.by == old, "the steered connection went elsewhere");
+    ensure!(passed >= rounds as u64, "only {passed} packets were forwarded");
+    ensure!(steered.ask()?.by == old, "the forwarded connection left the old owner");
     Ok(found)
 }
 
@@ -93,22 +93,22 @@ impl Steering {
         let line = |what: &str, values: &[Nanos]| {
             eprintln!("  {what}: median {} µs, p99 {} µs", us(values, 0.5), us(values, 0.99));
         };
-        eprintln!("steering, {} questions of each kind in turns:", self.direct.len());
-        line("question and answer, not steered", &self.direct);
-        line("question and answer, steered", &self.steered);
-        line("round trip over the backplane, program to program", &self.backplane);
+        eprintln!("forwarding during a drain ({} requests of each type, interleaved):", self.direct.len());
+        line("direct request", &self.direct);
+        line("forwarded request", &self.steered);
+        line("backplane round trip between two processes", &self.backplane);
         let added = median(&self.steered) as f64 - median(&self.direct) as f64;
         let trip = median(&self.backplane) as f64;
         eprintln!(
-            "  added by steering: {:.1} µs, {:.2} of a backplane round trip (target: ≤ 1)",
+            "  latency added by forwarding: {:.1} µs, {:.2} of a backplane round trip (target: ≤ 1)",
             added / 1e3,
             added / trip
         );
         let rate = |values: &[Nanos]| UPLOAD_BYTES as f64 / (1 << 20) as f64 / (median(values) as f64 / 1e9);
         let (direct, steered) = (rate(&self.upload_direct), rate(&self.upload_steered));
         eprintln!(
-            "  upload of 100 MiB, {} of each kind in turns: {direct:.0} MiB/s not steered, {steered:.0} MiB/s steered, {:.0} % \
-             (target: ≥ 95 %)",
+            "  100 MiB upload ({} of each type): {direct:.0} MiB/s direct, {steered:.0} MiB/s forwarded, {:.0}% \
+             (target: ≥ 95%)",
             self.upload_direct.len(),
             100.0 * steered / direct
         );
@@ -124,7 +124,10 @@ struct Echo {
 
 impl Echo {
     fn start(machine: &Machine) -> Result<Self> {
-        let address = SocketAddr::new((*machine.backplane.first().context("no backplane")?).into(), ECHO_PORT);
+        let address = SocketAddr::new(
+            (*machine.backplane.first().context("the machine has no backplane address")?).into(),
+            ECHO_PORT,
+        );
         let socket = machine.ns.run(move || UdpSocket::bind(address))??;
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -142,7 +145,7 @@ impl Echo {
     }
 
     fn line(&self, from: &Machine) -> Result<UdpSocket> {
-        let (to, own) = (self.address, *from.backplane.first().context("no backplane")?);
+        let (to, own) = (self.address, *from.backplane.first().context("the machine has no backplane address")?);
         let socket = from.ns.run(move || UdpSocket::bind((own, 0)).and_then(|s| s.connect(to).map(|()| s)))??;
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
         Ok(socket)
@@ -161,6 +164,6 @@ impl Drop for Echo {
 fn ask(socket: &UdpSocket) -> Result<Nanos> {
     let began = clock::now();
     socket.send(&[1; 16])?;
-    socket.recv(&mut [0; 64]).context("nothing came back over the backplane")?;
+    socket.recv(&mut [0; 64]).context("no response over the backplane")?;
     Ok(clock::now().saturating_sub(began))
 }

@@ -32,20 +32,20 @@ const PAUSE: Duration = Duration::from_millis(700);
 /// Options of `page`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// How many groups there are.
+    /// Number of groups.
     #[arg(long, default_value_t = 256)]
     groups: u32,
-    /// How often the page is loaded, and the owner killed.
+    /// Number of page loads, and of failovers.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
     trials: u32,
-    /// How many pages are open while the agent's time is taken.
+    /// Number of open pages while the agent's CPU time is measured.
     #[arg(long, default_value_t = 50)]
     pages: usize,
-    /// For how long it is taken, with pages and without.
+    /// Duration of each CPU measurement (with and without open pages), in seconds.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Also write pictures of the page into this folder: a cluster that is well, degraded and broken, on three widths, light and dark.
-    #[arg(long, value_name = "FOLDER")]
+    /// Also save screenshots in this directory: healthy, degraded and down, at three widths, light and dark.
+    #[arg(long, value_name = "DIR")]
     pictures: Option<PathBuf>,
     /// Print one JSON object on standard output.
     #[arg(long)]
@@ -65,7 +65,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     baton.start(&lab)?;
     steady(&mut baton, &lab)?;
     // The arbiter outlives every owner.
-    let arbiter = lab.arbiter.clone().context("the lab has an arbiter")?;
+    let arbiter = lab.arbiter.clone().context("the lab has no arbiter")?;
     let mut browser = Browser::start(lab.home(), &arbiter.ns)?;
     let mut found = json!({ "groups": arguments.groups });
     found["bytes"] = size(&arbiter)?.into();
@@ -88,7 +88,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 /// Waits until every group has an owner and a standby.
 fn steady(baton: &mut Baton, lab: &Lab) -> Result<()> {
-    wait::until(LIMIT, "a cluster that is ready", || {
+    wait::until(LIMIT, "the cluster to become ready", || {
         // Hundreds of groups start at once, and an agent may be too busy to say how far it is.
         let status = |machine| Baton::status(lab, machine).ok().flatten();
         let statuses: Vec<Option<Value>> = lab.voters().map(status).collect();
@@ -117,10 +117,10 @@ fn paint(browser: &mut Browser, trials: u32) -> Result<[f64; 2]> {
         browser.open(ADDRESS)?;
         let times = browser.evaluate(TIMES)?;
         for (number, found) in found.iter_mut().enumerate().filter(|_| trial > 0) {
-            found.push(times[number].as_f64().context("the browser told no time")?);
+            found.push(times[number].as_f64().context("the browser returned no timing")?);
         }
     }
-    eprintln!("answered after {:.0?} ms, painted after {:.0?} ms", found[0], found[1]);
+    eprintln!("response after {:.0?} ms, first paint after {:.0?} ms", found[0], found[1]);
     Ok(found.map(|mut times| {
         times.sort_by(f64::total_cmp);
         times.get(times.len() / 2).copied().unwrap_or_default()
@@ -129,10 +129,10 @@ fn paint(browser: &mut Browser, trials: u32) -> Result<[f64; 2]> {
 
 /// From the entry of the log that gives the groups of a dead owner to another, until the page shows no group on the old one: ms, the longest.
 fn failovers(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -> Result<f64> {
-    let arbiter = lab.arbiter.as_ref().context("the lab has an arbiter")?;
+    let arbiter = lab.arbiter.as_ref().context("the lab has no arbiter")?;
     let mut found = Vec::new();
     for _ in 0..trials {
-        let owner = baton.owner(lab)?.context("somebody owns the group")?;
+        let owner = baton.owner(lab)?.context("the group has no owner")?;
         let name = &lab.nodes[owner].name;
         let watch = format!(
             "window.gone = new Promise(done => {{
@@ -144,7 +144,7 @@ fn failovers(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -
         browser.open(ADDRESS)?;
         browser.evaluate(&watch)?;
         baton.kill(owner)?;
-        let shown = browser.evaluate("window.gone")?.as_f64().context("the page told no time")?;
+        let shown = browser.evaluate("window.gone")?.as_f64().context("the page returned no timestamp")?;
         let events = Baton::command(lab, arbiter, &["events", "--json", "--failovers"])?;
         let committed = events.lines().filter_map(|line| committed(line, name)).fold(0.0, f64::max);
         ensure!(committed > 0.0, "no failover from {name} is recorded");
@@ -168,10 +168,10 @@ fn committed(record: &str, from: &str) -> Option<f64> {
 /// The agent's time with open pages and without, in % of a core, and how many leases ended meanwhile. A page is what its script is: a
 /// connection that reads what comes.
 fn followers(baton: &mut Baton, lab: &Lab, arguments: &Arguments) -> Result<Value> {
-    let owner = baton.owner(lab)?.context("somebody owns the group")?;
+    let owner = baton.owner(lab)?.context("the group has no owner")?;
     let machine = lab.nodes[owner].clone();
     let lapsed = || -> Result<Value> {
-        let status = Baton::status(lab, &machine)?.context("the agent answers")?;
+        let status = Baton::status(lab, &machine)?.context("the agent did not respond")?;
         Ok(status["lease"]["lapsed"].clone())
     };
     let before = lapsed()?;
@@ -198,7 +198,7 @@ fn follow(path: &str) -> Result<()> {
 }
 
 fn busy(baton: &mut Baton, node: usize, seconds: u64) -> Result<f64> {
-    let mut usage = || -> Result<u64> { Ok(baton.process(node).context("the agent runs")?.usage()?.0) };
+    let mut usage = || -> Result<u64> { Ok(baton.process(node).context("the agent is not running")?.usage()?.0) };
     let (before, began) = (usage()?, clock::now());
     thread::sleep(Duration::from_secs(seconds));
     Ok((usage()? - before) as f64 / (clock::now() - began) as f64 * 100.0)
@@ -211,11 +211,11 @@ fn pictures(baton: &mut Baton, lab: &Lab, folder: &Path) -> Result<()> {
     for state in ["well", "degraded", "broken"] {
         match state {
             "degraded" => baton.kill(1)?,
-            "broken" => baton.arbiter_process().context("the arbiter runs")?.kill()?,
+            "broken" => baton.arbiter_process().context("the arbiter is not running")?.kill()?,
             _ => {}
         }
         let verdict = format!("document.querySelector('#verdict h2').className == '{}'", class(state));
-        wait::until(LIMIT, "the page to say so", || {
+        wait::until(LIMIT, "the page to show the new state", || {
             browser.open(ADDRESS)?;
             Ok(browser.evaluate(&verdict)? == true)
         })?;

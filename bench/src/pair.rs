@@ -32,10 +32,10 @@ const BURNERS: usize = 8;
 /// Options of `pair`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// How often the owner dies, for each system.
+    /// Number of owner failures per system.
     #[arg(long, default_value_t = 10)]
     trials: u32,
-    /// For how long a healthy pair of Baton's then runs beside eight busy loops.
+    /// Seconds to run a healthy Baton pair alongside eight busy loops, to detect false fencing.
     #[arg(long, default_value_t = 600)]
     load_seconds: u64,
     /// Print one JSON object on standard output.
@@ -79,7 +79,7 @@ impl Site {
         self.kill(self.owner)?;
         self.scene.served_by_another(self.owner, SERVED, LIMIT).with_context(|| self.scene.system.logs())?;
         let gap = self.scene.probe.report(from, clock::now()).gap_ns;
-        ensure!(self.bmcs[self.owner].cuts() > 0, "the other node serves, and the owner was not switched off");
+        ensure!(self.bmcs[self.owner].cuts() > 0, "the other node is serving, but the owner was not fenced");
         self.scene.system.kill(self.owner)?;
         Ok(gap)
     }
@@ -88,7 +88,7 @@ impl Site {
     fn standby_dies(&mut self) -> Result<u64> {
         let (from, standby) = (clock::now(), 1 - self.owner);
         self.kill(standby)?;
-        wait::until(LIMIT, "the standby to be switched off", || Ok(self.bmcs[standby].cuts() > 0))?;
+        wait::until(LIMIT, "the standby to be fenced", || Ok(self.bmcs[standby].cuts() > 0))?;
         thread::sleep(SETTLE);
         self.scene.system.kill(standby)?;
         Ok(self.scene.probe.report(from, clock::now() - 100 * MILLISECOND).lost)
@@ -136,7 +136,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let mut site = Site::new(baton)?;
         let gap = site.owner_dies()?;
         let log = site.scene.system.process(1 - site.owner).context("the new owner has no agent")?.output();
-        let fence = fence_ns(&log).with_context(|| format!("the log does not say how long the fence took:\n{log}"))?;
+        let fence = fence_ns(&log).with_context(|| format!("the agent log has no fencing duration:\n{log}"))?;
         gaps.push(gap);
         fences.push(fence);
         rests.push(gap.saturating_sub(fence));
@@ -147,7 +147,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
     let ms = |ns: Nanos| ns as f64 / 1e6;
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header(["the owner dies, ms", "median", "min", "max", "target"]);
+    table.load_preset(UTF8_FULL_CONDENSED).set_header(["owner failure, ms", "median", "min", "max", "target"]);
     let mut rows = Vec::new();
     for (name, values, target) in [
         ("baton: gap", &gaps, ""),
@@ -159,8 +159,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         table.add_row([name, &format!("{median:.0}"), &format!("{min:.0}"), &format!("{max:.0}"), target]);
         rows.push(json!({ "name": name, "median_ms": median, "min_ms": min, "max_ms": max }));
     }
-    eprintln!("{table}\nthe standby dies: {lost} questions without an answer (target 0)");
-    eprintln!("under load: {false_fences} fences (target 0); the machine's worst stall was {:.1} ms", ms(stall));
+    eprintln!("{table}\nstandby failure: {lost} probes lost (target 0)");
+    eprintln!("under load: {false_fences} false fencing actions (target 0); worst stall {:.1} ms", ms(stall));
     if arguments.json {
         let all = json!({ "rows": rows, "standby_dies_lost": lost, "false_fences": false_fences });
         writeln!(std::io::stdout(), "{all}")?;

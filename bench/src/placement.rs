@@ -20,13 +20,13 @@ const TARGET_MS: f64 = 10.0;
 /// Options of `placement`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// How many groups there are.
+    /// Number of groups.
     #[arg(long, default_value_t = 500)]
     groups: u32,
-    /// How many nodes, all of which may own any group.
+    /// Number of nodes. Every node can run every group.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(2..=i64::from(VoterId::MAX)))]
     nodes: u8,
-    /// How many plans to make.
+    /// Number of plans to compute.
     #[arg(long, default_value_t = 200)]
     trials: usize,
     /// Print one JSON object on standard output.
@@ -37,7 +37,7 @@ pub struct Arguments {
 /// The verb.
 pub fn run(arguments: &Arguments) -> Result<()> {
     if cfg!(debug_assertions) {
-        eprintln!("this bench was built without optimizations: use `cargo xtask bench`");
+        eprintln!("the benchmark was built without optimizations; use `cargo xtask bench`");
     }
     let mut world = formed(arguments.groups, arguments.nodes);
     world.lose(VoterId(1));
@@ -56,7 +56,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         println!("{row}");
     } else {
         println!(
-            "{groups} groups on {nodes} nodes, one of which dies: {steps} steps, planned in {median:.2} ms (worst {worst:.2})"
+            "{groups} groups on {nodes} nodes, one failed: {steps} steps planned in {median:.2} ms (max {worst:.2})"
         );
         println!("target: {TARGET_MS} ms");
     }
@@ -99,6 +99,6 @@ fn formed(groups: u32, nodes: u8) -> World {
 /// How many steps there are; every group must have a place.
 fn placed(plan: &Plan) -> Result<usize> {
     let homeless = plan.places.values().filter(|place| place.node.is_none()).count();
-    ensure!(homeless == 0, "{homeless} groups found no place");
+    ensure!(homeless == 0, "{homeless} groups could not be placed");
     Ok(plan.steps.len())
 }

@@ -133,7 +133,7 @@ impl Bench {
         let beats = frames(beat)?;
         let ran = measure(&self.programs, BEAT_INGRESS, &beats)?;
         let answered = tables.counters_view(0).map_or(0, |counters| counters.answered);
-        ensure!(answered == ROUNDS, "the program acknowledged {answered} of {ROUNDS} beats");
+        ensure!(answered == ROUNDS, "the program acknowledged {answered} of {ROUNDS} heartbeats");
         self.add(BEAT_INGRESS, "beat checked and acknowledged", &ran, ACKNOWLEDGED_NS);
 
         let replayed = self.fastest(BEAT_INGRESS, &beats[0])?;
@@ -168,7 +168,7 @@ impl Bench {
         let listener = TcpListener::bind((MOVING, 0))?;
         let stream = TcpStream::connect(listener.local_addr()?)?;
         let (ours, theirs) = (stream.local_addr()?, stream.peer_addr()?);
-        let IpAddr::V4(client) = ours.ip() else { bail!("loopback has another family") };
+        let IpAddr::V4(client) = ours.ip() else { bail!("the loopback address is not IPv4") };
         let known = tcp(client, ours.port(), theirs.port(), ACK)?;
         let unknown = tcp(client, 9, 9, ACK)?;
         let syn = tcp(client, 10, 9, SYN)?;
@@ -221,7 +221,7 @@ impl Bench {
         let (many, once) =
             (self.fastest(program, &foreign)?, measure(&self.programs, program, &vec![foreign; ROUNDS as usize])?);
         let mut ran = measure(&self.programs, program, frames)?;
-        ensure!(ran.action == action, "{packet}: {program} returned {} where {action} is right", ran.action);
+        ensure!(ran.action == action, "{packet}: {program} returned {}, expected {action}", ran.action);
         ran.nanos = ran.nanos.saturating_sub(once.nanos.saturating_sub(many.nanos));
         self.add(program, packet, &ran, STEERED_NS);
         Ok(())
@@ -229,7 +229,7 @@ impl Bench {
 
     fn case(&mut self, packet: &'static str, frame: &[u8], action: u32) -> Result<()> {
         let ran = self.fastest(GATE_INGRESS, frame)?;
-        ensure!(ran.action == action, "{packet}: the gate returned {} where {action} is right", ran.action);
+        ensure!(ran.action == action, "{packet}: the gate returned {}, expected {action}", ran.action);
         self.add(GATE_INGRESS, packet, &ran, STEERED_NS);
         Ok(())
     }

@@ -109,19 +109,19 @@ pub fn print_table(cells: &Cells) {
         "system",
         "setting",
         "trials",
-        "gap ms\nmedian",
+        "downtime ms\nmedian",
         "\np95",
         "\nmax",
-        "calm\ntrials",
-        "gap ms\nmedian",
+        "stall-free\ntrials",
+        "downtime ms\nmedian",
         "\np95",
-        "takeover\nms",
+        "failover\nms",
         "lost\nprobes",
-        "two owners ms\nmedian",
+        "split brain ms\nmedian",
         "\nmax",
         "false\nfailovers",
         "worst\nstall ms",
-        "not as\nexpected",
+        "unexpected\nresults",
         "failed\ntrials",
     ]);
     for ((row, _), cell) in cells {
@@ -156,9 +156,11 @@ pub fn print_table(cells: &Cells) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     eprintln!("{table}");
-    eprintln!("calm: without the trials in which the machine itself stalled for longer than a quarter of the lease");
     eprintln!(
-        "(keepalived has no lease: than one advertisement). takeover: from the fault's command, which takes\nup to 20 ms where it changes the networks, to another node's first answer."
+        "stall-free: excludes trials in which the test machine stalled for more than a quarter of the lease\n\
+         (for keepalived, more than one advertisement interval).\n\
+         failover: time from fault injection to the first response from another node. Injecting a network\n\
+         fault takes up to 20 ms."
     );
 }
 

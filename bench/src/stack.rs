@@ -26,16 +26,16 @@ const FAILOVER_TARGET: f64 = 1.2;
 /// Options of `stack`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// How often a stack of resources that do nothing is started and stopped.
+    /// Number of times to start and stop a chain of no-op resources.
     #[arg(long, default_value_t = 1_000)]
     rounds: u64,
-    /// How many processes, and how many containers, are killed.
+    /// Number of processes, and of containers, to kill.
     #[arg(long, default_value_t = 100)]
     deaths: u32,
-    /// How often the owner of the groups is killed; 0: never.
+    /// Number of times to kill the owner's agent; 0 skips this test.
     #[arg(long, default_value_t = 3)]
     failovers: u32,
-    /// How many groups it owns.
+    /// Number of groups that fail over.
     #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u16).range(1..=200))]
     groups: u16,
     /// Print one JSON object on standard output.
@@ -52,11 +52,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let _one = Exclusive::take()?;
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
-    table.set_header(["what", "runs", "median", "p95", "target"]);
+    table.set_header(["measurement", "runs", "median", "p95", "target"]);
     let mut rows = Vec::new();
-    let mut row = |what: &str, values: &[Nanos], target: f64| {
+    // `what` identifies the row in JSON and must not change. `label` is shown in the table.
+    let mut row = |what: &str, label: &str, values: &[Nanos], target: f64| {
         let (middle, high) = (ms(median(values)), ms(quantile(values, 0.95)));
-        let cells = [what, &values.len().to_string(), &format!("{middle:.3} ms"), &format!("{high:.3} ms")];
+        let cells = [label, &values.len().to_string(), &format!("{middle:.3} ms"), &format!("{high:.3} ms")];
         table.add_row(cells.into_iter().map(str::to_owned).chain([format!("≤ {target} ms")]));
         rows.push(
             json!({ "what": what, "runs": values.len(), "median_ms": middle, "p95_ms": high, "target_ms": target }),
@@ -65,10 +66,30 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
     let paces = pace(RESOURCES, arguments.rounds, true)?;
     let share = |of: fn(&Pace) -> Nanos| paces.iter().map(|p| of(p) / RESOURCES as u64).collect::<Vec<_>>();
-    row("start of a resource, by the executor alone", &share(|p| p.start), OVERHEAD_TARGET_MS);
-    row("stop of a resource, by the executor alone", &share(|p| p.stop), OVERHEAD_TARGET_MS);
-    row("death of a process until it is told", &stack_deaths::processes(arguments.deaths)?, DEATH_TARGET_MS);
-    row("death of a container until it is told", &stack_deaths::containers(arguments.deaths)?, DEATH_TARGET_MS);
+    row(
+        "start of a resource, by the executor alone",
+        "executor overhead per start",
+        &share(|p| p.start),
+        OVERHEAD_TARGET_MS,
+    );
+    row(
+        "stop of a resource, by the executor alone",
+        "executor overhead per stop",
+        &share(|p| p.stop),
+        OVERHEAD_TARGET_MS,
+    );
+    row(
+        "death of a process until it is told",
+        "detection of a killed process",
+        &stack_deaths::processes(arguments.deaths)?,
+        DEATH_TARGET_MS,
+    );
+    row(
+        "death of a container until it is told",
+        "detection of a killed container",
+        &stack_deaths::containers(arguments.deaths)?,
+        DEATH_TARGET_MS,
+    );
 
     let failovers = stack_failover::run(arguments.groups, arguments.failovers)?;
     for failover in &failovers {
@@ -77,7 +98,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             format!("{} groups fail over, {} at a time", arguments.groups, stack_failover::AT_ONCE),
             "1".to_owned(),
             format!("{:.0} ms", ms(failover.total)),
-            format!("{ratio:.2} of {} rounds of {:.0} ms", failover.rounds, ms(failover.slowest)),
+            format!("{ratio:.2} times {} batches of {:.0} ms", failover.rounds, ms(failover.slowest)),
             format!("≤ {FAILOVER_TARGET}"),
         ]);
         rows.push(json!({

@@ -46,7 +46,7 @@ pub fn containers(count: u32) -> Result<Vec<Nanos>> {
     let home = Home::new("bench-container")?;
     let container = format!("bench-{}", std::process::id());
     let made = Command::new(MAKE).arg(home.path()).arg(&container).status()?;
-    ensure!(made.success(), "no container can be made; `cargo xtask setup` installs what is needed");
+    ensure!(made.success(), "cannot create a container; run `cargo xtask setup` to install the dependencies");
     let place = Place { path: home.path().to_owned(), container };
     let spec = Lxc { place, config: None, options: Default::default(), memory: None, kill_after_ns: Some(1_000_000) };
     on_a_thread(count, "init", &home, Kind::Lxc(spec))
@@ -71,7 +71,7 @@ fn on_a_thread(count: u32, victim: &'static str, home: &Home, kind: Kind) -> Res
         realtime::become_fifo(realtime::WORKER_PRIORITY)?;
         runtime.block_on(deaths(count, victim, &common, &kind))
     };
-    std::thread::spawn(work).join().map_err(|_| anyhow!("the thread that watches has panicked"))?
+    std::thread::spawn(work).join().map_err(|_| anyhow!("the monitoring thread panicked"))?
 }
 
 async fn deaths(count: u32, victim: &str, common: &Common, kind: &Kind) -> Result<Vec<Nanos>> {
@@ -92,8 +92,8 @@ async fn deaths(count: u32, victim: &str, common: &Common, kind: &Kind) -> Resul
             let process = Process::open(pid(&common.file("json"), victim)?)?;
             let killed = clock::now();
             process.signal(Signal::KILL)?;
-            let at = timeout(LIMIT, told.recv()).await.context("nobody tells of the death")?;
-            found.push(at.context("nobody listens")? - killed);
+            let at = timeout(LIMIT, told.recv()).await.context("the resource did not report the exit")?;
+            found.push(at.context("the event channel was closed")? - killed);
         }
         Ok(())
     };
@@ -105,6 +105,6 @@ async fn deaths(count: u32, victim: &str, common: &Common, kind: &Kind) -> Resul
 
 fn pid(record: &Path, name: &str) -> Result<u32> {
     let record: serde_json::Value = serde_json::from_slice(&fs::read(record)?)?;
-    let pid = record[name]["pid"].as_u64().context("the record has the process")?;
+    let pid = record[name]["pid"].as_u64().context("the resource's record has no PID")?;
     Ok(u32::try_from(pid)?)
 }

@@ -75,12 +75,12 @@ pub fn run(groups: u16, count: u32) -> Result<Vec<Failover>> {
         let name = &lab.nodes[owner].name;
         wait::until(LIMIT, "all groups to run on the other node", || Ok(read(&starts, name).len() == groups))?;
         let took = read(&starts, name);
-        let last = took.iter().map(|(_, ended)| *ended).max().context("a group has started")?;
-        let slowest = took.iter().map(|(began, ended)| ended - began).max().context("a group has started")?;
+        let last = took.iter().map(|(_, ended)| *ended).max().context("no group has started")?;
+        let slowest = took.iter().map(|(began, ended)| ended - began).max().context("no group has started")?;
         ensure!(last > killed, "the clock was set back");
         failovers.push(Failover { total: last - killed, slowest, rounds: groups.div_ceil(AT_ONCE.into()) as u64 });
         agents.start(&lab)?;
-        wait::until(LIMIT, "the killed agent to be back", || agents.ready(&lab))?;
+        wait::until(LIMIT, "the killed agent to restart", || agents.ready(&lab))?;
     }
     agents.stop()?;
     Ok(failovers)
@@ -105,10 +105,10 @@ fn read(starts: &Path, node: &str) -> Vec<(Nanos, Nanos)> {
 
 /// Whether every group could go to another node at once.
 fn spare(lab: &Lab, groups: usize) -> Result<bool> {
-    let Some(status) = Baton::status(lab, lab.arbiter.as_ref().context("the lab has an arbiter")?)? else {
+    let Some(status) = Baton::status(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?)? else {
         return Ok(false);
     };
-    let all = status["groups"].as_array().context("the status has groups")?;
+    let all = status["groups"].as_array().context("the status has no groups")?;
     let ready = all.iter().filter(|group| group["candidates"].as_array().is_some_and(|c| !c.is_empty()));
     Ok(ready.count() > groups)
 }

@@ -39,22 +39,22 @@ const TOLD: Duration = Duration::from_secs(10);
 /// Options of `takeover`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Trials a fault with one VIP.
+    /// Number of trials per fault with one VIP.
     #[arg(long, default_value_t = 30)]
     trials: u32,
-    /// Trials a fault with many VIPs.
+    /// Number of trials per fault with many VIPs.
     #[arg(long, default_value_t = 10)]
     many_trials: u32,
-    /// How many VIPs (IPv4, one group) are many.
+    /// Number of IPv4 VIPs in the group for the trials with many VIPs.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(2..=4_096))]
     many: u16,
-    /// Faults that make another node take over.
+    /// Faults to inject with one VIP.
     #[arg(long, value_delimiter = ',', default_values = ["cut-off", "sigkill", "move"])]
     faults: Vec<Fault>,
-    /// The same with many VIPs.
+    /// Faults to inject with many VIPs.
     #[arg(long, value_delimiter = ',', default_values = ["sigkill", "move"])]
     many_faults: Vec<Fault>,
-    /// The profile: default, quick or fast.
+    /// Timing profile: default, quick or fast.
     #[arg(long, default_value = "quick")]
     profile: String,
     /// Print one JSON object on standard output.
@@ -89,7 +89,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         takeover_report::print_json(&arguments.profile, &cells)?;
     }
     let trials: usize = cells.values().map(|cell| cell.samples.len()).sum();
-    ensure!(trials > 0, "no trial gave a result; the lines above say why");
+    ensure!(trials > 0, "no trial produced a result; see the errors above");
     Ok(())
 }
 
@@ -152,16 +152,16 @@ fn trial(scene: &mut Scene, fault: Fault, random: &mut SmallRng) -> Result<Sampl
     let epoch = scene.system.takeovers(&scene.lab)?;
     // It takes half a processor, so it gives way to the agents: when it is late, that counts against them.
     let dense = Probe::with_priority(&scene.lab.client()?.ns, VIP4.into(), DENSE_NS, realtime::LOAD)?;
-    wait::until(limit, "the dense probe to be answered", || Ok(dense.first_answer(0).is_some()))?;
+    wait::until(limit, "a response to the high-frequency probe", || Ok(dense.first_answer(0).is_some()))?;
     thread::sleep(scene.system.period().mul_f64(random.random_range(0.0..2.0)));
 
     let start = clock::now();
-    fault.apply(scene, before).with_context(|| format!("cannot bring about `{}`", fault.name()))?;
+    fault.apply(scene, before).with_context(|| format!("cannot inject fault `{}`", fault.name()))?;
     let after = scene.served_by_another(before, SERVED_NS, scene.system.patience())?;
     let answered = dense.first_answer_by_another(start, before);
     drop(dense);
     let name = scene.lab.nodes[after].name.clone();
-    let found = wait::until_some(TOLD, "the record of the takeover", || {
+    let found = wait::until_some(TOLD, "the failover record", || {
         let records = records::of_all(&scene.lab);
         let newest = records.iter().filter(|r| r.epoch > epoch && r.to.as_deref() == Some(name.as_str()));
         let newest = newest.map(|r| r.epoch).max();
@@ -173,7 +173,7 @@ fn trial(scene: &mut Scene, fault: Fault, random: &mut SmallRng) -> Result<Sampl
     // In a planned move the old owner answers until the new one does: no client waits for the first answer.
     let line = if fault == Fault::Move { found?.without_clients() } else { found? };
     if line.since_decision(Span::Announced).is_none() {
-        bail!("the record of the takeover lacks the announcement");
+        bail!("the failover record has no gratuitous ARP phase");
     }
     Ok(Sample { line, stall_ns, calm: stall_ns <= limit_ns })
 }

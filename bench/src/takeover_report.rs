@@ -73,7 +73,7 @@ pub fn line(sample: &Sample) -> String {
         let ns = sample.line.since_decision(*span)?;
         Some(format!("{} {}", span.sentence(), shown(ns)))
     });
-    format!("ms from the decision: {}; stall {}", spans.collect::<Vec<_>>().join(", "), shown(sample.stall_ns))
+    format!("ms after the decision: {}; stall {}", spans.collect::<Vec<_>>().join(", "), shown(sample.stall_ns))
 }
 
 /// One object on standard output: a row for each fault, number of VIPs and span.
@@ -105,12 +105,12 @@ pub fn print_table(cells: &Cells) {
     table.set_header([
         "fault",
         "VIPs",
-        "from the decision until",
+        "phase",
         "trials",
         "ms\nmedian",
         "\np95",
         "\nmax",
-        "calm\ntrials",
+        "stall-free\ntrials",
         "ms\nmedian",
         "\np95",
         "target\n(median)",
@@ -143,9 +143,10 @@ pub fn print_table(cells: &Cells) {
     }
     eprintln!("{table}");
     eprintln!(
-        "the decision: the first instant at which any voter had the change committed. first answer: stamped by the\n\
-         client's kernel; the client asks every 0.1 ms, which is up to 0.1 ms of it. calm: without the trials in which\n\
-         the machine stalled for longer than a quarter of the lease between the decision and the last phase."
+        "Times start at the decision: when the first member applied the committed change of owner.\n\
+         first response: timestamped by the client's kernel; includes up to 0.1 ms until the next probe.\n\
+         stall-free: excludes trials in which the test machine stalled for more than a quarter of the lease\n\
+         between the decision and the last phase."
     );
 }
 

@@ -43,12 +43,12 @@ impl Span {
     /// What people read.
     pub const fn sentence(self) -> &'static str {
         match self {
-            Self::Known => "the new owner knows",
-            Self::GateOpen => "its gate is open",
+            Self::Known => "decision applied",
+            Self::GateOpen => "gate open",
             Self::Added => "addresses added",
-            Self::Announced => "all announced",
-            Self::FirstPacket => "first packet let in",
-            Self::FirstAnswer => "first answer at the client",
+            Self::Announced => "gratuitous ARPs sent",
+            Self::FirstPacket => "first packet accepted",
+            Self::FirstAnswer => "first response at client",
         }
     }
 }

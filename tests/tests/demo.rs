@@ -11,7 +11,7 @@ fn the_demo_runs_to_its_end() -> Result<()> {
     let output = Command::new(env!("CARGO_BIN_EXE_baton-demo")).arg("--json").output()?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "the demo failed: {said}");
-    ensure!(serde_json::from_slice::<Value>(&output.stdout)?.is_object(), "it printed no result: {said}");
-    ensure!(said.contains("planned moves under load: done"), "{said}");
+    ensure!(serde_json::from_slice::<Value>(&output.stdout)?.is_object(), "the demo printed no JSON object: {said}");
+    ensure!(said.contains("Switchovers complete."), "{said}");
     Ok(())
 }

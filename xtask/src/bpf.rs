@@ -31,7 +31,7 @@ const MADE_FROM: &str = "made-from";
 /// Options of `bpf`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Change nothing; fail if the object is not that of the sources.
+    /// Only check that the BPF object is up to date.
     #[arg(long)]
     check: bool,
 }
@@ -57,25 +57,23 @@ fn write() -> Result<()> {
 pub fn check() -> Result<()> {
     let folder = root().join(FOLDER);
     let kept =
-        fs::read_to_string(folder.join(MADE_FROM)).context("the BPF object is missing: run `cargo xtask bpf`")?;
+        fs::read_to_string(folder.join(MADE_FROM)).context("the BPF object is missing; run `cargo xtask bpf`")?;
     let now = made_from()?;
     let sources = |text: &str| text.lines().next().unwrap_or_default().to_owned();
     ensure!(
         sources(&kept) == sources(&now),
-        "agent-ebpf has changed since its object was compiled: run `cargo xtask bpf`"
+        "agent-ebpf has changed since its object was compiled; run `cargo xtask bpf`"
     );
     let compiled = compile("programs")?;
     if kept != now {
-        println!(
-            "LEFT OUT: the comparison of the BPF object's bytes, since another toolchain has compiled it:\n{kept}"
-        );
+        println!("NOT RUN: the byte comparison of the BPF object, because a different toolchain compiled it:\n{kept}");
         return Ok(());
     }
     ensure!(
         without_types(&fs::read(folder.join(OBJECT))?)? == without_types(&compiled)?,
-        "{FOLDER}/{OBJECT} is not what its sources compile to: run `cargo xtask bpf`"
+        "{FOLDER}/{OBJECT} does not match its sources; run `cargo xtask bpf`"
     );
-    eprintln!("bpf: the object is that of the sources");
+    eprintln!("bpf: the object is up to date");
     Ok(())
 }
 
@@ -154,7 +152,7 @@ fn compile(features: &str) -> Result<Vec<u8>> {
         // aya-ebpf and our atomics need inline assembly on the BPF target, which is not stable yet.
         .env("RUSTC_BOOTSTRAP", "aya_ebpf,baton_ebpf")
         .env("CARGO_ENCODED_RUSTFLAGS", flags(&found.linker)?);
-    run(&mut cargo).context("the BPF programs do not compile (the compiler's words are above)")?;
+    run(&mut cargo).context("cannot compile the BPF programs; see the compiler output above")?;
     let object = target.join(TARGET).join("release").join(OBJECT);
     let bytes = fs::read(&object).with_context(|| format!("cannot read {}", object.display()))?;
     without_dwarf(&bytes)
@@ -178,7 +176,7 @@ fn flags(linker: &Path) -> Result<String> {
 
 /// An object without DWARF. The kernel reads BTF.
 fn without_dwarf(bytes: &[u8]) -> Result<Vec<u8>> {
-    let mut builder = Builder::read(bytes).context("the compiled object cannot be read")?;
+    let mut builder = Builder::read(bytes).context("cannot parse the compiled BPF object")?;
     let mut gone = Vec::new();
     for section in builder.sections.iter_mut() {
         let name = section.name.to_vec();
@@ -188,7 +186,7 @@ fn without_dwarf(bytes: &[u8]) -> Result<Vec<u8>> {
         }
     }
     if gone.is_empty() {
-        bail!("the compiled object has no debug information, so no BTF came of it");
+        bail!("the compiled BPF object has no debug information, so no BTF was generated");
     }
     // LLVM keeps the names of sections among those of symbols; the writer wants them apart.
     let names = builder.sections.add();
@@ -197,14 +195,14 @@ fn without_dwarf(bytes: &[u8]) -> Result<Vec<u8>> {
     names.sh_addralign = 1;
     names.data = SectionData::SectionString;
     let mut stripped = Vec::new();
-    builder.write(&mut stripped).context("the stripped object cannot be written")?;
+    builder.write(&mut stripped).context("cannot write the stripped BPF object")?;
     Ok(stripped)
 }
 
 /// The programs, maps and relocations of an object, by section. Its BTF is left out: bpf-linker numbers some types in another order from one
 /// run to the next.
 fn without_types(object: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-    let object = File::parse(object).context("the compiled object cannot be read")?;
+    let object = File::parse(object).context("cannot parse the compiled BPF object")?;
     let mut sections = BTreeMap::new();
     for section in object.sections() {
         let name = section.name_bytes()?;

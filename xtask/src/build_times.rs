@@ -42,7 +42,7 @@ impl Changed {
 impl Drop for Changed {
     fn drop(&mut self) {
         if let Err(error) = fs::write(&self.file, &self.before) {
-            eprintln!("{} has a line too many: {error}", self.file.display());
+            eprintln!("cannot restore {}; remove the added lines manually ({error})", self.file.display());
         }
     }
 }
@@ -59,8 +59,8 @@ pub fn verb() -> Result<()> {
     let until_built = timed(&program)?;
     drop(changed);
     println!("one line changed in {CHANGED}");
-    println!("  until its crate's unit tests have run: {:5.1} s", until_tested.as_secs_f64());
-    println!("  until the program is built:            {:5.1} s", until_built.as_secs_f64());
+    println!("  run the crate's unit tests: {:5.1} s", until_tested.as_secs_f64());
+    println!("  build the binary:           {:5.1} s", until_built.as_secs_f64());
     for (file, name) in STRUCTS {
         println!("fields of {name}: {}", fields(&read(file)?, name));
     }

@@ -12,7 +12,7 @@ use crate::{
 /// Options of `chaos` and `soak`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// `--minutes M`, `--seed S`, and what `--help` after `--` lists.
+    /// Options such as `--minutes M` and `--seed S`. Use `-- --help` to list them all.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }

@@ -12,7 +12,7 @@ pub struct Arguments {
     /// Print one JSON object on standard output; progress stays on standard error.
     #[arg(long)]
     json: bool,
-    /// The cluster's profile: default, quick or fast.
+    /// Timing profile: default, quick or fast.
     #[arg(long)]
     profile: Option<String>,
 }
@@ -29,7 +29,7 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     let programs = built(&build)?;
     let file = |name: &str| {
         let found = programs.iter().find(|program| program.name == name).map(|program| &program.file);
-        found.with_context(|| format!("cargo built no {name}"))
+        found.with_context(|| format!("cargo did not build {name}"))
     };
     let mut command = Command::new(file("baton-demo")?);
     command.env("BATON_BIN", file("baton")?);

@@ -17,12 +17,12 @@ const INPUT_SECONDS_MAX: u32 = 10;
 /// Options of `fuzz`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The parsers: folders of `tests/fuzz/corpus`. All of them, one after another, if none is named.
+    /// Parsers to fuzz, named after the directories in `tests/fuzz/corpus` (default: all).
     parsers: Vec<String>,
-    /// Inputs to try for each.
+    /// Number of inputs per parser.
     #[arg(long, default_value_t = 100_000)]
     runs: u64,
-    /// Keep the smallest set of inputs that reaches all that was reached, as the new corpus.
+    /// Replace the corpus with the smallest set of inputs that has the same coverage.
     #[arg(long)]
     minimize: bool,
 }
@@ -31,19 +31,19 @@ pub struct Arguments {
 pub fn verb(arguments: &Arguments) -> Result<()> {
     setup::ensure()?;
     if find("c++").is_none() {
-        bail!("libFuzzer is C++, and there is no c++: install g++, or clang");
+        bail!("libFuzzer needs a C++ compiler, but `c++` was not found; install g++ or clang");
     }
     if find("cargo-fuzz").is_none() {
         run(cargo().args(["install", "cargo-fuzz", "--locked"]))?;
     }
     let all = all()?;
     if let Some(unknown) = arguments.parsers.iter().find(|name| !all.contains(name)) {
-        bail!("there is no parser \"{unknown}\"; there are {}", all.join(", "));
+        bail!("unknown parser \"{unknown}\"; expected one of: {}", all.join(", "));
     }
     for parser in if arguments.parsers.is_empty() { &all } else { &arguments.parsers } {
         // New inputs go to a folder of their own: the corpus changes only on request.
         let found = root().join("tests/fuzz/target/found").join(parser);
-        fs::create_dir_all(&found).with_context(|| format!("{} cannot be made", found.display()))?;
+        fs::create_dir_all(&found).with_context(|| format!("cannot create {}", found.display()))?;
         let corpus = root().join("tests/fuzz/corpus").join(parser);
         run(fuzz("run", parser).arg(&found).arg(&corpus).args([
             "--".to_owned(),
@@ -72,7 +72,7 @@ fn fuzz(verb: &str, parser: &str) -> Command {
 
 fn all() -> Result<Vec<String>> {
     let folder = root().join("tests/fuzz/corpus");
-    let entries = fs::read_dir(&folder).with_context(|| format!("{} cannot be read", folder.display()))?;
+    let entries = fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut names = Vec::new();
     for entry in entries {
         names.push(entry?.file_name().to_string_lossy().into_owned());

@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Baton's own tasks")]
+#[command(name = "cargo xtask", about = "Build, test and benchmark Baton")]
 struct Arguments {
     #[command(subcommand)]
     verb: Verb,
@@ -34,33 +34,33 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Find or install what building and testing need.
+    /// Check and install the build and test dependencies.
     Setup(setup::Arguments),
-    /// A cluster on this machine that fails over while you watch.
+    /// Run a cluster on this machine and demonstrate failovers.
     Demo(demo::Arguments),
-    /// Build, and run a fixed set of tests. `--since` and `--all` add the lints and the slow suites.
+    /// Build and run the default test set. `--since` and `--all` add the lints and the slow suites.
     Test(test::Arguments),
-    /// The format check, clippy, and the check of the BPF object.
+    /// Run rustfmt, clippy and the BPF object check.
     Lint,
-    /// Benchmarks against the peers.
+    /// Run benchmarks, including comparisons with keepalived and Pacemaker.
     Bench(bench::Arguments),
-    /// Compile the BPF programs anew, after a change in agent-ebpf.
+    /// Recompile the BPF programs after a change in agent-ebpf.
     Bpf(bpf::Arguments),
-    /// How long a small change takes to build and test.
+    /// Measure how long a small change takes to build and test.
     BuildTimes,
-    /// The cluster core in a simulated world of faults.
+    /// Run the cluster core under simulated faults.
     Simulate(simulate::Arguments),
-    /// A real cluster under a seeded schedule of faults.
+    /// Run a real cluster under a seeded schedule of faults.
     Chaos(chaos::Arguments),
-    /// Real clusters under faults that last for minutes, judged by a TCP client.
+    /// Run real clusters under faults that last for minutes, checked by a TCP client.
     Soak(chaos::Arguments),
-    /// Agents of an earlier version beside those of this one.
+    /// Test clusters that mix this version with an earlier one.
     Versions(versions::Arguments),
-    /// The parsers of what comes from outside, under libFuzzer.
+    /// Fuzz the parsers of external input using libFuzzer.
     Fuzz(fuzz::Arguments),
-    /// Guests under QEMU: other kernels, and machines that share nothing.
+    /// Run tests in QEMU virtual machines, including on other kernels.
     Vm(vm::Arguments),
-    /// A .deb and an .rpm.
+    /// Build the .deb and .rpm packages.
     Package(package::Arguments),
 }
 

@@ -31,10 +31,10 @@ const DEBIANS: [&str; 3] = ["bullseye", "bookworm", "trixie"];
 /// Options of `package`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// For which processors
+    /// Target CPU architecture
     #[arg(long, value_enum, default_value_t)]
     arch: Arch,
-    /// Also install, upgrade, remove and purge the .deb on machines of a small cluster, with systemd; takes some minutes
+    /// Also test installation, upgrade, removal and purge in a small cluster with systemd (takes several minutes)
     #[arg(long)]
     test: bool,
 }
@@ -81,7 +81,7 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     let (arch, target) = (arguments.arch, arguments.arch.target());
     ensure!(
         !arguments.test || arguments.arch == Arch::default(),
-        "packages for other processors cannot be tested here"
+        "cannot test packages for another CPU architecture on this machine"
     );
     if arguments.test {
         setup::ensure_for_package_tests()?;
@@ -95,7 +95,7 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     reference.args(["run", "--package", "baton-cli", "--example", "reference"]).arg(built.join("reference"));
     run(&mut reference)?;
 
-    fs::create_dir_all(folder()).with_context(|| format!("cannot make {}", folder().display()))?;
+    fs::create_dir_all(folder()).with_context(|| format!("cannot create {}", folder().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
     println!("{}\n{}", first[0].display(), first[1].display());
     if arguments.test { test(&first, &[deb(arch, "2")?, rpm(arch, "2")?]) } else { Ok(()) }
@@ -111,7 +111,7 @@ fn build(target: &str) -> Result<()> {
     if !tools.join("ziglang/zig").exists() {
         let mut pip = Command::new("python3");
         pip.args(["-m", "pip", "install", "--quiet", "--root-user-action=ignore", "--target"]).arg(&tools).args(ZIG);
-        run(&mut pip).context("PyPI gave no Zig; the messages above say why")?;
+        run(&mut pip).context("cannot install Zig from PyPI; see the output above")?;
     }
     let sysroot = first_line(Command::new("rustc").args(["--print", "sysroot"])).context("cannot run `rustc`")?;
     if !Path::new(&sysroot).join("lib/rustlib").join(target).exists() {
@@ -131,9 +131,10 @@ fn build(target: &str) -> Result<()> {
 /// Fails if a program needs a later C library than [`GLIBC`].
 fn require(program: &Path) -> Result<()> {
     let bytes = fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
-    let newest = newest_glibc(&bytes).with_context(|| format!("{} needs no C library", program.display()))?;
+    let newest =
+        newest_glibc(&bytes).with_context(|| format!("{} does not reference any glibc version", program.display()))?;
     if newest > GLIBC {
-        bail!("{} needs glibc {}.{}, which older distributions lack", program.display(), newest.0, newest.1);
+        bail!("{} needs glibc {}.{}, which older distributions do not provide", program.display(), newest.0, newest.1);
     }
     Ok(())
 }
@@ -199,7 +200,7 @@ fn test(first: &[PathBuf], next: &[PathBuf]) -> Result<()> {
             let mut test = cargo();
             test.args(["test", "--package", "baton-lab", "--test", "cluster", "packages::", "--", "--ignored"]);
             test.env("BATON_PACKAGE", first).env("BATON_NEXT_PACKAGE", next).env("BATON_PACKAGE_ROOT", &base);
-            run(&mut test).with_context(|| format!("{} on Debian's {debian}", first.display()))?;
+            run(&mut test).with_context(|| format!("the test of {} failed on Debian {debian}", first.display()))?;
         }
     }
     Ok(())

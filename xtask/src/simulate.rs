@@ -12,16 +12,16 @@ use crate::{
 /// Options of `simulate`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
-    /// The first seed.
+    /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// How many voters: 3 or 5.
+    /// Number of members: 3, 5, or 2 for a pair without an arbiter.
     #[arg(long, default_value_t = 3)]
     voters: u8,
-    /// Leave out one rule of the real code, by the name of its mutation: the simulation must then fail.
+    /// Disable one safety rule, given by the name of its mutation. The simulation is then expected to fail.
     #[arg(long)]
     without: Option<String>,
     /// Run faults that last for a minute, and check that groups are served meanwhile.

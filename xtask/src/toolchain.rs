@@ -32,10 +32,10 @@ pub struct Toolchain {
 /// Finds both parts; the error is one sentence that names what is missing.
 pub fn find() -> Result<Toolchain, String> {
     let compiler = compiler().ok_or(
-        "no Rust compiler for BPF was found (Debian's rustc-web and libstd-rust-web-dev-bpf, or a rustup nightly with rust-src): run `cargo xtask setup`",
+        "no Rust compiler for BPF was found (Debian's rustc-web and libstd-rust-web-dev-bpf, or a rustup nightly \
+             with rust-src); run `cargo xtask setup`",
     )?;
-    let linker =
-        linker().ok_or("bpf-linker was found neither in PATH nor in cargo's bin folder: run `cargo xtask setup`")?;
+    let linker = linker().ok_or("bpf-linker is not in PATH or cargo's bin directory; run `cargo xtask setup`")?;
     Ok(Toolchain { compiler, linker })
 }
 

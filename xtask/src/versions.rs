@@ -15,7 +15,7 @@ pub const RELEASED: [&str; 2] = ["3be3170", "26f9da7f"];
 /// Options of `versions`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The earlier versions, as git names them.
+    /// Git revisions of the earlier versions.
     #[arg(default_values = RELEASED)]
     revisions: Vec<String>,
 }
@@ -73,7 +73,7 @@ fn check_out(revision: &str) -> Result<PathBuf> {
     let commit = format!("{revision}^{{commit}}");
     if !is_here(revision) {
         run(git().args(["fetch", "--quiet", "--unshallow"]))
-            .with_context(|| format!("this clone has no {revision}: fetch the history up to it"))?;
+            .with_context(|| format!("revision {revision} is not in this clone; fetch the history that contains it"))?;
     }
     if !tree.join(".git").exists() {
         // By force: git may still know a tree there that was removed with the target folder.

@@ -13,8 +13,8 @@ use crate::{
 /// Options of `vm`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// What to run, and its options: kernels, steer, failover, takeovers, drbd, postgresql, storage, containers, guests or nfs
-    /// (docs/internals/vm.md); `--help` behind one of these explains it
+    /// Test to run, followed by its options: kernels, steer, failover, takeovers, drbd, postgresql, storage,
+    /// containers, guests or nfs. Add `--help` after the name for details, or see docs/internals/vm.md.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }
@@ -37,7 +37,7 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     };
     let file = |name: &str| {
         let found = programs.iter().find(|program| program.name == name).map(|program| &program.file);
-        found.with_context(|| format!("cargo built no {name}"))
+        found.with_context(|| format!("cargo did not build {name}"))
     };
     let mut command = Command::new(file("baton-vm")?);
     command.arg("--cache").arg(target_folder().join("vm")).arg("--guest").arg(file("baton-guest")?);

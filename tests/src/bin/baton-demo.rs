@@ -35,13 +35,13 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 /// What happens to the owner, in order, and how the table calls it.
 const STEPS: [(Fault, &str); 7] = [
-    (Fault::CutOff, "owner cut off from all networks"),
-    (Fault::Kill, "agent killed (SIGKILL)"),
-    (Fault::Stop, "agent stopped (SIGSTOP), later continued"),
-    (Fault::FrontDown, "front link of the owner down"),
-    (Fault::Backplane, "whole backplane of the owner down"),
-    (Fault::OneLink, "one of two backplane links down"),
-    (Fault::Move, "operator asks for a move"),
+    (Fault::CutOff, "All networks lost"),
+    (Fault::Kill, "Agent killed (SIGKILL)"),
+    (Fault::Stop, "Agent frozen (SIGSTOP)"),
+    (Fault::FrontDown, "Client-facing link down"),
+    (Fault::Backplane, "Whole backplane down"),
+    (Fault::OneLink, "One backplane link down"),
+    (Fault::Move, "Planned switchover"),
 ];
 
 /// Planned moves under load, to and fro.
@@ -50,12 +50,12 @@ const MOVES: usize = 4;
 const LOAD: f64 = 0.2;
 
 #[derive(Parser)]
-#[command(about = "A cluster on this machine that fails over while you watch")]
+#[command(about = "Run a cluster on this machine and demonstrate failovers")]
 struct Arguments {
     /// Print one JSON object on standard output; progress stays on standard error.
     #[arg(long)]
     json: bool,
-    /// The cluster's profile: default, quick or fast.
+    /// Timing profile: default, quick or fast.
     #[arg(long, default_value = "default")]
     profile: String,
 }
@@ -78,18 +78,23 @@ fn main() -> Result<()> {
         print_json(&steps, &moved)?;
     } else {
         print_table(&steps)?;
-        let mut out = std::io::stdout();
-        writeln!(out, "{MOVES} planned moves under load, through HAProxy: {moved}")?;
+        print_switchovers(&moved)?;
     }
-    moved.nothing_lost().context("a planned move lost something")?;
+    moved.nothing_lost().context("a switchover lost requests or connections")?;
     let overlap = steps.iter().find(|s| s.outcome.overlap.ns() > 0);
-    baton_lab::ensure_safe!(overlap.is_none(), "two nodes served at once during `{}`", overlap.map_or("", |s| s.title));
+    baton_lab::ensure_safe!(
+        overlap.is_none(),
+        "two nodes served the VIP in scenario `{}`",
+        overlap.map_or("", |s| s.title)
+    );
     Ok(())
 }
 
 fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     let _one = Exclusive::take()?;
-    progress.say("making a cluster: nodes lb1 and lb2, arbiter arb, back ends web1 and web2, and a client");
+    progress.say("Creating a test cluster in network namespaces:");
+    progress.say("  nodes lb1 and lb2 and arbiter arb, connected by two backplane (heartbeat) links");
+    progress.say("  web servers web1 and web2, and a client");
     let baton = Baton::new(profile, gates::INSPECT);
     let spec = Spec { back_ends: 2, ..Spec::usual("demo") };
     let mut scene = Scene::new(spec, Box::new(baton), MILLISECOND)?;
@@ -99,22 +104,25 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     let owner = scene.steady(LIMIT)?;
     let began = clock::now();
     wait::until(LIMIT, "HAProxy to answer at the VIP", || Ok(asker.report(began, clock::now()).answered > 10))?;
-    progress.say(&format!("{} owns {VIP4}; HAProxy answers there", scene.lab.nodes[owner].name));
+    progress.say(&format!("HAProxy is serving the virtual IP (VIP) {VIP4} on {}.", scene.lab.nodes[owner].name));
+    progress.say("Each scenario affects the node that owns the VIP and is then repaired.\n");
 
     let mut steps = Vec::new();
     for (fault, title) in STEPS {
         progress.begin(title);
         let from = clock::now();
         let watch = Watch { steady_limit: LIMIT, ..Watch::default() };
-        let outcome = trial::run(&mut scene, fault, watch).with_context(|| format!("while showing `{title}`"))?;
+        let outcome = trial::run(&mut scene, fault, watch).with_context(|| format!("scenario `{title}` failed"))?;
         let asked = asker.report(from, clock::now());
-        let name = |node: Option<usize>| node.map_or("nobody", |n| scene.lab.nodes[n].name.as_str());
+        let name = |node: Option<usize>| node.map_or("no node", |n| scene.lab.nodes[n].name.as_str());
         let (before, after) = (name(Some(outcome.before)), name(outcome.after));
+        let vip =
+            if before == after { format!("stayed on {before}") } else { format!("moved from {before} to {after}") };
         let (gap, lost) = (outcome.gap_ns as f64 / 1e6, outcome.lost);
-        progress.end(&format!("{title}: {before} → {after}, longest gap {gap:.1} ms, {lost} probes lost"));
+        progress.end(&format!("{title}: VIP {vip} (longest gap {gap:.1} ms, lost probes: {lost})"));
         steps.push(Step { fault, title, outcome, asked });
     }
-    progress.say("taking the cluster away");
+    progress.say("Removing the test cluster.\n");
     drop((asker, proxies, back_ends, scene));
     Ok(steps)
 }
@@ -122,7 +130,7 @@ fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
 /// Moves a group with HAProxy to and fro under load. Returns what its clients saw.
 fn planned_moves(progress: &Progress) -> Result<Report> {
     let _one = Exclusive::take()?;
-    progress.begin("planned moves under load");
+    progress.begin("Switchovers under HTTP load");
     // A lease that is long beside the stalls of a small machine: here the moves are shown, not the detection.
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
     let baton = Baton::new(profile, gates::INSPECT).with_haproxy("");
@@ -132,16 +140,16 @@ fn planned_moves(progress: &Progress) -> Result<Report> {
     let from = clock::now();
     let load = Load::start(&stage.client()?, spec.clone())?;
     load.ready(&spec, LIMIT)?;
-    let desk = stage.lab.arbiter.as_ref().context("the demo has an arbiter")?;
+    let desk = stage.lab.arbiter.as_ref().context("the demo cluster has no arbiter")?;
     for _ in 0..MOVES {
         let to = 1 - owner;
         let name = &stage.lab.nodes[to].name;
         let said = Baton::command(&stage.lab, desk, &["move", GROUP, name])?;
-        progress.say(&format!("baton move {GROUP} {name}:\n  {}", said.trim_end().replace('\n', "\n  ")));
+        progress.say(&format!("$ baton move {GROUP} {name}\n  {}", said.trim_end().replace('\n', "\n  ")));
         owner = to;
     }
     let report = load.finish(from)?;
-    progress.end("planned moves under load: done");
+    progress.end("Switchovers complete.\n");
     Ok(report)
 }
 
@@ -149,13 +157,13 @@ fn print_table(steps: &[Step]) -> Result<()> {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
     table.set_header([
-        "what happened",
-        "longest gap\n(ms)",
-        "probes lost\n(1 each ms)",
-        "two owners\n(ms)",
-        "HTTP requests\nanswered",
-        "failed",
-        "machine's own\nstall (ms)",
+        "Scenario",
+        "Gap\n(ms)",
+        "Lost\nprobes",
+        "Split\nbrain\n(ms)",
+        "HTTP\nOK",
+        "HTTP\nfailed",
+        "Host\nstall\n(ms)",
     ]);
     for step in steps {
         let ms = |ns: u64| format!("{:.1}", ns as f64 / 1e6);
@@ -172,7 +180,23 @@ fn print_table(steps: &[Step]) -> Result<()> {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    writeln!(std::io::stdout(), "{table}")?;
+    writeln!(
+        std::io::stdout(),
+        "{table}\n\
+         Gap:         longest time without a response to a probe sent every millisecond\n\
+         Split brain: time during which two nodes served the VIP (must be 0)\n\
+         Host stall:  longest scheduling delay on this machine; can lengthen the gap"
+    )?;
+    Ok(())
+}
+
+/// Prints what the HTTP clients observed during the switchovers.
+fn print_switchovers(report: &Report) -> Result<()> {
+    let mut out = std::io::stdout();
+    writeln!(out, "\n{MOVES} switchovers under HTTP load, through HAProxy:")?;
+    writeln!(out, "  Requests:        {} answered, {} failed", report.answered, report.failed)?;
+    writeln!(out, "  Connections:     {} opened, {} broken", report.opened, report.lost() + report.unopened)?;
+    writeln!(out, "  Slowest request: {:.1} ms", report.slowest_ns() as f64 / 1e6)?;
     Ok(())
 }
 
@@ -247,7 +271,7 @@ impl Progress {
     fn begin(&self, title: &str) {
         match &self.bar {
             Some(bar) => bar.set_message(title.to_owned()),
-            None => eprintln!("now: {title}"),
+            None => eprintln!("Running: {title}"),
         }
     }
 

@@ -43,9 +43,9 @@ fn run_in_turns(agents: &Agents, revision: &str, rounds: u32, arguments: &[Strin
         };
         let pair = if round % 2 == 1 {
             let before = one(&agents.earlier, revision)?;
-            [before, one(&agents.now, "this one")?]
+            [before, one(&agents.now, "current")?]
         } else {
-            let after = one(&agents.now, "this one")?;
+            let after = one(&agents.now, "current")?;
             [one(&agents.earlier, revision)?, after]
         };
         found.push(pair);
@@ -96,7 +96,7 @@ fn is_measured(key: &str) -> bool {
 
 /// Medians of both, and the ratio of each round: its median, and from the least to the largest.
 fn table(revision: &str, found: &[[Figures; 2]]) -> String {
-    let mut text = format!("{revision:>12}  {:>12}  ratio (least to largest)\n", "this one");
+    let mut text = format!("{revision:>12}  {:>12}  ratio (min to max)\n", "current");
     let names = found.iter().flat_map(|[before, _]| before.keys());
     let names: std::collections::BTreeSet<&String> = names.collect();
     for name in names {

@@ -14,13 +14,14 @@ use crate::{
 /// Options of `bench`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Run the agent of an earlier commit in turns with this one, and print by how much they differ.
+    /// Alternate between the agent of an earlier commit and the current one, and print the ratios.
     #[arg(long, value_name = "REVISION")]
     against: Option<String>,
-    /// With `--against`: how often each of the two runs.
+    /// Number of runs per agent with `--against`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// `failover`, `takeover`, `move`, `evacuate`, `pair`, `stack`, `placement`, `page`, `programs` or `idle`, and its options (`failover --help` lists them).
+    /// Benchmark to run, followed by its options: failover, takeover, move, evacuate, pair, stack, placement, page,
+    /// programs or idle. Add `--help` after the name to list the options.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     arguments: Vec<String>,
 }

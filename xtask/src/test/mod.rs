@@ -20,16 +20,16 @@ use crate::{
 /// Options of `test`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Run only the tests whose name contains this.
+    /// Run only the tests whose name contains this text.
     #[arg(conflicts_with_all = ["all", "since", "prove"])]
     filter: Option<String>,
     /// Also run the lints and all slow suites.
     #[arg(long, conflicts_with = "since")]
     all: bool,
-    /// Also run the lints, and the slow suites that the changes since this revision touch.
+    /// Also run the lints, and the slow suites affected by changes since this revision.
     #[arg(long, value_name = "REVISION")]
     since: Option<String>,
-    /// Start no long test (guests, storage, chaos, demo) after this many minutes, and list those that did not start.
+    /// Skip and list the long tests (guests, storage, chaos, demo) that have not started after this many minutes.
     #[arg(long, value_name = "MINUTES")]
     deadline: Option<u16>,
     /// Run four suites against an agent without the gate, and succeed only if each of them fails.
@@ -71,7 +71,7 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     let background = thread::spawn(move || background(lints, upgrades));
     results.run(&selection.filter(), &[])?;
     progress("tests finished");
-    let (checks, earlier) = background.join().map_err(|_panic| anyhow!("the background thread has panicked"))?;
+    let (checks, earlier) = background.join().map_err(|_panic| anyhow!("the background thread panicked"))?;
     checks.into_iter().for_each(|check| results.step(check));
     for (revision, agent) in earlier {
         let upgraded = agent.and_then(|agent| results.upgrade_from(revision, &agent));
@@ -126,6 +126,6 @@ fn prove() -> Result<()> {
         println!("{suite}: {violations} of {} tests reported a safety violation", results.runs.len());
         missed.extend((violations == 0).then_some(suite));
     }
-    ensure!(missed.is_empty(), "these suites did not notice the missing gate: {}", missed.join(", "));
+    ensure!(missed.is_empty(), "these suites did not detect the missing gate: {}", missed.join(", "));
     Ok(())
 }

@@ -74,7 +74,7 @@ impl Results {
     /// Prints the summary, with the failures last, and fails if there are any.
     pub fn finish(mut self) -> Result<()> {
         self.runs.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
-        println!("\nThe slowest tests:");
+        println!("\nSlowest tests:");
         for run in self.runs.iter().take(SLOWEST) {
             println!("{:6.1} s  {}", run.seconds, run.id.name());
         }
