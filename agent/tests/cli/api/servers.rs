@@ -373,6 +373,7 @@ pub fn report() -> StatusReport {
         id: VoterId(1),
         role: Role::Node,
         version: "0.1.0".into(),
+        commit: String::new(),
         incarnation: 4,
         uptime_ns: 7_260_000_000_000,
         interval_ns: 10_000_000,
@@ -406,6 +407,7 @@ pub fn report() -> StatusReport {
             runs: vec![NodeRun { node: "lb1".into(), run: run() }],
             weighed: BTreeMap::new(),
             checks: Vec::new(),
+            weighted_checks: Vec::new(),
             flapping: std::collections::BTreeMap::new(),
             seen: None,
             vips: vec![VipStatus {
@@ -427,6 +429,7 @@ pub fn report() -> StatusReport {
         fence_devices: Vec::new(),
         risks: Vec::new(),
         warnings: Vec::new(),
+        advisories: Vec::new(),
     }
 }
 
