@@ -14,10 +14,12 @@ use baton_cluster::{
     command::GateRole,
     entry::{Scope, Switch},
     ids::{GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
+    placement::Unfit,
     state::{GroupState, StayReason},
     timing::majority,
 };
 use baton_config::{Config, Group, Voter};
+use baton_host::version;
 use baton_kernel::{Hook, Mechanism, PeerView};
 use baton_telemetry::log2::Log2;
 
@@ -57,7 +59,8 @@ impl Driver {
             node: config.this.name.to_string(),
             id: self.me,
             role: self.role(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: version::VERSION.to_owned(),
+            commit: version::commit().to_owned(),
             incarnation: self.facts.incarnation,
             uptime_ns: now.saturating_sub(self.facts.started),
             interval_ns: self.facts.config.shared.timing.interval_ns,
@@ -87,11 +90,16 @@ impl Driver {
             // The servers add them, off this thread.
             fence_devices: Vec::new(),
             risks: Vec::new(),
-            warnings: config.warnings.clone(),
+            warnings: Vec::new(),
+            advisories: Vec::new(),
         };
-        report.warnings.extend(self.gate.kernel.hooks().iter().filter_map(|hook| {
+        if !report.quorum {
+            report.leader = report.live_leader().map(str::to_owned);
+        }
+        report.add_advisories(config.warnings.iter().cloned());
+        report.add_advisories(self.gate.kernel.hooks().iter().filter_map(|hook| {
             let why = hook.fallback.as_ref()?;
-            Some(format!("{} is attached by tc instead of XDP: {why}", hook.device.name))
+            Some(format!("{} uses tc instead of XDP: {why}", hook.device.name))
         }));
         report.warnings.extend(self.refused_heartbeats());
         report.warnings.extend(self.gate_warnings());
@@ -102,8 +110,9 @@ impl Driver {
         report.warnings.extend(self.raft.quorum.disk_warning(now));
         report.warnings.extend(strangers.iter().map(|voter| {
             format!(
-                "voter {voter} votes, and the configuration here does not name it, or in another role: nobody else's vote and no group can \
-                 change. Put its [[voter]] back, under any name and address if its own are taken, `systemctl reload baton`, then `baton voter remove` it"
+                "member ID {voter} is missing from the configuration or has a different role there, so members and \
+                 groups cannot change. Restore its [[voter]] section (with any unused name and address), run \
+                 `systemctl reload baton`, then `baton member remove NAME`"
             )
         }));
         report.find_warnings();
@@ -115,12 +124,10 @@ impl Driver {
         let mut found = Vec::new();
         match self.gate.kernel.bypasses() {
             Ok(bypasses) => found.extend(bypasses.iter().map(|(device, program)| {
-                format!(
-                    "XDP program {program} on {} is not Baton's: what it answers or redirects never meets the gate",
-                    device.name
-                )
+                let device = &device.name;
+                format!("foreign XDP program {program} on {device} can bypass the gate. Check `bpftool net`")
             })),
-            Err(error) => found.push(format!("whether an XDP program bypasses the gate cannot be told: {error}")),
+            Err(error) => found.push(format!("cannot check for XDP programs that bypass the gate: {error}")),
         }
         found.extend(self.gate.network.taken());
         found.extend(self.gate.watch.warnings());
@@ -216,8 +223,8 @@ impl Driver {
             return self.backplane.channel.hindrance(voter).or(disconnected);
         }
         Some(format!(
-            "its agent is connected, and its heartbeats do not arrive: a firewall drops UDP port {} (`nft list ruleset` on both \
-             machines, and what is between them)",
+            "TCP works but heartbeats do not arrive, so a firewall drops UDP port {} (check `nft list ruleset` on both \
+             machines)",
             self.facts.config.shared.port
         ))
     }
@@ -255,6 +262,7 @@ impl Driver {
         let owner = state.and_then(|s| s.owner);
         let candidates = explanation.iter().flat_map(|e| &e.candidates);
         let against = candidates.clone().filter(|c| !c.against.is_empty());
+        let tracks = group.tracks.iter().filter(|_| group.nodes.contains(&self.me));
         GroupStatus {
             name: group.id.to_string(),
             owner: owner.map(|o| self.name(o)),
@@ -288,6 +296,7 @@ impl Driver {
             unmanaged: self.core.state().unmanaged(&group.id).into_iter().collect(),
             runs: self.node_runs(&group.id),
             weighed: self.weighed(&group.id),
+            weighted_checks: tracks.map(|track| track.name.clone()).collect(),
             checks: self.failed_checks(group),
             flapping: self.flapping(&group.id),
             seen: self.seen(now, &group.id),
@@ -345,52 +354,45 @@ impl Driver {
 
     fn why(&self, now: Nanos, group: &Group, state: Option<&GroupState>, serving: bool) -> String {
         let Some(state) = state else {
-            return "the log does not know the group yet: there was no leader since it was configured".to_owned();
+            return "no leader has been elected since the group was configured".to_owned();
         };
-        match state.owner {
-            Some(owner) if owner == self.me && serving => {
-                let wrong = self.seen(now, &group.id).filter(|seen| !seen.wrong.is_empty());
-                let but = wrong.map(|seen| format!(", but {} finds that {}", seen.by, seen.wrong.join("; ")));
-                format!("this node is its owner and holds a lease{}", but.unwrap_or_default())
-            }
-            Some(owner) if owner == self.me => {
-                if let Some(fence) = self.fence_status(now, &group.id) {
-                    let why = fence.why.map_or_else(String::new, |why| format!(": {why}"));
-                    format!("this node is its owner, and starts it once {} is fenced{why}", fence.node)
-                } else if self.awaits_mark(&group.id) {
-                    "this node is its owner, and starts it once the agents of all voters know of fences: see which are silent \
-                     or of an earlier version"
-                        .to_owned()
-                } else if self.gate.kernel.tables().lease_end() <= now {
-                    "this node is its owner but holds no lease: a majority of voters does not acknowledge it".to_owned()
-                } else {
-                    "this node is its owner, but its gate is closed: the group is being given up or is still stopping"
-                        .to_owned()
-                }
-            }
-            Some(owner) => match self.core.state().unfenced(&group.id) {
-                Some(writer) => {
-                    format!("{} is its owner, and waits for the fence of {}", self.name(owner), self.name(writer.node))
-                }
-                None => format!("{} is its owner", self.name(owner)),
-            },
-            None if self.core.state().held(&group.id).is_some() => {
-                let held = self.core.state().held(&group.id).map_or_else(String::new, |why| self.stay_reason_text(why));
-                format!("nobody shall own it: {held}")
-            }
-            None => {
-                let against = self.core.explain(&group.id).map(|e| e.candidates).unwrap_or_default();
-                let against: Vec<String> = against
-                    .iter()
-                    .filter(|c| !c.against.is_empty())
-                    .map(|c| {
-                        let reasons: Vec<String> = c.against.iter().map(ToString::to_string).collect();
-                        format!("{}: {}", self.name(c.node), reasons.join(", "))
-                    })
-                    .collect();
-                if against.is_empty() { "the leader is about to assign it".to_owned() } else { against.join("; ") }
-            }
+        let Some(owner) = state.owner else { return self.why_unowned(&group.id) };
+        let name = self.name(owner);
+        if owner == self.me && serving {
+            let wrong = self.seen(now, &group.id).filter(|seen| !seen.wrong.is_empty());
+            let but = wrong.map(|seen| format!(", but {} reports that {}", seen.by, seen.wrong.join("; ")));
+            format!("{name} is the owner and holds a lease{}", but.unwrap_or_default())
+        } else if let Some(fence) = self.fence_status(now, &group.id) {
+            let why = fence.why.map_or_else(String::new, |why| format!(": {why}"));
+            format!("{name} is the owner and is waiting until {} is fenced{why}", fence.node)
+        } else if owner != self.me {
+            format!("{name} is the owner")
+        } else if self.awaits_mark(&group.id) {
+            format!(
+                "{name} is the owner and is waiting until all members support fencing (check for members that are \
+                 unreachable or run an older version)"
+            )
+        } else if self.gate.kernel.tables().lease_end() <= now {
+            format!("{name} is the owner but holds no lease, because no majority acknowledges its heartbeats")
+        } else {
+            format!("{name} is the owner but is releasing or stopping the group")
         }
+    }
+
+    fn why_unowned(&self, group: &GroupId) -> String {
+        if let Some(reason) = self.core.state().held(group) {
+            return self.stay_reason_text(reason);
+        }
+        let mut nodes = self.core.explain(group).map(|e| e.candidates).unwrap_or_default();
+        nodes.retain(|c| !c.against.contains(&Unfit::Arbiter) && !c.against.contains(&Unfit::NotAllowed));
+        if nodes.is_empty() || nodes.iter().any(|c| c.against.is_empty()) {
+            return "waiting for the leader to assign it".to_owned();
+        }
+        let reasons = nodes.iter().map(|c| {
+            let reasons: Vec<String> = c.against.iter().map(ToString::to_string).collect();
+            format!("{}: {}", self.name(c.node), reasons.join(", "))
+        });
+        format!("no node is eligible ({})", reasons.collect::<Vec<_>>().join("; "))
     }
 
     /// Whether the log does not say yet that the group has storage to be fenced.

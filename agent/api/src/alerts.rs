@@ -5,7 +5,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::status::StatusReport;
+use super::{
+    health::{self, Health, Kind, Problem, Severity, Subject},
+    outlook::Outcome,
+    status::StatusReport,
+};
 use baton_cluster::entry::Cause;
 use baton_config::AlertKind;
 use baton_telemetry::{
@@ -66,57 +70,55 @@ pub fn find(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<Fo
         let alert = Alert { labels: labels.collect(), annotations: annotations.into() };
         Found { kind, lasts: Duration::from_secs(lasts), alert }
     };
+    let health = Health::of(report);
+    let of_kind = |kinds: &'static [Kind]| health.problems.iter().filter(move |problem| kinds.contains(&problem.kind));
     let mut found = Vec::new();
     if !report.quorum {
-        let see = "Nothing moves on that side. See `baton status`.".to_owned();
-        found.push(make(&NO_QUORUM, &[("node", &report.node)], format!("{} sees no quorum", report.node), see));
+        let text = describe(of_kind(&[Kind::NoQuorum, Kind::NoLeader, Kind::PeerMissing]));
+        found.push(make(&NO_QUORUM, &[("node", &report.node)], format!("{} has no quorum", report.node), text));
     }
-    found.extend(report.down().map(|g| {
-        let summary = format!("No node serves the group {}", g.name);
-        let text = format!("{}; `baton explain {}` says what to do", g.why, g.name);
-        make(&NOT_SERVED, &[("group", &g.name)], summary, text)
+    found.extend(health.outages().take(ALERTS_MAX).map(|g| {
+        let text = describe(health.problems_of(&g.name).filter(|problem| problem.severity == Severity::Critical));
+        make(&NOT_SERVED, &[("group", &g.name)], format!("Group {} is not served", g.name), text)
     }));
     found.extend(report.risks.iter().map(|risk| {
-        let summary = format!("One more failure would stop {}", names(&risk.groups));
-        let next = if risk.next.is_empty() { String::new() } else { format!("; {}", risk.next) };
-        make(
-            &ONE_FAILURE,
-            &[("failure", &risk.failure)],
-            summary,
-            format!("If {} fails: {}{next}", risk.failure, risk.why),
-        )
+        let verb = if risk.then == Outcome::Stops { "stop" } else { "degrade" };
+        let summary = format!("One more failure would {verb} {}", health::list(&risk.groups, NAMED));
+        make(&ONE_FAILURE, &[("failure", &risk.failure)], summary, risk.to_string())
     }));
-    let devices = report.fence_devices.iter().filter_map(|device| Some((device, device.error.as_ref()?)));
-    found.extend(devices.map(|(device, why)| {
-        let summary = format!("{} cannot use the fence device {}", report.node, device.name);
-        let text = format!("{why}; `baton fence test {}` there tries it again", device.name);
-        make(&FENCE_DEVICE, &[("node", &report.node), ("device", &device.name)], summary, text)
-    }));
-    found.extend(report.voters.iter().filter(|v| v.same_configuration == Some(false)).map(|v| {
-        // Both see it, and it is one thing.
-        let (first, second) = if v.name < report.node { (&v.name, &report.node) } else { (&report.node, &v.name) };
-        let summary = format!("The configurations of {first} and {second} differ");
-        let keys = if v.differs_in.is_empty() { String::new() } else { format!(" in {}", v.differs_in.join("; ")) };
-        let text = format!("They differ{keys}. Make the files equal but for [this]; `baton status` says more.");
-        make(&CONFIGURATION, &[("node", first), ("peer", second)], summary, text)
-    }));
+    for problem in of_kind(&[Kind::FenceDevice, Kind::ConfigurationMismatch]) {
+        match &problem.subject {
+            Subject::FenceDevice(device) => {
+                let summary = format!("{} cannot use fence device {device}", report.node);
+                let labels = [("node", &*report.node), ("device", device)];
+                found.push(make(&FENCE_DEVICE, &labels, summary, problem.to_string()));
+            }
+            Subject::Member(peer) => {
+                // Both members raise this alert, and must use the same labels.
+                let (first, second) = if *peer < report.node { (peer, &report.node) } else { (&report.node, peer) };
+                let summary = format!("Configuration mismatch between {first} and {second}");
+                found.push(make(&CONFIGURATION, &[("node", first), ("peer", second)], summary, problem.to_string()));
+            }
+            Subject::Cluster | Subject::Group(_) => {}
+        }
+    }
     let since = |time: Duration| now_ns.saturating_sub(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     let failovers = |time: Duration| {
         let from = since(time);
         events.iter().filter_map(|e| e.failover()).filter(move |r| r.wall_ns >= from && is_failure(r))
     };
     found.extend(flapping(failovers(FLAPPING)).into_iter().map(|(group, count)| {
-        let summary = format!("{group} changes hands again and again");
-        let text = format!("{count} times in 15 minutes. `baton events --group {group}` says why each time.");
+        let summary = format!("Group {group} is flapping");
+        let text = format!("{count} failovers in 15 minutes. Run `baton events --group {group}` for the causes.");
         make(&FLAPS_RULE, &[("group", group)], summary, text)
     }));
     found.extend(together(failovers(FAILOVER)).into_iter().map(|t| {
         let Record { group, cause, reason, wall_ns, .. } = t.record;
         let (from, to) = t.record.owners();
-        let more = if t.count > 1 { format!(" and {} more groups", t.count - 1) } else { String::new() };
-        let summary = format!("{}{more} went from {from} to {to}", group.as_deref().unwrap_or_default());
+        let more = if t.count > 1 { format!(" and {} more", t.count - 1) } else { String::new() };
+        let summary = format!("{}{more} failed over from {from} to {to}", group.as_deref().unwrap_or_default());
         let text = format!(
-            "At {}, because {}. `baton events` has the time line.",
+            "Time: {}. Cause: {}. Run `baton events` for the timeline.",
             wall::wall(*wall_ns),
             cause_sentence(*cause, *reason)
         );
@@ -144,11 +146,9 @@ fn flapping<'a>(records: impl Iterator<Item = &'a Record>) -> BTreeMap<&'a str, 
     counts
 }
 
-fn names(groups: &[String]) -> String {
-    match groups.len().checked_sub(NAMED) {
-        Some(more) if more > 0 => format!("{} and {more} more groups", groups[..NAMED].join(", ")),
-        _ => groups.join(", "),
-    }
+/// The causes and next steps of several problems as one paragraph.
+fn describe<'a>(problems: impl Iterator<Item = &'a Problem>) -> String {
+    problems.take(NAMED).map(|problem| format!("{problem}.")).collect::<Vec<_>>().join(" ")
 }
 
 /// The body of a message: what goes on, and what is over, each with since when.
@@ -205,15 +205,16 @@ mod tests {
         let expected = [
             "BatonNoQuorum",
             "BatonGroupNotServed",
-            "BatonFenceDeviceUnusable",
             "BatonConfigurationDiffers",
+            "BatonFenceDeviceUnusable",
             "BatonFlapping",
             "BatonFailover",
             "BatonFailover",
         ];
         assert_eq!(names(&found), expected);
-        assert_eq!(found[3].alert.labels["node"], "v1");
-        assert!(found[5].alert.annotations["summary"].contains("and 1 more groups went from v1 to v2"), "{found:?}");
+        assert_eq!(found[2].alert.labels["node"], "v1");
+        assert!(found[1].alert.annotations["description"].starts_with("web has no owner: no node is eligible"));
+        assert!(found[5].alert.annotations["summary"].contains("and 1 more failed over from v1 to v2"), "{found:?}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    health::{GroupState, Health, Kind, Problem, Subject},
     remedy::{self, Remedy},
     status::{GroupStatus, Life, StatusReport},
     world::{Origin, world},
@@ -30,6 +31,9 @@ pub struct Explanation {
     pub epoch: Epoch,
     /// Its owner.
     pub owner: Option<String>,
+    /// Its state in the health model; `None` from agents older than 0.2.0.
+    #[serde(default)]
+    pub state: Option<GroupState>,
     /// Where it is and why, in one sentence.
     pub place: String,
     /// Every voter with its score and what stands against it.
@@ -49,6 +53,27 @@ pub struct Candidate {
     pub score: i64,
     /// All that stands against it; empty: it could have the group, or has it.
     pub against: Vec<String>,
+}
+
+impl Explanation {
+    /// The state and the placement of the group, as one sentence.
+    pub fn headline(&self) -> String {
+        let state = self.state.map_or_else(String::new, |state| format!(". State: {}", state.as_str()));
+        format!("{}{state}.", self.place)
+    }
+}
+
+impl Candidate {
+    /// Whether the member is eligible, as shown in the column ELIGIBLE.
+    pub fn eligibility(&self, owner: Option<&str>) -> String {
+        let against = self.against.join("; ");
+        match (owner == Some(&*self.node), against.is_empty()) {
+            (true, true) => "yes (owner)".to_owned(),
+            (true, false) => format!("owner, but {against}"),
+            (false, true) => "yes".to_owned(),
+            (false, false) => format!("no: {against}"),
+        }
+    }
 }
 
 /// Explains a group of the status; `None` where the status or the configuration does not have it.
@@ -75,15 +100,17 @@ pub fn explain(shared: &Shared, status: &StatusReport, name: &str) -> Option<Exp
         against: against(v.id),
     });
     let nodes: Vec<Candidate> = nodes.collect();
-    let mut notes = notes(status, seen);
+    let health = Health::of(status);
+    let mut notes = notes(status, &health, seen);
     notes.extend(better(group, seen, &nodes));
     let next = next(shared, status, seen, &world.groups[&id].against, &place.why);
     let place = sentence(status, seen, place.node.map(names).as_deref(), &place.why, &names);
     let (group, epoch) = (name.to_owned(), seen.epoch);
-    Some(Explanation { group, epoch, owner: seen.owner.clone(), place, nodes, notes, next })
+    let state = health.group(name).map(|group| group.state);
+    Some(Explanation { group, epoch, owner: seen.owner.clone(), state, place, nodes, notes, next })
 }
 
-/// Where it is, how it came there, and whether it stays.
+/// Where the group is, how it got there, and whether it stays.
 fn sentence(
     status: &StatusReport,
     group: &GroupStatus,
@@ -94,21 +121,21 @@ fn sentence(
     let name = &group.name;
     let Some(owner) = &group.owner else {
         return match planned {
-            _ if !status.quorum => format!("{name} is nowhere: there is no quorum to decide about it"),
-            Some(node) => format!("{name} is nowhere, and about to start on {node}: {}", why.text(names)),
-            None => format!("{name} is nowhere: {}", why.text(names)),
+            _ if !status.quorum => format!("{name} has no owner, and none can be assigned without a quorum"),
+            Some(node) => format!("{name} has no owner and is about to start on {node} ({})", why.text(names)),
+            None if matches!(why, Why::Nowhere(_)) => format!("{name} has no owner because no node is eligible"),
+            None => format!("{name} has no owner ({})", why.text(names)),
         };
     };
-    let came = group.cause.map_or_else(String::new, |c| {
-        format!(" since epoch {}, because {}", group.epoch, cause_sentence(c, group.reason))
-    });
-    let stays = match planned {
-        _ if !status.quorum => "nothing moves without a quorum".to_owned(),
-        Some(node) if node == owner => why.text(names),
-        Some(node) => format!("it goes to {node}: {}", why.text(names)),
-        None => format!("it will be stopped: {}", why.text(names)),
+    let came = group.cause.map_or_else(String::new, |c| format!(" (reason: {})", cause_sentence(c, group.reason)));
+    let plan = match planned {
+        _ if !status.quorum => " and cannot move without a quorum".to_owned(),
+        Some(_) if *why == Why::Kept => String::new(),
+        Some(node) if node == owner => format!(" and stays there ({})", why.text(names)),
+        Some(node) => format!(" and will move to {node} ({})", why.text(names)),
+        None => format!(" and will be stopped ({})", why.text(names)),
     };
-    format!("{name} is on {owner}{came}; {stays}")
+    format!("{name} is on {owner}{came}{plan}")
 }
 
 /// The group's owner, if it is unreachable or hung.
@@ -116,48 +143,42 @@ fn failed_owner<'a>(status: &'a StatusReport, group: &GroupStatus) -> Option<&'a
     status.voters.iter().find(|voter| group.owner.as_ref() == Some(&voter.name) && voter.life != Life::Alive)
 }
 
-/// What is under way, switched, or waited for.
-fn notes(status: &StatusReport, group: &GroupStatus) -> Vec<String> {
-    let mut notes = Vec::new();
-    if !status.quorum {
-        notes.push(format!("{} of {} voters are alive, or none leads", status.alive(), status.voting()));
-    }
-    if status.maintenance {
-        notes.push("the cluster is in maintenance: nothing moves of its own accord".to_owned());
-    }
-    if let Some(owner) = failed_owner(status, group) {
-        notes.push(format!("its owner {} has failed, and the failover has not completed", owner.name));
-    }
-    notes.extend(status.pair.iter().flat_map(|pair| pair.warnings(&status.node)));
+/// The problems that concern the group, and what is in progress.
+fn notes(status: &StatusReport, health: &Health, group: &GroupStatus) -> Vec<String> {
+    let of_cluster = |problem: &&Problem| match problem.kind {
+        Kind::NoQuorum | Kind::NoLeader | Kind::PeerMissing => true,
+        kind => kind == Kind::Operator && problem.subject == Subject::Cluster,
+    };
+    // The first sentence and the table of members already explain a missing owner.
+    let is_new = |problem: &&Problem| problem.kind != Kind::NotServed || group.owner.is_some();
+    let own = health.problems_of(&group.name).filter(|problem| !of_cluster(problem)).filter(is_new);
+    let problems = health.problems.iter().filter(of_cluster).chain(own);
+    let mut notes: Vec<String> = problems.map(|problem| problem.cause.clone()).collect();
+    let risks = status.risks.iter().filter(|risk| risk.groups.contains(&group.name));
+    notes.extend(risks.map(|risk| risk.problem().cause));
     let doubted = status.voters.iter().filter(|v| v.doubted);
-    notes.extend(
-        doubted.map(|v| format!("a round about {} is under way: the voters find out whether it is lost", v.name)),
-    );
-    notes.extend(group.moving_to.iter().map(|to| format!("it is being moved to {to}")));
+    notes.extend(doubted.map(|v| format!("the members are voting on whether {} has failed", v.name)));
+    notes.extend(group.moving_to.iter().map(|to| format!("a move to {to} is in progress")));
     notes.extend(group.draining_on.iter().map(|on| {
-        format!("connections from before the last move still go to {on}; until they end it can move nowhere else")
+        format!("connections are still draining on {on}; the group cannot move to a third node until they have closed")
     }));
-    notes.extend(group.switch_warnings());
-    if group.owner.as_ref() == Some(&status.node) && !group.serving_here {
-        notes.push(format!("it is not served: {}", group.why));
-    }
     notes
 }
 
-/// Why it stays although another node is preferred.
+/// Why the group stays although another node is preferred.
 fn better(group: &Group, seen: &GroupStatus, nodes: &[Candidate]) -> Option<String> {
     let owner = nodes.iter().find(|n| Some(&n.node) == seen.owner.as_ref())?;
     let best = nodes.iter().filter(|n| n.against.is_empty()).max_by_key(|n| n.score)?;
     let lead = best.score - owner.score;
     let why = match group.failback {
         _ if lead <= 0 || seen.lent.is_some() => return None,
-        false => "it stays, because `failback` is off".to_owned(),
+        false => "but `failback` is disabled".to_owned(),
         true if lead <= i64::from(group.stickiness) => {
-            format!("it stays, because that is not more than the stickiness of {}", group.stickiness)
+            format!("which does not exceed the stickiness of {}", group.stickiness)
         }
-        true => format!("it goes back once that has been so for {}", duration::show(group.failback_delay_ns)),
+        true => format!("so the group fails back after {}", duration::show(group.failback_delay_ns)),
     };
-    Some(format!("{} is preferred to {} by {lead}: {why}", best.node, owner.node))
+    Some(format!("{} scores {lead} more than {}, {why}", best.node, owner.node))
 }
 
 /// What to type, the most urgent first.
@@ -170,45 +191,46 @@ fn next(
 ) -> Vec<Remedy> {
     let name = &group.name;
     let mut next = Vec::new();
-    if let Some(pair) = status.pair.as_ref().filter(|pair| pair.missed_ns.is_some())
-        && (pair.alone.as_ref() != Some(&status.node) || pair.blocked_by.is_some())
-    {
+    if let Some(pair) = status.pair.as_ref().filter(|pair| pair.is_waiting(&status.node)) {
         let forget = if pair.may_fence || pair.blocked_by.is_some() { "" } else { " --forget" };
         let confirm = format!("baton fence confirm {}{forget}", pair.other);
         next.push(Remedy::on(&status.node, confirm, "only if you have verified that the machine is off"));
     }
     if !status.quorum || failed_owner(status, group).is_some() {
-        let missing = status.voters.iter().filter(|v| v.life != Life::Alive);
+        let missing = status.voters.iter().filter(|v| v.votes && v.life != Life::Alive);
         next.extend(missing.filter_map(|v| {
             remedy::of(if v.life == Life::Wedged { Unfit::Wedged } else { Unfit::Silent }, &v.name, name)
         }));
         return next;
     }
     if status.stopped {
-        next.push(Remedy::anywhere("baton cluster start", "starts all groups again"));
+        next.push(Remedy::anywhere("baton cluster start", "starts all groups"));
     }
     if group.stopped {
-        next.push(Remedy::anywhere(format!("baton group start {name}"), "starts it again"));
+        next.push(Remedy::anywhere(format!("baton group start {name}"), "starts the group"));
     }
     if status.maintenance {
-        next.push(Remedy::anywhere("baton maintenance off", "lets the cluster act again"));
+        next.push(Remedy::anywhere("baton maintenance off", "ends maintenance"));
     }
     if group.maintenance {
-        next.push(Remedy::anywhere(format!("baton maintenance off --group {name}"), "lets the cluster act again"));
+        next.push(Remedy::anywhere(format!("baton maintenance off --group {name}"), "ends maintenance"));
     }
     if let Some(fence) = &group.fence {
         let node = &fence.node;
-        next.push(Remedy::on(node, "systemctl start baton", "its agent stops what is left there, and says so"));
+        next.push(Remedy::on(node, "systemctl start baton", "lets the agent stop the remaining resources"));
         let confirm = format!("baton fence confirm {node} --group {name}");
-        next.push(Remedy::anywhere(confirm, "only if that machine is off for certain"));
+        next.push(Remedy::anywhere(confirm, "only if you have verified that the machine is off"));
     }
     if let Some((node, _)) = group.blocked().next() {
-        next.push(Remedy::on(node, format!("baton group show {name}"), "shows what could not be stopped, and why"));
-        next.push(Remedy::anywhere(format!("baton group cleanup {name}"), "tries again at once, when that is mended"));
+        next.push(Remedy::on(node, format!("baton group show {name}"), "shows which resource cannot be stopped"));
+        next.push(Remedy::anywhere(format!("baton group cleanup {name}"), "retries the stop; fix the cause first"));
     }
     match why {
         Why::After(other) | Why::NotWith(other, _) | Why::Ousted(other) => {
-            next.push(Remedy::anywhere(format!("baton explain {other}"), format!("it hangs on {other}")));
+            next.push(Remedy::anywhere(
+                format!("baton explain {other}"),
+                format!("the placement of {name} depends on {other}"),
+            ));
         }
         _ => {}
     }

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::StatusReport;
+use super::{
+    health::{Kind, Problem, Subject},
+    status::StatusReport,
+};
 use baton_cluster::ids::Date;
 use baton_config::{FenceDevice, Shared};
 
@@ -35,16 +38,20 @@ impl FenceDeviceStatus {
             error: None,
         }
     }
+
+    /// The problem, if the device is unusable.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let (name, why) = (&self.name, self.error.as_ref()?);
+        let cause = format!("fence device {name} cannot power off {}: {why}", self.nodes.join(" and "));
+        let problem = Problem::new(Kind::FenceDevice, Subject::FenceDevice(name.clone()), cause);
+        Some(problem.next(format!("Fix the device, then run `baton fence test {name}`")))
+    }
 }
 
 impl StatusReport {
     /// Adds the devices, and a warning for each that cannot be used.
     pub fn add_fence_devices(&mut self, devices: Vec<FenceDeviceStatus>) {
-        let unusable = devices.iter().filter_map(|device| Some((device, device.error.as_ref()?)));
-        let warning = |(device, why): (&FenceDeviceStatus, &String)| {
-            format!("the fence device {} could not switch {} off: {why}", device.name, device.nodes.join(" and "))
-        };
-        self.warnings.extend(unusable.map(warning));
+        self.warnings.extend(devices.iter().filter_map(FenceDeviceStatus::problem).map(|problem| problem.to_string()));
         self.fence_devices = devices;
     }
 }

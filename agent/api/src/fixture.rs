@@ -10,6 +10,7 @@ use baton_cluster::{
     timing::Timing,
 };
 use baton_config::{Group, OnConflict, Shared, Voter};
+use baton_telemetry::run::{GroupRun, ResourceState, RunState};
 
 /// A group that both nodes may have.
 pub fn group(name: &str) -> Group {
@@ -57,6 +58,22 @@ pub fn shared(groups: Vec<Group>) -> Shared {
     }
 }
 
+/// The resources of a group on a node, each as its name, kind and state.
+pub fn run(node: &str, resources: &[(&str, &str, RunState)]) -> NodeRun {
+    let resource = |(name, kind, state): &(&str, &str, RunState)| ResourceState {
+        name: (*name).to_owned(),
+        kind: (*kind).to_owned(),
+        holds: None,
+        state: *state,
+        optional: false,
+        since: 0,
+        failures: 0,
+        last_error: (*state == RunState::Failed).then(|| "exit code 7".to_owned()),
+    };
+    let resources = resources.iter().map(resource).collect();
+    NodeRun { node: node.to_owned(), run: GroupRun { epoch: None, blocked: None, resources } }
+}
+
 /// A voter that is well.
 pub fn voter(id: u8, role: Role) -> VoterStatus {
     VoterStatus {
@@ -94,7 +111,8 @@ pub fn healthy() -> StatusReport {
         node: "v1".into(),
         id: VoterId(1),
         role: Role::Node,
-        version: String::new(),
+        version: "0.2.0".into(),
+        commit: "1a2b3c4d5e".into(),
         incarnation: 1,
         uptime_ns: 0,
         interval_ns: 10_000_000,
@@ -119,7 +137,7 @@ pub fn healthy() -> StatusReport {
             draining_on: None,
             last_move: None,
             serving_here: true,
-            why: "it waits".into(),
+            why: "no node is eligible".into(),
             stopped: false,
             maintenance: false,
             bans: BTreeMap::new(),
@@ -127,6 +145,7 @@ pub fn healthy() -> StatusReport {
             unmanaged: Vec::new(),
             runs: Vec::new(),
             weighed: BTreeMap::new(),
+            weighted_checks: Vec::new(),
             checks: Vec::new(),
             flapping: BTreeMap::new(),
             seen: None,
@@ -149,5 +168,6 @@ pub fn healthy() -> StatusReport {
         risks: Vec::new(),
         pair: None,
         warnings: Vec::new(),
+        advisories: Vec::new(),
     }
 }

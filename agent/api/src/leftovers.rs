@@ -17,8 +17,9 @@ pub fn of(status: &StatusReport, config: &Config) -> Vec<String> {
             let ResourceState { name, kind, holds, .. } = resource;
             let holds = holds.as_ref().map(|what| format!(" {what}")).unwrap_or_default();
             format!(
-                "{group}/{name} ({kind}{holds}) runs on this machine, and an agent with this file could not stop it: `baton group stop \
-                 {group}` before agents are reloaded, and start the group when all machines have the file"
+                "{group}/{name} ({kind}{holds}) is running on this node and could not be stopped with the new \
+                 configuration. Run `baton group stop {group}` before you reload, and start the group again when all \
+                 members have the new file"
             )
         })
         .collect()
@@ -133,6 +134,6 @@ command = ["/bin/sleep", "9"]
         assert_eq!(left(GROUP, ""), [image, data, server]);
         assert_eq!(left("fence = [\"manual\"]", "fence = [\"manual\"]\nnodes = [\"lb2\"]"), [image, data, server]);
         let text = of(&run(RunState::Running), &config("/srv/db", "/srv/base")).remove(0);
-        assert!(text.starts_with("db/data (filesystem /dev/sdb on /srv/db) runs on this machine"), "{text}");
+        assert!(text.starts_with("db/data (filesystem /dev/sdb on /srv/db) is running on this node"), "{text}");
     }
 }

@@ -8,6 +8,7 @@ mod fence_devices;
 mod findings;
 #[cfg(test)]
 pub mod fixture;
+pub mod health;
 pub mod http;
 pub mod leftovers;
 mod limit;
@@ -17,13 +18,10 @@ mod page;
 mod page_cache;
 pub mod pair;
 pub mod protocol;
-mod refused_traffic;
 mod remedy;
 pub mod resource_order;
 pub mod status;
 pub mod timeline_svg;
-pub mod verdict;
-mod warnings;
 pub mod world;
 
 pub use backend::{Backend, OrderError};

@@ -1,9 +1,6 @@
-//! How a machine is, in a word, and how much of its lease is left. The page and `baton top` say the same.
+//! The remaining lease of a member, as the page and `baton top` show it.
 
-use super::{
-    status::{GroupStatus, Life, StatusReport, VoterStatus},
-    verdict::Severity,
-};
+use super::status::{Life, StatusReport, VoterStatus};
 use baton_cluster::ids::{Nanos, Role};
 
 /// The lease of a machine, as a margin that shrinks and fills.
@@ -15,22 +12,6 @@ pub struct Margin {
     pub left_ns: Nanos,
     /// That age.
     pub heard_ns: Option<Nanos>,
-}
-
-impl VoterStatus {
-    /// How bad it is, and a word where there is something to say.
-    pub const fn condition(&self) -> (Severity, &'static str) {
-        match self.life {
-            Life::Silent => (Severity::Down, "silent"),
-            Life::NeverSeen => (Severity::Down, "never heard"),
-            Life::Wedged => (Severity::Down, "no progress"),
-            Life::Alive if self.disk_hangs => (Severity::AtRisk, "waits for its disk"),
-            Life::Alive if !self.votes => (Severity::AtRisk, "does not vote"),
-            Life::Alive if self.maintenance => (Severity::AtRisk, "maintenance"),
-            Life::Alive if self.standby => (Severity::AtRisk, "standby"),
-            Life::Alive => (Severity::Well, ""),
-        }
-    }
 }
 
 impl StatusReport {
@@ -45,19 +26,6 @@ impl StatusReport {
         };
         let says = if v.me { self.lease.held } else { v.role == Role::Arbiter || v.holds_lease == Some(true) };
         Margin { held: v.life == Life::Alive && says, left_ns, heard_ns }
-    }
-
-    /// The groups, the gravest first; then those with remarks of their own, since a risk names all that it is about.
-    pub fn by_gravity(&self) -> Vec<(Severity, &GroupStatus)> {
-        let at_stake = |g: &GroupStatus| self.risks.iter().any(|risk| risk.groups.contains(&g.name));
-        let severity = |g: &GroupStatus| match () {
-            () if !self.stopped && g.is_down(&self.node) => Severity::Down,
-            () if at_stake(g) || !g.remarks().is_empty() => Severity::AtRisk,
-            () => Severity::Well,
-        };
-        let mut groups: Vec<(Severity, &GroupStatus)> = self.groups.iter().map(|g| (severity(g), g)).collect();
-        groups.sort_by_cached_key(|(severity, group)| (*severity, group.remarks().is_empty()));
-        groups
     }
 }
 
@@ -78,20 +46,5 @@ mod tests {
         );
         status.voters[1].life = Life::Silent;
         assert!(!status.margin(&status.voters[1]).held, "what it said before is not what holds since");
-    }
-
-    #[test]
-    fn groups_that_are_down_come_first() {
-        let mut status = healthy();
-        for name in ["a", "b", "c"] {
-            status.groups.push(GroupStatus { name: name.into(), ..status.groups[0].clone() });
-        }
-        status.groups[1].maintenance = true;
-        status.groups[2].owner = None;
-        let order: Vec<_> = status.by_gravity().iter().map(|(severity, g)| (*severity, &*g.name)).collect();
-        assert_eq!(
-            order,
-            [(Severity::Down, "b"), (Severity::AtRisk, "a"), (Severity::Well, "web"), (Severity::Well, "c")]
-        );
     }
 }

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    health::{self, Kind, Problem, Subject},
     remedy,
     status::{Life, LinkStatus, StatusReport, VoterStatus},
     world::{Origin, world},
@@ -47,23 +48,24 @@ pub enum Outcome {
     Limps,
 }
 
-impl fmt::Display for Risk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// Groups that are named; of more only the number is told.
+impl Risk {
+    /// The risk as a problem of the health model.
+    pub(crate) fn problem(&self) -> Problem {
+        /// The number of groups that are listed by name.
         const NAMED: usize = 4;
         let Self { failure, groups, then, why, next } = self;
-        let named = match groups.len().checked_sub(NAMED) {
-            Some(more) if more > 0 => format!("{} and {more} more groups", groups[..NAMED].join(", ")),
-            _ => groups.join(", "),
+        let verb = match then {
+            Outcome::Stops => "stop",
+            Outcome::Limps => "degrade",
         };
-        let verb = match (then, groups.len()) {
-            (Outcome::Stops, 1) => "stops",
-            (Outcome::Stops, _) => "stop",
-            (Outcome::Limps, 1) => "limps",
-            (Outcome::Limps, _) => "limp",
-        };
-        write!(f, "one failure from an outage: if {failure} fails, {named} {verb}: {why}")?;
-        if next.is_empty() { Ok(()) } else { write!(f, "; {next}") }
+        let cause = format!("a failure of {failure} would {verb} {}: {why}", health::list(groups, NAMED));
+        Problem::new(Kind::AtRisk, Subject::Cluster, cause).next(next)
+    }
+}
+
+impl fmt::Display for Risk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.problem(), f)
     }
 }
 
@@ -90,7 +92,7 @@ pub fn risks(shared: &Shared, status: &StatusReport) -> Vec<Risk> {
             failure: living.collect::<Vec<_>>().join(" or "),
             groups: owned,
             then: Outcome::Stops,
-            why: format!("{alive} of {all} voters are alive and {need} are needed"),
+            why: format!("{alive} of {all} members online, {need} required"),
             next: bring_back(status),
         }];
     }
@@ -127,7 +129,7 @@ fn undecided(status: &StatusReport, owner: &str, need: usize) -> Option<Risk> {
         failure: owner.to_owned(),
         groups: groups.collect(),
         then: Outcome::Stops,
-        why: format!("{able} of {} voters could agree to a takeover then, and {need} are needed", status.voting()),
+        why: format!("only {able} of {} members could vote for the failover, {need} required", status.voting()),
         next: bring_back(status),
     })
 }
@@ -151,7 +153,7 @@ fn unfenceable(shared: &Shared, status: &StatusReport, owner: &str) -> Option<Ri
         groups,
         then: Outcome::Stops,
         why: format!("{} cannot fence {owner}", names.join(" and ")),
-        next: format!("run `baton status` and `baton fence test` on {}", names.join(" and ")),
+        next: format!("Run `baton status` and `baton fence test` on {}", names.join(" and ")),
     })
 }
 
@@ -161,18 +163,19 @@ fn bring_back(status: &StatusReport) -> String {
     let missing: Vec<String> = missing
         .map(|v| {
             if v.life == Life::Alive {
-                return format!("mend the disk under the log of {}: `baton status` there says more", v.name);
+                return format!("Fix the disk of {0} (`baton status` on {0} shows details)", v.name);
             }
             let why = if v.life == Life::Wedged { Unfit::Wedged } else { Unfit::Silent };
-            remedy::of(why, &v.name, "").map_or_else(String::new, |r| format!("bring {} back: {}", v.name, r.text()))
+            remedy::of(why, &v.name, "")
+                .map_or_else(String::new, |r| format!("Bring {} back online ({})", v.name, r.text()))
         })
         .collect();
     let alive = || status.voters.iter().filter(|v| agrees(v));
     let pairs = alive().flat_map(|one| alive().filter(move |other| one.id < other.id).map(move |other| (one, other)));
     let blocked = pairs.filter(|(one, other)| !connected(one, other));
     let blocked =
-        blocked.map(|(one, other)| format!("check the firewall and backplane between {} and {}", one.name, other.name));
-    missing.into_iter().chain(blocked).collect::<Vec<_>>().join("; ")
+        blocked.map(|(one, other)| format!("Check the firewall and backplane between {} and {}", one.name, other.name));
+    missing.into_iter().chain(blocked).collect::<Vec<_>>().join(". ")
 }
 
 /// What the death of an owner would do to its groups, by the plan that would then be made.
@@ -204,13 +207,15 @@ fn deaths(shared: &Shared, status: &StatusReport, owner: &str) -> Vec<Risk> {
                 let ruled_out = |why: &[Unfit]| why.contains(&Unfit::Arbiter) || why.contains(&Unfit::NotAllowed);
                 let others = against.iter().filter(|(node, why)| **node != lost && !ruled_out(why));
                 let next = others.flat_map(|(node, why)| why.iter().map(move |w| (*node, *w)));
-                (Outcome::Stops, why.text(&names), remedies(shared, id, next))
+                let text = why.text(&names);
+                let text = if matches!(why, Why::Nowhere(_)) { no_standby(&text) } else { text };
+                (Outcome::Stops, text, remedies(shared, id, next))
             }
             Some(node) if against.get(&node).is_some_and(|w| w.contains(&Unfit::Unready)) => {
                 let name = names(node);
                 let known = status.group(&id.0);
                 let detail = known.and_then(|g| g.unready.get(&name)).map_or("", String::as_str);
-                let why = format!("{name} takes over, and is not ready: {detail}");
+                let why = format!("the standby {name} is not ready ({detail})");
                 (Outcome::Limps, why, remedies(shared, id, [(node, Unfit::Unready)]))
             }
             Some(_) => continue,
@@ -226,6 +231,11 @@ fn deaths(shared: &Shared, status: &StatusReport, owner: &str) -> Vec<Risk> {
     found
 }
 
+fn no_standby(reasons: &str) -> String {
+    let reasons = if reasons.is_empty() { String::new() } else { format!(" ({reasons})") };
+    format!("no other node is eligible{reasons}")
+}
+
 /// The commands against all this, in one clause.
 fn remedies(shared: &Shared, group: &GroupId, against: impl IntoIterator<Item = (VoterId, Unfit)>) -> String {
     let mut texts: Vec<String> = Vec::new();
@@ -233,7 +243,7 @@ fn remedies(shared: &Shared, group: &GroupId, against: impl IntoIterator<Item = 
         let text = remedy::of(why, &shared.name_of(node), &group.0).map(|r| r.text());
         texts.extend(text.filter(|text| !texts.contains(text)));
     }
-    texts.join("; ")
+    if texts.is_empty() { String::new() } else { format!("Run {}", texts.join(", or ")) }
 }
 
 /// The backplane link without which this machine would hear no majority, although there are others: what it is, why, and what to do.
@@ -247,8 +257,8 @@ fn last_link(status: &StatusReport, need: usize) -> Option<(String, String, Stri
     let of = |number: usize| alive().find_map(|v| v.links.get(number)).map(device).unwrap_or_default();
     let down: Vec<String> = (0..links).filter(|n| *n != last).map(of).collect();
     Some((
-        format!("the backplane of {}", of(last)),
-        format!("it is the last one between {} and {}", status.node, cut.join(", ")),
-        format!("mend the other: on {}: `ip -brief link show {}`, then its switch", status.node, down.join(" ")),
+        format!("backplane link {}", of(last)),
+        format!("it is the last working link between {} and {}", status.node, cut.join(", ")),
+        format!("Check {} on {} (`ip -brief link`) and the switch", down.join(", "), status.node),
     ))
 }

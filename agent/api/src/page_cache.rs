@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, stream};
+use futures::{Stream, future::join_all, stream};
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::{Instant, sleep, timeout},
@@ -17,7 +17,9 @@ use super::{
     Backend,
     http::ANSWER_TIME,
     page::{self, PARTS, Parts, Scene},
+    status::StatusReport,
 };
+use baton_cluster::ids::GroupId;
 use baton_host::clock;
 
 /// How often open pages are brought up to date. A page that was rendered so lately serves whoever asks, too.
@@ -89,7 +91,8 @@ impl<B: Backend> PageCache<B> {
         if let Some((_, rendered)) = newest.as_ref().filter(|(at, _)| at.elapsed() < PACE) {
             return Some(rendered.clone());
         }
-        let (report, numbers) = timeout(ANSWER_TIME, self.backend.overview()).await.ok()?;
+        let (mut report, numbers) = timeout(ANSWER_TIME, self.backend.overview()).await.ok()?;
+        self.add_remote_runs(&mut report).await;
         let scene = Scene { report, numbers, events: self.backend.history().since(0) };
         let parts = page::parts(&scene);
         let before = newest.as_ref().map(|(_, rendered)| rendered);
@@ -103,6 +106,18 @@ impl<B: Backend> PageCache<B> {
         let rendered = Arc::new(Rendered { number, document, parts, changed, news });
         *newest = Some((Instant::now(), rendered.clone()));
         Some(rendered)
+    }
+
+    /// Adds the resource states of the other nodes. If they arrive late, the page shows only those of this node.
+    async fn add_remote_runs(&self, report: &mut StatusReport) {
+        if !report.can_query_runs() {
+            return;
+        }
+        let queries = report.groups.iter().map(|group| self.backend.runs(GroupId::new(&group.name)));
+        let Ok(answers) = timeout(PACE, join_all(queries)).await else { return };
+        for (group, runs) in report.groups.iter_mut().zip(answers) {
+            group.add_runs(runs);
+        }
     }
 
     /// Renders for those who follow, for as long as there are any.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::health::{Kind, Problem, Subject};
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
 
@@ -50,57 +51,77 @@ pub enum PairBlocker {
 }
 
 impl PairStatus {
-    /// What an operator should know, with the command that ends each wait.
-    pub(super) fn warnings(&self, me: &str) -> Vec<String> {
+    /// Whether this node misses the other one and may not continue alone yet.
+    pub(super) fn is_waiting(&self, me: &str) -> bool {
+        self.missed_ns.is_some() && (self.alone.as_deref() != Some(me) || self.blocked_by.is_some())
+    }
+
+    /// The problems of the pair, each with the command that ends the wait.
+    pub(super) fn problems(&self, me: &str) -> Vec<Problem> {
         let Self { other, .. } = self;
-        let confirm = format!("If you have verified that {other} is off, run `baton fence confirm {other}`");
+        let problem = |cause: String| Problem::new(Kind::PeerMissing, Subject::Member(other.clone()), cause);
         let mut found = Vec::new();
         match self.alone.as_deref() {
             Some(alone) if alone == me && self.blocked_by.is_none() => {
                 let how = if self.left { "has left" } else { "was fenced" };
-                return vec![format!(
-                    "{me} is alone: {other} {how}. No failover is possible until you start {other} and its agent"
-                )];
+                let next = format!("No failover is possible until you start {other} and its agent");
+                return vec![problem(format!("{me} is alone: {other} {how}")).next(next)];
             }
             Some(alone) if alone != me => {
-                found.push(format!(
+                found.push(problem(format!(
                     "{alone} is alone, and {me} rejoins automatically once it has the complete Raft log"
-                ));
+                )));
             }
             _ => {}
         }
         let Some(missed) = self.missed_ns else { return found };
+        let (cause, next) = self.describe_wait(me, missed);
+        found.push(problem(cause).next(next));
+        found
+    }
+
+    /// Why this node waits, and the next step.
+    fn describe_wait(&self, me: &str, missed: Nanos) -> (String, String) {
+        let Self { other, .. } = self;
+        let confirm = format!("If you have verified that {other} is off, run `baton fence confirm {other}`");
         let missing = format!("{other} has been unreachable for {}", duration::show(missed / SECOND * SECOND));
         let time_left = self.fence_in_ns.map(|left| duration::show(left.div_ceil(SECOND) * SECOND));
-        found.push(match (&self.failed, self.blocked_by) {
-            (_, Some(PairBlocker::VipAnswered)) => format!(
-                "{missing}, but another machine answers for a VIP, so {me} does not take over. Repair the \
-                 backplane, or power {other} off and run `baton fence confirm {other}`"
+        match (&self.failed, self.blocked_by) {
+            (_, Some(PairBlocker::VipAnswered)) => (
+                format!("{missing}, but another machine answers for a VIP, so {me} does not take over"),
+                format!("Repair the backplane, or power {other} off and run `baton fence confirm {other}`"),
             ),
-            (_, Some(PairBlocker::VipWasAnswered)) => format!(
-                "{missing}, and another machine has answered for a VIP since {me} started, so {me} starts no \
-                 groups. Repair the backplane. {confirm}"
+            (_, Some(PairBlocker::VipWasAnswered)) => (
+                format!(
+                    "{missing}, and another machine has answered for a VIP since {me} started, so {me} starts no groups"
+                ),
+                format!("Repair the backplane. {confirm}"),
             ),
-            (_, Some(PairBlocker::CutOff)) => format!(
-                "{missing}, and no probe target responds, so {me} cannot tell whether {other} is serving. Repair \
-                 the network. {confirm}"
+            (_, Some(PairBlocker::CutOff)) => (
+                format!("{missing}, and no probe target responds, so {me} cannot tell whether {other} is serving"),
+                format!("Repair the network. {confirm}"),
             ),
-            (_, Some(PairBlocker::Maintenance)) => format!("{missing}, and maintenance mode prevents fencing. {confirm}"),
-            (Some(why), None) => {
-                let next = time_left.map_or_else(|| "now".to_owned(), |left| format!("in {left}"));
-                format!("{missing} and could not be fenced: {why}. Baton retries {next}; no group moves until then. {confirm}")
+            (_, Some(PairBlocker::Maintenance)) => {
+                (format!("{missing}, and maintenance mode prevents fencing"), confirm)
             }
-            (None, None) if self.fencing => format!("{missing} and is being fenced. {confirm}"),
-            (None, None) if !self.may_fence => format!(
-                "{other} has been unreachable since {me} booted and may have newer state, so {me} takes nothing \
-                 over. Start {other}. If it is lost, keep it off and run `baton fence confirm {other} --forget`"
+            (Some(why), None) => {
+                let retry = time_left.map_or_else(|| "now".to_owned(), |left| format!("in {left}"));
+                let next = format!("Baton retries {retry}; no group moves until then. {confirm}");
+                (format!("{missing} and could not be fenced: {why}"), next)
+            }
+            (None, None) if self.fencing => (format!("{missing} and is being fenced"), confirm),
+            (None, None) if !self.may_fence => (
+                format!(
+                    "{other} has been unreachable since {me} booted and may have newer state, so {me} takes nothing \
+                     over"
+                ),
+                format!("Start {other}. If it is lost, keep it off and run `baton fence confirm {other} --forget`"),
             ),
             (None, None) => match time_left {
-                Some(left) => format!("{missing} and will be fenced in {left}. {confirm}"),
-                None => format!("{missing}. {confirm}"),
+                Some(left) => (format!("{missing} and will be fenced in {left}"), confirm),
+                None => (missing, confirm),
             },
-        });
-        found
+        }
     }
 }
 
@@ -108,10 +129,14 @@ impl PairStatus {
 mod tests {
     use super::*;
 
+    fn warnings(pair: &PairStatus) -> Vec<String> {
+        pair.problems("lb1").iter().map(ToString::to_string).collect()
+    }
+
     #[test]
     fn every_wait_names_its_cause_and_the_way_out() {
         let pair = PairStatus { other: "lb2".to_owned(), may_fence: true, ..PairStatus::default() };
-        assert_eq!(pair.warnings("lb1"), [""; 0]);
+        assert_eq!(warnings(&pair), [""; 0]);
         let missed = PairStatus { missed_ns: Some(3_200_000_000), ..pair };
         let blocked = |by| PairStatus { blocked_by: Some(by), ..missed.clone() };
         for (pair, cause) in [
@@ -123,10 +148,10 @@ mod tests {
             (blocked(PairBlocker::VipAnswered), "answers for a VIP"),
             (PairStatus { alone: Some("lb1".to_owned()), ..blocked(PairBlocker::CutOff) }, "no probe target"),
         ] {
-            let warnings = pair.warnings("lb1").join("\n");
+            let warnings = warnings(&pair).join("\n");
             assert!(warnings.contains(cause) && warnings.contains("`baton fence confirm lb2"), "{warnings}");
         }
-        let alone = PairStatus { alone: Some("lb1".to_owned()), ..missed }.warnings("lb1");
+        let alone = warnings(&PairStatus { alone: Some("lb1".to_owned()), ..missed });
         assert!(alone.len() == 1 && alone[0].starts_with("lb1 is alone: lb2 was fenced"), "{alone:?}");
     }
 }

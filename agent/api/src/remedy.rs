@@ -26,43 +26,41 @@ impl Remedy {
         Self { command: command.into(), on: Some(node.to_owned()), why: why.into() }
     }
 
-    /// "`baton online lb2`", or "on lb2: `ip -brief link`".
+    /// "`baton online lb2`", or "`ip -brief link` on lb2".
     pub fn text(&self) -> String {
         match &self.on {
-            Some(node) => format!("on {node}: `{}`", self.command),
+            Some(node) => format!("`{}` on {node}", self.command),
             None => format!("`{}`", self.command),
         }
     }
 }
 
-/// What to do about `why`, which stands against `node` for `group`; `None` where only another configuration helps, or time.
+/// The command that helps when `why` makes `node` ineligible for `group`; `None` if only time or a configuration change
+/// helps.
 pub fn of(why: Unfit, node: &str, group: &str) -> Option<Remedy> {
     let remedy = match why {
         Unfit::Arbiter | Unfit::NotAllowed | Unfit::NoRoom | Unfit::Apart | Unfit::Without => return None,
         Unfit::NotPrimary => return None,
-        Unfit::CheckFailed => Remedy::anywhere(format!("baton explain {group}"), "shows why the health check fails"),
-        Unfit::Standby => Remedy::anywhere(format!("baton online {node}"), "ends its standby"),
-        Unfit::Banned => Remedy::anywhere(format!("baton clear {group}"), "ends the bans of the group"),
-        Unfit::Maintenance => Remedy::anywhere(format!("baton maintenance off --node {node}"), "ends its maintenance"),
-        Unfit::Silent => {
-            Remedy::on(node, "systemctl status baton", "the agent, the machine or its backplane is down; see its log")
-        }
-        Unfit::Wedged => Remedy::on(node, "systemctl restart baton", "its agent hangs; keep its log first"),
-        Unfit::DiskHangs => Remedy::on(node, "dmesg", "shows why its disk does not respond"),
+        Unfit::CheckFailed => Remedy::anywhere(format!("baton group show {group}"), "shows the failing health check"),
+        Unfit::Standby => Remedy::anywhere(format!("baton online {node}"), "ends standby mode"),
+        Unfit::Banned => Remedy::anywhere(format!("baton unban {group}"), "lifts the bans of the group"),
+        Unfit::Maintenance => Remedy::anywhere(format!("baton maintenance off --node {node}"), "ends maintenance"),
+        Unfit::Silent => Remedy::on(node, "systemctl status baton", "shows whether the agent is running"),
+        // A hung agent cannot process a reload.
+        Unfit::Wedged => Remedy::on(node, "systemctl restart baton", "restarts the hung agent; save its log first"),
+        Unfit::DiskHangs => Remedy::on(node, "dmesg", "shows why the disk does not respond"),
         Unfit::Restarting | Unfit::NoReport | Unfit::NotReady => {
-            Remedy::on(node, "journalctl -u baton -n 50", "it starts or stops; if that lasts, its log says why")
+            Remedy::on(node, "journalctl -u baton -n 50", "shows why the agent is still starting or stopping")
         }
-        Unfit::FrontDown => Remedy::on(node, "ip -brief link", "a front link has no carrier: cable, switch or driver"),
-        Unfit::OtherConfiguration => {
-            Remedy::on(node, "baton status", "its configuration differs; its warnings say in what")
-        }
+        Unfit::FrontDown => Remedy::on(node, "ip -brief link", "shows which interface is down"),
+        Unfit::OtherConfiguration => Remedy::on(node, "baton status", "shows which configuration keys differ"),
         Unfit::Refuses => {
-            Remedy::anywhere(format!("baton group cleanup {group}"), "once the cause is mended, lets it try again")
+            Remedy::anywhere(format!("baton group cleanup {group}"), "clears the failures; fix their cause first")
         }
         Unfit::Unready | Unfit::Outdated => {
-            Remedy::on(node, format!("baton group show {group}"), "shows what is not ready there")
+            Remedy::on(node, format!("baton group show {group}"), "shows which resource is not ready")
         }
-        Unfit::NoLease => Remedy::on(node, "baton status", "shows whom it does not hear"),
+        Unfit::NoLease => Remedy::on(node, "baton status", "shows which members are unreachable"),
     };
     Some(remedy)
 }

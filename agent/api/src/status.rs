@@ -1,12 +1,12 @@
-//! The status report: all that `baton status`, `/status` and the page show. [`super::warnings`] has what follows from it.
+//! The status report: all that `baton status`, `/status` and the page show. [`super::health`] evaluates it.
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use super::fence_devices::FenceDeviceStatus;
-pub use super::findings::{CheckStatus, ClaimStatus, FrontStatus, Here, SeenStatus, VipStatus};
-use super::{outlook::Risk, pair::PairStatus};
+pub use super::findings::{CheckStatus, ClaimStatus, FrontStatus, SeenStatus, VipStatus};
+use super::{health::Health, outlook::Risk, pair::PairStatus};
 use baton_cluster::{
     entry::{Cause, DrainSummary, MoveReason},
     ids::{Date, Epoch, Incarnation, Index, Nanos, Role, VoterId},
@@ -15,7 +15,11 @@ use baton_cluster::{
 use baton_telemetry::run::GroupRun;
 
 /// The cluster as one agent sees it now.
+///
+/// Its JSON form has an additional key, `health`. That value is computed during serialization, so it always matches the
+/// other fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct StatusReport {
     /// The cluster's name.
     pub cluster: String,
@@ -27,6 +31,9 @@ pub struct StatusReport {
     pub role: Role,
     /// The version of the running agent.
     pub version: String,
+    /// The commit that the running agent was built from; empty for agents older than 0.2.0.
+    #[serde(default)]
+    pub commit: String,
     /// This agent's incarnation.
     pub incarnation: Incarnation,
     /// How long this agent has run.
@@ -76,6 +83,35 @@ pub struct StatusReport {
     pub risks: Vec<Risk>,
     /// What an operator should know; [`StatusReport::find_warnings`] adds those that follow from the rest.
     pub warnings: Vec<String>,
+    /// The warnings that only give advice about the setup and do not affect the verdict.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advisories: Vec<String>,
+}
+
+impl StatusReport {
+    /// The version with the commit, such as `0.2.0 (1a2b3c4d5e)`.
+    pub fn full_version(&self) -> String {
+        if self.commit.is_empty() { self.version.clone() } else { format!("{} ({})", self.version, self.commit) }
+    }
+}
+
+impl Serialize for StatusReport {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct WithHealth<'a> {
+            #[serde(flatten, serialize_with = "StatusReport::serialize")]
+            report: &'a StatusReport,
+            health: Health,
+        }
+        WithHealth { report: self, health: Health::of(self) }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for StatusReport {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // This calls the inherent function that `remote = "Self"` generates.
+        Self::deserialize(deserializer)
+    }
 }
 
 /// This machine's lease.
@@ -253,6 +289,9 @@ pub struct GroupStatus {
     /// What checks that weigh take from the score of each node, below 0.
     #[serde(default)]
     pub weighed: BTreeMap<String, i64>,
+    /// The names of the weighted checks that run on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub weighted_checks: Vec<String>,
     /// The checks that weigh and do not hold on this node.
     #[serde(default)]
     pub checks: Vec<CheckStatus>,

@@ -37,10 +37,11 @@ pub(super) fn lines(record: &Record, width: usize) -> Vec<Line> {
     let (label_width, columns) = if room >= LEAST && whole > 0 { (longest.min(most / 2), room) } else { (most, 0) };
     let line = |(bar, label): (&Bar<'_>, &String)| {
         let took = bar.took().map_or_else(String::new, brief);
-        let (label, stage) = (cut(label, label_width), bar.phase.stage());
+        let stage = bar.phase.stage();
         if columns == 0 || bar.took().is_none() {
-            return Line { text: format!("{took:>TIME$}  {label}"), bar: None, stage };
+            return Line { text: format!("{took:>TIME$}  {}", cut(label, most)), bar: None, stage };
         }
+        let label = cut(label, label_width);
         Line { text: format!("{took:>TIME$}  {label:<label_width$}  "), bar: Some(place(bar, whole, columns)), stage }
     };
     bars.iter().zip(&labels).map(line).collect()
@@ -110,13 +111,13 @@ mod tests {
         let of = |words: &str| *lines.iter().find(|line| line.contains(words)).expect("a line of the phase");
         let count = |line: &str| line.matches('█').count();
         let three_times = 3 * count(of("resource started"));
-        assert!(count(of("found silent")).abs_diff(three_times) <= 2, "{text}");
-        assert!(of("NOT seen").ends_with("from another machine"), "{text}");
+        assert!(count(of("failure detected")).abs_diff(three_times) <= 2, "{text}");
+        assert!(of("NOT reachable").ends_with("from another member"), "{text}");
     }
 
     #[test]
     fn a_narrow_terminal_gets_no_bars() {
         let text = render(&record(), Terminal { width: 30, colour: true });
-        assert!(!text.contains('█') && text.contains("found silent"), "{text}");
+        assert!(!text.contains('█') && text.contains("failure detected"), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! `baton explain`: why a group is where it is, or nowhere, and what to type next.
+//! `baton explain`: why a group runs where it does, or why it does not run, and what to do next.
 
 use std::io::{self, Write as _};
 
@@ -7,29 +7,43 @@ use super::{
     exit::{Exit, Failure},
     table,
 };
-use baton_api::protocol::{Request, Response};
+use baton_api::{
+    explain::Explanation,
+    protocol::{Request, Response},
+};
 
 /// Arguments of `baton explain`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The group
-    group: String,
-    /// As JSON
+    /// The group [default: all groups]
+    group: Option<String>,
+    /// Print JSON: an object for one group, an array for all groups
     #[arg(long)]
     json: bool,
 }
 
-/// Asks the agent and prints its answer.
+/// Queries the agent and prints the explanations.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    client.ask(&Request::Explain { group: args.group.clone() })?;
-    let Response::Explanation { explanation } = client.hear()? else {
-        return Err(ClientError::Unexpected.into());
+    let groups = match &args.group {
+        Some(group) => vec![group.clone()],
+        None => client.status()?.groups.into_iter().map(|group| group.name).collect(),
     };
-    let text = if args.json {
-        serde_json::to_string_pretty(&explanation).map_err(ClientError::Garbled)?
-    } else {
-        table::explanation(&explanation)
+    let found = groups.iter().map(|group| fetch(&mut client, group)).collect::<Result<Vec<_>, _>>()?;
+    let text = match (&found[..], args.json) {
+        ([one], true) if args.group.is_some() => serde_json::to_string_pretty(one).map_err(ClientError::Garbled)?,
+        (all, true) => serde_json::to_string_pretty(all).map_err(ClientError::Garbled)?,
+        ([], false) => "No groups are configured.".to_owned(),
+        (all, false) => all.iter().map(table::explanation).collect::<Vec<_>>().join("\n\n"),
     };
     writeln!(io::stdout().lock(), "{text}")?;
     Ok(Exit::Done)
+}
+
+/// Gets the explanation of one group.
+pub(super) fn fetch(client: &mut Client, group: &str) -> Result<Explanation, ClientError> {
+    client.ask(&Request::Explain { group: group.to_owned() })?;
+    match client.hear()? {
+        Response::Explanation { explanation } => Ok(*explanation),
+        _ => Err(ClientError::Unexpected),
+    }
 }

@@ -1,29 +1,59 @@
-//! `baton status`: the cluster at a glance.
+//! `baton status`: the health of the cluster, its groups, resources and members.
 
-use std::io::{self, Write as _};
+mod grid;
+mod text;
 
+use std::{
+    io::{self, Write as _},
+    time::{Duration, Instant},
+};
+
+pub(super) use self::text::render;
 use super::{
     client::{Client, ClientError},
     exit::{Exit, Failure},
-    table,
+    terminal::Terminal,
 };
+use baton_api::status::StatusReport;
+
+/// No further query for resource states is started after this time.
+const QUERY_TIME: Duration = Duration::from_millis(400);
 
 /// Arguments of `baton status`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// As JSON
+    /// Print the status as JSON
     #[arg(long)]
     json: bool,
+    /// Also show the Raft term and indexes, epochs, all VIPs and link statistics
+    #[arg(short, long)]
+    verbose: bool,
 }
 
-/// Prints the status; the exit code says whether there is a quorum.
+/// Prints the status. The exit code tells whether there is a quorum.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let status = client.status()?;
+    let status = fetch(&mut client)?;
     let text = if args.json {
         serde_json::to_string_pretty(&status).map_err(ClientError::Garbled)?
     } else {
-        table::render(&status)
+        render(&status, args.verbose, Terminal::of_stdout().unwrap_or(Terminal::PLAIN))
     };
     writeln!(io::stdout().lock(), "{text}")?;
     Ok(if status.quorum { Exit::Done } else { Exit::Unavailable })
 }
+
+/// Gets the status, with the resource states of the other nodes if they can be queried quickly.
+pub(super) fn fetch(client: &mut Client) -> Result<StatusReport, ClientError> {
+    let mut status = client.status()?;
+    if status.can_query_runs() {
+        let deadline = Instant::now() + QUERY_TIME;
+        for group in status.groups.iter_mut().take_while(|_| Instant::now() < deadline) {
+            let answer = client.status_of(&group.name)?.groups.into_iter().find(|g| g.name == group.name);
+            group.add_runs(answer.map(|g| g.runs).unwrap_or_default());
+        }
+    }
+    Ok(status)
+}
+
+#[cfg(test)]
+pub(super) mod tests;

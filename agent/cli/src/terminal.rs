@@ -19,6 +19,9 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
+    /// The layout for output that is wrapped even if it goes to a pipe or a file.
+    pub const PLAIN: Self = Self { width: 80, colour: false };
+
     /// The one that standard output is.
     pub fn of_stdout() -> Option<Self> {
         if !io::stdout().is_terminal() {
@@ -39,10 +42,10 @@ impl Terminal {
         format!("{style}{text}{style:#}")
     }
 
-    /// A text in lines that fit, the later ones indented.
+    /// Wraps a text and indents its continuation lines. A command in backticks stays on one line if it fits.
     pub fn fold(self, text: &str, indent: usize) -> String {
         let (mut out, mut at) = (String::with_capacity(text.len()), 0);
-        for word in text.split(' ') {
+        for word in words(text, self.width.saturating_sub(indent)) {
             let length = word.chars().count();
             if at > indent && at + 1 + length > self.width {
                 out.push('\n');
@@ -57,6 +60,24 @@ impl Terminal {
         }
         out
     }
+}
+
+/// Splits a text at spaces, except inside a pair of backticks that spans at most `width` columns.
+fn words(text: &str, width: usize) -> Vec<&str> {
+    let (mut words, mut start, mut in_command) = (Vec::new(), 0, false);
+    for (at, character) in text.char_indices().chain([(text.len(), ' ')]) {
+        in_command ^= character == '`';
+        if character == ' ' && (!in_command || at == text.len()) {
+            let word = &text[start..at];
+            if word.chars().count() <= width {
+                words.push(word)
+            } else {
+                words.extend(word.split(' '))
+            }
+            start = at + 1;
+        }
+    }
+    words
 }
 
 /// Whether it can do no more than show one line after the other.
@@ -89,6 +110,8 @@ mod tests {
         let expected = "warning: lb2 is\n  silent, and\n  a_word_that_is_too_long\n  stands alone";
         assert_eq!(terminal.fold(text, 2), expected);
         assert_eq!(terminal.fold("short", 2), "short");
+        assert_eq!(terminal.fold("now run `baton top`", 2), "now run\n  `baton top`");
+        assert_eq!(terminal.fold("run `baton group show web`", 2), "run `baton group\n  show web`");
     }
 
     #[test]

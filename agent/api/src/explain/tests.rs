@@ -19,11 +19,12 @@ fn told(configure: impl FnOnce(&mut Group), change: impl FnOnce(&mut StatusRepor
 
 #[test]
 fn a_group_that_is_well_needs_nothing() {
-    assert_eq!(told(|_| (), |_| ()), "web is on v1; it stays");
+    assert_eq!(told(|_| (), |_| ()), "web is on v1");
     let status = healthy();
     let e = explain(&shared(vec![group("web")]), &status, "web").unwrap();
     let against: Vec<_> = e.nodes.iter().map(|n| (&*n.node, n.against.join(", "))).collect();
-    assert_eq!(against, [("v1", String::new()), ("v2", String::new()), ("v3", "it is an arbiter".to_owned())]);
+    assert_eq!(against, [("v1", String::new()), ("v2", String::new()), ("v3", Unfit::Arbiter.to_string())]);
+    assert_eq!(e.headline(), "web is on v1. State: serving.");
     assert_eq!(explain(&shared(vec![group("web")]), &status, "no"), None);
 }
 
@@ -38,8 +39,7 @@ fn a_group_that_is_nowhere_names_each_node_and_the_command_for_it() {
             s.groups[0].against.insert("v1".into(), vec![Unfit::Refuses]);
         },
     );
-    let expected = "web is nowhere: v1: a resource of the group failed there or is still being stopped (`baton group show`); v2: it is on standby\n\
-                    `baton group cleanup web`\n`baton online v2`";
+    let expected = "web has no owner because no node is eligible\n`baton group cleanup web`\n`baton online v2`";
     assert_eq!(nowhere, expected);
 }
 
@@ -49,21 +49,21 @@ fn switches_fences_and_rounds_are_told() {
     let cases: [(Change, &[&str]); 6] = [
         (
             |s| (s.groups[0].stopped, s.groups[0].owner) = (true, None),
-            &["web is nowhere: an operator stopped it", "`baton group start web`"],
+            &["web has no owner (", "web was stopped by an operator", "`baton group start web`"],
         ),
-        (|s| s.maintenance = true, &["it is in maintenance", "`baton maintenance off`"]),
-        (|s| s.voters[1].doubted = true, &["a round about v2 is under way"]),
-        (|s| s.groups[0].moving_to = Some("v2".into()), &["it is being moved there", "it is being moved to v2"]),
+        (|s| s.maintenance = true, &["the cluster is in maintenance", "`baton maintenance off`"]),
+        (|s| s.voters[1].doubted = true, &["voting on whether v2 has failed"]),
+        (|s| s.groups[0].moving_to = Some("v2".into()), &["will move to v2", "a move to v2 is in progress"]),
         (
             |s| s.groups[0].fence = Some(FenceStatus { node: "v2".into(), epoch: 1, waits_ns: None, why: None }),
-            &["not started before v2, which had it, is fenced", "`baton fence confirm v2 --group web`"],
+            &["cannot start until its previous owner v2 is fenced", "`baton fence confirm v2 --group web`"],
         ),
         (
             |s| {
                 s.quorum = false;
                 s.voters.iter_mut().skip(1).for_each(|v| v.life = Life::Silent);
             },
-            &["nothing moves without a quorum", "1 of 3 voters are alive", "on v3: `systemctl status baton`"],
+            &["cannot move without a quorum", "1 of 3 members online", "`systemctl status baton` on v3"],
         ),
     ];
     for (change, words) in cases {
@@ -81,9 +81,9 @@ fn why_it_stays_on_the_worse_node_is_told() {
         }
     };
     for (score, failback, why) in [
-        (10, false, "v2 is preferred to v1 by 10: it stays, because `failback` is off"),
-        (10, true, "it stays, because that is not more than the stickiness of 100"),
-        (101, true, "it goes back once that has been so for 5s"),
+        (10, false, "v2 scores 10 more than v1, but `failback` is disabled"),
+        (10, true, "which does not exceed the stickiness of 100"),
+        (101, true, "so the group fails back after 5s"),
     ] {
         let text = told(prefer(score, failback), |_| ());
         assert!(text.contains(why), "no \"{why}\" in\n{text}");

@@ -25,17 +25,17 @@ fn a_healthy_cluster_survives_any_one_failure() {
 
 #[test]
 fn a_missing_voter_makes_every_other_one_vital() {
-    let text = "one failure from an outage: if v1 or v2 fails, web stops: 2 of 3 voters are alive and 2 are needed; bring v3 back: \
-                on v3: `systemctl status baton`";
+    let text = "a failure of v1 or v2 would stop web: 2 of 3 members online, 2 required. Bring v3 back online \
+                (`systemctl status baton` on v3)";
     assert_eq!(found(|s| s.voters[2].life = Life::Silent), [text]);
     let wedged = found(|s| s.voters[2].life = Life::Wedged);
-    assert!(wedged[0].ends_with("on v3: `systemctl restart baton`"), "{wedged:?}");
+    assert!(wedged[0].ends_with("(`systemctl restart baton` on v3)"), "{wedged:?}");
 }
 
 #[test]
 fn with_a_disk_that_hangs_the_owners_death_leaves_too_few_to_agree() {
-    let text = "one failure from an outage: if v1 fails, web stops: 1 of 3 voters could agree to a takeover then, and 2 are needed; mend \
-                the disk under the log of v3: `baton status` there says more";
+    let text = "a failure of v1 would stop web: only 1 of 3 members could vote for the failover, 2 required. Fix the \
+                disk of v3 (`baton status` on v3 shows details)";
     assert_eq!(found(|s| s.voters[2].disk_hangs = true), [text]);
     assert_eq!(found(|s| s.voters[0].disk_hangs = true), [""; 0], "the others agree, once it is dead");
 }
@@ -54,14 +54,12 @@ fn machines_that_do_not_vote_are_neither_vital_nor_missed() {
 #[test]
 fn whatever_keeps_the_only_other_node_from_a_group_is_named() {
     let standby = found(|s| s.voters[1].standby = true);
-    assert_eq!(
-        standby,
-        ["one failure from an outage: if v1 fails, web stops: v2: it is on standby; `baton online v2`"]
-    );
+    let start = "a failure of v1 would stop web: no other node is eligible";
+    assert_eq!(standby, [format!("{start} (v2: {}). Run `baton online v2`", Unfit::Standby)]);
     for why in [Unfit::Outdated, Unfit::FrontDown, Unfit::Refuses, Unfit::NoLease, Unfit::OtherConfiguration] {
         let found = found(|s| against(s, "v2", why));
         assert_eq!(found.len(), 1);
-        assert!(found[0].contains(&format!("if v1 fails, web stops: v2: {why}; ")), "{found:?}");
+        assert!(found[0].contains(&format!("{start} (v2: {why}). Run ")), "{found:?}");
     }
 }
 
@@ -71,16 +69,16 @@ fn a_standby_whose_resources_are_ill_takes_over_and_limps() {
         against(s, "v2", Unfit::Unready);
         s.groups[0].unready.insert("v2".into(), "HAProxy does not answer".into());
     });
-    let text = "one failure from an outage: if v1 fails, web limps: v2 takes over, and is not ready: HAProxy does not answer; on v2: \
-                `baton group show web`";
+    let text = "a failure of v1 would degrade web: the standby v2 is not ready (HAProxy does not answer). Run \
+                `baton group show web` on v2";
     assert_eq!(ill, [text]);
 }
 
 #[test]
 fn the_last_backplane_is_named_by_its_device() {
     let one = found(|s| s.voters.iter_mut().skip(1).for_each(|v| v.links[0].up = false));
-    let text = "one failure from an outage: if the backplane of eth2 fails, web stops: it is the last one between v1 and v2, v3; mend \
-                the other: on v1: `ip -brief link show eth1`, then its switch";
+    let text = "a failure of backplane link eth2 would stop web: it is the last working link between v1 and v2, v3. \
+                Check eth1 on v1 (`ip -brief link`) and the switch";
     assert_eq!(one, [text]);
     // Where there never was a second one, it is no news.
     assert_eq!(found(|s| s.voters.iter_mut().skip(1).for_each(|v| v.links.truncate(1))), [""; 0]);
@@ -103,5 +101,5 @@ fn groups_that_fall_for_one_reason_are_one_risk() {
     let shared = shared(["a", "b", "c", "d", "web"].map(group).into());
     add(&shared, &mut status);
     assert_eq!(status.risks.len(), 1);
-    assert!(status.warnings[0].contains("a, b, c, d and 1 more groups stop: v2"), "{:?}", status.warnings);
+    assert!(status.warnings[0].contains("would stop a, b, c, d and 1 more: no other node"), "{:?}", status.warnings);
 }

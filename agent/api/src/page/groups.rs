@@ -1,81 +1,106 @@
-//! Who owns what: what is wrong in full and first, and of a large cluster the rest by name under its owner.
+//! The groups, worst first, and their resources. In a large cluster, healthy groups are only listed by owner.
 
 use super::{html::Html, verdict::class};
 use crate::{
+    health::{GroupHealth, GroupState, Health, Level, ResourceTable},
     status::{GroupStatus, StatusReport},
-    verdict::Severity,
 };
 use baton_telemetry::record::cause_sentence;
 
-/// So many groups have a line each.
-const LINES: usize = 40;
-/// Addresses of one group that are named.
-const ADDRESSES: usize = 4;
+/// The number of rows in each table.
+const ROWS: usize = 40;
+/// The number of VIPs that are shown for one group.
+const VIPS: usize = 4;
 
-pub(super) fn render(report: &StatusReport) -> Html {
+type Group<'a> = (GroupHealth, &'a GroupStatus);
+
+pub(super) fn render(report: &StatusReport, health: &Health) -> Html {
     let mut out = Html::default();
-    let groups = report.by_gravity();
-    let all_in_lines = groups.len() <= LINES;
-    // That one failure would stop a group stands at the top of the page; here it has a colour.
-    let has_more =
-        |(severity, group): &&(Severity, &GroupStatus)| *severity == Severity::Down || !group.remarks().is_empty();
-    let worth_a_line = groups.iter().take(LINES).filter(|group| all_in_lines || has_more(group)).count();
-    let (lines, rest) = groups.split_at(worth_a_line);
+    let groups = health.worst_first(report);
+    let notable = |(health, group): &Group<'_>| health.state != GroupState::Serving || !group.remarks().is_empty();
+    let (mut rows, mut rest) = (Vec::new(), Vec::new());
+    for group in &groups {
+        let in_table = rows.len() < ROWS && (groups.len() <= ROWS || notable(group));
+        if in_table { rows.push(group) } else { rest.push(group) }
+    }
     out.raw("<h2>Groups <span>").number(groups.len()).raw("</span></h2>");
-    if !lines.is_empty() {
-        out.raw("<table><tr><th>group<th>owner<th>next in line<th>addresses<th>why there</tr>");
-        lines.iter().for_each(|(severity, g)| line(&mut out, *severity, g));
+    if !rows.is_empty() {
+        out.raw("<table><tr><th>Group<th>State<th>Owner<th>Standby<th>VIPs<th>Reason for placement</tr>");
+        rows.into_iter().for_each(|(health, group)| row(&mut out, health, group));
         out.raw("</table>");
     }
-    by_owner(&mut out, rest);
+    by_owner(&mut out, &rest);
     out
 }
 
-fn line(out: &mut Html, severity: Severity, g: &GroupStatus) {
-    out.raw("<tr class=\"").raw(class(severity)).raw("\"><th>").text(&g.name);
+fn row(out: &mut Html, health: &GroupHealth, g: &GroupStatus) {
+    out.raw("<tr class=\"").raw(class(health.verdict)).raw("\"><th>").text(&g.name);
+    let level = if health.state == GroupState::Serving { Level::Ok } else { health.verdict };
+    out.raw("<td><b class=\"").raw(class(level)).raw("\">").raw(health.state.as_str()).raw("</b>");
     for remark in g.remarks() {
         out.raw(" <em>").text(&remark).raw("</em>");
     }
-    out.raw("<td>").text(g.owner.as_deref().unwrap_or("nobody"));
-    if let Some(target) = &g.moving_to {
-        out.raw(" → ").text(target);
-    }
-    let next = if g.candidates.is_empty() { "nobody".to_owned() } else { g.candidates.join(", ") };
-    out.raw("<td>").text(&next).raw("<td>");
-    for (number, vip) in g.vips.iter().take(ADDRESSES).enumerate() {
+    out.raw("<td>").text(g.owner.as_deref().unwrap_or("none"));
+    let standby = if g.candidates.is_empty() { "none".to_owned() } else { g.candidates.join(", ") };
+    out.raw("<td>").text(&standby).raw("<td>");
+    for (number, vip) in g.vips.iter().take(VIPS).enumerate() {
         out.raw(if number > 0 { "<br>" } else { "" }).text(&vip.address);
     }
-    if g.vips.len() > ADDRESSES {
-        out.raw("<br>and ").number(g.vips.len() - ADDRESSES).raw(" more");
+    if g.vips.len() > VIPS {
+        out.raw("<br>and ").number(g.vips.len() - VIPS).raw(" more");
     }
     out.raw("<td>");
-    let came = g.cause.filter(|_| g.owner.is_some()).map(|cause| cause_sentence(cause, g.reason));
-    match came {
-        // That its owner serves it is what the line says.
-        Some(came) if severity != Severity::Down => {
-            out.text(came);
-        }
-        Some(came) => {
-            out.text(&g.why).raw("; it is there because ").text(came);
-        }
-        None => {
-            out.text(&g.why);
-        }
+    // The cause of an outage is in the banner.
+    if let Some(cause) = g.cause.filter(|_| g.owner.is_some()) {
+        out.text(cause_sentence(cause, g.reason));
     }
     out.raw("</tr>");
 }
 
-fn by_owner(out: &mut Html, rest: &[(Severity, &GroupStatus)]) {
+fn by_owner(out: &mut Html, rest: &[&Group<'_>]) {
     let mut owners: Vec<Option<&str>> = rest.iter().map(|(_, g)| g.owner.as_deref()).collect();
     owners.sort_unstable();
     owners.dedup();
     for owner in owners {
-        let theirs = || rest.iter().filter(|(_, g)| g.owner.as_deref() == owner);
-        out.raw("<h3>").text(owner.unwrap_or("nobody")).raw(" <span>").number(theirs().count()).raw("</span></h3>");
+        let owned = || rest.iter().filter(|(_, g)| g.owner.as_deref() == owner);
+        out.raw("<h3>").text(owner.unwrap_or("No owner")).raw(" <span>").number(owned().count()).raw("</span></h3>");
         out.raw("<ul class=\"many\">");
-        theirs().for_each(|(severity, g)| {
-            out.raw(if *severity == Severity::Well { "<li>" } else { "<li class=\"risk\">" }).text(&g.name);
-        });
+        for (health, _) in owned() {
+            match health.verdict {
+                Level::Ok => out.raw("<li>"),
+                level => out.raw("<li class=\"").raw(class(level)).raw("\">"),
+            };
+            out.text(&health.name);
+        }
         out.raw("</ul>");
     }
+}
+
+/// The state of resources, health checks and HAProxy backends on each node.
+pub(super) fn resources(report: &StatusReport) -> Html {
+    let mut out = Html::default();
+    let ResourceTable { nodes, rows, omitted } = ResourceTable::of(report, ROWS);
+    out.raw("<h2>Resources and health checks</h2>");
+    if !rows.is_empty() {
+        out.raw("<table><tr><th>Resource<th>Kind");
+        for node in &nodes {
+            out.raw("<th>").text(node);
+        }
+        for row in &rows {
+            out.raw("<tr><th>").text(&row.path).raw("<td><em>").text(&row.kind).raw("</em>");
+            for (level, state) in nodes.iter().map(|node| row.on(node)) {
+                match (level, state) {
+                    (Level::Ok, "-" | "stopped") => out.raw("<td><em>").raw(state).raw("</em>"),
+                    _ => out.raw("<td><b class=\"").raw(class(level)).raw("\">").raw(state).raw("</b>"),
+                };
+            }
+        }
+        out.raw("</table>");
+    }
+    if omitted > 0 {
+        out.raw("<p class=\"key\">").number(omitted).raw(" not shown. Run <code>baton group show GROUP</code>.</p>");
+    } else if rows.is_empty() {
+        out.raw("<p class=\"key\">No node has reported any resources.</p>");
+    }
+    out
 }

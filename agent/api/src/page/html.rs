@@ -124,6 +124,6 @@ mod tests {
     fn commands_are_marked_and_what_programs_said_is_left_out() {
         let mut html = Html::default();
         html.prose("run `baton <x>` now: “a `s3cret` word”");
-        assert_eq!(html.as_str(), "run <code>baton &lt;x&gt;</code> now: (see the log there)");
+        assert_eq!(html.as_str(), "run <code>baton &lt;x&gt;</code> now: (see the agent log on that node)");
     }
 }

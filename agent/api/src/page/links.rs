@@ -25,9 +25,10 @@ pub(super) fn render(report: &StatusReport, numbers: &Snapshot) -> Html {
             plot(&mut out, report, &peer.name, device, link);
         }
     }
-    out.raw("</div><p class=\"key\"><i class=\"rtt\"></i>round trips <i class=\"gap\"></i>times between two arrivals, since the agent's start; ");
-    out.raw("heights are logarithmic. Dashed: the interval (").time(report.interval_ns).raw(") and the lease (");
-    out.time(report.lease_ns).raw("), which ends when nothing arrives for so long.</p>");
+    out.raw("</div><p class=\"key\"><i class=\"rtt\"></i>Round-trip time <i class=\"gap\"></i>");
+    out.raw("Time between heartbeats. Counted since the agent started; both axes are logarithmic. ");
+    out.raw("Dashed lines: the heartbeat interval (").time(report.interval_ns).raw(") and the lease (");
+    out.time(report.lease_ns).raw("). The lease expires if no heartbeat is acknowledged for that long.</p>");
     out
 }
 
@@ -35,10 +36,10 @@ fn plot(out: &mut Html, report: &StatusReport, peer: &str, device: &str, link: &
     out.raw("<figure><figcaption><b>").text(peer).raw("</b> ").text(device).raw(" <span>");
     match (link.rtt.quantile(0.5), link.rtt.quantile(0.99)) {
         (Some(median), Some(high)) => {
-            out.about(median).raw(", 99 % ").about(high);
+            out.about(median).raw(", p99 ").about(high);
         }
         _ => {
-            out.raw("nothing heard");
+            out.raw("no data");
         }
     }
     out.raw("</span></figcaption><svg viewBox=\"0 0 ").number(WIDTH).raw(" ").number(HEIGHT);

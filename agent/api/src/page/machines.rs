@@ -3,9 +3,9 @@
 
 use super::html::Html;
 use crate::{
+    health::Level,
     machine::Margin,
     status::{Life, LinkStatus, StatusReport, VoterStatus},
-    verdict::Severity,
 };
 use baton_cluster::ids::{Nanos, Role};
 
@@ -14,30 +14,28 @@ const NAMED: usize = 6;
 
 pub(super) fn render(report: &StatusReport) -> Html {
     let mut out = Html::default();
-    out.raw("<h2>Machines</h2><div class=\"rack\">");
+    out.raw("<h2>Members</h2><div class=\"rack\">");
     let links = report.voters.iter().map(|v| v.links.len()).max().unwrap_or(0);
     report.voters.iter().for_each(|v| machine(&mut out, report, v, links));
-    out.raw("</div><p class=\"key\">Above: the clients' network. Below: the backplane, each link with its round trips from ");
-    out.text(&report.node).raw(" (median, 99 %) and the heartbeats that were lost.</p>");
+    out.raw("</div><p class=\"key\">Top line: client network. Bottom lines: backplane links, with the ");
+    out.raw("round-trip time from ");
+    out.text(&report.node).raw(" (median, 99th percentile).</p>");
     out
 }
 
 fn machine(out: &mut Html, report: &StatusReport, v: &VoterStatus, links: usize) {
-    let (severity, word) = v.condition();
-    let state = match severity {
-        Severity::Down => "lost",
-        Severity::AtRisk => "odd",
-        Severity::Well => "fit",
+    let (level, word) = v.condition();
+    let state = match level {
+        Level::Down => "lost",
+        Level::Degraded => "odd",
+        Level::Ok => "fit",
     };
     out.raw("<article class=\"").raw(state).raw(if v.me { " me" } else { "" }).raw("\">");
     front(out, report, v);
     out.raw("<div class=\"box\"><h3>").text(&v.name).raw("</h3><p>");
     out.raw(if v.role == Role::Arbiter { "arbiter" } else { "node" });
-    out.raw(if v.me { ", this page" } else { "" });
-    if !word.is_empty() {
-        out.raw(" <b>").raw(word).raw("</b>");
-    }
-    out.raw("</p>");
+    out.raw(if v.me { " (local)" } else { "" });
+    out.raw(" <b>").raw(word).raw("</b></p>");
     margin(out, report, v);
     owned(out, report, v);
     out.raw("</div><ol>");
@@ -66,9 +64,9 @@ fn front(out: &mut Html, report: &StatusReport, v: &VoterStatus) {
     };
     out.raw("<i class=\"front ").raw(class).raw("\">");
     out.raw(match class {
-        "open" => "serves",
-        "shut" => "gate shut",
-        "cut" if v.front_up == Some(false) => "front down",
+        "open" => "owner",
+        "shut" if !owns => "standby",
+        "cut" if v.life == Life::Alive => "interface down",
         _ => "",
     });
     out.raw("</i>");
@@ -86,14 +84,14 @@ fn margin(out: &mut Html, report: &StatusReport, v: &VoterStatus) {
             out.raw("lease: ").time(left).raw(" left");
         }
         (false, true) => {
-            out.raw("holds a lease");
+            out.raw("lease held");
         }
         (false, false) => {
-            out.raw("no lease");
+            out.raw(if v.is_unreachable() { "lease unknown" } else { "no lease" });
         }
     }
     if let Some(age) = age.filter(|age| *age > 0) {
-        out.raw(if arbiter { "heard " } else { ", heard " }).time(rounded(age)).raw(" ago");
+        out.raw(if arbiter { "last seen " } else { ", last seen " }).time(rounded(age)).raw(" ago");
     }
     out.raw("</p>");
 }
@@ -126,6 +124,7 @@ fn link(out: &mut Html, l: &LinkStatus) {
     };
     out.raw("<li class=\"").raw(class).raw("\" title=\"").text(&l.address).raw("\">");
     match (l.up, l.rtt_p50_ns, l.rtt_p99_ns) {
+        (true, ..) if l.fault.is_some() => {}
         (false, ..) => {
             out.raw("<b>down</b>");
         }
@@ -136,9 +135,9 @@ fn link(out: &mut Html, l: &LinkStatus) {
             out.raw("up");
         }
     }
-    let sent = l.lost.saturating_add(l.received);
-    if l.lost.saturating_mul(2_000) >= sent && l.lost > 0 {
-        out.raw(" <span>").share(l.lost, sent).raw(" lost</span>");
+    // The fault covers the last few seconds. The counters include losses that are long over.
+    if let Some(fault) = l.fault.as_ref().filter(|_| l.up) {
+        out.raw("<span title=\"").text(fault).raw("\">degraded</span>");
     }
     out.raw("</li>");
 }

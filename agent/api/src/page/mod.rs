@@ -2,6 +2,8 @@
 //!
 //! It is made of parts that are rendered each for itself, so that an open page gets only those that have changed.
 
+#[cfg(test)]
+mod examples;
 mod failovers;
 mod groups;
 pub(crate) mod html;
@@ -12,7 +14,7 @@ mod verdict;
 use std::sync::Arc;
 
 use self::html::Html;
-use super::status::StatusReport;
+use super::{health::Health, status::StatusReport};
 use baton_host::clock;
 use baton_telemetry::{event::Event, metrics::Snapshot, wall};
 
@@ -32,21 +34,23 @@ pub(super) struct Scene {
 }
 
 /// How many parts there are.
-pub(super) const PARTS: usize = 7;
+pub(super) const PARTS: usize = 8;
 /// The parts in their order on the page, by the `id` of their element.
 pub(super) type Parts = [(&'static str, Html); PARTS];
 
 /// Renders all parts.
 pub(super) fn parts(scene: &Scene) -> Parts {
     let Scene { report, numbers, events } = scene;
+    let health = Health::of(report);
     [
         ("now", now(report)),
-        ("verdict", verdict::render(report)),
+        ("verdict", verdict::render(&health)),
+        ("groups", groups::render(report, &health)),
+        ("resources", groups::resources(report)),
         ("machines", machines::render(report)),
-        ("groups", groups::render(report)),
         ("failovers", failovers::render(events)),
-        ("links", links::render(report, numbers)),
         ("events", failovers::others(events)),
+        ("links", links::render(report, numbers)),
     ]
 }
 
@@ -59,15 +63,15 @@ pub(super) fn document(edition: u64, report: &StatusReport, parts: &Parts) -> St
     out.raw("<meta name=\"color-scheme\" content=\"light dark\"><title>").text(&report.cluster).raw(" on ");
     out.text(&report.node).raw("</title><noscript><meta http-equiv=\"refresh\" content=\"5\"></noscript><style>");
     out.raw(STYLE).raw("</style><script src=\"live.js\" defer></script><header><h1>").text(&report.cluster);
-    out.raw("</h1><p>as ").text(&report.node).raw(" sees it</p><p id=\"now\">");
+    out.raw("</h1><p>seen from ").text(&report.node).raw("</p><p id=\"now\">");
     for (number, (id, part)) in parts.iter().enumerate() {
         match number {
             0 => out.add(part).raw("</p></header><main>"),
             _ => out.raw("<section id=\"").raw(id).raw("\">").add(part).raw("</section>"),
         };
     }
-    out.raw("</main><footer><a href=\"status\">as JSON</a> <a href=\"metrics\">metrics</a> <span>Baton ");
-    out.text(&report.version).raw("</span></footer></html>\n");
+    out.raw("</main><footer><a href=\"status\">JSON</a> <a href=\"metrics\">Metrics</a> <span>Baton ");
+    out.text(&report.full_version()).raw("</span></footer></html>\n");
     out.as_str().to_owned()
 }
 
@@ -76,9 +80,7 @@ fn now(report: &StatusReport) -> Html {
     let time = wall::wall(clock::today().saturating_mul(1_000_000_000));
     let (date, time) = time.split_once(' ').unwrap_or_default();
     out.raw("<time title=\"").text(date).raw("\">").text(time.get(..8).unwrap_or_default()).raw(" UTC</time>");
-    if let Some(leader) = &report.leader {
-        out.raw(" <span>").text(leader).raw(" leads</span>");
-    }
+    out.raw(" <span>Leader: ").text(report.live_leader().unwrap_or("none")).raw("</span>");
     out
 }
 

@@ -26,14 +26,16 @@ fn record(group: &str, detail: &str) -> Record {
 fn numbers(report: &StatusReport) -> Snapshot {
     let mut rtt = Log2::default();
     (0..100).for_each(|n| rtt.add(n * 3_000));
-    let link = LinkMetrics { rtt, interarrival: rtt, ..LinkMetrics::default() };
+    let mut interarrival = Log2::default();
+    (0..100).for_each(|n| interarrival.add(8_000_000 + n * 40_000));
+    let link = LinkMetrics { rtt, interarrival, ..LinkMetrics::default() };
     let peers = report.voters.iter().filter(|v| !v.me);
     let peers =
         peers.map(|v| PeerMetrics { name: v.name.clone(), links: vec![link; v.links.len()], ..PeerMetrics::default() });
     Snapshot { peers: peers.collect(), ..Snapshot::default() }
 }
 
-fn page(report: StatusReport, events: Vec<Event>) -> String {
+pub(super) fn page(report: StatusReport, events: Vec<Event>) -> String {
     let numbers = numbers(&report);
     let scene = Scene { report, numbers, events: events.into_iter().map(Arc::new).collect() };
     let parts = parts(&scene);
@@ -86,9 +88,9 @@ fn what_is_wrong_comes_first_with_its_next_step() {
     report.find_warnings();
     let page = page(report, Vec::new());
     let place = |words: &str| page.find(words).unwrap_or_else(|| panic!("no {words} in\n{page}"));
-    assert!(place("1 of 2 groups is down: zoo") < place("zoo has no owner"));
+    assert!(place("<b>DOWN</b> zoo is not served. 1/2 groups serving") < place("zoo has no owner"));
     assert!(place("zoo has no owner") < place("<code>baton explain zoo</code>"));
-    assert!(place("<code>baton explain zoo</code>") < place("v2 is silent"));
+    assert!(place("<code>baton explain zoo</code>") < place("v2 is unreachable"));
     assert!(place("<tr class=\"down\"><th>zoo") < place("<th>web"));
     assert!(page.contains("systemctl status baton"));
 }
@@ -112,7 +114,7 @@ fn of_many_groups_that_one_failure_would_stop_only_those_with_more_to_say_have_a
     let (failure, why, next) = ("v1".to_owned(), "nobody else can".to_owned(), String::new());
     report.risks = vec![Risk { failure, groups, then: Outcome::Stops, why, next }];
     let page = page(report, Vec::new());
-    assert!(page.contains("one more failure would stop all of them"), "{page}");
+    assert!(page.contains("One more failure would stop site-0, site-1, site-10 and 47 more."), "{page}");
     assert!(page.contains("<tr class=\"risk\"><th>site-49"), "{page}");
     assert!(page.contains("<li class=\"risk\">site-0<"), "the risk itself is told above:\n{page}");
 }

@@ -1,71 +1,55 @@
-//! The top of the page: the cluster in one sentence, what needs a person, and what would be one failure too many.
+//! The top of the page: a banner with the verdict and the cause of an outage, followed by the other problems.
 
 use super::html::Html;
-use crate::{
-    outlook::{Outcome, Risk},
-    status::StatusReport,
-    verdict::{Concern, Severity},
-};
+use crate::health::{Health, Level, Problem, Severity};
 
-/// Warnings that are shown at once; the rest is a click away.
-const SHOWN: usize = 8;
+/// The number of causes in the banner.
+const IN_BANNER: usize = 4;
+/// The number of problems that are visible below the banner. More are in a collapsed list.
+const VISIBLE: usize = 6;
+/// The length of the collapsed list.
+const COLLAPSED: usize = 60;
 
-pub(super) fn render(report: &StatusReport) -> Html {
+pub(super) fn render(health: &Health) -> Html {
     let mut out = Html::default();
-    let (severity, sentence) = report.verdict();
-    out.raw("<h2 class=\"").raw(class(severity)).raw("\">").text(&sentence).raw(".</h2>");
-    let concerns = report.concerns();
-    let (first, rest) = concerns.split_at(concerns.len().min(SHOWN));
-    // What is down comes before what would be.
-    let (down, others): (Vec<_>, Vec<_>) = first.iter().partition(|c| c.severity == Severity::Down);
-    if concerns.is_empty() && report.risks.is_empty() {
-        return out;
-    }
-    out.raw("<ul class=\"concerns\">");
-    down.into_iter().for_each(|c| concern(&mut out, c));
-    report.risks.iter().for_each(|r| risk(&mut out, r));
-    others.into_iter().for_each(|c| concern(&mut out, c));
-    out.raw("</ul>");
+    let critical = health.problems.iter().take_while(|problem| problem.severity == Severity::Critical).count();
+    let (causes, others) = health.problems.split_at(critical.min(IN_BANNER));
+    out.raw("<div class=\"banner ").raw(class(health.level())).raw("\"><h2><b>").raw(health.level().as_str());
+    out.raw("</b> ").text(&health.summary).raw("</h2>");
+    list(&mut out, "causes", causes);
+    out.raw("</div>");
+    let (visible, rest) = others.split_at(others.len().min(VISIBLE));
+    list(&mut out, "concerns", visible);
     if !rest.is_empty() {
-        out.raw("<details id=\"more\"><summary>").number(rest.len()).raw(" more</summary><ul class=\"concerns\">");
-        rest.iter().for_each(|c| concern(&mut out, c));
-        out.raw("</ul></details>");
+        out.raw("<details id=\"more\"><summary>").number(rest.len()).raw(" more</summary>");
+        list(&mut out, "concerns", &rest[..rest.len().min(COLLAPSED)]);
+        if rest.len() > COLLAPSED {
+            out.raw("<p class=\"key\">Run <code>baton status</code> for the complete list.</p>");
+        }
+        out.raw("</details>");
     }
     out
 }
 
-pub(super) const fn class(severity: Severity) -> &'static str {
-    match severity {
-        Severity::Down => "down",
-        Severity::AtRisk => "risk",
-        Severity::Well => "well",
+/// The CSS class of a level.
+pub(super) const fn class(level: Level) -> &'static str {
+    match level {
+        Level::Down => "down",
+        Level::Degraded => "risk",
+        Level::Ok => "well",
     }
 }
 
-fn concern(out: &mut Html, concern: &Concern) {
-    out.raw("<li class=\"").raw(class(concern.severity)).raw("\"><p>").prose(&concern.text).raw("</p>");
-    if let Some(next) = &concern.next {
-        out.raw("<p class=\"next\">").prose(&next.text()).raw(" <span>").text(&next.why).raw("</span></p>");
+fn list(out: &mut Html, name: &'static str, problems: &[Problem]) {
+    if problems.is_empty() {
+        return;
     }
-}
-
-fn risk(out: &mut Html, risk: &Risk) {
-    /// Groups that are named; of more only the number is told.
-    const NAMED: usize = 4;
-    let Risk { failure, groups, then, why, next } = risk;
-    out.raw("<li class=\"risk\"><p><b>If ").text(failure).raw(" fails</b>, ");
-    out.text(&groups[..groups.len().min(NAMED)].join(", "));
-    if groups.len() > NAMED {
-        out.raw(" and ").number(groups.len() - NAMED).raw(" more");
+    out.raw("<ul class=\"").raw(name).raw("\">");
+    for problem in problems {
+        out.raw("<li class=\"").raw(class(problem.severity.level())).raw("\"><p>").prose(&problem.cause).raw("</p>");
+        if let Some(next) = &problem.next {
+            out.raw("<p class=\"next\">").prose(next).raw(".</p>");
+        }
     }
-    out.raw(match (then, groups.len()) {
-        (Outcome::Stops, 1) => " stops: ",
-        (Outcome::Stops, _) => " stop: ",
-        (Outcome::Limps, 1) => " limps: ",
-        (Outcome::Limps, _) => " limp: ",
-    });
-    out.prose(why).raw("</p>");
-    if !next.is_empty() {
-        out.raw("<p class=\"next\">").prose(next).raw("</p>");
-    }
+    out.raw("</ul>");
 }

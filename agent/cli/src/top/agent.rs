@@ -110,7 +110,7 @@ impl Asker {
 
     fn look(&mut self) -> Result<Vec<News>, ClientError> {
         let mut client = self.client.again()?;
-        let status = client.status()?;
+        let status = crate::status::fetch(&mut client)?;
         let anew = mem::replace(&mut self.incarnation, status.incarnation) != status.incarnation;
         if anew {
             self.since = 0;
@@ -156,12 +156,5 @@ impl Asker {
 }
 
 fn explain(client: &mut Client, group: &str) -> News {
-    let ask = |client: &mut Client| {
-        client.ask(&Request::Explain { group: group.to_owned() })?;
-        match client.hear()? {
-            Response::Explanation { explanation } => Ok(explanation),
-            _ => Err(ClientError::Unexpected),
-        }
-    };
-    News::Explanation(ask(client).map_err(|error| causes(&error)))
+    News::Explanation(crate::explain::fetch(client, group).map(Box::new).map_err(|error| causes(&error)))
 }

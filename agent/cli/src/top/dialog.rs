@@ -83,7 +83,7 @@ impl Dialog {
     fn content(&self) -> (String, Text<'_>, &'static str) {
         match self {
             Self::Choose { group, nodes, .. } if nodes.is_empty() => {
-                (format!("Move {group}"), Text::raw("there is no other node"), "any key leaves it")
+                (format!("Move {group}"), Text::raw("There is no other node."), "Any key: close")
             }
             Self::Choose { group, nodes, at } => {
                 let line = |(number, (node, against)): (usize, &(String, String))| {
@@ -92,16 +92,16 @@ impl Dialog {
                     if number == *at { line.reversed() } else { line }
                 };
                 let lines: Vec<Line<'_>> = nodes.iter().enumerate().map(line).collect();
-                (format!("Move {group} to"), lines.into(), "Enter asks what that would do")
+                (format!("Move {group} to"), lines.into(), "Enter: preview, Esc: cancel")
             }
             Self::Asked(Order { group, node }) => {
-                (format!("Move {group} to {node}"), Text::raw("asking the agent what that would do …"), "Esc leaves it")
+                (format!("Move {group} to {node}"), Text::raw("Checking the move …"), "Esc: cancel")
             }
             Self::Confirm(Order { group, node }, outlook) => {
-                (format!("Move {group} to {node}?"), Text::raw(outlook), "y moves it, any other key leaves it")
+                (format!("Move {group} to {node}?"), Text::raw(outlook), "y: move, any other key: cancel")
             }
             Self::Refused(Order { group, node }, why) => {
-                (format!("{group} cannot be moved to {node}"), Text::raw(why), "any key leaves it")
+                (format!("Cannot move {group} to {node}"), Text::raw(why), "Any key: close")
             }
         }
     }

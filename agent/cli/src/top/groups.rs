@@ -11,15 +11,18 @@ use super::{
     draw::{headed, style},
     state::State,
 };
-use baton_api::{status::GroupStatus, verdict::Severity};
+use baton_api::{
+    health::{GroupState, Health, Level},
+    status::GroupStatus,
+};
 use baton_telemetry::record::cause_sentence;
 
 /// Terminals of fewer columns do without the addresses and who is next in line.
 const NARROW: u16 = 60;
 
 /// Draws as many as fit around the chosen one.
-pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
-    let groups = state.groups();
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State, health: &Health) {
+    let groups = state.groups_in(health);
     let (shown, all) = (groups.len(), state.status.groups.len());
     let title = match (&*state.filter, all) {
         ("", 0..=9) => "GROUP".to_owned(),
@@ -32,23 +35,27 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
         Constraint::Length(u16::try_from(width).unwrap_or(0))
     };
     let name = |g: &GroupStatus| format!("! {}", g.name);
-    let mut widths = vec![widest(&name, &title, 30), widest(&owner, "OWNER", 24)];
-    let mut titles = vec![&*title, "OWNER"];
+    let states = groups.iter().map(|(health, _)| health.state.as_str().len()).fold("STATE".len(), usize::max);
+    let states = Constraint::Length(u16::try_from(states).unwrap_or(0));
+    let mut widths = vec![widest(&name, &title, 30), states, widest(&owner, "OWNER", 24)];
+    let mut titles = vec![&*title, "STATE", "OWNER"];
     if area.width >= NARROW {
-        widths.extend([widest(&next, "NEXT IN LINE", 20), widest(&addresses, "ADDRESSES", 22)]);
-        titles.extend(["NEXT IN LINE", "ADDRESSES"]);
+        widths.extend([widest(&next, "STANDBY", 20), widest(&addresses, "VIPS", 22)]);
+        titles.extend(["STANDBY", "VIPS"]);
     }
     widths.push(Constraint::Fill(1));
-    titles.push("");
+    titles.push("REASON");
     let columns = widths.len();
-    let rows = groups.iter().map(|(severity, g)| {
-        let mark = if *severity == Severity::Well { "  " } else { "! " };
-        let mut cells = vec![Cell::from(format!("{mark}{}", g.name)), Cell::from(owner(g))];
-        if columns > 3 {
+    let rows = groups.iter().map(|(health, g)| {
+        let severity = &health.verdict;
+        let mark = if *severity == Level::Ok { "  " } else { "! " };
+        let mut cells =
+            vec![Cell::from(format!("{mark}{}", g.name)), Cell::from(health.state.as_str()), Cell::from(owner(g))];
+        if columns > 4 {
             cells.extend([next(g), addresses(g)].map(Cell::from));
         }
-        cells.push(Cell::from(remarks(*severity, g)));
-        Row::new(cells).style(if *severity == Severity::Well { Style::new() } else { style(*severity) })
+        cells.push(Cell::from(remarks(health.state, g)));
+        Row::new(cells).style(if *severity == Level::Ok { Style::new() } else { style(*severity) })
     });
     let table = Table::new(rows, widths)
         .header(headed(&titles))
@@ -60,12 +67,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
 }
 
 fn owner(g: &GroupStatus) -> String {
-    let owner = g.owner.as_deref().unwrap_or("nobody");
-    g.moving_to.as_ref().map_or_else(|| owner.to_owned(), |target| format!("{owner} → {target}"))
+    g.owner.as_deref().unwrap_or("none").to_owned()
 }
 
 fn next(g: &GroupStatus) -> String {
-    if g.candidates.is_empty() { "nobody".to_owned() } else { g.candidates.join(", ") }
+    if g.candidates.is_empty() { "none".to_owned() } else { g.candidates.join(", ") }
 }
 
 fn addresses(g: &GroupStatus) -> String {
@@ -73,13 +79,11 @@ fn addresses(g: &GroupStatus) -> String {
     if g.vips.len() > 1 { format!("{first} +{}", g.vips.len() - 1) } else { first }
 }
 
-/// What is to be known of it, or how it came there.
-fn remarks(severity: Severity, g: &GroupStatus) -> String {
-    let mut remarks = g.remarks();
-    match g.cause.filter(|_| g.owner.is_some()) {
-        _ if severity == Severity::Down => remarks.push(g.why.clone()),
-        Some(cause) if remarks.is_empty() => remarks.push(cause_sentence(cause, g.reason).to_owned()),
-        _ => {}
+/// The remarks about a group, or else the reason for its placement.
+fn remarks(state: GroupState, g: &GroupStatus) -> String {
+    let remarks = g.remarks();
+    match g.cause.filter(|_| state == GroupState::Serving && remarks.is_empty()) {
+        Some(cause) => cause_sentence(cause, g.reason).to_owned(),
+        None => remarks.join(", "),
     }
-    remarks.join(", ")
 }

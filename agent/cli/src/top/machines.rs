@@ -9,8 +9,8 @@ use ratatui::{
 
 use super::draw::{headed, style};
 use baton_api::{
+    health::Level,
     status::{LinkStatus, StatusReport, VoterStatus},
-    verdict::Severity,
 };
 use baton_cluster::ids::Role;
 use baton_config::duration::brief;
@@ -20,11 +20,10 @@ const MARGIN: u64 = 10;
 
 /// One line each.
 pub(super) fn table(status: &StatusReport) -> Table<'_> {
-    let name = |v: &VoterStatus| if v.me { format!("{} (this)", v.name) } else { v.name.clone() };
+    let name = |v: &VoterStatus| if v.me { format!("{} (local)", v.name) } else { v.name.clone() };
     let longest = status.voters.iter().map(|v| name(v).chars().count()).max().unwrap_or(0).min(24);
     let rows = status.voters.iter().map(|v| {
         let (severity, word) = v.condition();
-        let word = if word.is_empty() { "alive" } else { word };
         let owns = status.groups.iter().filter(|g| g.owner.as_ref() == Some(&v.name)).count();
         let owns = if v.role == Role::Arbiter { "arbiter".to_owned() } else { owns.to_string() };
         Row::new([
@@ -37,15 +36,15 @@ pub(super) fn table(status: &StatusReport) -> Table<'_> {
         ])
     });
     let longest = u16::try_from(longest).unwrap_or(0);
-    let widths = [longest, 11, 18, 7, 5].map(Constraint::Length).into_iter().chain([Constraint::Fill(1)]);
-    Table::new(rows, widths).header(headed(&["MACHINE", "STATE", "LEASE", "GROUPS", "FRONT", "LINKS, ROUND TRIP"]))
+    let widths = [longest.max(6), 12, 18, 7, 10].map(Constraint::Length).into_iter().chain([Constraint::Fill(1)]);
+    Table::new(rows, widths).header(headed(&["MEMBER", "STATE", "LEASE", "GROUPS", "INTERFACES", "BACKPLANE RTT"]))
 }
 
 /// All of them in one line, where there is no room for more.
 pub(super) fn line(status: &StatusReport) -> Line<'_> {
     let spans = status.voters.iter().flat_map(|v| {
         let (severity, word) = v.condition();
-        let word = if word.is_empty() { String::new() } else { format!(" {word}") };
+        let word = if severity == Level::Ok { String::new() } else { format!(" {word}") };
         [Span::raw(&v.name), Span::styled(word, style(severity)), Span::raw("  ")]
     });
     spans.collect::<Vec<_>>().into()
@@ -58,10 +57,10 @@ fn lease(status: &StatusReport, v: &VoterStatus) -> Line<'static> {
     }
     let margin = status.margin(v);
     if !margin.held {
-        return Line::raw("no lease").style(style(Severity::Down));
+        return Line::raw(if v.is_unreachable() { "unknown" } else { "none" }).style(style(Level::Down));
     }
     let full = margin.left_ns.saturating_mul(MARGIN).div_ceil(status.lease_ns.max(1)).min(MARGIN);
-    let colour = if full * 3 > MARGIN { Severity::Well } else { Severity::AtRisk };
+    let colour = if full * 3 > MARGIN { Level::Ok } else { Level::Degraded };
     let bar = |from: u64, to: u64, sign: &str| sign.repeat(usize::try_from(to - from).unwrap_or(0));
     vec![
         Span::styled(bar(0, full, "█"), style(colour)),
@@ -72,9 +71,9 @@ fn lease(status: &StatusReport, v: &VoterStatus) -> Line<'static> {
 }
 
 fn front(v: &VoterStatus) -> Span<'static> {
-    match v.front_up {
+    match v.front_up.filter(|_| !v.is_unreachable()) {
         Some(true) => Span::raw("up"),
-        Some(false) => Span::styled("DOWN", style(Severity::Down)),
+        Some(false) => Span::styled("down", style(Level::Down)),
         None => Span::raw("-").dim(),
     }
 }
@@ -82,15 +81,15 @@ fn front(v: &VoterStatus) -> Span<'static> {
 fn links(v: &VoterStatus) -> Line<'_> {
     let link = |l: &LinkStatus| {
         let (state, style) = match (l.up, l.rtt_p50_ns) {
-            (false, _) => ("DOWN".to_owned(), style(Severity::Down)),
+            (false, _) => ("down".to_owned(), style(Level::Down)),
             (true, Some(rtt)) => (brief(rtt), Style::new()),
             (true, None) => ("up".to_owned(), Style::new()),
         };
-        let lost = l.lost as f64 * 100.0 / l.lost.saturating_add(l.received).max(1) as f64;
-        let lost = if l.up && lost >= 0.05 { format!(" {lost:.1} % lost") } else { String::new() };
-        // What is wrong with it although heartbeats arrive is among the warnings.
-        let marked = if l.up && l.fault.is_some() { super::draw::style(Severity::AtRisk) } else { style };
-        [Span::raw(format!("{} ", l.device)).dim(), Span::styled(state + &lost, marked), Span::raw("  ")]
+        // The fault covers the last few seconds. The overview shows its details.
+        let degraded = l.up && l.fault.is_some();
+        let lost = if degraded { " degraded" } else { "" };
+        let marked = if degraded { super::draw::style(Level::Degraded) } else { style };
+        [Span::raw(format!("{} ", l.device)).dim(), Span::styled(state + lost, marked), Span::raw("  ")]
     };
     v.links.iter().flat_map(link).collect::<Vec<_>>().into()
 }

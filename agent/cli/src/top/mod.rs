@@ -4,6 +4,7 @@ mod agent;
 mod dialog;
 mod draw;
 mod groups;
+mod help;
 mod machines;
 mod pane;
 mod screen;
@@ -37,9 +38,7 @@ const LOOK: Duration = Duration::from_millis(100);
 pub(super) fn run(mut client: Client) -> Result<Exit, Failure> {
     let terminal = Terminal::of_stdout().filter(|_| !is_dumb());
     let Some(Terminal { colour, .. }) = terminal else {
-        return Err(Failure::Wrong(
-            "`baton top` needs a terminal that can place its text; `baton status` does without".to_owned(),
-        ));
+        return Err(Failure::Wrong("`baton top` needs an interactive terminal; use `baton status` instead".to_owned()));
     };
     // Where no agent answers at first, the command line says so as ever.
     let mut state = State::new(client.status()?, colour);

@@ -10,8 +10,8 @@ use super::{
 };
 use baton_api::{
     explain::Explanation,
+    health::{GroupHealth, Health},
     status::{GroupStatus, StatusReport},
-    verdict::Severity,
 };
 use baton_telemetry::event::Event;
 
@@ -47,6 +47,8 @@ pub(super) struct State {
     pub table: TableState,
     /// A move that is about to be ordered.
     pub dialog: Option<Dialog>,
+    /// Whether the help screen is open.
+    pub help: bool,
     /// What became of the last order, until the next key.
     pub said: Option<Result<String, String>>,
     /// Whether the terminal takes colours.
@@ -61,6 +63,8 @@ pub(super) enum Pane {
     Overview,
     /// Why the chosen group is where it is; `None`: the agent is still asked.
     Explanation(Option<Result<Box<Explanation>, String>>),
+    /// The resources and checks of the selected group.
+    Resources,
     /// Changes of owner, phase by phase.
     Failovers,
     /// Everything else that happened.
@@ -94,6 +98,7 @@ impl State {
             scrolled: 0,
             table: TableState::default(),
             dialog: None,
+            help: false,
             said: None,
             colour,
         }
@@ -132,19 +137,24 @@ impl State {
     }
 
     /// The groups that are looked for, the gravest first.
-    pub fn groups(&self) -> Vec<(Severity, &GroupStatus)> {
+    fn groups(&self) -> Vec<(GroupHealth, &GroupStatus)> {
+        self.groups_in(&Health::of(&self.status))
+    }
+
+    /// Like [`Self::groups`], for a caller that has already evaluated the status.
+    pub fn groups_in(&self, health: &Health) -> Vec<(GroupHealth, &GroupStatus)> {
         let wanted = self.filter.to_lowercase();
         let has = |text: &str| text.to_lowercase().contains(&wanted);
         let fits = |g: &GroupStatus| {
             has(&g.name) || g.owner.as_deref().is_some_and(has) || g.vips.iter().any(|vip| has(&vip.address))
         };
-        let mut groups = self.status.by_gravity();
+        let mut groups = health.worst_first(&self.status);
         groups.retain(|(_, group)| fits(group));
         groups
     }
 
     /// The place of the chosen group among them; the first, where it is not among them.
-    pub fn place(&self, groups: &[(Severity, &GroupStatus)]) -> usize {
+    pub fn place(&self, groups: &[(GroupHealth, &GroupStatus)]) -> usize {
         groups.iter().position(|(_, group)| Some(&group.name) == self.chosen.as_ref()).unwrap_or(0)
     }
 
@@ -187,6 +197,9 @@ impl State {
     /// Takes a key.
     pub fn press(&mut self, key: KeyCode) -> Press {
         self.said = None;
+        if std::mem::take(&mut self.help) {
+            return Press::Nothing;
+        }
         if let Some(dialog) = self.dialog.take() {
             let (dialog, ask) = dialog.press(key);
             self.dialog = dialog;
@@ -200,6 +213,8 @@ impl State {
             KeyCode::Esc if !self.filter.is_empty() => self.filter.clear(),
             KeyCode::Esc | KeyCode::Char('o') => return self.open(Pane::Overview),
             KeyCode::Enter | KeyCode::Char('e') => return self.open(Pane::Explanation(None)),
+            KeyCode::Char('r') => return self.open(Pane::Resources),
+            KeyCode::Char('?') | KeyCode::F(1) => self.help = true,
             KeyCode::Char('f') => return self.open(Pane::Failovers),
             KeyCode::Char('l') => return self.open(Pane::Events),
             KeyCode::Char('/') => self.typing = true,

@@ -1,38 +1,14 @@
 //! The screen of `baton top` on a terminal in memory: what stands on it, and what keys come to.
 
 use ratatui::{Terminal, backend::TestBackend, crossterm::event::KeyCode, style::Color};
-use serde_json::{Value, json};
 
 use super::{
     agent::{Ask, News, Order},
     draw,
     state::{Press, State},
 };
-use baton_api::{explain::Explanation, status::StatusReport};
-
-fn voter(id: u8, name: &str, role: &str) -> Value {
-    let link = json!({"address": "10.0.0.1", "device": "eth1", "hook": "tcx", "up": true, "last_seen_ns": 1, "rtt_p50_ns": 64_000,
-        "rtt_p99_ns": 90_000, "received": 1_000, "lost": 0});
-    json!({"id": id, "name": name, "role": role, "me": id == 1, "life": "alive", "last_seen_ns": 10_000_000, "incarnation": 1,
-        "holds_lease": role == "node", "standby": false, "same_configuration": true, "front_up": true, "links": [link]})
-}
-
-fn group(number: usize) -> Value {
-    let vip = json!({"address": format!("192.0.2.{number}/24"), "device": "eth0", "present": true});
-    json!({"name": format!("g{number}"), "owner": "lb1", "epoch": 1, "cause": "silent", "moving_to": null, "serving_here": true,
-        "why": "it serves", "vips": [vip], "candidates": ["lb2"]})
-}
-
-/// Two nodes and an arbiter, all well, with so many groups.
-fn status(groups: usize) -> StatusReport {
-    let voters = [voter(1, "lb1", "node"), voter(2, "lb2", "node"), voter(3, "arb", "arbiter")];
-    let groups: Vec<Value> = (0..groups).map(group).collect();
-    let status = json!({"cluster": "lab", "node": "lb1", "id": 1, "role": "node", "version": "", "incarnation": 1, "uptime_ns": 0,
-        "interval_ns": 10_000_000, "lease_ns": 50_000_000, "quorum": true, "leader": "arb", "term": 1, "applied": 1, "gate_index": 1,
-        "lease": {"held": true, "remaining_ns": 40_000_000, "enforced": true, "lapsed": 0}, "voters": voters, "groups": groups,
-        "fronts": [], "warnings": []});
-    serde_json::from_value(status).expect("a status")
-}
+use crate::status::tests::status;
+use baton_api::explain::Explanation;
 
 fn state(groups: usize) -> State {
     State::new(status(groups), true)
@@ -54,7 +30,7 @@ fn of_many_groups_the_one_that_is_down_comes_first_and_each_can_be_reached() {
     let mut state = state(256);
     state.status.groups[200].owner = None;
     let text = screen(&mut state, 80, 24);
-    assert!(text.contains("1 of 256 groups is down: g200"), "{text}");
+    assert!(text.contains("DOWN  g200 is not served. 255/256 groups serving"), "{text}");
     assert!(text.lines().any(|line| line.contains("! g200")), "{text}");
     state.press(KeyCode::End);
     assert!(screen(&mut state, 80, 24).contains("  g255 "));
@@ -75,7 +51,7 @@ fn of_many_groups_the_one_that_is_down_comes_first_and_each_can_be_reached() {
 
 #[test]
 fn every_size_shows_something() {
-    for keys in ["o", "e", "f", "m"] {
+    for keys in ["o", "r", "e", "f", "m", "?"] {
         let mut state = state(40);
         press(&mut state, keys);
         for (columns, rows) in [(1, 1), (3, 2), (20, 3), (20, 5), (40, 8), (40, 12), (80, 24), (300, 100)] {
@@ -85,7 +61,7 @@ fn every_size_shows_something() {
     }
     let mut state = state(40);
     let text = screen(&mut state, 40, 10);
-    assert!(text.contains("All 40 groups are served") && text.contains("lb2") && text.contains("  g0 "), "{text}");
+    assert!(text.contains("OK  40/40 groups serving") && text.contains("lb2") && text.contains("  g0 "), "{text}");
 }
 
 #[test]
@@ -93,9 +69,29 @@ fn an_agent_that_is_gone_leaves_what_it_said_last_marked_as_old() {
     let mut state = state(1);
     state.hear(News::Silence("no agent answers".into()));
     let text = screen(&mut state, 80, 24);
-    assert!(text.contains("As of 0 s ago: no agent answers") && text.contains("g0"), "{text}");
+    assert!(text.contains("Last update 0 s ago: no agent answers") && text.contains("g0"), "{text}");
     state.hear(News::Status(Box::new(status(1))));
-    assert!(screen(&mut state, 80, 24).contains("g0 is served"));
+    assert!(screen(&mut state, 80, 24).contains("OK  1/1 groups serving"));
+}
+
+#[test]
+fn the_help_lists_the_keys_and_any_key_only_closes_it() {
+    let mut state = state(1);
+    assert!(screen(&mut state, 80, 24).contains("? help"));
+    press(&mut state, "?");
+    assert!(screen(&mut state, 80, 24).contains("Move the selected group (asks for confirmation)"));
+    assert_eq!(press(&mut state, "m"), Press::Nothing);
+    assert!(!state.help && state.dialog.is_none());
+}
+
+#[test]
+fn the_resource_view_follows_the_selected_group() {
+    let mut state = state(2);
+    press(&mut state, "r");
+    assert!(screen(&mut state, 80, 24).contains("g0/haproxy  haproxy   running  running (standby)"));
+    press(&mut state, "j");
+    let text = screen(&mut state, 80, 24);
+    assert!(text.contains("g1/haproxy") && !text.contains("g0/haproxy"), "{text}");
 }
 
 #[test]
@@ -146,6 +142,7 @@ fn an_explanation_follows_the_choice_until_something_else_is_shown() {
             group: group.into(),
             epoch: 1,
             owner: None,
+            state: None,
             place,
             nodes,
             notes,

@@ -1,0 +1,216 @@
+//! The health model: one verdict, one state per group and a list of problems, computed from a status report.
+//!
+//! `baton status`, `baton explain`, `baton top`, the status page, the agent's alerts and the metrics all render a
+//! [`Health`], so they cannot disagree.
+
+mod cluster;
+mod groups;
+mod members;
+mod problem;
+mod resources;
+mod traffic;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    groups::GroupState,
+    problem::{Kind, Problem, Severity, Subject},
+    resources::{ResourceHealth, ResourceTable},
+};
+use crate::{
+    outlook::Outcome,
+    status::{GroupStatus, StatusReport},
+};
+
+/// The number of groups that the summary lists by name.
+const NAMED: usize = 3;
+
+/// The verdict about the cluster or one of its parts. A worse level compares as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Level {
+    /// All groups are served and nothing needs attention.
+    Ok,
+    /// There is no outage, but something needs attention.
+    Degraded,
+    /// A group that should run is not served, or this member has no quorum.
+    Down,
+}
+
+impl Level {
+    /// `OK`, `DEGRADED` or `DOWN`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "OK",
+            Self::Degraded => "DEGRADED",
+            Self::Down => "DOWN",
+        }
+    }
+}
+
+/// The health of the cluster, as one member sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Health {
+    /// The verdict.
+    pub verdict: Level,
+    /// The situation in a few short sentences. The causes are in `problems`.
+    pub summary: String,
+    /// All groups, in the order of the status report.
+    pub groups: Vec<GroupHealth>,
+    /// The problems, most severe first. A problem that only restates another one is omitted.
+    pub problems: Vec<Problem>,
+}
+
+/// The health of one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct GroupHealth {
+    /// The name of the group.
+    pub name: String,
+    /// Whether the group is served, and if not, why.
+    pub state: GroupState,
+    /// The verdict about the group.
+    pub verdict: Level,
+}
+
+impl Health {
+    /// Evaluates a status report.
+    pub fn of(status: &StatusReport) -> Self {
+        let mut problems = detect(status);
+        // The agent adds warnings that cannot be derived from the rest of the report.
+        let mut known: BTreeSet<String> = problems.iter().map(Problem::to_string).collect();
+        for warning in status.warnings.iter().filter(|warning| known.insert((*warning).clone())) {
+            let severity = if status.advisories.contains(warning) { Severity::Info } else { Severity::Warning };
+            problems.push(Problem::new(Kind::Other, Subject::Cluster, warning.clone()).severity(severity));
+        }
+        problems.retain(|problem| !problem.redundant);
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+
+        let serious = problems.iter().filter(|problem| problem.severity > Severity::Info);
+        let at_risk = status.risks.iter().flat_map(|risk| &risk.groups).map(String::as_str);
+        let affected: BTreeSet<&str> = serious.filter_map(|problem| problem.subject.group()).chain(at_risk).collect();
+        let evaluate = |group: &GroupStatus| {
+            let state = GroupState::of(status, group);
+            let verdict = match state {
+                GroupState::Serving if !affected.contains(&*group.name) => Level::Ok,
+                GroupState::Unknown if status.lacks_majority() => Level::Down,
+                state if state.is_outage() => Level::Down,
+                _ => Level::Degraded,
+            };
+            GroupHealth { name: group.name.clone(), state, verdict }
+        };
+        let groups: Vec<GroupHealth> = status.groups.iter().map(evaluate).collect();
+        let levels = problems.iter().map(|problem| problem.severity.level());
+        let verdict = levels.chain(groups.iter().map(|group| group.verdict)).max().unwrap_or(Level::Ok);
+        Self { verdict, summary: summary(status, &groups, verdict), groups, problems }
+    }
+
+    /// The verdict.
+    pub const fn level(&self) -> Level {
+        self.verdict
+    }
+
+    /// The health of the group with this name.
+    pub fn group(&self, name: &str) -> Option<&GroupHealth> {
+        self.groups.iter().find(|group| group.name == name)
+    }
+
+    /// The groups that should run and are known not to be served.
+    pub fn outages(&self) -> impl Iterator<Item = &GroupHealth> {
+        self.groups.iter().filter(|group| group.state.is_outage())
+    }
+
+    /// The problems of one group, and the critical problems of the cluster if the group is down.
+    pub fn problems_of<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a Problem> {
+        let down = self.group(group).is_some_and(|group| group.verdict == Level::Down);
+        self.problems.iter().filter(move |problem| match problem.subject.group() {
+            Some(name) => name == group,
+            None => down && problem.severity == Severity::Critical,
+        })
+    }
+
+    /// The groups of the evaluated report, worst first. Within a level, groups with remarks come first.
+    pub fn worst_first<'a>(&self, status: &'a StatusReport) -> Vec<(GroupHealth, &'a GroupStatus)> {
+        let mut groups: Vec<_> = self.groups.iter().cloned().zip(&status.groups).collect();
+        groups.sort_by_cached_key(|(health, group)| (std::cmp::Reverse(health.verdict), group.remarks().is_empty()));
+        groups
+    }
+}
+
+/// All problems that follow from the fields of a report, including redundant ones.
+///
+/// The text of a problem must not depend on `risks`, `fence_devices` or the resource states of other nodes. Those are
+/// added after [`StatusReport::find_warnings`], and [`Health::of`] recognizes a warning by its text.
+fn detect(status: &StatusReport) -> Vec<Problem> {
+    let mut found = cluster::problems(status);
+    found.extend(members::problems(status));
+    found.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
+    found.extend(status.fence_devices.iter().filter_map(crate::status::FenceDeviceStatus::problem));
+    found.extend(status.risks.iter().map(crate::outlook::Risk::problem));
+    found.extend(traffic::problems(status));
+    found
+}
+
+fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> String {
+    let mut sentences = Vec::new();
+    let down: Vec<&str> = groups.iter().filter(|g| g.state.is_outage()).map(|g| &*g.name).collect();
+    if !down.is_empty() {
+        sentences.push(format!("{} {} not served.", list(&down, NAMED), if down.len() == 1 { "is" } else { "are" }));
+    } else if status.lacks_majority() {
+        sentences.push(format!("{} has no quorum.", status.node));
+    }
+    let count = |states: &[GroupState]| groups.iter().filter(|g| states.contains(&g.state)).count();
+    let mut counts = match groups.len() {
+        0 => "No groups configured".to_owned(),
+        all => format!("{}/{all} groups serving", count(&[GroupState::Serving])),
+    };
+    let stopped = count(&[GroupState::Stopped, GroupState::Stopping]);
+    for (number, what) in [(stopped, "stopped by an operator"), (count(&[GroupState::Unknown]), "unknown")] {
+        if number > 0 {
+            counts = format!("{counts}, {number} {what}");
+        }
+    }
+    sentences.push(format!("{counts}, {}/{} members online.", status.alive(), status.voting()));
+    let stops = status.risks.iter().filter(|risk| risk.then == Outcome::Stops);
+    let at_risk: BTreeSet<&str> = stops.flat_map(|risk| &risk.groups).map(String::as_str).collect();
+    match verdict {
+        Level::Ok if !groups.is_empty() => sentences.push("Tolerates 1 failure.".to_owned()),
+        Level::Degraded if !at_risk.is_empty() => {
+            let names: Vec<&str> = at_risk.into_iter().collect();
+            sentences.push(format!("One more failure would stop {}.", list(&names, NAMED)));
+        }
+        _ => {}
+    }
+    sentences.join(" ")
+}
+
+/// Joins the first `limit` names and counts the rest: `a, b and 3 more`.
+pub fn list(names: &[impl AsRef<str>], limit: usize) -> String {
+    let shown: Vec<&str> = names.iter().take(limit).map(AsRef::as_ref).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+impl StatusReport {
+    /// Adds the text of every problem that follows from the report to `warnings`.
+    pub fn find_warnings(&mut self) {
+        let mut known: BTreeSet<String> = self.warnings.iter().cloned().collect();
+        let found = detect(self);
+        self.warnings.extend(found.iter().map(Problem::to_string).filter(|text| known.insert(text.clone())));
+    }
+
+    /// Adds warnings that give advice about the setup and do not affect the verdict.
+    pub fn add_advisories(&mut self, advisories: impl IntoIterator<Item = String>) {
+        // The configuration counts `[[voter]]` sections, including removed members. The health model counts votes.
+        for advisory in advisories.into_iter().filter(|text| !text.contains("even number of")) {
+            self.warnings.push(advisory.clone());
+            self.advisories.push(advisory);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

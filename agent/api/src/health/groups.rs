@@ -1,0 +1,332 @@
+//! The state and the problems of each group.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, Problem, Severity, Subject, problem::detail};
+use crate::{
+    outlook::Outcome,
+    pair::PairBlocker,
+    status::{CheckStatus, GroupStatus, Life, NodeRun, StatusReport, VipStatus, VoterStatus},
+};
+use baton_cluster::placement::Unfit;
+use baton_telemetry::{run::RunState, wall};
+
+/// Whether a group is served anywhere in the cluster, and if not, why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupState {
+    /// The owner serves clients.
+    Serving,
+    /// An operator stopped the group, and its owner has not released it yet.
+    Stopping,
+    /// An operator stopped the group.
+    Stopped,
+    /// A required resource is not running yet, or is being restarted.
+    Starting,
+    /// A required resource has failed on the owner.
+    Failed,
+    /// A resource cannot be stopped.
+    Blocked,
+    /// The previous owner must be fenced first.
+    Fencing,
+    /// The owner serves the group, but clients cannot reach a VIP.
+    Unreachable,
+    /// The group has no owner, or its owner is offline, holds no lease or has closed the gate.
+    Down,
+    /// This member cannot determine what the owner does. States of newer agents are also read as this one.
+    #[serde(other)]
+    Unknown,
+}
+
+impl GroupState {
+    /// Evaluates one group of a report.
+    pub(crate) fn of(status: &StatusReport, group: &GroupStatus) -> Self {
+        if group.stopped || status.stopped {
+            return if group.owner.is_some() { Self::Stopping } else { Self::Stopped };
+        }
+        if group.blocked().any(|(node, _)| group.owner.as_deref().is_none_or(|owner| owner == node)) {
+            return Self::Blocked;
+        }
+        if group.fence.is_some() {
+            return Self::Fencing;
+        }
+        let Some(owner) = &group.owner else { return Self::Down };
+        if *owner == status.node {
+            return Self::on_this_node(status, group);
+        }
+        let Some(owner) = status.voters.iter().find(|v| v.name == *owner) else { return Self::Unknown };
+        if owner.is_unreachable() {
+            return if may_be_running(status, owner) { Self::Unknown } else { Self::Down };
+        }
+        if owner.holds_lease == Some(false) {
+            return Self::Down;
+        }
+        // Only the owner knows whether the interface that is down has a VIP of this group.
+        let doubtful = owner.life == Life::Wedged || group.has_obstacle(&owner.name, Unfit::FrontDown);
+        Self::of_resources(group).unwrap_or(if doubtful { Self::Unknown } else { Self::Serving })
+    }
+
+    fn on_this_node(status: &StatusReport, group: &GroupStatus) -> Self {
+        if !group.serving_here {
+            return Self::Down;
+        }
+        let unreachable = group.vips.iter().any(|vip| vip.is_missing() || link_is_down(status, vip))
+            || group.seen.iter().any(|seen| !seen.wrong.is_empty());
+        Self::of_resources(group).unwrap_or(if unreachable { Self::Unreachable } else { Self::Serving })
+    }
+
+    /// The state if a required resource is not running on the owner.
+    fn of_resources(group: &GroupStatus) -> Option<Self> {
+        let run = &group.runs.iter().find(|run| Some(&run.node) == group.owner.as_ref())?.run;
+        let any = |states: &[RunState]| run.resources.iter().any(|r| !r.optional && states.contains(&r.state));
+        if any(&[RunState::Failed, RunState::Blocked]) {
+            Some(Self::Failed)
+        } else {
+            any(&[RunState::Starting, RunState::Stopped, RunState::Stopping]).then_some(Self::Starting)
+        }
+    }
+
+    /// Whether the group should run and is known not to be served.
+    pub const fn is_outage(self) -> bool {
+        !matches!(self, Self::Serving | Self::Stopping | Self::Stopped | Self::Unknown)
+    }
+
+    /// The name of the state, as in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Serving => "serving",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Starting => "starting",
+            Self::Failed => "failed",
+            Self::Blocked => "blocked",
+            Self::Fencing => "fencing",
+            Self::Unreachable => "unreachable",
+            Self::Down => "down",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// Whether an owner that is unreachable from this member may still hold its lease.
+fn may_be_running(status: &StatusReport, owner: &VoterStatus) -> bool {
+    if let Some(pair) = &status.pair {
+        return matches!(pair.blocked_by, Some(PairBlocker::VipAnswered | PairBlocker::CutOff));
+    }
+    let mut others = status.voters.iter().filter(|v| !v.me && v.votes && v.life == Life::Alive);
+    status.lacks_majority() || others.any(|v| !v.cannot_reach.contains(&owner.name))
+}
+
+fn link_is_down(status: &StatusReport, vip: &VipStatus) -> bool {
+    status.fronts.iter().any(|front| !front.up && front.device == vip.device)
+}
+
+impl VipStatus {
+    /// Whether the VIP should be on an interface of this node and is not.
+    fn is_missing(&self) -> bool {
+        !self.device.is_empty() && !self.present && self.waits_for.is_none()
+    }
+}
+
+impl GroupStatus {
+    /// The nodes on which the group cannot be stopped, each with the reason.
+    pub fn blocked(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.runs.iter().filter_map(|r| Some((&*r.node, r.run.blocked.as_deref()?)))
+    }
+
+    /// Short remarks to show next to the group's state.
+    pub fn remarks(&self) -> Vec<String> {
+        let mut found: Vec<String> = self.blocked().map(|(node, _)| format!("blocked on {node}")).collect();
+        found.extend(self.fence.iter().map(|fence| format!("waiting until {} is fenced", fence.node)));
+        found.extend(self.moving_to.iter().map(|node| format!("moving to {node}")));
+        found.extend(self.draining_on.iter().map(|node| format!("draining on {node}")));
+        if self.maintenance {
+            found.push("maintenance".to_owned());
+        }
+        found.extend(self.unmanaged.iter().map(|resource| format!("{resource} unmanaged")));
+        found
+    }
+
+    pub(super) fn has_obstacle(&self, node: &str, obstacle: Unfit) -> bool {
+        self.against.get(node).is_some_and(|obstacles| obstacles.contains(&obstacle))
+    }
+
+    fn problem(&self, kind: Kind, cause: String) -> Problem {
+        Problem::new(kind, Subject::Group(self.name.clone()), cause)
+    }
+}
+
+pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
+    let state = GroupState::of(status, group);
+    let stalled = status.is_stalled();
+    let mut found = failures(group, state.is_outage() && !stalled);
+    if group.serving_here {
+        found.extend(vips(status, group, state == GroupState::Unreachable));
+    }
+    let explained = stalled || found.iter().any(|problem| problem.severity == Severity::Critical);
+    found.extend(service(status, group, state).map(|problem| problem.redundant_if(explained)));
+    found.extend(readiness(status, group));
+    found.extend(operator_requests(group));
+    found
+}
+
+/// The fact that the group is not served, for when no more specific cause is known.
+fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Option<Problem> {
+    let name = &group.name;
+    let owner = status.voters.iter().find(|v| Some(&v.name) == group.owner.as_ref());
+    let node = group.owner.as_deref().unwrap_or_default();
+    let cause = match state {
+        GroupState::Unknown => {
+            let cause = format!("{} cannot verify that {node} serves {name}", status.node);
+            return Some(group.problem(Kind::StateUnknown, cause).next(format!("Run `baton status` on {node}")));
+        }
+        GroupState::Down if group.owner.is_none() => format!("{name} has no owner: {}", group.why),
+        GroupState::Down if node == status.node => format!("{name} is not served: {}", group.why),
+        GroupState::Down if owner.is_some_and(VoterStatus::is_unreachable) => {
+            format!("{name} is not served: its owner {node} is unreachable, and the failover has not completed")
+        }
+        GroupState::Down => format!("{name} is not served: its owner {node} holds no lease"),
+        GroupState::Starting => format!("{name} is not served: its resources are not yet running on {node}"),
+        GroupState::Failed => format!("{name} is not served: a required resource is not running on {node}"),
+        _ => return None,
+    };
+    Some(group.problem(Kind::NotServed, cause).next(format!("Run `baton explain {name}`")).critical_if(true))
+}
+
+/// Failures that can cause an outage. They are critical if the group is down and they concern its owner, or any node
+/// if it has no owner.
+fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
+    let name = &group.name;
+    let critical = |node: &str| outage && group.owner.as_deref().is_none_or(|owner| owner == node);
+    let cleanup = format!("Fix the cause, then run `baton group cleanup {name}`");
+    let mut found = Vec::new();
+    for (node, why) in group.blocked() {
+        let problem = group.problem(Kind::Blocked, format!("{name} is blocked on {node}: {why}"));
+        found.push(problem.next(&cleanup).critical_if(critical(node)));
+    }
+    if let Some(fence) = &group.fence {
+        let (node, why) = (&fence.node, detail(fence.why.as_ref()));
+        let cause = format!("{name} cannot start until its previous owner {node} is fenced{why}");
+        let next = format!(
+            "Start the agent on {node}, or verify that the machine is off and run `baton fence confirm {node}`"
+        );
+        found.push(group.problem(Kind::FencePending, cause).next(next).critical_if(outage));
+    }
+    for NodeRun { node, run } in &group.runs {
+        // A node refuses the group after a failure, although the resource is stopped by then.
+        let refuses = group.has_obstacle(node, Unfit::Refuses) && !group.has_obstacle(node, Unfit::CheckFailed);
+        let failed = |state, error: bool| state == RunState::Failed || (refuses && error && state == RunState::Stopped);
+        for resource in run.resources.iter().filter(|r| failed(r.state, r.last_error.is_some())) {
+            let cause = format!("{name}/{} failed on {node}{}", resource.name, detail(resource.last_error.as_ref()));
+            let problem = group.problem(Kind::ResourceFailed, cause).next(&cleanup);
+            found.push(problem.critical_if(critical(node) && !resource.optional));
+        }
+    }
+    let fails =
+        |node: &&String| group.has_obstacle(node, Unfit::CheckFailed) && !group.has_obstacle(node, Unfit::Silent);
+    for node in group.against.keys().filter(fails) {
+        let cause = format!("a health check of {name} fails on {node}{}", detail(group.unready.get(node)));
+        let next = format!("Fix the checked service; {node} is eligible again when the check passes");
+        found.push(group.problem(Kind::CheckFailed, cause).next(next).critical_if(critical(node)));
+    }
+    found
+}
+
+/// Problems that make a node a worse choice for the group.
+fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
+    let name = &group.name;
+    let mut found = Vec::new();
+    for node in &group.outdated {
+        let cause = format!("{node} cannot run {name} until its storage replica is in sync");
+        found.push(group.problem(Kind::NotReady, cause).next("Check the replication link"));
+    }
+    let online = |node: &str| status.voters.iter().any(|v| v.name == node && !v.is_unreachable());
+    for (node, why) in group.unready.iter().filter(|(node, _)| group.has_obstacle(node, Unfit::Unready) && online(node))
+    {
+        let in_risk = status.risks.iter().any(|risk| risk.then == Outcome::Limps && risk.groups.contains(name));
+        let problem = group.problem(Kind::NotReady, format!("{name} is not ready on {node}: {why}"));
+        let redundant = in_risk && group.owner.as_ref() != Some(node);
+        found.push(problem.next(format!("Run `baton group show {name}`")).redundant_if(redundant));
+    }
+    for CheckStatus { name: check, weight, why } in &group.checks {
+        let cause = format!("weighted check {name}/{check} fails on {} (score -{weight}): {why}", status.node);
+        found.push(group.problem(Kind::CheckFailed, cause).next("Fix the checked service"));
+    }
+    for (node, checks) in &group.flapping {
+        let cause = format!("checks of {name} are flapping on {node} ({checks}), so each move is delayed longer");
+        found.push(group.problem(Kind::CheckFailed, cause).next("Fix the checked service, or increase `fall`"));
+    }
+    found
+}
+
+/// Problems of the VIPs of a group that this node serves.
+fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Problem> {
+    let name = &group.name;
+    let problem = |cause: String| group.problem(Kind::Vip, cause);
+    let mut found = Vec::new();
+    if let Some(vip) = group.vips.iter().find(|vip| link_is_down(status, vip)) {
+        let cause = format!("clients cannot reach {name} because {} is down", vip.device);
+        found.push(problem(cause).next(format!("Run `baton explain {name}`")).critical_if(unreachable));
+    }
+    if let Some(seen) = &group.seen {
+        for wrong in &seen.wrong {
+            let cause = format!("clients may not reach {name}: {} reports that {wrong}", seen.by);
+            let next = "Check the switch ports and VLANs of both machines";
+            found.push(problem(cause).next(next).critical_if(unreachable));
+        }
+    }
+    for vip in &group.vips {
+        let address = &vip.address;
+        if vip.is_missing() {
+            let next = "If this persists, check whether a network manager removes it";
+            let missing = problem(format!("VIP {address} is missing from {}", vip.device));
+            found.push(missing.next(next).critical_if(unreachable));
+        }
+        if let Some(nodes) = &vip.waits_for {
+            let cause = format!(
+                "VIP {address} of {name} is not served yet, because a node with a different configuration may serve it"
+            );
+            found.push(problem(cause).next(match &nodes[..] {
+                [] => format!("Run `systemctl reload baton` on {}", status.node),
+                nodes => format!(
+                    "Sync baton.toml to {} and run `systemctl reload baton` there. If a node is permanently lost, \
+                     remove it with `baton member remove NAME`",
+                    nodes.join(" and ")
+                ),
+            }));
+        }
+        if let Some(claim) = &vip.claimed_by {
+            let cause = format!("address conflict: MAC address {} also claims VIP {address}", claim.mac);
+            found.push(problem(cause).next("Find that machine and remove the address from it"));
+        }
+    }
+    found
+}
+
+fn operator_requests(group: &GroupStatus) -> Vec<Problem> {
+    let name = &group.name;
+    let problem = |cause: String, next: String| group.problem(Kind::Operator, cause).next(next);
+    let mut found = Vec::new();
+    if group.stopped {
+        let next = format!("Run `baton group start {name}` to start it");
+        found.push(problem(format!("{name} was stopped by an operator"), next));
+    }
+    if group.maintenance {
+        let next = format!("Run `baton maintenance off --group {name}` when the work is done");
+        found.push(problem(format!("{name} is in maintenance, so it is not restarted or failed over"), next));
+    }
+    for (node, until) in &group.bans {
+        let until = until.map_or_else(String::new, |until| format!(" until {}", wall::minute(until)));
+        let next = format!("Run `baton unban {name}` to lift the ban");
+        found.push(problem(format!("{name} is banned from {node}{until}"), next).info());
+    }
+    if let Some((home, until)) = &group.lent {
+        let next = format!("Run `baton unban {name}` to cancel the return");
+        found.push(problem(format!("{name} returns to {home} at {}", wall::minute(*until)), next).info());
+    }
+    for resource in &group.unmanaged {
+        let next = format!("Run `baton resource manage {name} {resource}` when the work is done");
+        found.push(problem(format!("{name}/{resource} is unmanaged, so Baton does not start or stop it"), next));
+    }
+    found
+}

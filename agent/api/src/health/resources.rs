@@ -1,0 +1,140 @@
+//! The state of resources, health checks and HAProxy backends on each node.
+
+use std::collections::BTreeMap;
+
+use super::Level;
+use crate::status::{GroupStatus, Life, NodeRun, StatusReport, VoterStatus};
+use baton_cluster::{ids::Role, placement::Unfit};
+use baton_config::HAPROXY;
+use baton_telemetry::run::{ResourceState, RunState};
+
+/// The kind of a health check resource.
+const CHECK: &str = "check";
+/// In clusters with more groups, an overview shows only the resources of the local node.
+const QUERIED_GROUPS_MAX: usize = 16;
+
+/// One resource or check on all nodes that have reported it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResourceHealth {
+    /// `group/name`.
+    pub path: String,
+    /// The kind of resource, `weighted check`, or `backends` for the readiness of HAProxy.
+    pub kind: String,
+    /// The level and the state, by node.
+    pub states: BTreeMap<String, (Level, &'static str)>,
+}
+
+impl ResourceHealth {
+    /// The level and the state on a node, or a dash if the node has not reported one.
+    pub fn on(&self, node: &str) -> (Level, &'static str) {
+        self.states.get(node).copied().unwrap_or((Level::Ok, "-"))
+    }
+
+    fn level(&self) -> Level {
+        self.states.values().map(|(level, _)| *level).max().unwrap_or(Level::Ok)
+    }
+}
+
+/// Resources as rows and nodes as columns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResourceTable {
+    /// The nodes.
+    pub nodes: Vec<String>,
+    /// The resources, by group and in start order.
+    pub rows: Vec<ResourceHealth>,
+    /// The number of rows that were omitted.
+    pub omitted: usize,
+}
+
+impl ResourceTable {
+    /// The resources of all groups. If there are more than `limit`, only those with a problem are included.
+    pub fn of(status: &StatusReport, limit: usize) -> Self {
+        let mut rows: Vec<_> = status.groups.iter().flat_map(|group| rows(status, group)).collect();
+        let all = rows.len();
+        if all > limit {
+            rows.retain(|row| row.level() > Level::Ok);
+            rows.truncate(limit);
+        }
+        Self { nodes: nodes(status), omitted: all - rows.len(), rows }
+    }
+
+    /// The resources of one group.
+    pub fn of_group(status: &StatusReport, group: &GroupStatus) -> Self {
+        Self { nodes: nodes(status), rows: rows(status, group), omitted: 0 }
+    }
+}
+
+fn nodes(status: &StatusReport) -> Vec<String> {
+    status.voters.iter().filter(|v| v.role == Role::Node && v.votes).map(|v| v.name.clone()).collect()
+}
+
+fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
+    let mut rows: Vec<ResourceHealth> = Vec::new();
+    let mut set = |name: &str, kind: &str, node: &str, state| {
+        let path = format!("{}/{name}", group.name);
+        let at = rows.iter().position(|row| row.path == path && row.kind == kind).unwrap_or_else(|| {
+            rows.push(ResourceHealth { path, kind: kind.to_owned(), states: BTreeMap::new() });
+            rows.len() - 1
+        });
+        rows[at].states.insert(node.to_owned(), state);
+    };
+    for run in &group.runs {
+        for resource in &run.run.resources {
+            set(&resource.name, &resource.kind, &run.node, group.resource_state(&run.node, resource));
+            if resource.kind == HAPROXY {
+                let unready = group.has_obstacle(&run.node, Unfit::Unready);
+                let state = if unready { (Level::Degraded, "not ready") } else { (Level::Ok, "ready") };
+                set(&resource.name, "backends", &run.node, state);
+            }
+        }
+    }
+    for name in &group.weighted_checks {
+        set(name, "weighted check", &status.node, (Level::Ok, "passing"));
+    }
+    for check in &group.checks {
+        set(&check.name, "weighted check", &status.node, (Level::Degraded, "failing"));
+    }
+    rows
+}
+
+impl StatusReport {
+    /// Whether to query the other nodes for the resource states of every group. That takes one request per group, and
+    /// each request waits for a node that sends heartbeats but does not respond.
+    pub fn can_query_runs(&self) -> bool {
+        let stuck = |v: &VoterStatus| v.life == Life::Wedged || (v.life == Life::Alive && v.hindrance.is_some());
+        self.groups.len() <= QUERIED_GROUPS_MAX && !self.voters.iter().any(stuck)
+    }
+}
+
+impl GroupStatus {
+    /// Adds the resource states of nodes for which the report has none.
+    pub fn add_runs(&mut self, mut runs: Vec<NodeRun>) {
+        runs.retain(|new| self.runs.iter().all(|known| known.node != new.node));
+        runs.sort_by(|a, b| a.node.cmp(&b.node));
+        self.runs.extend(runs);
+    }
+
+    /// The level and the state of one of the group's resources on a node.
+    pub fn resource_state(&self, node: &str, resource: &ResourceState) -> (Level, &'static str) {
+        let owns = self.owner.as_deref() == Some(node);
+        let failure = if !resource.optional && (owns || self.owner.is_none()) { Level::Down } else { Level::Degraded };
+        // A check that decides eligibility keeps running while it fails. The node names it in its report.
+        let mut words = self.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
+        let named = words.any(|word| word == resource.name);
+        match (&*resource.kind, resource.state) {
+            (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
+            (CHECK, RunState::Failed) => (failure, "failing"),
+            (CHECK, _) if named && self.has_obstacle(node, Unfit::CheckFailed) => (failure, "failing"),
+            (CHECK, _) if self.has_obstacle(node, Unfit::NotPrimary) && named => (Level::Ok, "not primary"),
+            (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
+            // HAProxy runs on every node. "Stopped" only means that the group is not started on this one.
+            (HAPROXY, RunState::Stopped) if !owns && self.has_obstacle(node, Unfit::Unready) => {
+                (Level::Degraded, "not ready")
+            }
+            (HAPROXY, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),
+            (_, state @ (RunState::Failed | RunState::Blocked)) => (failure, state.as_str()),
+            (_, state @ (RunState::Starting | RunState::Stopping)) => (Level::Degraded, state.as_str()),
+            (_, state) => (Level::Ok, state.as_str()),
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Problems that follow from traffic that was dropped on the backplane.
+
+use super::{Kind, Problem, Severity, Subject};
+use crate::status::{StatusReport, VoterStatus};
+
+/// Smaller counts within two minutes appear only in the metrics.
+const COUNT_MIN: u64 = 10;
+
+pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
+    // A switch forgets the port of a machine that is off, and floods the heartbeats for it to all other members.
+    let flooded = status.voters.iter().any(VoterStatus::is_unreachable);
+    let frequent = status.refused.iter().filter(|(_, count)| **count >= COUNT_MIN);
+    let unexpected = frequent.filter(|(reason, _)| !(flooded && *reason == "stray"));
+    let problem = |(reason, count): (&String, &u64)| {
+        let (severity, what, next) = describe(reason)?;
+        let cause = format!("dropped {count} {what} in the last 2 minutes");
+        Some(Problem::new(Kind::DroppedTraffic, Subject::Cluster, cause).next(next).severity(severity))
+    };
+    unexpected.filter_map(problem).collect()
+}
+
+/// The severity, what was dropped, and the next step.
+fn describe(reason: &str) -> Option<(Severity, &'static str, &'static str)> {
+    Some(match reason {
+        "forged" => (
+            Severity::Warning,
+            "heartbeats with an invalid signature",
+            "Compare `sha256sum` of `key_file` on all members, and check for unknown machines on the backplane",
+        ),
+        "other_cluster" => (
+            Severity::Info,
+            "heartbeats from another cluster",
+            "Check `name` in [cluster] on all members, and the `backplane` addresses of other clusters",
+        ),
+        "stray" => (
+            Severity::Info,
+            "heartbeats addressed to another member or sent by an unknown peer",
+            "Check for duplicate member IDs or wrong `backplane` addresses",
+        ),
+        "miswired" => (
+            Severity::Warning,
+            "heartbeats that arrived on the wrong link",
+            "Check for swapped cables or VLANs, and for the order of the `backplane` addresses",
+        ),
+        "bad_handshakes" => (
+            Severity::Info,
+            "connections with a failed handshake",
+            "Compare the cluster key and `name` in [cluster] on all members, and check for port scanners",
+        ),
+        "former_starts" => (
+            Severity::Warning,
+            "connections from a member with outdated state",
+            "Its data directory was lost or restored from a copy, or two machines have its ID; see its agent log",
+        ),
+        "strangers" => {
+            (Severity::Info, "connections from unknown addresses", "Check for unknown machines on the backplane")
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,229 @@
+//! The text of `baton status`.
+
+use super::grid::{self, Cell, paint};
+use crate::{
+    table::{age, role},
+    terminal::Terminal,
+};
+use baton_api::{
+    health::{self, GroupHealth, GroupState, Health, Level, Problem, ResourceTable, Severity},
+    status::{GroupStatus, LinkStatus, StatusReport, VoterStatus},
+};
+use baton_cluster::ids::{Nanos, Role};
+use baton_config::duration::{self, brief};
+use baton_telemetry::record::cause_sentence;
+
+/// The number of VIPs per group that are shown without `--verbose`.
+const VIPS: usize = 6;
+/// With more resources than this, only those with a problem are shown without `--verbose`.
+const RESOURCES: usize = 40;
+
+/// Renders the status so that it fits the terminal's width.
+pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -> String {
+    let health = Health::of(status);
+    let view = View { status, verbose, terminal };
+    let (causes, others): (Vec<_>, Vec<_>) = health.problems.iter().partition(|p| p.severity == Severity::Critical);
+    let sections = [
+        view.head(&health),
+        view.problems(&causes),
+        view.groups(&health),
+        view.resources(),
+        view.members(),
+        if verbose { view.links() } else { String::new() },
+        if verbose { view.internals() } else { String::new() },
+        view.problems(&others),
+        view.fold(&format!(
+            "Cluster {}, seen from {}. Baton {}, up {}.",
+            status.cluster,
+            status.node,
+            status.full_version(),
+            age(status.uptime_ns)
+        )),
+    ];
+    sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n\n")
+}
+
+struct View<'a> {
+    status: &'a StatusReport,
+    verbose: bool,
+    terminal: Terminal,
+}
+
+impl View<'_> {
+    fn fold(&self, text: &str) -> String {
+        self.terminal.fold(&text.replace(['\n', '\t'], " "), 2)
+    }
+
+    fn table(&self, titles: &[&str], rows: &[Vec<Cell>]) -> String {
+        if rows.is_empty() { String::new() } else { grid::render(titles, rows, self.terminal) }
+    }
+
+    fn head(&self, health: &Health) -> String {
+        let status = self.status;
+        let lost = if status.quorum { "" } else { "lost, " };
+        let mut fields = vec![
+            format!("Health: {}", health.level().as_str()),
+            format!("Quorum: {lost}{}/{}", status.alive(), status.voting()),
+            format!("Leader: {}", status.live_leader().unwrap_or("none")),
+        ];
+        // An arbiter serves no groups, so its lease does not matter.
+        if status.role == Role::Node {
+            let enforced = if status.lease.enforced { "eBPF" } else { "not enforced" };
+            let length = if status.lease.held { brief(status.lease_ns) } else { "none".to_owned() };
+            fields.push(format!("Lease: {length} ({enforced})"));
+        }
+        let mut lines: Vec<String> = Vec::new();
+        for field in fields {
+            match lines.last_mut().filter(|line| line.len() + 3 + field.len() <= self.terminal.width) {
+                Some(line) => *line = format!("{line}   {field}"),
+                None => lines.push(field),
+            }
+        }
+        lines.push(self.terminal.fold(&health.summary, 0));
+        self.highlight(&lines.join("\n"), health.level().as_str(), health.level())
+    }
+
+    /// Colors the first occurrence of a word. This comes last, because escape sequences have no width.
+    fn highlight(&self, text: &str, word: &str, level: Level) -> String {
+        text.replacen(word, &paint(self.terminal, word, Some(level)), 1)
+    }
+
+    fn problems(&self, problems: &[&Problem]) -> String {
+        let render = |problem: &&Problem| {
+            let label = problem.severity.label();
+            let text = self.fold(&format!("{label}: {problem}"));
+            if problem.severity == Severity::Info {
+                text
+            } else {
+                self.highlight(&text, label, problem.severity.level())
+            }
+        };
+        problems.iter().map(render).collect::<Vec<_>>().join("\n")
+    }
+
+    fn groups(&self, health: &Health) -> String {
+        let mut titles = vec!["GROUP", "STATE", "OWNER", "STANDBY", "VIPS", "REASON"];
+        if self.verbose {
+            titles.insert(3, "EPOCH");
+        }
+        let row = |(health, group): &(GroupHealth, &GroupStatus)| {
+            let level = if health.state == GroupState::Serving { Level::Ok } else { health.verdict };
+            let vips = group.vips.iter().map(|vip| match &*vip.device {
+                device if self.verbose && !device.is_empty() => format!("{} ({device})", vip.address),
+                _ => vip.address.clone(),
+            });
+            let mut reason = group.remarks();
+            let cause = group.cause.filter(|_| health.state == GroupState::Serving && reason.is_empty());
+            reason.extend(cause.map(|cause| cause_sentence(cause, group.reason).to_owned()));
+            let mut row = vec![
+                Cell::plain(&group.name),
+                Cell::rated((level, health.state.as_str())),
+                Cell::plain(group.owner.as_deref().unwrap_or("none")),
+                Cell::plain(if group.candidates.is_empty() { "none".to_owned() } else { group.candidates.join(", ") }),
+                Cell::plain(health::list(&vips.collect::<Vec<_>>(), if self.verbose { usize::MAX } else { VIPS })),
+                Cell::plain(reason.join(", ")),
+            ];
+            if self.verbose {
+                row.insert(3, Cell::plain(group.epoch.to_string()));
+            }
+            row
+        };
+        self.table(&titles, &health.worst_first(self.status).iter().map(row).collect::<Vec<_>>())
+    }
+
+    fn resources(&self) -> String {
+        let limit = if self.verbose { usize::MAX } else { RESOURCES };
+        let ResourceTable { nodes, rows, omitted } = ResourceTable::of(self.status, limit);
+        let titles: Vec<&str> = ["RESOURCE", "KIND"].into_iter().chain(nodes.iter().map(String::as_str)).collect();
+        let rows = rows.iter().map(|row| {
+            let states = nodes.iter().map(|node| match row.on(node) {
+                (Level::Ok, state @ ("-" | "stopped")) => Cell::plain(state),
+                state => Cell::rated(state),
+            });
+            [Cell::plain(&row.path), Cell::plain(&row.kind)].into_iter().chain(states).collect()
+        });
+        let mut text = self.table(&titles, &rows.collect::<Vec<_>>());
+        if omitted > 0 {
+            text = format!("{text}\n{}", self.fold(&format!("{omitted} resources not shown (use --verbose)")));
+        }
+        text.trim_start().to_owned()
+    }
+
+    fn members(&self) -> String {
+        let row = |member: &VoterStatus| {
+            let lease = match member.holds_lease {
+                _ if member.role == Role::Arbiter => "-",
+                // The last report of an unreachable member is outdated.
+                Some(true) if !member.is_unreachable() => "held",
+                Some(false) if !member.is_unreachable() => "none",
+                _ => "unknown",
+            };
+            let interfaces = match member.front_up.filter(|_| !member.is_unreachable()) {
+                Some(true) => Cell::plain("up"),
+                Some(false) => Cell::rated((Level::Down, "down")),
+                None => Cell::plain("-"),
+            };
+            let up = member.links.iter().filter(|link| link.up).count();
+            let backplane = match member.last_seen_ns {
+                _ if member.me => "-".to_owned(),
+                Some(ago) if member.is_unreachable() => format!("last seen {} ago", age(ago)),
+                _ => format!("{up}/{} links up", member.links.len()),
+            };
+            vec![
+                Cell::plain(if member.me { format!("{} (local)", member.name) } else { member.name.clone() }),
+                Cell::plain(role(member.role)),
+                Cell::rated(member.condition()),
+                Cell::plain(lease),
+                interfaces,
+                Cell::plain(backplane),
+            ]
+        };
+        let rows: Vec<_> = self.status.voters.iter().map(row).collect();
+        self.table(&["MEMBER", "ROLE", "STATE", "LEASE", "INTERFACES", "BACKPLANE"], &rows)
+    }
+
+    fn links(&self) -> String {
+        let row = |(member, link): (&VoterStatus, &LinkStatus)| {
+            let round_trip = match (link.rtt_p50_ns, link.rtt_p99_ns) {
+                (Some(p50), Some(p99)) => format!("{}/{}", short(p50), short(p99)),
+                _ => "-".to_owned(),
+            };
+            vec![
+                Cell::plain(&member.name),
+                Cell::plain(&link.device),
+                Cell::plain(&link.address),
+                Cell::rated(if link.up { (Level::Ok, "up") } else { (Level::Down, "down") }),
+                Cell::plain(&link.hook),
+                Cell::plain(round_trip),
+                Cell::plain(format!("{} of {}", link.lost, link.lost.saturating_add(link.received))),
+            ]
+        };
+        let links = self.status.voters.iter().flat_map(|member| member.links.iter().map(move |link| (member, link)));
+        let titles = ["PEER", "LINK", "ADDRESS", "STATE", "HOOK", "RTT P50/P99", "TOTAL LOST"];
+        self.table(&titles, &links.map(row).collect::<Vec<_>>())
+    }
+
+    fn internals(&self) -> String {
+        let StatusReport { id, incarnation, term, applied, gate_index, lease, .. } = self.status;
+        let mut lines = vec![
+            format!("Member: ID {id}, incarnation {incarnation}"),
+            format!("Raft: term {term}, applied index {applied}, gate index {gate_index}"),
+            format!(
+                "Lease: {} of {} remaining, heartbeat every {}",
+                short(lease.remaining_ns),
+                duration::show(self.status.lease_ns),
+                duration::show(self.status.interval_ns)
+            ),
+        ];
+        lines.extend(self.status.fronts.iter().map(|front| {
+            format!("Interface: {} {} (gate: {})", front.device, if front.up { "up" } else { "down" }, front.gate)
+        }));
+        lines.iter().map(|line| self.fold(line)).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// A duration rounded down to microseconds, or to milliseconds above 10 ms.
+pub(super) fn short(nanos: Nanos) -> String {
+    let grain = if nanos < 10_000_000 { 1_000 } else { 1_000_000 };
+    duration::show(nanos / grain * grain)
+}
