@@ -99,7 +99,7 @@ fn run(tool: &str, words: &[String], cluster: &mut impl Asked) -> ToolResult {
         "crm_mon" => Ok(xml::monitor(&cluster.peers()?)),
         // Only to be handed on to crm_mon.
         "cibadmin" if words == ["-Q"] => Ok("<cib validate-with=\"none\"/>\n".to_owned()),
-        "cibadmin" => Err((ERROR, "Baton has no CIB to ask or to change".to_owned())),
+        "cibadmin" => Err((ERROR, "Baton does not support CIB queries or updates".to_owned())),
         _ => attributes::run(tool, words, cluster),
     }
 }
@@ -159,7 +159,7 @@ fn node(asked: &Node, peers: &Peers) -> ToolResult {
         let state = |online| if online { "member" } else { "lost" };
         peers.nodes.iter().map(|(name, peer)| format!("{} {name} {}\n", peer.id, state(peer.online))).collect()
     } else if asked.cluster_id {
-        let here = peers.nodes.get(&peers.here).ok_or_else(|| (NO_SUCH, "this machine is no node".to_owned()))?;
+        let here = peers.nodes.get(&peers.here).ok_or_else(|| (NO_SUCH, "this machine is not a node".to_owned()))?;
         format!("{}\n", here.id)
     } else {
         format!("{}\n", peers.here)
@@ -172,7 +172,7 @@ fn resource(asked: &Resource, cluster: &mut impl Asked) -> ToolResult {
     if asked.ban {
         let group = group_of(instance).unwrap_or(instance).to_owned();
         let node = asked.node.as_deref().unwrap_or(&peers.here);
-        let (node, _) = peers.node(node).ok_or_else(|| (NO_SUCH, format!("no node is called {node}")))?;
+        let (node, _) = peers.node(node).ok_or_else(|| (NO_SUCH, format!("unknown node {node}")))?;
         cluster.order(&Request::Ban { group, node: node.to_owned(), for_ns: None, force: true })?;
         return Ok(String::new());
     }

@@ -182,7 +182,7 @@ fn settle(wish: &Wish, default: Option<String>, quiet: bool, cluster: &mut impl 
         (None, &peers.cluster)
     } else {
         let named = wish.node.as_deref().unwrap_or(&peers.here);
-        let (node, peer) = peers.node(named).ok_or_else(|| (NO_SUCH, format!("no node is called {named}")))?;
+        let (node, peer) = peers.node(named).ok_or_else(|| (NO_SUCH, format!("unknown node {named}")))?;
         (Some(node.to_owned()), if wish.reboot { &peer.transient } else { &peer.forever })
     };
     let Some(value) = &wish.change else {
@@ -210,7 +210,7 @@ fn updater(o: Updater, cluster: &mut impl Asked) -> ToolResult {
         return settle(&Wish { name, node: o.node, cluster: false, reboot, change: Some(change) }, None, true, cluster);
     }
     if !o.query {
-        return Err((USAGE, "say what to do with it: -U VALUE, -Q or -D".to_owned()));
+        return Err((USAGE, "specify an operation: -U VALUE, -Q or -D".to_owned()));
     }
     let peers = cluster.peers()?;
     let named = o.node.as_deref().unwrap_or(&peers.here);

@@ -38,29 +38,34 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, page: &Http) 
     let mut answer = Answer { stream, bytes: Vec::new() };
     let mut begin = 0;
     let status = loop {
-        let end = answer.until(b"\n", begin, begin + LINE_BYTES_MAX).await?.ok_or("it answers with no status line")?;
+        let end = answer.until(b"\n", begin, begin + LINE_BYTES_MAX).await?.ok_or("the response has no status line")?;
         let line = answer.bytes.get(begin..end).unwrap_or_default();
-        let status = status(line).ok_or("it does not answer by HTTP")?;
+        let status = status(line).ok_or("the response is not HTTP")?;
         if !(100..200).contains(&status) {
             break status;
         }
         // Only a hint that the answer is to come.
         let head = answer.until(END_OF_HEAD, begin, HEAD_BYTES_MAX).await?;
-        begin = head.filter(|end| *end < HEAD_BYTES_MAX).ok_or("it sends hints without an answer")?;
+        begin = head.filter(|end| *end < HEAD_BYTES_MAX).ok_or("the server sent only 1xx responses")?;
     };
     let well = page.status.map_or((200..400).contains(&status), |wanted| wanted == status);
     if !well {
         let wanted = page.status.map_or_else(|| "200 to 399".to_owned(), |s| s.to_string());
-        return Err(format!("status {status}, not {wanted}"));
+        return Err(format!("HTTP status {status}, expected {wanted}"));
     }
     let Some(contains) = &page.contains else { return Ok(()) };
-    let body = answer.until(END_OF_HEAD, begin, begin + HEAD_BYTES_MAX).await?.ok_or("its head has no end")?;
+    let body =
+        answer.until(END_OF_HEAD, begin, begin + HEAD_BYTES_MAX).await?.ok_or("the response headers are incomplete")?;
     let has = if is_chunked(answer.bytes.get(begin..body).unwrap_or_default()) {
         answer.chunks_have(contains.as_bytes(), body).await?
     } else {
         answer.until(contains.as_bytes(), body, body + BODY_BYTES_MAX).await?.is_some()
     };
-    if has { Ok(()) } else { Err(format!("the page does not have \"{}\" in its first MiB", contains.escape_debug())) }
+    if has {
+        Ok(())
+    } else {
+        Err(format!("the first MiB of the body does not contain \"{}\"", contains.escape_debug()))
+    }
 }
 
 struct Answer<S> {
@@ -95,7 +100,7 @@ impl<S: AsyncRead + Unpin> Answer<S> {
             let Some(begin) = self.until(b"\r\n", at, at + LINE_BYTES_MAX).await? else { break };
             let size = chunk_size(self.bytes.get(at..begin).unwrap_or_default());
             // Beyond its first MiB a page is not looked through.
-            let end = begin + size.ok_or("its page comes in chunks without a size")?.min(BODY_BYTES_MAX);
+            let end = begin + size.ok_or("the response has an invalid chunk size")?.min(BODY_BYTES_MAX);
             if end == begin {
                 break;
             }

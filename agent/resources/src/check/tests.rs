@@ -125,9 +125,9 @@ fn a_page_is_judged_by_its_status_and_what_it_has_in_it() {
         assert!(request.ends_with("\r\n\r\n"));
         assert_eq!(verdict(dir, page(&good, Some(200), Some("site is"))).await, Ok(()));
         let why = verdict(dir, page(&good, None, Some("all well"))).await.unwrap_err();
-        assert!(why.contains("does not have \"all well\""), "the head is not the page: {why}");
+        assert!(why.contains("does not contain \"all well\""), "the head is not the page: {why}");
         let why = verdict(dir, page(&good, Some(204), None)).await.unwrap_err();
-        assert!(why.contains(&good) && why.contains("status 200, not 204"), "{why}");
+        assert!(why.contains(&good) && why.contains("status 200, expected 204"), "{why}");
         assert!(!why.contains("/up") && !why.contains("x=1"), "the URL may contain a token: {why}");
         let hinted =
             b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n\
@@ -139,10 +139,10 @@ fn a_page_is_judged_by_its_status_and_what_it_has_in_it() {
             "what frames the page is not the page"
         );
         let (ill, _) = server(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
-        assert!(verdict(dir, page(&ill, None, None)).await.unwrap_err().contains("status 503, not 200 to 399"));
+        assert!(verdict(dir, page(&ill, None, None)).await.unwrap_err().contains("status 503, expected 200 to 399"));
         assert_eq!(verdict(dir, page(&ill, Some(503), None)).await, Ok(()));
         let (other, _) = server(b"SSH-2.0-OpenSSH\r\n").await;
-        assert!(verdict(dir, page(&other, None, None)).await.unwrap_err().contains("does not answer by HTTP"));
+        assert!(verdict(dir, page(&other, None, None)).await.unwrap_err().contains("is not HTTP"));
         let (endless, _) = server(&[b'x'; 4 << 20]).await;
         assert!(verdict(dir, page(&endless, None, None)).await.unwrap_err().contains("no status line"));
         let (empty, _) = server(b"").await;
