@@ -120,8 +120,8 @@ fn pacemaker(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
 
 /// How long Baton's fence took, from the call of the agent to the proof, by its log.
 fn fence_ns(log: &str) -> Option<Nanos> {
-    let line = log.lines().find(|line| line.contains("switched off, and seen to be off"))?;
-    let took = line.split_once("took=")?.1.split_whitespace().next()?.strip_suffix('s')?;
+    let line = log.lines().find(|line| line.contains("powered off and confirmed off"))?;
+    let took = line.split_once("duration=")?.1.split_whitespace().next()?.strip_suffix('s')?;
     let (number, unit) = took.strip_suffix('m').map_or((took, 1e9), |number| (number, 1e6));
     Some((number.parse::<f64>().ok()? * unit) as Nanos)
 }

@@ -22,7 +22,7 @@ const CHANGED: &str = "agent/netlink/src/route.rs";
 const STRUCTS: [(&str, &str); 2] = [("agent/src/driver.rs", "Driver"), ("agent/src/executor/group.rs", "Group")];
 /// How the two paths through the code begin in docs/internals/architecture.md.
 const PATHS: [&str; 2] =
-    ["From a heartbeat that stays away to the takeover", "From `baton move` to the end of the last connection"];
+    ["From a missed heartbeat to the failover", "From `baton move` to the end of the last connection"];
 
 /// Adds a line to a file, and takes it back when dropped.
 struct Changed {
