@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use baton_host::shown;
+use baton_host::{secrets, shown};
 use miette::{Diagnostic, GraphicalReportHandler, LabeledSpan, NamedSource, Severity, SourceCode};
 
 /// More mistakes than this are counted, not shown.
@@ -67,7 +67,8 @@ impl ConfigError {
     /// The error of a file with this text. The mistakes are sorted by place.
     pub(super) fn new(file: &Path, text: &str, mut mistakes: Vec<Mistake>) -> Box<Self> {
         mistakes.sort_by_key(|m| m.span.as_ref().map_or(usize::MAX, |s| s.start));
-        let source = Box::new(NamedSource::new(file.display().to_string(), shown::masked(text)).with_language("TOML"));
+        let quoted = shown::masked(text).split('\n').map(hide_secrets).collect::<Vec<_>>().join("\n");
+        let source = Box::new(NamedSource::new(file.display().to_string(), quoted).with_language("TOML"));
         Box::new(Self { file: file.to_owned(), source, mistakes })
     }
 
@@ -125,6 +126,20 @@ impl Diagnostic for ConfigError {
     fn related<'a>(&'a self) -> Option<Box<dyn Iterator<Item = &'a dyn Diagnostic> + 'a>> {
         Some(Box::new(self.mistakes.iter().take(SHOWN_MAX).map(|m| m as &dyn Diagnostic)))
     }
+}
+
+/// Masks a line from its first password, token or URL path onward, because diagnostics end up in the journal.
+/// The length in bytes stays the same, so that the spans remain valid.
+fn hide_secrets(line: &str) -> String {
+    // A file with such a line is not quoted at all.
+    if line.len() > TEXT_BYTES_MAX {
+        return line.to_owned();
+    }
+    let cleaned = secrets::clean(line);
+    let secret = line.char_indices().zip(cleaned.chars()).find(|((_, old), new)| old != new).map(|((at, _), _)| at);
+    let url_path = line.find("://").and_then(|at| Some(at + 4 + line[at + 3..].find(['/', '?'])?));
+    let shown = secret.into_iter().chain(url_path).min().unwrap_or(line.len());
+    format!("{}{}", &line[..shown], "*".repeat(line.len() - shown))
 }
 
 fn plural(n: usize, word: &str) -> String {

@@ -304,3 +304,15 @@ fn an_alert_goes_one_way_and_knows_its_kinds() {
         assert!(found.len() == 1 && found[0].contains(words), "{alert}: {found:?}");
     }
 }
+
+#[test]
+fn quoted_lines_show_no_secrets() {
+    for url in ["https://user:S3cret@am/", "https://hooks.example.com/services/S3cret", "http://am?key=S3cret"] {
+        let text = EXAMPLE.replacen("[[voter]]", &format!("[[this.alert]]\nurl = \"{url}\"\ntypo = 1\n[[voter]]"), 1);
+        let report = check(Path::new("x.toml"), &text, None).unwrap_err().render(false);
+        assert!(
+            report.contains("typo = 1") && report.contains("url = \"http") && !report.contains("S3cret"),
+            "{report}"
+        );
+    }
+}
