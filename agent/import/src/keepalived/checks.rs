@@ -204,16 +204,14 @@ pub(super) fn translate(
         }
         return Some(Check::Weighs(section));
     }
-    if probe.rise > 1 {
-        let text = "`rise` is not converted; after a failure, the node is checked again after `failure_timeout`, and \
-            one success is enough";
-        ledger.note(probe.place, Fate::Changed, text);
-    }
     section = section.with("kind", "check").with(key, value);
     section.keys.extend(user);
     section = section.with("scope", "node").with("on_failure", "move");
     section = section.with("fall", i64::try_from(probe.fall).unwrap_or(1));
-    if probe.fall > 1 {
+    if probe.rise > 1 {
+        section = section.with("rise", i64::try_from(probe.rise).unwrap_or(1));
+    }
+    if probe.fall > 1 || probe.rise > 1 {
         section = section.with("interval", duration(probe.interval));
     }
     if key == "command" {
