@@ -205,6 +205,7 @@ impl Backend for Handle {
     async fn overview(&self) -> (StatusReport, Snapshot) {
         let (mut snapshot, mut status) = self.ask(Request::Metrics).await;
         self.complete(&mut status);
+        snapshot.health = crate::driver::Driver::health_level(&status);
         let tried = status.fence_devices.iter().filter(|device| device.tried_at.is_some());
         snapshot.fence_devices = tried.map(|device| (device.name.clone(), device.error.is_none())).collect();
         for group in &mut snapshot.groups {

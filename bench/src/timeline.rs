@@ -122,6 +122,10 @@ mod tests {
             to: Some("lb2".into()),
             wall_ns: 0,
             total_ns: 0,
+            downtime_ns: None,
+            ongoing: false,
+            error: None,
+            operator: None,
             phases: phases.iter().map(phase).collect(),
         }
     }

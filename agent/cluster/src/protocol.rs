@@ -17,8 +17,10 @@ impl Protocol {
     pub const RELEASED: Self = Self(1);
     /// [`crate::entry::VotersEntry::Vacate`].
     pub const VACATE: Self = Self(2);
+    /// The messages between agents that report downtime, name the operator of a move, and carry event histories.
+    pub const EVENTS: Self = Self(3);
     /// What this program reads.
-    pub const OWN: Self = Self::VACATE;
+    pub const OWN: Self = Self::EVENTS;
 }
 
 /// As it stands among the keys of a report.

@@ -38,6 +38,9 @@ enum Need {
 pub fn missing(config: &Config) -> Vec<String> {
     let mut found = metadata::missing(config);
     for alert in &config.this.alerts {
+        if let AlertTo::Url { ca_file: Some(file), .. } = &alert.to {
+            found.extend(tls::read_certificates(file).err().map(|problem| format!("alert `ca_file`: {problem}")));
+        }
         if let AlertTo::Command { words, user } = &alert.to {
             let problems = of_command(words, user.as_ref()).into_iter().filter_map(|need| need.problem());
             found.extend(problems.map(|problem| format!("alert command: {problem}")));

@@ -298,7 +298,7 @@ impl Driver {
 
     /// Whether a member's agent can read the messages about downtime and events.
     fn supports_events(&self, member: VoterId) -> bool {
-        self.core.report_of(member).is_some_and(|report| report.protocol > Protocol::VACATE)
+        self.core.report_of(member).is_some_and(|report| report.protocol >= Protocol::EVENTS)
     }
 
     fn broadcast(&self, now: Nanos, message: &PeerMessage) {

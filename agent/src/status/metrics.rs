@@ -32,7 +32,8 @@ impl Driver {
         let snapshot = Snapshot {
             cluster: config.shared.name.clone(),
             node: config.this.name.to_string(),
-            health: Self::health_level(&status),
+            // `Handle::overview` sets the verdict once the status is complete.
+            health: HealthLevel::default(),
             quorum: status.quorum,
             leader: status.leader.clone(),
             term: status.term,
