@@ -1,4 +1,4 @@
-//! Baton as its documentation installs it (docs/operations/overview.md): every node has booted, and its systemd runs the shipped unit. The
+//! Baton as its documentation installs it (docs/getting-started/install.md): every node has booted, and its systemd runs the shipped unit. The
 //! arbiter's agent is the lab's own.
 
 use std::{

@@ -9,5 +9,6 @@ mod fence;
 mod import;
 mod join;
 mod manual;
+mod manual_toml;
 mod plan;
 mod shipped;

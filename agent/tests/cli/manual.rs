@@ -9,7 +9,7 @@ use std::{
 use super::commands::{baton, text};
 
 /// The pages by their path, as the file system names it.
-fn pages() -> BTreeMap<PathBuf, String> {
+pub fn pages() -> BTreeMap<PathBuf, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap();
     let mut found: Vec<PathBuf> = ["README.md", "CONTRIBUTING.md"].map(|name| root.join(name)).into();
     let mut folders = vec![root.join("docs")];

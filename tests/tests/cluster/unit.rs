@@ -1,4 +1,4 @@
-//! The agent as it is installed (docs/operations/overview.md): systemd starts it by the shipped unit, replaces it, stops it, and starts it
+//! The agent as it is installed (docs/getting-started/install.md): systemd starts it by the shipped unit, replaces it, stops it, and starts it
 //! again when it dies.
 
 use std::{fs, thread, time::Duration};

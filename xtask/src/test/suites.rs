@@ -69,6 +69,7 @@ const GENERAL: &[&str] = &[
     "cluster::addresses::",
     "cluster::attack::",
     "cluster::disks::",
+    "cluster::downtime::",
     "cluster::firewall::",
     "cluster::joined::",
     "cluster::keys::",
@@ -238,10 +239,10 @@ mod tests {
     fn a_slow_suite_runs_only_for_a_change_that_touches_it() {
         let omits_drbd = |selection: Selection| selection.omitted().contains("drbd::");
         let changed = |file: &str| Selection::Changed(vec![file.to_owned()]);
-        assert!(omits_drbd(Selection::Fixed) && omits_drbd(changed("docs/reference/cli-usage.md")));
+        assert!(omits_drbd(Selection::Fixed) && omits_drbd(changed("docs/reference/cli.md")));
         assert!(!omits_drbd(changed("agent/resources/src/drbd/mod.rs")) && !omits_drbd(changed("tests/tests/drbd.rs")));
         assert_eq!(Selection::All.omitted(), "nothing");
-        assert_eq!(changed("docs/reference/cli-usage.md").filter(), Selection::Fixed.filter());
+        assert_eq!(changed("docs/reference/cli.md").filter(), Selection::Fixed.filter());
     }
 
     #[test]
