@@ -262,6 +262,7 @@ impl Driver {
         let owner = state.and_then(|s| s.owner);
         let candidates = explanation.iter().flat_map(|e| &e.candidates);
         let against = candidates.clone().filter(|c| !c.against.is_empty());
+        let node_checks = group.resources.iter().filter(|resource| group.decides_eligibility(resource));
         let tracks = group.tracks.iter().filter(|_| group.nodes.contains(&self.me));
         GroupStatus {
             name: group.id.to_string(),
@@ -296,6 +297,7 @@ impl Driver {
             unmanaged: self.core.state().unmanaged(&group.id).into_iter().collect(),
             runs: self.node_runs(&group.id),
             weighed: self.weighed(&group.id),
+            node_checks: node_checks.map(|check| check.name.clone()).collect(),
             weighted_checks: tracks.map(|track| track.name.clone()).collect(),
             checks: self.failed_checks(group),
             flapping: self.flapping(&group.id),

@@ -145,6 +145,7 @@ pub fn healthy() -> StatusReport {
             unmanaged: Vec::new(),
             runs: Vec::new(),
             weighed: BTreeMap::new(),
+            node_checks: Vec::new(),
             weighted_checks: Vec::new(),
             checks: Vec::new(),
             flapping: BTreeMap::new(),

@@ -289,6 +289,9 @@ pub struct GroupStatus {
     /// What checks that weigh take from the score of each node, below 0.
     #[serde(default)]
     pub weighed: BTreeMap<String, i64>,
+    /// The health checks that run on every node and decide whether it is eligible.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_checks: Vec<String>,
     /// The names of the weighted checks that run on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub weighted_checks: Vec<String>,

@@ -114,6 +114,17 @@ impl GroupStatus {
         self.runs.extend(runs);
     }
 
+    /// The combined result of the checks that decide whether a node is eligible, unless one is known to fail.
+    fn node_check_state(&self, node: &str) -> &'static str {
+        if self.has_obstacle(node, Unfit::NotPrimary) {
+            "not primary"
+        } else if [Unfit::NotReady, Unfit::NoReport, Unfit::CheckFailed].iter().any(|o| self.has_obstacle(node, *o)) {
+            "unknown"
+        } else {
+            "passing"
+        }
+    }
+
     /// The level and the state of one of the group's resources on a node.
     pub fn resource_state(&self, node: &str, resource: &ResourceState) -> (Level, &'static str) {
         let owns = self.owner.as_deref() == Some(node);
@@ -125,7 +136,10 @@ impl GroupStatus {
             (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
             (CHECK, RunState::Failed) => (failure, "failing"),
             (CHECK, _) if named && self.has_obstacle(node, Unfit::CheckFailed) => (failure, "failing"),
-            (CHECK, _) if self.has_obstacle(node, Unfit::NotPrimary) && named => (Level::Ok, "not primary"),
+            // Such a check also runs where the group is stopped. Its result is in the node's eligibility.
+            (CHECK, RunState::Stopped) if self.node_checks.contains(&resource.name) => {
+                (Level::Ok, self.node_check_state(node))
+            }
             (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
             // HAProxy runs on every node. "Stopped" only means that the group is not started on this one.
             (HAPROXY, RunState::Stopped) if !owns && self.has_obstacle(node, Unfit::Unready) => {

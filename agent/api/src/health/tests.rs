@@ -273,6 +273,22 @@ fn haproxy_on_a_standby_is_shown_as_running() {
 }
 
 #[test]
+fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
+    let state = |node_checks: &[&str], obstacles: Vec<Unfit>| {
+        let mut group = healthy().groups.remove(0);
+        group.node_checks = node_checks.iter().map(ToString::to_string).collect();
+        group.against.insert("v2".into(), obstacles);
+        group.unready.insert("v2".into(), "alive: connection refused".into());
+        group.resource_state("v2", &run("v2", &[("alive", "check", RunState::Stopped)]).run.resources[0]).1
+    };
+    assert_eq!(state(&[], vec![]), "stopped");
+    assert_eq!(state(&["alive"], vec![]), "passing");
+    assert_eq!(state(&["alive"], vec![Unfit::CheckFailed]), "failing");
+    assert_eq!(state(&["alive"], vec![Unfit::NotPrimary]), "not primary");
+    assert_eq!(state(&["alive"], vec![Unfit::NotReady]), "unknown");
+}
+
+#[test]
 fn a_withheld_vip_asks_for_a_reload_and_is_not_reported_as_missing() {
     let found = report(|r| (r.groups[0].vips[0].present, r.groups[0].vips[0].waits_for) = (false, Some(Vec::new())));
     assert_eq!(found.warnings.len(), 1, "{:?}", found.warnings);

@@ -27,10 +27,11 @@ fn healthy() -> StatusReport {
     report.voters[0].links.clear();
     let web = &mut report.groups[0];
     (web.owner, web.candidates, web.cause) = (Some("lb1".into()), vec!["lb2".into()], Some(Cause::Silent));
+    web.node_checks = vec!["alive".into()];
     let states = |vip, check| [("haproxy", "haproxy", vip), ("alive", "check", check), ("vip", "vip", vip)];
     web.runs = vec![
         run("lb1", &states(RunState::Running, RunState::Running)),
-        run("lb2", &states(RunState::Stopped, RunState::Replica)),
+        run("lb2", &states(RunState::Stopped, RunState::Stopped)),
     ];
     report
 }
