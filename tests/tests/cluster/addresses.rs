@@ -98,7 +98,7 @@ fn after_a_takeover_another_machine_looks_who_answers() -> Result<()> {
     wait::until(LIMIT, "the former owner to miss the VIPs", || {
         let group = told(&scene, 1 - owner)?;
         let wrong = group["seen"]["wrong"].as_array().is_some_and(|wrong| {
-            wrong.iter().any(|w| w.as_str().is_some_and(|w| w == format!("nobody answers for {VIP4}")))
+            wrong.iter().any(|w| w.as_str().is_some_and(|w| w == format!("no ARP or NDP reply for {VIP4}")))
         });
         Ok(wrong && group["warnings"].to_string().contains("clients may not reach web"))
     })?;
@@ -107,7 +107,7 @@ fn after_a_takeover_another_machine_looks_who_answers() -> Result<()> {
         Ok(records.into_iter().find(|r| r.to.as_deref() == Some(&*there.name) && r.from.is_some()))
     })?;
     let text = record.render();
-    ensure!(text.contains("NOT seen from another machine") && text.contains("nobody answers"), "{text}");
+    ensure!(text.contains("VIP NOT reachable from another member") && text.contains("no ARP or NDP reply"), "{text}");
 
     scene.lab.wires().heal()?;
     wait::until(LIMIT, "the VIPs to be seen again", || Ok(well(&told(&scene, 1 - owner)?["seen"], &here.name)))?;

@@ -32,7 +32,7 @@ fn a_node_with_another_configuration_keeps_its_group_and_is_given_none() -> Resu
 
     wait::until(LIMIT, "the difference to be told", || {
         let Some(status) = Baton::status(&scene.lab, &other)? else { return Ok(false) };
-        let about = format!("the configuration of {} differs from the one here in ", node.name);
+        let about = format!("configuration mismatch with {} (", node.name);
         let warnings = status["warnings"].as_array().context("the status has warnings")?;
         // Which key it is arrives a little later.
         Ok(warnings.iter().filter_map(Value::as_str).any(|w| w.starts_with(&about) && w.contains("stickiness")))

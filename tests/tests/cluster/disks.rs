@@ -53,10 +53,10 @@ fn an_owner_whose_disk_hangs_goes_on_and_is_replaced_when_it_dies() -> Result<()
     let other = scene.lab.nodes[1 - owner].clone();
     let from = clock::now();
     Baton::command(&scene.lab, &other, &["maintenance", "on", "--node", &other.name])?;
-    warned(&scene, &machine, "has not answered for")?;
+    warned(&scene, &machine, "has not responded for")?;
     // The next program would not run before the disk answers.
     let refused = Baton::command(&scene.lab, &machine, &["restart"]).err().context("it restarts and is gone")?;
-    ensure!(format!("{refused:#}").contains("waits for a disk that does not answer"), "{refused:#}");
+    ensure!(format!("{refused:#}").contains("is blocked on disk I/O"), "{refused:#}");
     thread::sleep(STAYS);
     let report = scene.probe.report(from, clock::now() - SERVED);
     let stall = scene.stall.worst(from, clock::now());
@@ -178,7 +178,7 @@ fn gives_up(name: &str, harm: fn(&Path) -> Result<()>) -> Result<()> {
         Ok(!scene.system.process(owner).context("it was started")?.is_running())
     })?;
     let said = scene.system.process(owner).context("it was started")?.output();
-    ensure!(said.contains("the log cannot be written") && said.contains("has stopped"), "{said}");
+    ensure!(said.contains("cannot write the Raft log") && said.contains("the Raft log failed"), "{said}");
     Ok(())
 }
 
@@ -203,7 +203,7 @@ fn a_damaged_log_is_refused_with_the_way_out_and_left_as_it_is() -> Result<()> {
         Ok(!scene.system.process(standby).context("it was started")?.is_running())
     })?;
     let said = scene.system.process(standby).context("it was started")?.output();
-    ensure!(said.contains("is damaged at byte") && said.contains("To rejoin"), "{said}");
+    ensure!(said.contains("is corrupt at byte") && said.contains("To rejoin"), "{said}");
     ensure!(fs::read(first)? == bytes, "the damaged log was changed");
     serves(&scene, owner)?;
     Ok(())

@@ -88,7 +88,7 @@ fn the_next_owner_waits_until_the_one_before_it_has_stopped() -> Result<()> {
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "it to write", || Ok(turns(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
-    on_record(&scene, 1 - owner, &["waits for a fence", "fenced"])?;
+    on_record(&scene, 1 - owner, &["waiting for fencing", "fenced"])?;
 
     // In a planned move the owner stops first, and nobody is waited for.
     Baton::command(&scene.lab, &scene.lab.nodes[owner], &["move", GROUP, &names[0]])?;
@@ -111,7 +111,7 @@ fn an_operators_word_is_a_fence() -> Result<()> {
     let pid = rustix::process::Pid::from_raw(pid.trim().parse()?).context("a process")?;
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
     let said = Baton::command(&scene.lab, &heir, &["fence", "confirm", &dead])?;
-    ensure!(said.contains("waits for"), "{said}");
+    ensure!(said.contains(&format!("is no longer waiting for {dead} to be fenced")), "{said}");
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "it to write", || Ok(turns(&scene)?.len() > 1))?;
     let written: BTreeSet<String> = turns(&scene)?.into_iter().collect();
@@ -159,7 +159,7 @@ fn a_node_that_cannot_stop_its_storage_is_switched_off() -> Result<()> {
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "the other to write", || Ok(turns(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
-    on_record(&scene, 1 - owner, &["waits for a fence", "fenced"])?;
+    on_record(&scene, 1 - owner, &["waiting for fencing", "fenced"])?;
     ensure!(bmcs[1 - owner].has_power()?, "the next owner was switched off");
     Ok(())
 }
@@ -174,9 +174,9 @@ fn a_dead_node_is_switched_off_before_the_next_owner_starts() -> Result<()> {
     serves(&scene, 1 - owner)?;
     wait::until(LIMIT, "the other to write", || Ok(turns(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(turns(&scene)? == names, "both have written: {:?}", turns(&scene)?);
-    on_record(&scene, 1 - owner, &["waits for a fence", "fenced"])?;
+    on_record(&scene, 1 - owner, &["waiting for fencing", "fenced"])?;
     let history = Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["fence", "history"])?;
-    ensure!(history.contains("waits for a fence"), "{history}");
+    ensure!(history.contains("waiting for fencing"), "{history}");
     println!("{history}");
     wait::until(LIMIT, "the node to have power again", || bmcs[owner].has_power())?;
     ensure!(bmcs[1 - owner].has_power()?, "the next owner was switched off");

@@ -18,7 +18,7 @@ fn status_and_doctor_name_the_udp_port_where_only_heartbeats_are_dropped() -> Re
     scene.steady(LIMIT)?;
     let (node, arbiter) = (&scene.lab.nodes[0], scene.lab.arbiter.as_ref().context("an arbiter")?);
     scene.lab.wires().block_udp(&arbiter.name, &scene.lab.backplanes())?;
-    warned(&scene, node, "arb is silent: its agent is connected, and its heartbeats do not arrive")?;
+    warned(&scene, node, "arb is unreachable: TCP works but heartbeats do not arrive")?;
     let doctor = Baton::order(&scene.lab, node, &["doctor", "--seconds", "0"])?.output()?;
     let said = String::from_utf8_lossy(&doctor.stdout);
     ensure!(!doctor.status.success() && said.contains("a firewall drops UDP port 7420"), "{said}");

@@ -38,7 +38,7 @@ fn a_front_that_a_group_does_not_need_neither_moves_it_nor_keeps_it_away() -> Re
 
     unnoticed(&mut scene, "the loss of the other front", |scene| {
         nodes.iter().try_for_each(|node| node.ns.ip("link set cable down\n"))?;
-        nodes.iter().try_for_each(|node| warned(scene, node, "the front link front1 is down"))?;
+        nodes.iter().try_for_each(|node| warned(scene, node, "interface front1 is down"))?;
         wait::until(LIMIT, "the inner group to be nowhere", || Ok(owner_of_inner(scene)?.is_none()))
     })?;
     ensure!(scene.system.takeovers(&scene.lab)? == epoch, "the owner changed");

@@ -28,8 +28,8 @@ fn fails_over_and_recovers(scope: &str) -> Result<()> {
     let node = scene.lab.nodes[owner].clone();
     node.ns.ip("link add name sick type bridge\n")?;
     serves(&scene, 1 - owner)?;
-    let events = Baton::command(&scene.lab, &node, &["events"])?;
-    ensure!(!events.contains("runs again"), "the check was restarted in place:\n{events}");
+    let events = Baton::command(&scene.lab, &node, &["events", "--local"])?;
+    ensure!(!events.contains("was restarted on"), "the check was restarted in place:\n{events}");
     ensure!(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_err());
 
     // No `group cleanup` is needed.

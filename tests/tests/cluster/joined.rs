@@ -25,9 +25,9 @@ fn machines_that_joined_by_a_token_form_a_cluster_and_serve() -> Result<()> {
         let examined =
             Baton::order(&scene.lab, machine, &["doctor", "--seconds", "0", "--name", &machine.name])?.output()?;
         let findings = String::from_utf8_lossy(&examined.stdout);
-        ensure!(findings.contains("good  ") && !findings.contains("way to "), "{findings}");
+        ensure!(findings.contains("OK    ") && !findings.contains("FAIL  connection to "), "{findings}");
         let shown = Baton::command(&scene.lab, machine, &["status"])?;
-        ensure!(!shown.contains("configuration of"), "the configurations differ:\n{shown}");
+        ensure!(!shown.contains("configuration mismatch"), "the configurations differ:\n{shown}");
     }
     ensure!(keys.windows(2).all(|pair| pair[0] == pair[1]), "the keys differ");
     Ok(())

@@ -69,8 +69,8 @@ fn a_machine_with_another_key_or_of_another_cluster_is_refused_and_told() -> Res
     let key = key.to_str().context("a path that is text")?;
     Baton::command(&scene.lab, standby, &["keygen", key])?;
     let mistakes = [
-        ("key_file = \"", format!("key_file = \"{key}\" # "), "heartbeats with a wrong signature"),
-        ("name = \"lab\"", "name = \"elsewhere\"".to_owned(), "heartbeats of another cluster"),
+        ("key_file = \"", format!("key_file = \"{key}\" # "), "heartbeats with an invalid signature"),
+        ("name = \"lab\"", "name = \"elsewhere\"".to_owned(), "heartbeats from another cluster"),
     ];
     for (right, wrong, words) in mistakes {
         scene.system.kill(1 - owner)?;

@@ -142,14 +142,14 @@ fn a_guest_moves_as_it_runs() -> Result<()> {
     }
     let name = hosts.scene.lab.nodes[1 - first].name.clone();
     let way = || hosts.node(first)?.run(&["sh", "-c", "baton doctor --seconds 0 || true"]);
-    let answers = format!("way of guests to {name}: its libvirt answers, as {name}");
+    let answers = format!("live migration to {name}: libvirt responds with host name {name}");
     ensure!(way()?.contains(&answers), "not \"{answers}\" in {}", way()?);
     // Where the other libvirt cannot be reached, nothing happens to it.
     let (before, other) = (hosts.qemu(first)?, hosts.node(1 - first)?);
     other.run(&["nft", "table inet t { chain c { type filter hook input priority 0; tcp dport 16509 reject; }; }"])?;
-    ensure!(way()?.contains("guests cannot migrate there"), "{}", way()?);
+    ensure!(way()?.contains("guests cannot migrate to this node"), "{}", way()?);
     let refused = hosts.order(&["move", GROUP, &name]).err().context("it moved without a way")?;
-    ensure!(format!("{refused:#}").contains("does not get it"), "{refused:#}");
+    ensure!(format!("{refused:#}").contains(&format!("live migration to {name} failed")), "{refused:#}");
     ensure!(hosts.scene.steady(LIMIT)? == first && hosts.qemu(first)? == before);
     ensure!(hosts.state(first)?.starts_with("running"), "{}", hosts.state(first)?);
     // It has not noticed anything, and is well: it does as it is asked.
@@ -183,9 +183,9 @@ fn a_guest_runs_on_one_node_through_deaths_and_moves() -> Result<()> {
     hosts.node(owner)?.run(&["virsh", "shutdown", GUEST])?;
     hosts.said(&["start 1", "start 2", "halt"])?;
     hosts.node(owner)?.run(&["baton", "restart", "--within", "60s"])?;
-    let events = || hosts.node(owner)?.run(&["baton", "events"]);
+    let events = || hosts.node(owner)?.run(&["baton", "events", "--local"]);
     wait::until(LIMIT, "the next agent to leave it alone", || {
-        Ok(events().is_ok_and(|events| events.contains("it is left as it is until the maintenance ends")))
+        Ok(events().is_ok_and(|events| events.contains("no action is taken until maintenance ends")))
     })?;
     ensure!(hosts.scene.steady(LIMIT)? == owner && hosts.qemu(owner)?.is_none());
     hosts.order(&["maintenance", "off"])?;
@@ -223,8 +223,10 @@ fn a_guest_is_off_the_network_while_its_node_has_no_lease() -> Result<()> {
     hosts.node(owner)?.run(&["baton", "restart", "--within", "60s"])?;
     ensure!(hosts.scene.steady(LIMIT)? == owner);
     let journal = || Ok::<_, anyhow::Error>(hosts.node(owner)?.journal("baton.service"));
-    wait::until(LIMIT, "the new agent to find it", || Ok(journal()?.contains("the guest runs already")))?;
-    ensure!(!journal()?.contains("off the network"), "{}", journal()?);
+    wait::until(LIMIT, "the new agent to find it", || Ok(journal()?.contains("adopted running guest")))?;
+    let logged = journal()?;
+    let disconnections = ["disconnected from the network", "disconnect from the network", "guests and containers"];
+    ensure!(!disconnections.iter().any(|words| logged.contains(words)), "{logged}");
     let name = hosts.scene.lab.nodes[1 - owner].name.clone();
     hosts.order(&["standby", &name])?;
     let device = || hosts.node(owner)?.run(&["ip", "-o", "link", "show", "dev", "guest0"]);

@@ -60,7 +60,10 @@ fn dead_machines_do_not_starve_the_heartbeats_to_living_ones() -> Result<()> {
     oracles.check_liveness(from, Duration::from_millis(600))?;
     let status = Baton::status(&scene.lab, &voters[owner])?.context("the owner responds")?;
     ensure!(status["lease"]["lapsed"] == 0, "{status}");
-    ensure!(!status["warnings"].to_string().contains("are not sent"), "a dead peer is not a local fault: {status}");
+    ensure!(
+        !status["warnings"].to_string().contains("cannot send heartbeats"),
+        "a dead peer is not a local fault: {status}"
+    );
     Ok(())
 }
 
@@ -86,7 +89,7 @@ fn every_voter_reports_a_standby_whose_firewall_blocks_the_backplane() -> Result
         standby.ns.feed("nft", &["-f", "-"], &table)?;
         at_risk_everywhere(&scene, true)?;
         for machine in scene.lab.voters() {
-            warned(&scene, machine, "one failure from an outage")?;
+            warned(&scene, machine, "a failure of ")?;
         }
         standby.ns.feed("nft", &["-f", "-"], "delete table inet t\n")?;
     }
@@ -102,7 +105,7 @@ fn a_node_whose_configuration_differs_takes_over_the_vips_that_all_agree_on() ->
     let added = "[[group.vip]]\naddress = \"192.0.2.101/24\"\ndevice = \"front0\"\n[[group.vip]]";
     Baton::edit_one(&scene.lab, &standby, "[[group.vip]]", added)?;
     Baton::command(&scene.lab, &standby, &["restart"])?;
-    warned(&scene, &scene.lab.nodes[owner], "differs")?;
+    warned(&scene, &scene.lab.nodes[owner], "configuration mismatch with")?;
     scene.system.kill(owner)?;
     scene.served_by_another(owner, SERVED, LIMIT)?;
     keeps_serving(&scene, 1 - owner, STAYS)

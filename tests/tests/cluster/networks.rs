@@ -94,15 +94,15 @@ fn a_link_that_loses_heartbeats_is_said_and_steered_packets_take_another() -> Re
     let warned = |scene: &Scene| -> Result<Option<bool>> {
         let Some(status) = Baton::status(&scene.lab, &node)? else { return Ok(None) };
         let warnings = status["warnings"].as_array().context("the status has warnings")?;
-        let about = format!("the backplane link bp0 to {other} loses ");
+        let about = format!("backplane link bp0 to {other} is losing ");
         Ok(Some(warnings.iter().filter_map(|w| w.as_str()).any(|w| w.starts_with(&about))))
     };
     // The agent tells each change of the way, by its own address there.
     let steered_by = |scene: &mut Scene| -> Result<Option<usize>> {
         let output = scene.system.process(owner).context("the owner's agent runs")?.output();
-        let last = output.lines().rfind(|line| line.contains("can be steered to voter"));
+        let last = output.lines().rfind(|line| line.contains("connection forwarding available"));
         let last = last.context("packets can be steered")?;
-        Ok(node.backplane.iter().position(|address| last.trim_end().ends_with(&format!("from {address}"))))
+        Ok(node.backplane.iter().position(|address| last.trim_end().ends_with(&format!("source={address}"))))
     };
     ensure!(
         warned(&scene)? == Some(false) && steered_by(&mut scene)? == Some(0),

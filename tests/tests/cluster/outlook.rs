@@ -33,12 +33,12 @@ fn with_the_arbiter_dead_and_then_the_owner_the_service_stops_and_the_status_say
     let (mine, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?.name;
     let calm = Baton::command(&scene.lab, &other, &["status"])?;
-    ensure!(!calm.contains("one failure from an outage"), "a healthy cluster is at no risk: {calm}");
+    ensure!(!calm.contains("a failure of"), "a healthy cluster is at no risk: {calm}");
 
     scene.system.arbiter_process().context("the arbiter runs")?.kill()?;
     for machine in [&mine, &other] {
-        let back = format!("bring {arbiter} back");
-        warns(&scene, machine, &["one failure from an outage: if ", &format!("{GROUP} stops"), &back])?;
+        let back = format!("Bring {arbiter} back online");
+        warns(&scene, machine, &["a failure of ", &format!("would stop {GROUP}"), &back])?;
     }
 
     // Whoever reads the logs then finds what matters: they do not fill with an absent voter.
@@ -52,10 +52,14 @@ fn with_the_arbiter_dead_and_then_the_owner_the_service_stops_and_the_status_say
     ensure!(more < 40, "{more} lines in 2 s");
 
     scene.system.kill(owner)?;
-    warns(&scene, &other, &["no quorum: 1 of 3 voters are alive", "two nodes serve", &mine.name, &arbiter])?;
+    warns(
+        &scene,
+        &other,
+        &["no quorum: 1 of 3 members online", "serves no groups, to prevent split brain", &mine.name, &arbiter],
+    )?;
     nobody_answers(&scene)?;
     let explained = Baton::command(&scene.lab, &other, &["explain", GROUP])?;
-    ensure!(explained.contains(&format!("on {arbiter}: `systemctl status baton`")), "{explained}");
+    ensure!(explained.contains(&format!("`systemctl status baton` on {arbiter}")), "{explained}");
 
     // What it says helps.
     scene.system.start(&scene.lab)?;
@@ -71,7 +75,10 @@ fn a_standby_that_could_not_take_over_is_told_before_it_has_to() -> Result<()> {
     let owner = scene.steady(LIMIT)?;
     let (mine, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
     Baton::command(&scene.lab, &mine, &["standby", &other.name])?;
-    let fails = format!("if {} fails, {GROUP} stops: {}: it is on standby", mine.name, other.name);
+    let fails = format!(
+        "a failure of {} would stop {GROUP}: no other node is eligible ({}: the node is in standby mode",
+        mine.name, other.name
+    );
     warns(&scene, &mine, &[&fails, &format!("`baton online {}`", other.name)])?;
     let explained = Baton::command(&scene.lab, &mine, &["explain", GROUP])?;
     ensure!(explained.contains(&format!("{GROUP} is on {}", mine.name)), "{explained}");
@@ -82,11 +89,11 @@ fn a_standby_that_could_not_take_over_is_told_before_it_has_to() -> Result<()> {
     let names: Vec<String> = scene.lab.voters().map(|m| m.name.clone()).collect();
     let wires = scene.lab.wires();
     names.iter().try_for_each(|name| wires.cut_off(name, &[&network]))?;
-    warns(&scene, &mine, &["one failure from an outage: if the backplane of", "it is the last one between"])?;
+    warns(&scene, &mine, &["a failure of backplane link", "it is the last working link between"])?;
     wires.heal()?;
     scene.steady(LIMIT)?;
     wait::until(LIMIT, "the warning to go", || {
-        Ok(!Baton::command(&scene.lab, &mine, &["status"])?.contains("one failure from an outage"))
+        Ok(!Baton::command(&scene.lab, &mine, &["status"])?.contains("a failure of"))
     })?;
     Ok(())
 }

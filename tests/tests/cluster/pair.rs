@@ -193,7 +193,7 @@ fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> 
     learns_the_log(&mut scene, &arbiter, &nodes[owner])?;
     unnoticed(&mut scene, "the third vote", |scene| {
         let said = Baton::command(&scene.lab, &nodes[owner], &["voter", "add", &arbiter.name])?;
-        ensure!(said.contains("there are 3 voters"), "{said}");
+        ensure!(said.contains("the cluster has 3 voting members"), "{said}");
         Ok(())
     })?;
     for node in [0, 1] {
@@ -232,7 +232,7 @@ fn standby_leads(scene: &Scene, owner: usize) -> Result<()> {
 fn vacate(scene: &mut Scene) -> Result<()> {
     unnoticed(scene, "the end of the third vote", |scene| {
         let said = Baton::command(&scene.lab, &scene.lab.nodes[0], &["voter", "remove", "arb"])?;
-        ensure!(said.contains("there are 2 voters") && said.contains("they are a pair"), "{said}");
+        ensure!(said.contains("the cluster has 2 voting members") && said.contains("in a two-node cluster"), "{said}");
         paired(scene)
     })
 }

@@ -86,7 +86,7 @@ fn a_node_that_an_operator_powers_off_stays_off_until_it_runs_again() -> Result<
     let blocker = pair.scene.lab.home().path().join("cannot-power-on");
     fs::write(&blocker, "")?;
     pair.scene.system.kill(standby)?;
-    warned(&pair.scene, &node, "cannot be switched on")?;
+    warned(&pair.scene, &node, "could not be powered on")?;
     fs::remove_file(blocker)?;
     wait::until(LIMIT, "the power-on to be retried", || Ok(power::is_on(&pair.scene.lab, &other)))?;
     let history = pair.run(&node, &["fence", "history"])?;

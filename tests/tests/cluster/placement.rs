@@ -89,7 +89,7 @@ fn a_group_leaves_a_node_against_which_checks_speak_and_stays_away() -> Result<(
     scene.served_by_another(PREFERRED, SERVED, LIMIT)?;
     let warned = || -> Result<bool> {
         let status = Baton::status(&scene.lab, &node)?.context("the agent gives no answer")?;
-        Ok(status["warnings"].to_string().contains("uplink of web does not hold on lb1, which scores 500 less"))
+        Ok(status["warnings"].to_string().contains("weighted check web/uplink fails on lb1 (score -500)"))
     };
     ensure!(warned()?);
     fs::remove_file(&ill)?;

@@ -119,7 +119,7 @@ fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     restart(1)?;
     thread::sleep(STAYS);
     others.await_owners("nobody to have moved", |owners| owners == [0, 1, 0])?;
-    warned(&scene, &scene.lab.nodes[1], "is not served by right yet")?;
+    warned(&scene, &scene.lab.nodes[1], "of right is not served yet")?;
     // Nobody has its former group for a moment; then a node with the old file gets it again.
     let order = |what| Baton::command(&scene.lab, &scene.lab.nodes[0], &["group", what, "left"]);
     order("stop")?;

@@ -80,7 +80,7 @@ fn the_owner_restarts_and_no_client_notices() -> Result<()> {
         comes_up(scene, &machine, before)
     })?;
     let agent = scene.system.process(owner).context("the owner's agent runs")?;
-    let adopted = agent.output().matches("the gates went on").count();
+    let adopted = agent.output().matches("reload complete").count();
     ensure!(adopted == 11, "it adopted {adopted} times:\n{}", agent.output());
     ensure!(agent.pid() == pid && agent.is_running(), "it is the same process");
     wait::until(LIMIT, "the last keeper to end", || {
@@ -199,7 +199,7 @@ fn maps_of_another_layout_are_not_adopted() -> Result<()> {
         Ok(fs::rename(current, folder.join("v0"))?)
     })?;
     let logs = scene.system.logs();
-    ensure!(logs.contains("an ordinary start") && logs.contains("another layout"), "it says why: {logs}");
+    ensure!(logs.contains("starting normally") && logs.contains("incompatible layout"), "it says why: {logs}");
     scene.steady(LIMIT)?;
     Ok(())
 }

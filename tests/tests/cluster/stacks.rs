@@ -124,7 +124,7 @@ fn a_stack_moves_in_order_and_never_runs_twice() -> Result<()> {
         owner = 1 - owner;
         // It returns when all of it runs there.
         let log = stack.log()?;
-        ensure!(said.contains(&format!("is owned by {to}")), "{said}");
+        ensure!(said.contains(&format!("is running on {to}")), "{said}");
         stack.serves(owner)?;
         ensure!(log.len() == 6 && is_whole(&log[..3], "stop", &from) && is_whole(&log[3..], "start", &to), "{log:?}");
     }
@@ -164,8 +164,8 @@ fn a_failure_is_mended_in_place_and_the_next_one_moves_the_group() -> Result<()>
     ensure!(log == again, "more than what failed was restarted: {log:?}");
     ensure!(stack.scene.system.takeovers(&stack.scene.lab)? == epoch, "it moved for one failure");
     ensure!(stack.told(owner, "left")?["last_error"].as_str().is_some_and(|e| e.contains("left")));
-    let failed = format!("left of {GROUP} failed on {here} (monitor): ");
-    let again = format!("left of {GROUP} runs again on {here}: that was failure 1, and failure 2 moves");
+    let failed = format!("{GROUP}/left failed on {here} (monitor): ");
+    let again = format!("{GROUP}/left was restarted on {here}: failure 1 of 2 before failover");
     on_record(&stack.scene, owner, &[&failed, &again])?;
 
     stack.set("ill", owner, "left")?;
@@ -194,9 +194,13 @@ fn a_group_that_cannot_be_stopped_is_blocked_and_started_nowhere_else() -> Resul
     // It can be asked for on any machine.
     let arbiter = stack.scene.lab.arbiter.clone().context("the lab has an arbiter")?;
     let shown = Baton::command(&stack.scene.lab, &arbiter, &["group", "show", GROUP])?;
-    ensure!(shown.contains(&format!("on {here}:")) && shown.contains("still in use"), "{shown}");
+    ensure!(shown.contains(&format!("On {here}:")) && shown.contains("still in use"), "{shown}");
     let blocked = format!("{GROUP} is BLOCKED on {here}: ");
-    on_record(&stack.scene, owner, &["data of", "(stop): ", "still in use", &blocked, "group cleanup"])?;
+    on_record(
+        &stack.scene,
+        owner,
+        &[&format!("{GROUP}/data "), "(stop): ", "still in use", &blocked, "group cleanup"],
+    )?;
     thread::sleep(STAYS);
     let log = stack.log()?;
     ensure!(log.iter().all(|line| line.starts_with("stop") && line.ends_with(&here)), "{log:?}");
@@ -206,7 +210,7 @@ fn a_group_that_cannot_be_stopped_is_blocked_and_started_nowhere_else() -> Resul
     // The move may have been given up meanwhile: then it starts here again.
     wait::until(LIMIT, "somebody to serve", || Ok(stack.scene.probe.steady_owner(SERVED).is_some()))?;
     ensure!(stack.told(owner, "")?["blocked"].is_null());
-    on_record(&stack.scene, owner, &[&format!("{GROUP} is blocked on {here} no more")])?;
+    on_record(&stack.scene, owner, &[&format!("{GROUP} is no longer blocked on {here}")])?;
     Ok(())
 }
 
@@ -239,7 +243,7 @@ fn a_start_that_fails_goes_elsewhere() -> Result<()> {
     let moved = |stack: &Stack| Baton::command(&stack.scene.lab, &machine, &["move", GROUP, &there]);
     let error = moved(&stack).err().context("the move is told to have gone well")?.to_string();
     ensure!(
-        error.contains(&format!("was moved to {there}, and did not stay there: ")) && error.contains("right: "),
+        error.contains(&format!("was moved to {there} but did not stay there: ")) && error.contains("right: "),
         "{error}"
     );
     ensure!(stack.told(1 - owner, "right")?["failures"] == 2);
@@ -252,7 +256,7 @@ fn a_start_that_fails_goes_elsewhere() -> Result<()> {
 
     // The node refuses it for a while, with the reason, until somebody has mended it.
     let error = moved(&stack).err().context("a node that failed takes it again")?.to_string();
-    ensure!(error.contains(&format!("{there} cannot take {GROUP}: ")) && error.contains("(right: "), "{error}");
+    ensure!(error.contains(&format!("cannot move {GROUP} to {there}: ")) && error.contains("(right: "), "{error}");
     ensure!(error.contains(&format!("`baton group cleanup {GROUP}`")), "{error}");
     fs::remove_file(stack.mark("broken", 1 - owner, "right"))?;
     Baton::command(&stack.scene.lab, &machine, &["group", "cleanup", GROUP])?;
@@ -272,7 +276,10 @@ fn a_reload_that_would_leave_a_resource_running_is_refused() -> Result<()> {
     let order = |words: &[&str]| Baton::command(lab, &lab.nodes[owner], words);
     Baton::edit(lab, |_, text| text.replace("name = \"right\"", "name = \"other\""))?;
     let error = order(&["restart"]).err().context("the agent forgets what it has started")?.to_string();
-    ensure!(error.contains("right (script) runs on this machine") && error.contains("`baton group stop "), "{error}");
+    ensure!(
+        error.contains("right (script) is running on this node") && error.contains("`baton group stop "),
+        "{error}"
+    );
     ensure!(stack.log()?.is_empty());
 
     order(&["group", "stop", GROUP])?;

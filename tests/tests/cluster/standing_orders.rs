@@ -18,7 +18,7 @@ fn a_cluster_that_was_stopped_stays_so_through_a_power_cut_until_it_is_started()
     scene.steady(LIMIT)?;
     let machine = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
     let said = Baton::command(&scene.lab, &machine, &["cluster", "stop"])?;
-    ensure!(said.contains(&format!("{GROUP} is stopped")) && said.contains("may be switched off"), "{said}");
+    ensure!(said.contains(&format!("{GROUP} is stopped")) && said.contains("can be powered off"), "{said}");
     switches::down(&scene, &machine)?;
     (0..2).try_for_each(|node| scene.system.kill(node))?;
     scene.system.arbiter_process().context("the arbiter runs")?.kill()?;
@@ -30,7 +30,7 @@ fn a_cluster_that_was_stopped_stays_so_through_a_power_cut_until_it_is_started()
     })?;
     switches::down(&scene, &machine)?;
     let said = Baton::command(&scene.lab, &machine, &["cluster", "start"])?;
-    ensure!(said.contains(&format!("{GROUP} is on ")) && said.contains("the cluster runs"), "{said}");
+    ensure!(said.contains(&format!("{GROUP} is on ")) && said.ends_with("the cluster is started\n"), "{said}");
     scene.steady(LIMIT)?;
     Ok(())
 }

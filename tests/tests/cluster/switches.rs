@@ -43,7 +43,7 @@ fn a_group_is_stopped_and_started() -> Result<()> {
         let machine = scene.lab.nodes[if at == 0 { owner } else { 1 - owner }].clone();
         let said = Baton::command(&scene.lab, &machine, &["group", "stop", GROUP])?;
         ensure!(said.contains("is stopped"), "{said}");
-        refused(&scene, &machine, &["move", GROUP, "lb1"], "`baton group start` ends that")?;
+        refused(&scene, &machine, &["move", GROUP, "lb1"], "run `baton group start` first")?;
         down(&scene, &machine)?;
         let epoch = scene.system.takeovers(&scene.lab)?;
         let shown = Baton::command(&scene.lab, &machine, &["group", "list"])?;
@@ -52,7 +52,7 @@ fn a_group_is_stopped_and_started() -> Result<()> {
         ensure!(details.contains("was stopped by an operator"), "{details}");
 
         let said = Baton::command(&scene.lab, &machine, &["group", "start", GROUP])?;
-        ensure!(said.contains("is owned by"), "{said}");
+        ensure!(said.contains("is running on"), "{said}");
         scene.steady(LIMIT)?;
         ensure!(scene.system.takeovers(&scene.lab)? > epoch, "it is another ownership");
     }
@@ -124,7 +124,7 @@ fn the_nodes_of_a_group_are_asked_and_answer() -> Result<()> {
     for machine in [&mine, &other, &arbiter] {
         let said = Baton::command(&scene.lab, machine, &["group", "cleanup", GROUP])?;
         for node in [&mine, &other] {
-            ensure!(said.contains(&format!("{}: nothing stood against it", node.name)), "{said}");
+            ensure!(said.contains(&format!("{}: nothing to clean up", node.name)), "{said}");
         }
         let said = Baton::command(&scene.lab, machine, &["resource", "restart", GROUP, "vip"])?;
         ensure!(said.starts_with(&format!("{}: restarted vip", mine.name)), "{said}");
@@ -134,8 +134,9 @@ fn the_nodes_of_a_group_are_asked_and_answer() -> Result<()> {
     scene.system.kill(1 - owner)?;
     // Until it is found silent it is waited for, then it is known.
     let said = Baton::command(&scene.lab, &mine, &["group", "cleanup", GROUP])?;
-    ensure!(said.contains(&format!("{}: it ", other.name)), "{said}");
+    let reports = |why: &str| said.contains(&format!("{}: {why}", other.name));
+    ensure!(reports("unreachable") || reports("timed out"), "{said}");
     Baton::command(&scene.lab, &mine, &["group", "stop", GROUP])?;
-    refused(&scene, &mine, &["resource", "restart", GROUP, "vip"], "has no owner now")?;
+    refused(&scene, &mine, &["resource", "restart", GROUP, "vip"], "is not running on any node")?;
     Ok(())
 }

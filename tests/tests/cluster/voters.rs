@@ -77,12 +77,15 @@ fn a_dead_voter_is_replaced_and_the_lease_shortened_under_load() -> Result<()> {
     scene.system.start(&scene.lab)?;
     learns_the_log(&mut scene, &nodes[2], &nodes[0])?;
     let listed = Baton::command(&scene.lab, &nodes[2], &["voter", "list"])?;
-    ensure!(listed.contains("does not vote"), "{listed}");
+    ensure!(listed.contains("not a member"), "{listed}");
     // Its starts are in no log.
     Baton::command(&scene.lab, &nodes[2], &["restart"])?;
     unnoticed(&mut scene, "the replacement", |scene| {
         let said = Baton::command(&scene.lab, &nodes[0], &["voter", "replace", "arb", "lb3"])?;
-        ensure!(said.contains("lb3 votes now") && said.contains("there are 3 voters"), "{said}");
+        ensure!(
+            said.contains("lb3 is now a voting member") && said.contains("the cluster has 3 voting members"),
+            "{said}"
+        );
         Ok(())
     })?;
 
@@ -121,7 +124,7 @@ fn a_machine_whose_disk_was_wiped_comes_back_under_a_new_number() -> Result<()> 
     scene.system.kill(1 - owner)?;
     fs::remove_dir_all(Baton::data(&scene.lab, &wiped))?;
     scene.system.start(&scene.lab)?;
-    let refusal = "its disk was wiped or replaced";
+    let refusal = "The disk was wiped or replaced";
     let refused = wait::until(LIMIT, "a refusal", || Ok(scene.system.logs().contains(refusal)));
     refused.with_context(|| scene.system.logs())?;
     scene.system.kill(1 - owner)?;
@@ -139,7 +142,10 @@ fn a_machine_whose_disk_was_wiped_comes_back_under_a_new_number() -> Result<()> 
     learns_the_log(&mut scene, &wiped, &keeps)?;
     unnoticed(&mut scene, "the replacement", |scene| {
         let said = Baton::command(&scene.lab, &keeps, &["voter", "replace", "lost", &wiped.name])?;
-        ensure!(said.contains("lost votes no more") && said.contains("there are 3 voters"), "{said}");
+        ensure!(
+            said.contains("lost is no longer a voting member") && said.contains("the cluster has 3 voting members"),
+            "{said}"
+        );
         Ok(())
     })?;
     Baton::edit(&scene.lab, |_, text| text.replace(&lost, ""))?;

@@ -31,46 +31,50 @@ fn a_cluster_is_watched_and_a_move_ordered_in_a_terminal() -> Result<()> {
     let terminal = Terminal::open(scene.lab.home(), &other.ns, 110, 40)?;
     let top = format!("baton --socket {} top", socket(&scene.lab, &other).display());
     terminal.run(&top)?;
-    terminal.shows(&["web is served", "MACHINE", "it is <b>rude</b>"])?;
+    terminal.shows(&["1/1 groups serving", "MEMBER", "it is <b>rude</b>"])?;
     terminal.press(&["e"])?;
-    terminal.shows(&[&format!("{GROUP} is on {} since epoch 1", mine.name)])?;
+    terminal.shows(&[&format!("{GROUP} is on {} (reason: it had no owner yet)", mine.name)])?;
 
     // Another key than "y" leaves the group where it is.
     terminal.press(&["m", "Enter"])?;
-    terminal.shows(&[&format!("Move {GROUP} to {}?", other.name), "y moves it"])?;
+    terminal.shows(&[&format!("Move {GROUP} to {}?", other.name), "y: move"])?;
     terminal.press(&["n"])?;
-    terminal.is("no question", |text| !text.contains("y moves it"))?;
+    terminal.is("no question", |text| !text.contains("y: move"))?;
     terminal.press(&["m", "Enter"])?;
-    terminal.shows(&["y moves it"])?;
+    terminal.shows(&["y: move"])?;
     let status = Baton::status(&scene.lab, &other)?.context("the agent answers")?;
     ensure!(status["groups"][0]["epoch"] == 1, "it moved without a yes: {status}");
     terminal.press(&["y"])?;
-    terminal.shows(&[&format!("{GROUP} is on {} since epoch 2, because an operator ordered it", other.name)])?;
+    terminal.shows(&[&format!("{GROUP} is on {} (reason: an operator requested it)", other.name)])?;
+    let status = Baton::status(&scene.lab, &other)?.context("the agent answers")?;
+    ensure!(status["groups"][0]["epoch"] == 2, "the group did not move exactly once: {status}");
     terminal.press(&["f"])?;
-    terminal.shows(&[&format!("{} -> {}", mine.name, other.name), "addresses added", "█"])?;
+    terminal.shows(&[&format!("{} -> {}", mine.name, other.name), "VIPs added", "█"])?;
 
     terminal.resize(50, 12)?;
     terminal
         .is("a small screen", |text| text.lines().count() == 12 && text.contains("GROUP") && text.contains("quit"))?;
     terminal.resize(110, 40)?;
-    terminal.shows(&["MACHINE", "LINKS, ROUND TRIP"])?;
+    terminal.shows(&["MEMBER", "BACKPLANE RTT"])?;
 
     // The agent goes away and comes back.
     scene.system.kill(1 - owner)?;
-    terminal.shows(&["no agent answers", "MACHINE"])?;
+    terminal.shows(&["cannot connect to the agent", "MEMBER"])?;
     scene.system.start(&scene.lab)?;
-    terminal.is("the cluster again", |text| !text.contains("no agent answers") && text.contains("is served"))?;
+    terminal.is("the cluster again", |text| {
+        !text.contains("cannot connect to the agent") && text.contains("1/1 groups serving")
+    })?;
 
     // The shell gets its terminal back, whatever the end.
     terminal.press(&["C-z"])?;
     terminal.is_given_back()?;
     terminal.run("fg")?;
-    terminal.shows(&["web is served"])?;
+    terminal.shows(&["1/1 groups serving"])?;
     terminal.press(&["q"])?;
     terminal.is_given_back()?;
     for signal in [Signal::TERM, Signal::HUP, Signal::INT, Signal::QUIT] {
         terminal.run_noted(&top)?;
-        terminal.shows(&["web is served"])?;
+        terminal.shows(&["1/1 groups serving"])?;
         terminal.signal(signal)?;
         terminal.is_given_back()?;
     }
