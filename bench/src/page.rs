@@ -136,7 +136,9 @@ fn failovers(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -
         let name = &lab.nodes[owner].name;
         let watch = format!(
             "window.gone = new Promise(done => {{
-                const owners = () => [...document.querySelectorAll('#groups h3, #groups td:nth-of-type(1)')];
+                const all = selector => [...document.querySelectorAll(selector)];
+                const column = () => all('#groups tr:first-child th').findIndex(th => /^owner$/i.test(th.textContent));
+                const owners = () => all('#groups h3, #groups td:nth-of-type(' + column() + ')');
                 const look = () => owners().some(o => o.textContent.split(' ')[0] === '{name}') || done(Date.now());
                 new MutationObserver(look).observe(document.body, {{ childList: true, subtree: true }});
             }}), 1"
@@ -214,7 +216,9 @@ fn pictures(baton: &mut Baton, lab: &Lab, folder: &Path) -> Result<()> {
             "broken" => baton.arbiter_process().context("the arbiter is not running")?.kill()?,
             _ => {}
         }
-        let verdict = format!("document.querySelector('#verdict h2').className == '{}'", class(state));
+        // Agents older than 0.2.0 have no banner and put the class on the heading.
+        let verdict =
+            format!("document.querySelector('#verdict .banner, #verdict h2').classList.contains('{}')", class(state));
         wait::until(LIMIT, "the page to show the new state", || {
             browser.open(ADDRESS)?;
             Ok(browser.evaluate(&verdict)? == true)

@@ -120,8 +120,10 @@ fn pacemaker(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
 
 /// How long Baton's fence took, from the call of the agent to the proof, by its log.
 fn fence_ns(log: &str) -> Option<Nanos> {
-    let line = log.lines().find(|line| line.contains("powered off and confirmed off"))?;
-    let took = line.split_once("duration=")?.1.split_whitespace().next()?.strip_suffix('s')?;
+    let field = |event: &str, key: &str| Some(log.lines().find(|line| line.contains(event))?.split_once(key)?.1);
+    // The second wording is that of agents older than 0.2.0.
+    let rest = field("powered off and confirmed off", "duration=").or_else(|| field("and seen to be off", "took="))?;
+    let took = rest.split_whitespace().next()?.strip_suffix('s')?;
     let (number, unit) = took.strip_suffix('m').map_or((took, 1e9), |number| (number, 1e6));
     Some((number.parse::<f64>().ok()? * unit) as Nanos)
 }

@@ -23,7 +23,7 @@ use serde_json::Value;
 use self::configuration::key_file;
 pub use self::{answers::socket, profile::Profile};
 pub(crate) use self::{
-    answers::{ANSWER_LIMIT, ASK_STATUS, agreed, ask, newest_epoch, newest_owner, status_in},
+    answers::{ANSWER_LIMIT, ASK_STATUS, agreed, ask, is_forming, newest_epoch, newest_owner, status_in},
     configuration::configuration_file,
 };
 use crate::{
@@ -42,7 +42,9 @@ pub const CLUSTER: &str = "lab";
 pub const GROUP: &str = "web";
 
 /// What `baton move` says of a target that will be ready soon: it said why it is not, or was given up while it still made itself ready.
-const NOT_YET: [&str; 2] = ["is not ready there", "is still being stopped"];
+/// The last two are the wording of agents older than 0.2.0.
+const NOT_YET: [&str; 4] =
+    ["a resource is not ready", "is still stopping", "is not ready there", "is still being stopped"];
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
 /// Reads the tenures that the gates of a lab's nodes recorded for the group's slot; a node that never had one has none.
@@ -295,10 +297,11 @@ impl Baton {
         serde_json::from_str(&answer).context("the agent's answer is no JSON")
     }
 
-    /// The status of the agent on a voter, over its control socket; `None` while none answers.
+    /// The status of the agent on a voter, over its control socket; `None` while none answers or has one yet.
     pub fn status(lab: &Lab, machine: &Machine) -> Result<Option<Value>> {
         // One that restarts meanwhile ends the connection without a word.
-        let answer = ask(&socket(lab, machine), ASK_STATUS).ok().filter(|answer| !answer.is_empty());
+        let answer =
+            ask(&socket(lab, machine), ASK_STATUS).ok().filter(|answer| !answer.is_empty() && !is_forming(answer));
         answer.map(|answer| status_in(&answer)).transpose()
     }
 

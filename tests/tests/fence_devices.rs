@@ -130,7 +130,7 @@ fn a_controller_that_only_says_so_is_no_fence_and_the_next_level_is_taken() -> R
     site.bmcs[0].set_deaf(true)?;
     let alone = site.devices(&[first])?;
     let error = site.off(&alone)?.unwrap_err().to_string();
-    ensure!(site.bmcs[0].has_power()? && error.contains("lb1 cannot be switched off: ipmi-0: "), "{error}");
+    ensure!(site.bmcs[0].has_power()? && error.contains("lb1 could not be powered off: ipmi-0: "), "{error}");
     let both = site.devices(&[first, "level = 2"])?;
     let fenced = site.off(&both)?.context("the second level does it")?;
     ensure!(fenced.devices == ["ipmi-1"] && !site.bmcs[1].has_power()?, "{fenced:?}");
@@ -146,7 +146,7 @@ fn a_controller_that_is_silent_late_or_refuses_is_waited_for_and_no_longer() -> 
     bmc.fall_silent()?;
     let began = Instant::now();
     let error = site.off(&devices)?.unwrap_err().to_string();
-    ensure!(error.contains("within 3s"), "{error}");
+    ensure!(error.contains("timed out after 3s"), "{error}");
     // The machine may be busy; ten seconds more are another time-out somewhere.
     ensure!(began.elapsed() < devices.longest(LB1) + Duration::from_secs(10), "{:?}", began.elapsed());
     bmc.speak()?;
@@ -158,7 +158,7 @@ fn a_controller_that_is_silent_late_or_refuses_is_waited_for_and_no_longer() -> 
     ensure!(error.contains("fence_ipmilan off exited with 1") && !error.contains("wr0ng-one"), "{error}");
     fs::remove_file(&password)?;
     let error = site.off(&devices)?.unwrap_err().to_string();
-    ensure!(error.contains("`password` cannot be read from"), "{error}");
+    ensure!(error.contains("cannot read `password` from"), "{error}");
     fs::write(&password, PASSWORD)?;
 
     bmc.obey_late(Duration::from_secs(4))?;

@@ -30,6 +30,12 @@ pub(crate) fn status_in(answer: &str) -> Result<Value> {
     Ok(answer["status"].clone())
 }
 
+/// Whether the answer says that the member is still waiting to form or join the cluster, and so has no status yet.
+pub(crate) fn is_forming(answer: &str) -> bool {
+    const MESSAGES: [&str; 2] = ["cluster is not formed yet", "this member has no cluster state and cannot join yet"];
+    answer.starts_with(r#"{"response":"error""#) && MESSAGES.iter().any(|message| answer.contains(message))
+}
+
 /// One request over a control socket: a line up, a line down.
 pub(crate) fn ask(socket: &Path, request: &str) -> Result<String> {
     let mut stream = UnixStream::connect(socket)?;

@@ -213,6 +213,7 @@ impl Cluster {
             if let Some(node) = node.as_mut().filter(|node| node.agent.is_some())
                 && node.is_up()
                 && let Ok(answer) = node.guest.ask_socket(&baton::socket(lab, machine), baton::ASK_STATUS)
+                && !baton::is_forming(&answer)
             {
                 statuses.push(baton::status_in(&answer)?);
             }

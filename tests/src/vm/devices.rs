@@ -64,7 +64,7 @@ fn members_fail(scene: &mut Scene) -> Result<()> {
 /// The owner's bond becomes a part of a bridge, which `status` explains; then it is made anew. Then the other's VLAN loses the device below it.
 fn fronts_change(scene: &mut Scene) -> Result<()> {
     shell(scene, 0, "$ip link add br0 type bridge; $ip link set br0 up; $ip link set front0 master br0")?;
-    until_status(scene, 0, "front0 is a part of br0")?;
+    until_status(scene, 0, "front0 is a port of br0")?;
     shell(scene, 0, "$ip link set front0 nomaster; $ip link del br0")?;
     shell(scene, 0, "$ip link del front0")?;
     ensure!(scene.served_by_another(0, SERVED_NS, LIMIT)? == 1);
@@ -118,7 +118,8 @@ fn until_status(scene: &mut Scene, node: usize, words: &str) -> Result<()> {
     let mut last = String::new();
     let said = wait::until(LIMIT, words, || {
         last = guests.command(lab, node, &["status"])?;
-        Ok(last.contains(words))
+        // Long lines are wrapped and indented.
+        Ok(last.replace("\n  ", " ").contains(words))
     });
     said.with_context(|| format!("the status is:\n{last}"))
 }

@@ -162,7 +162,10 @@ fn monitor_silent(store: &mut Store) -> Result<()> {
     store.on.move_from(owner)?;
     let told = wait::until_some(LIMIT, "an explanation", || {
         let logs = store.on.scene.system.logs();
-        Ok(logs.lines().find(|line| line.contains("did not serve this client in time")).map(str::to_owned))
+        Ok(logs
+            .lines()
+            .find(|line| line.contains("the monitors accept connections, but the request timed out"))
+            .map(str::to_owned))
     });
     store.on.ceph.monitor().resume()?;
     println!("  a monitor that hangs: {}", told?);
@@ -210,7 +213,8 @@ fn elsewhere(store: &mut Store) -> Result<()> {
     // It gets an owner, which cannot start it: the order may say so.
     drop(store.on.told(owner, &["group", "start", GROUP]));
     let told = wait::until_some(LIMIT, "a refusal", || {
-        let logs = store.on.scene.system.logs();
+        // Quotes are escaped inside a quoted log field.
+        let logs = store.on.scene.system.logs().replace("\\\"", "\"");
         Ok(logs.lines().find(|line| line.contains("belongs to \"stranger\"")).map(str::to_owned))
     })?;
     println!("  a volume group of somebody else: {told}");

@@ -101,7 +101,7 @@ fn a_router_moves_with_conntrackd_and_warns_without() -> Result<()> {
     first.ask()?;
 
     let _daemons = [conntrackd(&stage, 0)?, conntrackd(&stage, 1)?];
-    outlook("conntrackd carries")?;
+    outlook("conntrackd keeps the forwarded connections open")?;
     let mut lines = (0..6).map(|_| Line::open(&inside, outside)).collect::<Result<Vec<_>>>()?;
     for to in [1 - owner, owner] {
         lines.iter_mut().try_for_each(|line| line.ask().map(drop))?;

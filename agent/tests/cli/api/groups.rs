@@ -23,37 +23,38 @@ fn groups_are_listed_and_shown_with_their_resources() {
     let servers = Servers::start();
     let (code, list, _) = baton(&servers, "group list");
     assert_eq!(code, Some(0));
-    assert!(list.contains("web") && list.contains("lb1") && list.contains("2 of 2 run"), "{list}");
+    assert!(list.contains("web") && list.contains("lb1") && list.contains("2/2 running"), "{list}");
     let (_, json, _) = baton(&servers, "group list --json");
     assert_eq!(serde_json::from_str::<Vec<GroupStatus>>(&json).unwrap(), status(&servers).groups);
 
     let (code, shown, _) = baton(&servers, "group show web");
     assert_eq!(code, Some(0));
-    for words in ["web: owner lb1, epoch 3", "on lb1 (this):", "daemon", "script", "running", "exit status 7"] {
+    for words in ["web: serving, owner lb1, epoch 3", "On lb1 (local):", "daemon", "script", "running", "exit status 7"]
+    {
         assert!(shown.contains(words), "no \"{words}\" in\n{shown}");
     }
     let (_, json, _) = baton(&servers, "group show web --json");
     assert_eq!(serde_json::from_str::<GroupStatus>(&json).unwrap(), status(&servers).groups[0]);
     let (code, _, error) = baton(&servers, "group show wep");
     assert_eq!(code, Some(3));
-    assert!(error.contains("no group is called \"wep\" (did you mean \"web\"?)"), "{error}");
+    assert!(error.contains("unknown group \"wep\" (did you mean \"web\"?)"), "{error}");
 
     servers.backend.status.lock().unwrap().groups[0].owner = Some("lb2".into());
     let (_, shown, _) = baton(&servers, "group show web");
-    assert!(shown.contains("how its resources run is told by the agent on lb2"), "{shown}");
+    assert!(shown.contains("lb2 did not report its resources. Run `baton group show web` on lb2."), "{shown}");
 }
 
 #[test]
 fn a_group_is_stopped_and_started() {
     let servers = Servers::start();
     let (code, said, _) = baton(&servers, "group stop web");
-    assert_eq!((code, &*said), (Some(0), "web is stopped; `baton group start web` starts it again\n"));
+    assert_eq!((code, &*said), (Some(0), "web is stopped; run `baton group start web` to start it again\n"));
     assert!(status(&servers).groups[0].stopped);
     let (_, table, _) = baton(&servers, "status");
     assert!(table.contains("stopped") && table.contains("web was stopped by an operator"), "{table}");
     assert!(!table.contains("web has no owner"), "nobody is alarmed by what was ordered:\n{table}");
     let (code, said, _) = baton(&servers, "group start web");
-    assert_eq!((code, &*said), (Some(0), "web is owned by lb1, epoch 3\n"));
+    assert_eq!((code, &*said), (Some(0), "web is running on lb1\n"));
     let (code, said, _) = baton(&servers, "group stop --no-wait web");
     assert_eq!((code, &*said), (Some(0), "switched\n"));
     servers.backend.status.lock().unwrap().quorum = false;
@@ -67,20 +68,21 @@ fn a_group_that_waits_for_a_fence_says_so_and_hears_an_operators_word() {
         FenceStatus { node: "lb2".into(), epoch: 2, waits_ns: Some(1), why: Some("nobody has confirmed".into()) };
     servers.backend.status.lock().unwrap().groups[0].fence = Some(fence);
     let (_, shown, _) = baton(&servers, "group show web");
-    assert!(shown.contains("web is not started before lb2, which had it, is fenced: nobody has confirmed"), "{shown}");
+    let expected = "web cannot start until its previous owner lb2 is fenced: nobody has confirmed";
+    assert!(shown.contains(expected), "{shown}");
     let (_, list, _) = baton(&servers, "group list");
-    assert!(list.contains("waits for the fence of lb2"), "{list}");
-    let confirmed = (Some(0), "web waits for lb2 no more\n".to_owned(), String::new());
+    assert!(list.contains("waiting until lb2 is fenced"), "{list}");
+    let confirmed = (Some(0), "web is no longer waiting for lb2 to be fenced\n".to_owned(), String::new());
     assert_eq!(baton(&servers, "fence confirm lb2"), confirmed);
     let (_, said, _) = baton(&servers, "fence confirm lb2");
-    assert_eq!(said, "no group waits for a fence of lb2; nothing to do\n");
+    assert_eq!(said, "no group is waiting for lb2 to be fenced; nothing to do\n");
 }
 
 #[test]
 fn an_operator_gives_up_the_writes_that_a_replica_lacks() {
     let servers = Servers::start();
     servers.backend.status.lock().unwrap().groups[0].outdated = vec!["lb1".into(), "lb2".into()];
-    let accepted = (Some(0), "lb2 may have web, with the data that it has\n".to_owned(), String::new());
+    let accepted = (Some(0), "lb2 may now run web with the data that it has\n".to_owned(), String::new());
     assert_eq!(baton(&servers, "group accept-loss web lb2"), accepted);
     assert_eq!(servers.backend.status.lock().unwrap().groups[0].outdated, ["lb1"]);
 }
@@ -101,8 +103,9 @@ fn a_group_that_cannot_be_stopped_is_loud() {
         "{error}"
     );
     let (_, table, _) = baton(&servers, "status");
-    assert!(table.contains("BLOCKED on lb1") && table.contains("warning: web is blocked on lb1: data"), "{table}");
-    assert!(servers.get("/", "text/html").contains("BLOCKED on lb1"));
+    assert!(table.lines().any(|row| row.starts_with("web ") && row.ends_with("blocked on lb1")), "{table}");
+    assert!(table.contains("warning: web is blocked on lb1: data"), "{table}");
+    assert!(servers.get("/", "text/html").contains("<em>blocked on lb1</em>"));
 }
 
 #[test]
@@ -124,7 +127,7 @@ fn maintenance_is_of_the_cluster_a_node_or_a_group() {
     assert_eq!(baton(&servers, "maintenance on --node lb2 --group web").0, Some(2));
     assert_eq!(baton(&servers, "maintenance on --node lb9").0, Some(3));
     let both = servers.say(b"{\"request\":\"maintenance\",\"node\":\"lb2\",\"group\":\"web\",\"on\":true}\n");
-    assert!(both.contains("\"kind\":\"refused\"") && both.contains("give two orders"), "{both}");
+    assert!(both.contains("\"kind\":\"refused\"") && both.contains("either a node or a group"), "{both}");
 }
 
 #[test]
@@ -145,13 +148,13 @@ fn resources_are_restarted_left_alone_and_cleaned_up() {
 
     let (code, said, _) = baton(&servers, "resource unmanage web data");
     assert_eq!(code, Some(0));
-    assert!(said.contains("data of web is unmanaged") && said.contains("`baton resource manage web data`"), "{said}");
+    assert!(said.contains("web/data is unmanaged") && said.contains("`baton resource manage web data`"), "{said}");
     assert!(baton(&servers, "status").1.contains("data unmanaged"));
     assert_eq!(baton(&servers, "resource manage web data").0, Some(0));
     assert_eq!(status(&servers).groups[0].unmanaged, Vec::<String>::new());
     let (code, _, error) = baton(&servers, "resource unmanage web vip");
     assert_eq!(code, Some(3));
-    assert!(error.contains("follow its gate"), "{error}");
+    assert!(error.contains("the VIPs of web cannot be unmanaged"), "{error}");
 
     assert_eq!(baton(&servers, "group cleanup web").1, "lb1: all forgotten\n");
     assert_eq!(baton(&servers, "group cleanup web data").1, "lb1: data forgotten\n");
@@ -168,7 +171,7 @@ fn drbd_asks_by_its_own_names() {
     let yes = ask("r0", "10.0.0.2");
     assert!(yes.contains(r#""response":"done""#) && yes.contains("VoterId(2)") && yes.contains("of web"), "{yes}");
     let other = ask("r1", "10.0.0.2");
-    assert!(other.contains("refused") && other.contains("no group of lb1 has the resource"), "{other}");
+    assert!(other.contains("refused") && other.contains("no group on lb1 uses the DRBD resource"), "{other}");
     // Of two nodes the other one is meant, wherever they replicate, and where DRBD has forgotten that.
     assert_eq!(ask("r0", "192.168.7.2"), yes);
     assert_eq!(servers.say(b"{\"request\":\"outdate_replica\",\"resource\":\"r0\"}\n"), yes);

@@ -33,6 +33,11 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// Joins the lines that `baton status` wraps at 80 columns.
+fn unwrapped(text: &str) -> String {
+    text.replace("\n  ", " ")
+}
+
 #[test]
 fn status_is_a_table_for_people_and_json_for_programs() {
     let servers = Servers::start();
@@ -40,20 +45,21 @@ fn status_is_a_table_for_people_and_json_for_programs() {
     let table = text(&out.stdout);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     for words in [
-        "lb as lb1 sees it",
-        "3 of 3 voters alive",
-        "45ms left of 50ms",
-        "NOT enforced in the kernel",
-        "192.0.2.10/24 eth0",
-        "because the owner was silent",
-        "120us / 400us",
-        "10 of 1000",
+        "Cluster lb, seen from lb1",
+        "3/3 members online",
+        "Lease: 50 ms (not enforced)",
+        "192.0.2.10/24",
+        "the owner was unreachable",
         "warning: the lease is not enforced",
-        "warning: the configuration of lb2 differs",
+        "warning: configuration mismatch with lb2",
     ] {
         assert!(table.contains(words), "no \"{words}\" in\n{table}");
     }
     assert!(!table.contains('\u{1b}'), "no colours when it is no terminal");
+    let verbose = text(&servers.baton(&["status", "--verbose"]).stdout);
+    for words in ["45ms of 50ms remaining", "192.0.2.10/24 (eth0)", "120us/400us", "10 of 1000"] {
+        assert!(verbose.contains(words), "no \"{words}\" in\n{verbose}");
+    }
     let json = servers.baton(&["status", "--json"]);
     let parsed: StatusReport = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(parsed.groups, report().groups);
@@ -61,7 +67,7 @@ fn status_is_a_table_for_people_and_json_for_programs() {
     servers.backend.status.lock().unwrap().quorum = false;
     let out = servers.baton(&["status"]);
     assert_eq!(out.status.code(), Some(4));
-    assert!(text(&out.stdout).contains("NO"));
+    assert!(text(&out.stdout).contains("Quorum: lost"));
 }
 
 #[test]
@@ -72,7 +78,10 @@ fn what_programs_say_is_for_the_operator_and_not_for_the_open_port() {
     servers.backend.status.lock().unwrap().warnings.push(said);
     for path in ["/", "/status"] {
         let page = servers.get(path, "*/*");
-        assert!(page.contains("the check failed: (see the log there)") && !page.contains("s3cret"), "{page}");
+        assert!(
+            page.contains("the check failed: (see the agent log on that node)") && !page.contains("s3cret"),
+            "{page}"
+        );
     }
     let table = text(&servers.baton(&["status"]).stdout);
     assert!(table.contains("“s3cret is wrong”") && !table.contains('\u{1b}'), "{table}");
@@ -83,10 +92,10 @@ fn orders_are_carried_out_or_refused_with_their_reason() {
     let servers = Servers::start();
     let moved = servers.baton(&["move", "web", "lb2"]);
     assert_eq!(moved.status.code(), Some(0), "{}", text(&moved.stderr));
-    assert_eq!(text(&moved.stdout), "web is owned by lb2, epoch 4\n");
+    assert_eq!(text(&moved.stdout), "web is running on lb2\n");
     for (args, code, words) in [
-        (["move", "webb", "lb2"], 3, "no group is called \"webb\" (did you mean \"web\"?); the groups are: web"),
-        (["move", "web", "lb9"], 3, "no voter is called \"lb9\" (did you mean \"lb1\"?)"),
+        (["move", "webb", "lb2"], 3, "unknown group \"webb\" (did you mean \"web\"?); the groups are: web"),
+        (["move", "web", "lb9"], 3, "unknown member \"lb9\" (did you mean \"lb1\"?)"),
         (["move", "web", "arbiter"], 3, "arbiter owns nothing"),
     ] {
         let out = servers.baton(&args);
@@ -95,7 +104,8 @@ fn orders_are_carried_out_or_refused_with_their_reason() {
     }
     assert_eq!(servers.baton(&["standby", "lb2"]).status.code(), Some(0));
     assert_eq!(servers.backend.status.lock().unwrap().groups[0].owner.as_deref(), Some("lb1"));
-    assert!(text(&servers.baton(&["status"]).stdout).contains("lb2 is on standby; `baton online lb2` ends it"));
+    let status = unwrapped(&text(&servers.baton(&["status"]).stdout));
+    assert!(status.contains("lb2 is in standby mode and cannot run groups. Run `baton online lb2`"), "{status}");
     assert_eq!(servers.baton(&["online", "lb2"]).status.code(), Some(0));
     servers.backend.status.lock().unwrap().quorum = false;
     assert_eq!(servers.baton(&["move", "web", "lb1"]).status.code(), Some(4));
@@ -125,41 +135,37 @@ fn a_plan_starts_from_the_running_cluster() {
     let out = servers.baton(&["plan", &file]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     // The configuration of lb2 differs, so it is the last choice.
-    let expected = "from: the running cluster lb as lb1 sees it\n\n\
-        db   on lb1: the best node that can take it, score 0\nweb  on lb1: it stays\n1. start db on lb1\n";
+    let expected = "Starting point: the running cluster lb, as seen by lb1\n\n\
+        db   on lb1: best eligible node, score 0\nweb  on lb1: unchanged\n1. start db on lb1\n";
     assert_eq!(text(&out.stdout), expected);
     let out = text(&servers.baton(&["plan", &file, "--down", "lb1"]).stdout);
-    assert!(out.contains("1. start web on lb2\n2. start db on lb2, once web runs\n"), "{out}");
+    assert!(out.contains("1. start web on lb2\n2. start db on lb2, when web is running\n"), "{out}");
     let out = text(&servers.baton(&["plan", &file, "--move", "web", "lb2"]).stdout);
-    assert!(out.contains("1. move web from lb1 to lb2\n2. start db on lb1, once web runs\n"), "{out}");
+    assert!(out.contains("1. move web from lb1 to lb2\n2. start db on lb1, when web is running\n"), "{out}");
     servers.backend.status.lock().unwrap().voters[1].life = baton_api::status::Life::Silent;
     let out = servers.baton(&["plan", &file, "--move", "web", "lb2"]);
     assert_eq!(out.status.code(), Some(3));
-    assert!(
-        text(&out.stderr).contains("web cannot be moved to lb2: its heartbeats do not arrive"),
-        "{}",
-        text(&out.stderr)
-    );
+    assert!(text(&out.stderr).contains("cannot move web to lb2: the node is unreachable"), "{}", text(&out.stderr));
     servers.backend.status.lock().unwrap().cluster = "other".into();
     let out = text(&servers.baton(&["plan", &file]).stdout);
-    assert!(
-        out.starts_with("from: nothing running and all nodes up, because the agent here is of cluster other"),
-        "{out}"
-    );
+    let expected = "Starting point: all nodes online and no groups running (the local agent belongs to cluster other)";
+    assert!(out.starts_with(expected), "{out}");
 }
 
 #[test]
 fn events_are_told_and_followed() {
     let servers = Servers::start();
-    assert!(text(&servers.baton(&["events"]).stderr).contains("nothing of the kind is recorded"));
+    assert!(text(&servers.baton(&["events"]).stderr).contains("no matching events"));
     servers.backend.history.add(record(1));
     servers.backend.history.add(record(2));
     let told = text(&servers.baton(&["events"]).stdout);
+    let expected = "#1 2024-12-31 23:59:59.999Z failover web@1: lb2 -> lb1, downtime 71 ms, \
+        because the owner was unreachable";
+    assert!(told.contains(expected), "{told}");
     assert!(
-        told.contains("#1 2024-12-31 23:59:59.999Z web epoch 1: lb2 -> lb1, because the owner was silent; 71ms in all"),
+        told.lines().any(|l| l.contains("71ms") && l.contains("+71ms") && l.contains("gratuitous ARP sent")),
         "{told}"
     );
-    assert!(told.lines().any(|l| l.contains("71ms") && l.contains("+71ms") && l.contains("announced")), "{told}");
     let json = text(&servers.baton(&["events", "--json", "--since", "1"]).stdout);
     assert_eq!(json.lines().count(), 1);
     assert_eq!(serde_json::from_str::<Event>(&json).unwrap().seq(), 2);
@@ -191,12 +197,14 @@ fn events_tell_of_more_than_changes_of_owner() {
     let servers = Servers::start();
     let (web, db) = (GroupId::new("web"), GroupId::new("db"));
     servers.backend.history.add(record(1));
-    servers.backend.history.add(Notice::failed(&db, "data", Operation::Start, "start of db/data: it is busy; end it"));
-    servers.backend.history.add(Notice::of(Happened::GroupStopped, &web, ""));
+    // Events are listed by time.
+    let add = |notice: Notice| servers.backend.history.add(Notice { wall_ns: record(1).wall_ns + 1, ..notice });
+    add(Notice::failed(&db, "data", Operation::Start, "start of db/data: it is busy; end it"));
+    add(Notice::of(Happened::GroupStopped, &web, ""));
     let told = text(&servers.baton(&["events"]).stdout);
     let last: Vec<&str> = told.lines().rev().take(2).collect();
     assert!(
-        last[1].contains("data of db failed on") && last[1].ends_with("(start): start of db/data: it is busy; end it")
+        last[1].contains("db/data failed on") && last[1].ends_with("(start): start of db/data: it is busy; end it")
     );
     assert!(last[0].contains("#3 ") && last[0].ends_with("an operator stopped web"), "{told}");
     let lines = |options: &[&str]| {
@@ -228,7 +236,7 @@ fn nonsense_on_the_control_socket_is_answered_with_no() {
     bad(b"{\"request\":\"move\",\"group\":\"web\",\"node\":\"lb2\",\"farce\":true}\n");
     bad(b"{\"request\":\"events\",\"since\":-1}\n");
     bad(&[b"[".repeat(4000), b"\n".to_vec()].concat());
-    assert!(bad(&b"x".repeat(1 << 20)).contains("at most 4096 bytes"));
+    assert!(bad(&b"x".repeat(1 << 20)).contains("the limit is 4096 bytes"));
     assert_eq!(servers.say(b""), "");
     // A good request after a bad one, on one connection, and two at once.
     let answer = servers.say(b"nonsense\n{\"request\":\"status\"}\n{\"request\":\"events\"}\n");
@@ -331,7 +339,7 @@ fn members_of_the_status_group_look_and_order_nothing() {
     let answers = asked_by_a_member_of(1, socket.clone(), ASKED).unwrap();
     let [status, order] = answers.lines().collect::<Vec<_>>()[..] else { panic!("{answers}") };
     assert!(status.contains("\"response\":\"status\""), "{status}");
-    assert!(order.contains("\"kind\":\"refused\"") && order.contains("orders are for root"), "{order}");
+    assert!(order.contains("\"kind\":\"refused\"") && order.contains("only root can change the cluster"), "{order}");
     let stranger = asked_by_a_member_of(65_533, socket, ASKED);
     assert_eq!(stranger.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
 }
@@ -365,7 +373,9 @@ fn http_serves_metrics_status_and_a_page() {
     assert_eq!(status.node, "lb1");
     let page = servers.get("/", "text/html");
     assert!(
-        page.contains("default-src 'none'") && page.contains("web is served") && page.contains("lb2 → lb1"),
+        page.contains("default-src 'none'")
+            && page.contains(r#"<th>web<td><b class="well">serving</b>"#)
+            && page.contains("lb2 → lb1"),
         "{page}"
     );
     assert_eq!(page.matches("src=").count(), 1, "its script is all that it loads");

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, io::Read as _};
 use baton_api::explain::Explanation;
 use baton_cluster::placement::Unfit;
 
-use super::{servers::Servers, text};
+use super::{servers::Servers, text, unwrapped};
 
 /// Exit code, standard output, standard error.
 fn baton(servers: &Servers, line: &str) -> (Option<i32>, String, String) {
@@ -19,9 +19,9 @@ fn a_group_is_explained_with_the_next_command() {
     let servers = Servers::start();
     let (code, said, error) = baton(&servers, "explain web");
     assert_eq!(code, Some(0), "{error}");
-    let expected = "web is on lb1 since epoch 3, because the owner was silent; it stays\n";
-    assert!(said.starts_with(expected) && said.ends_with("next: nothing needs to be done\n"), "{said}");
-    assert!(said.contains("arbiter") && said.contains("no: it is an arbiter"), "{said}");
+    let expected = "web is on lb1 (reason: the owner was unreachable). State: serving.\n";
+    assert!(said.starts_with(expected) && !said.contains("Next steps:"), "{said}");
+    assert!(said.contains("arbiter") && said.contains("no: arbiters cannot run groups"), "{said}");
     {
         let mut status = servers.backend.status.lock().unwrap();
         status.groups[0].owner = None;
@@ -30,7 +30,12 @@ fn a_group_is_explained_with_the_next_command() {
             [("lb1", Unfit::Refuses), ("lb2", Unfit::FrontDown)].map(|(node, why)| (node.to_owned(), vec![why])).into();
     }
     let (_, said, _) = baton(&servers, "explain web");
-    for words in ["web is nowhere: lb1: a resource", "`baton group cleanup web`", "on lb2: `ip -brief link`"] {
+    for words in [
+        "web has no owner because no node is eligible",
+        "no: a resource failed on the node",
+        "`baton group cleanup web`",
+        "`ip -brief link` on lb2",
+    ] {
         assert!(said.contains(words), "no \"{words}\" in\n{said}");
     }
     let (_, json, _) = baton(&servers, "explain web --json");
@@ -43,9 +48,10 @@ fn a_group_is_explained_with_the_next_command() {
 fn what_the_next_failure_would_stop_is_in_the_status_and_on_the_page() {
     let servers = Servers::start();
     servers.backend.status.lock().unwrap().voters[1].standby = true;
-    let risk = "one failure from an outage: if lb1 fails, web stops: lb2: it is on standby; `baton online lb2`";
-    assert!(baton(&servers, "status").1.contains(&format!("warning: {risk}")));
-    assert!(servers.get("/", "text/html").contains("<b>If lb1 fails</b>, web stops: lb2: it is on standby"));
+    let risk = "a failure of lb1 would stop web: no other node is eligible (lb2: the node is in standby mode)";
+    let status = unwrapped(&baton(&servers, "status").1);
+    assert!(status.contains(&format!("warning: {risk}. Run `baton online lb2`")), "{status}");
+    assert!(servers.get("/", "text/html").contains(&format!("<p>{risk}</p>")));
     assert!(servers.get("/status", "*/*").contains("\"risks\":[{\"failure\":\"lb1\""));
 }
 
@@ -53,17 +59,14 @@ fn what_the_next_failure_would_stop_is_in_the_status_and_on_the_page() {
 fn bans_and_loans_are_given_with_an_end_and_cleared() {
     let servers = Servers::start();
     let (code, said, error) = baton(&servers, "ban web lb2");
-    assert_eq!((code, &*said), (Some(0), "web is banned from lb2 until `baton clear web`\n"), "{error}");
+    assert_eq!((code, &*said), (Some(0), "web is banned from lb2 until you run `baton unban web`\n"), "{error}");
     let (_, said, _) = baton(&servers, "ban web lb1 --for 2h");
-    assert!(said.starts_with("web is banned from lb1 until 2") && said.contains("`baton clear web`"), "{said}");
-    assert!(baton(&servers, "status").1.contains("web is banned from lb2; `baton clear web` ends that"));
-    assert_eq!(baton(&servers, "clear web").1, "web may be on each of its nodes again; it stays where it is\n");
+    assert!(said.starts_with("web is banned from lb1 until 2") && said.contains("`baton unban web`"), "{said}");
+    assert!(baton(&servers, "status").1.contains("web is banned from lb2. Run `baton unban web` to lift the ban"));
+    assert_eq!(baton(&servers, "clear web").1, "web has no bans and no scheduled move back\n");
     assert!(!baton(&servers, "status").1.contains("banned"));
     let (_, said, _) = baton(&servers, "move web lb2 --for 90m");
-    assert!(
-        said.starts_with("web goes back to lb1 at 2") && said.ends_with("web is owned by lb2, epoch 4\n"),
-        "{said}"
-    );
+    assert!(said.starts_with("web will move back to lb1 at 2") && said.ends_with("web is running on lb2\n"), "{said}");
     assert_eq!(baton(&servers, "ban web lb2 --for soon").0, Some(2));
     assert_eq!(baton(&servers, "ban web lb9").0, Some(3));
 }
@@ -73,10 +76,10 @@ fn the_whole_cluster_is_stopped_and_started() {
     let servers = Servers::start();
     let (code, said, error) = baton(&servers, "cluster stop");
     assert_eq!(code, Some(0), "{error}");
-    assert!(said.starts_with("web is stopped\nall groups are stopped, and stay so"), "{said}");
+    assert!(said.starts_with("web is stopped\nall groups are stopped, and stay stopped"), "{said}");
     let (_, status, _) = baton(&servers, "status");
     assert!(status.contains("`baton cluster start`") && !status.contains("web has no owner"), "{status}");
-    assert_eq!(baton(&servers, "cluster start").1, "web is on lb1\nthe cluster runs\n");
+    assert_eq!(baton(&servers, "cluster start").1, "web is on lb1\nthe cluster is started\n");
 }
 
 /// Everything in a report, by name.
@@ -130,12 +133,12 @@ fn a_report_has_everything_but_the_secrets() {
         }
     }
     for (name, words) in [
-        ("status.txt", "lb as lb1 sees it"),
+        ("status.txt", "Cluster lb, seen from lb1"),
         ("status.json", "access denied for [removed]"),
         ("metrics.txt", "baton_quorum 1"),
         ("configuration.toml", "DB_PASSWORD = \"[removed]\""),
         ("doctor.json", "\"verdict\""),
-        ("devices.txt", "lo: it is up"),
+        ("devices.txt", "lo: up"),
         ("log.txt", "the last line"),
     ] {
         let content = files.get(name).unwrap_or_else(|| panic!("no {name} in {:?}", files.keys()));

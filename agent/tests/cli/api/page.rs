@@ -28,7 +28,7 @@ fn an_open_page_gets_what_has_changed() {
     let news = read_until(&mut follower, "web has no owner");
     assert!(news.contains("data:verdict ") && !news.contains("data:links "), "only what has changed:\n{news}");
     // Whoever has nothing gets all.
-    assert!(read_until(&mut servers.open("/live"), "data:events ").contains("data:links "));
+    assert!(read_until(&mut servers.open("/live"), "data:links ").contains("data:events "));
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn a_crowd_of_open_pages_hides_nothing_from_the_others() {
     assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
     let idle: Vec<TcpStream> = (0..100).map(|_| servers.open("/")).collect();
     assert!(servers.get("/metrics", "*/*").contains("baton_quorum 1"));
-    assert!(servers.get("/", "*/*").contains("web is served"));
+    assert!(servers.get("/", "*/*").contains(r#"<th>web<td><b class="well">serving</b>"#));
     drop((crowd, idle));
     // Their places are free again, once the agent has noticed.
     while !read_until(&mut servers.open("/live"), "\r\n").contains("200 OK") {

@@ -407,6 +407,7 @@ pub fn report() -> StatusReport {
             runs: vec![NodeRun { node: "lb1".into(), run: run() }],
             weighed: BTreeMap::new(),
             checks: Vec::new(),
+            node_checks: Vec::new(),
             weighted_checks: Vec::new(),
             flapping: std::collections::BTreeMap::new(),
             seen: None,

@@ -82,18 +82,18 @@ fn lost_disk(pair: &mut Pair) -> Result<()> {
     pair.a.order("start")?;
     pair.b.guest.must(&["drbdadm", "detach", pair::NAME])?;
     pair.b.until("Secondary Diskless; peer 10.0.0.1 Connected Primary UpToDate")?;
-    pair.b.answers("ready", "no disk")?;
+    pair.b.answers("ready", "no local disk")?;
     pair.a.guest.shell("mount -t ext4 /dev/drbd0 /mnt; echo second >/mnt/text; sync; umount /mnt")?;
     pair.link(false)?;
     pair.b.until("Diskless; peer 10.0.0.1 Connecting")?;
     let why = pair.b.refused("start")?;
-    ensure!(why.contains("no disk"), "{why}");
+    ensure!(why.contains("no local disk"), "{why}");
     // As the agent does between two attempts.
     pair.b.order("stop")?;
     pair.b.order("attend")?;
     pair.b.until("Secondary Consistent")?;
     let why = pair.b.refused("start")?;
-    ensure!(why.contains("lacks what was written") && why.contains(".behind"), "{why}");
+    ensure!(why.contains("missed writes") && why.contains(".behind"), "{why}");
     pair.link(true)?;
     pair.b.until("UpToDate; peer 10.0.0.1 Connected")?;
     pair.b.answers("ready", "ready")?;
@@ -116,7 +116,7 @@ fn let_go(pair: &mut Pair) -> Result<()> {
         pair.link(false)?;
         pair.b.order("start")?;
         pair.link(true)?;
-        pair.a.until("its writes wait")?;
+        pair.a.until("I/O suspended")?;
         thread::sleep(FROZEN);
         pair.b.guest.start(&["drbdadm", "connect", pair::NAME])?;
         // From before the connection until after it.
@@ -172,7 +172,7 @@ fn killed(pair: &mut Pair) -> Result<()> {
     pair.b.guest.shell("echo more >>/mnt/text; sync")?;
     pair.boot_a()?;
     let why = pair.a.refused("fence")?;
-    ensure!(why.contains("it is not up here"), "{why}");
+    ensure!(why.contains("not up on this node"), "{why}");
     pair.a.order("attend")?;
     pair.a.until("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
     println!("  it comes back as the other's replica");

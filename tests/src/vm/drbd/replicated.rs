@@ -112,7 +112,7 @@ pub fn until_outdated(scene: &mut Scene, wanted: bool) -> Result<()> {
         for (node, machine) in lab.nodes.iter().enumerate() {
             // One of them may be without power.
             let answer = guests.guest(node).and_then(|g| g.ask_socket(&baton::socket(lab, machine), ASK_STATUS));
-            let Ok(answer) = answer else { continue };
+            let Some(answer) = answer.ok().filter(|answer| !baton::is_forming(answer)) else { continue };
             let status = baton::status_in(&answer)?;
             let group = status["groups"].as_array().and_then(|groups| groups.iter().find(|g| g["name"] == GROUP));
             outdated.push(group.is_some_and(|g| g["outdated"].as_array().is_some_and(|nodes| !nodes.is_empty())));

@@ -178,7 +178,7 @@ impl Service {
         self.accept_loss(1 - owner)?;
         let refused = wait::until(LIMIT, "the standby to refuse its old data", || {
             let guests = self.scene.system.guests().context("these are guests")?;
-            Ok(guests.log(1 - owner)?.contains("lacks what was written meanwhile"))
+            Ok(guests.log(1 - owner)?.contains("the local disk missed writes while it was detached"))
         });
         refused.with_context(|| format!("the members' logs:\n{}", self.scene.system.logs()))?;
         let Scene { system, lab, .. } = &mut self.scene;

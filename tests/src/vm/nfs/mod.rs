@@ -112,7 +112,7 @@ impl Site {
     fn no_server(&mut self) -> Result<()> {
         self.server.kill()?;
         let why = self.client.refused("start")?;
-        ensure!(why.contains(SERVER) && why.contains("see that"), "{why}");
+        ensure!(why.contains(SERVER) && why.contains("check that the server is reachable"), "{why}");
         ensure!(!self.is_mounted()? && self.client.order("probe")? == "Stopped");
         self.client.order("stop")?;
         println!("  without a server a start fails: {why}");
