@@ -121,7 +121,7 @@ impl PowerOn {
             match self.switch.devices.restore_power(node).await {
                 Ok(false) => {}
                 Ok(true) => {
-                    warn!(node = %name, "fabric fence stays in place; reboot the node, then run `baton fence on NODE`")
+                    warn!(node = %name, "fabric fence stays in place; reboot the node, then run `baton fence on {name}`");
                 }
                 Err(error) => {
                     let pause = self.retries.get(&node).map_or(RETRY_MIN, |(_, pause, _)| (*pause * 2).min(RETRY_MAX));

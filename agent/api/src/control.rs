@@ -24,6 +24,7 @@ use super::{
     explain::explain,
     protocol::{ErrorKind, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response},
     resource_order::ResourceOrder,
+    status::StatusReport,
 };
 use baton_cluster::{
     entry::Attribute,
@@ -291,17 +292,22 @@ async fn answer_and_record<B: Backend>(backend: &B, request: Request, client: UC
     response
 }
 
+/// The status, with the resource states of one group from all of its nodes.
+async fn status_with_runs<B: Backend>(backend: &B, group: Option<&str>) -> StatusReport {
+    let mut status = backend.status().await;
+    if let Some(group) = group.and_then(|name| status.groups.iter_mut().find(|g| g.name == name)) {
+        group.runs = backend.runs(GroupId::new(&group.name)).await;
+    }
+    status
+}
+
 async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
     match request {
         Request::Status { group } => {
-            let mut status = backend.status().await;
-            if let Some(group) = group.and_then(|name| status.groups.iter_mut().find(|g| g.name == name)) {
-                group.runs = backend.runs(GroupId::new(&group.name)).await;
-            }
-            Response::Status { status: Box::new(status) }
+            Response::Status { status: Box::new(status_with_runs(backend, group.as_deref()).await) }
         }
         Request::Explain { group } => match group_named(backend, &group) {
-            Ok(_) => match explain(backend.shared(), &backend.status().await, &group) {
+            Ok(_) => match explain(backend.shared(), &status_with_runs(backend, Some(&group)).await, &group) {
                 Some(explanation) => Response::Explanation { explanation: Box::new(explanation) },
                 None => error(ErrorKind::Refused, format!("group {group} is not in the cluster state yet; try again")),
             },

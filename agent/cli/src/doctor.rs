@@ -16,8 +16,7 @@ use baton_config::{self as config, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measured, Proposal, Source, Verdict};
 
 /// How the status warning about blocked heartbeats begins. The last form comes from agents older than 0.2.0.
-const UNSENT_HEARTBEATS: [&str; 3] =
-    ["heartbeats cannot be sent", "this member cannot send heartbeats", "heartbeats of this machine are not sent"];
+const UNSENT_HEARTBEATS: [&str; 2] = ["this member cannot send heartbeats", "heartbeats of this machine are not sent"];
 
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]

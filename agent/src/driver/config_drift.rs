@@ -62,6 +62,13 @@ impl Driver {
             *younger = counts;
             self.observed.config_drift.taken = now;
         }
+        // A switch floods the heartbeats for a member that is down to all ports. Those do not count as recent.
+        if self.core.silent() != 0 {
+            let stray = self.discarded().into_iter().filter(|(reason, _)| *reason == "stray").collect::<Vec<_>>();
+            for counts in &mut self.observed.config_drift.before {
+                counts.extend(stray.iter().copied());
+            }
+        }
         let tables = self.gate.kernel.tables();
         let mine = self.facts.config.digest as u32;
         let peers = self.facts.peers.iter().copied();

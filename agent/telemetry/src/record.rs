@@ -360,7 +360,7 @@ const fn round_us(nanos: Nanos) -> Nanos {
 /// Why, in words. The reason is that of a planned move.
 pub fn cause_sentence(cause: Cause, reason: MoveReason) -> &'static str {
     match cause {
-        Cause::Initial => "it had no owner yet",
+        Cause::Initial => "the group had no owner",
         Cause::Silent => "the owner was unreachable",
         Cause::NoLease => "the owner lost its lease",
         Cause::Wedged => "the owner's agent hung",

@@ -17,7 +17,7 @@ use baton_telemetry::{run::RunState, wall};
 pub enum GroupState {
     /// The owner serves clients.
     Serving,
-    /// An operator stopped the group, and its owner has not released it yet.
+    /// An operator stopped the group, and it has not stopped on every node yet.
     Stopping,
     /// An operator stopped the group.
     Stopped,
@@ -42,7 +42,8 @@ impl GroupState {
     /// Evaluates one group of a report.
     pub(crate) fn of(status: &StatusReport, group: &GroupStatus) -> Self {
         if group.stopped || status.stopped {
-            return if group.owner.is_some() { Self::Stopping } else { Self::Stopped };
+            let still_running = group.owner.is_some() || group.blocked().next().is_some();
+            return if still_running { Self::Stopping } else { Self::Stopped };
         }
         if group.blocked().any(|(node, _)| group.owner.as_deref().is_none_or(|owner| owner == node)) {
             return Self::Blocked;
