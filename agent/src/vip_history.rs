@@ -283,7 +283,7 @@ mod tests {
         let on = |devices: &[&str]| {
             let vip = |device: &&str| format!("[[group.vip]]\naddress = \"fe80::1/64\"\ndevice = \"{device}\"\n");
             let vips: String = devices.iter().map(vip).collect();
-            let fronts = text.replace("front = [\"eth0\"]", "front = [\"eth0\", \"eth8\", \"eth9\"]");
+            let fronts = text.replace("interfaces = [\"eth0\"]", "interfaces = [\"eth0\", \"eth8\", \"eth9\"]");
             read(&fronts.replacen("[[group.vip]]", &format!("{vips}[[group.vip]]"), 1))
         };
         let both = places_of(&on(&["eth8", "eth9"]));

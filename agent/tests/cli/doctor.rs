@@ -58,7 +58,7 @@ fn a_machine_is_examined_and_measured_without_an_agent() {
         "bpffs",
         "time namespace",
         "clock source",
-        "realtime",
+        "real-time scheduling",
         "locked memory",
         "data_dir",
         "interface front0",

@@ -23,8 +23,9 @@ fn fill(file: &mut Table, section: &str, defaults: &str) {
 
 /// The whole configuration file that a reader would put this block into.
 fn complete(block: &str) -> String {
-    const GROUP: &str = "[[group]]\nname = 'web'\nfence = ['manual']\n[[group.vip]]\naddress = '192.0.2.10/24'\n";
-    let mut file = table(&if block.contains("[[group]]") { block.to_owned() } else { format!("{GROUP}{block}") });
+    let fence = if block.contains("[[group.resource]]") { "fence = ['manual']" } else { "" };
+    let group = format!("[[group]]\nname = 'web'\n{fence}\n[[group.vip]]\naddress = '192.0.2.10/24'\n");
+    let mut file = table(&if block.contains("[[group]]") { block.to_owned() } else { group + block });
     let nodes = if block.contains("db1") { ["db1", "db2"] } else { ["lb1", "lb2"] };
     let interfaces = if block.contains("\"wan\"") { "['wan', 'lan']" } else { "['eth0']" };
     let node = |name| (name, format!("role = 'node'\ninterfaces = {interfaces}"));

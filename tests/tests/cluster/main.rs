@@ -141,7 +141,7 @@ fn taken(log: &Path) -> Result<Vec<String>> {
 /// Waits until a node has all of these words on record: what happened is told once its last phase is known.
 fn on_record(scene: &Scene, node: usize, words: &[&str]) -> Result<()> {
     wait::until(LIMIT, &format!("{words:?} in `baton events`"), || {
-        let events = Baton::command(&scene.lab, &scene.lab.nodes[node], &["events"])?;
+        let events = Baton::command(&scene.lab, &scene.lab.nodes[node], &["events", "--local"])?;
         Ok(words.iter().all(|words| events.contains(words)))
     })
 }

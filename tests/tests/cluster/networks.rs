@@ -142,7 +142,7 @@ fn a_backplane_interface_that_is_recreated_is_used_without_a_restart() -> Result
     }
     goes_on(&mut scene, owner, epoch)?;
     let moved = Baton::move_group(&scene.lab, &node, &[baton_lab::baton::GROUP, &other.name])?;
-    ensure!(!moved.contains("break"), "packets are steered over the new interfaces: {moved}");
+    ensure!(!moved.contains("without draining"), "packets are steered over the new interfaces: {moved}");
     fail_over(&mut scene, Fault::Kill)?;
     Ok(())
 }

@@ -33,7 +33,7 @@ fn a_cluster_is_watched_and_a_move_ordered_in_a_terminal() -> Result<()> {
     terminal.run(&top)?;
     terminal.shows(&["1/1 groups serving", "MEMBER", "it is <b>rude</b>"])?;
     terminal.press(&["e"])?;
-    terminal.shows(&[&format!("{GROUP} is on {} (reason: it had no owner yet)", mine.name)])?;
+    terminal.shows(&[&format!("{GROUP} is on {} (reason: the group had no owner)", mine.name)])?;
 
     // Another key than "y" leaves the group where it is.
     terminal.press(&["m", "Enter"])?;

@@ -141,8 +141,8 @@ mod tests {
         let daemon = Account::find("daemon", Some("nogroup")).unwrap();
         assert!(daemon.uid != 0 && daemon.gid == 65_534 && daemon.groups.contains(&65_534), "{daemon:?}");
         for (user, group, words) in [
-            ("nobody-at-all", None, "no user \"nobody-at-all\""),
-            ("root", Some("none-at-all"), "no group \"none-at-all\""),
+            ("nobody-at-all", None, "user \"nobody-at-all\" does not exist"),
+            ("root", Some("none-at-all"), "group \"none-at-all\" does not exist"),
         ] {
             let error = Account::find(user, group).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::NotFound);

@@ -130,7 +130,7 @@ fn a_gate_that_is_removed_or_no_longer_first_is_noticed_and_put_back() {
             let id = stranger.attach_with_options("front", TcAttachType::Ingress, first).expect("it goes first");
             let link = stranger.take_link(id).expect("its link");
             let seen: Vec<String> = kernel.displaced().iter().map(ToString::to_string).collect();
-            assert_eq!(seen, ["gate_ingress is behind another's program on front"]);
+            assert_eq!(seen, ["gate_ingress runs after another BPF program on front"]);
             kernel.put_back().expect("it is first again");
             assert_eq!(kernel.displaced(), []);
             assert!(kernel.hooks().iter().all(|hook| hook.is_first() == Some(true)), "{:?}", kernel.hooks());

@@ -365,7 +365,7 @@ mod tests {
         let mut reply = Vec::new();
         put(&mut reply, 1 | 0x4000, b"unknown minor\0");
         let refused = bytes(&told(14, 9, 127).with(REPLY, &reply));
-        assert_eq!(Notification::read(&refused).unwrap().refusal().unwrap(), "there is no such device (unknown minor)");
+        assert_eq!(Notification::read(&refused).unwrap().refusal().unwrap(), "no such device (unknown minor)");
         for (code, good) in [(101, true), (1, true), (2, true), (0, false), (-2, false), (-999, false), (162, false)] {
             assert_eq!(Notification::read(&bytes(&told(14, 9, code))).unwrap().refusal().is_none(), good, "{code}");
         }

@@ -120,6 +120,6 @@ echo "{\"report\":[{\"lv\":[$(row db)$backup]}]}""#
         device(2, "store-other", &[]);
         fs::remove_dir_all("/sys/block/dm-0").unwrap();
         let Health::Failed(why) = lab.settle(volumes.monitor()).unwrap() else { panic!("db is not active") };
-        assert_eq!(why, "db of store is not active");
+        assert_eq!(why, "db in volume group store is not active");
     });
 }
