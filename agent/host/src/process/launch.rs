@@ -161,6 +161,6 @@ mod tests {
             assert!(std::time::Instant::now() < deadline);
             std::thread::sleep(Duration::from_millis(5));
         }
-        assert_eq!(process.outcome(), Some(Ended::Signal(9)));
+        assert_eq!([process.outcome(), process.outcome()], [Some(Ended::Signal(9)); 2]);
     }
 }

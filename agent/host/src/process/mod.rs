@@ -11,6 +11,7 @@ mod supervised;
 use std::{
     fmt, fs, io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
@@ -45,6 +46,8 @@ pub struct Process {
     pid: u32,
     started: u64,
     fd: OwnedFd,
+    /// The kernel reports a child's exit status only once.
+    outcome: OnceLock<Ended>,
 }
 
 /// How a process ended.
@@ -106,7 +109,7 @@ impl Process {
         })?;
         // Read after the descriptor was opened: if the process ended in between, the descriptor says so below.
         let stat = stat(pid)?;
-        let process = Self { pid, started: stat.started, fd };
+        let process = Self { pid, started: stat.started, fd, outcome: OnceLock::new() };
         if process.ended() { Err(io::ErrorKind::NotFound.into()) } else { Ok(process) }
     }
 
@@ -115,7 +118,7 @@ impl Process {
         let raw = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
         let fd = pidfd_open(raw, PidfdFlags::empty())?;
         let started = read_stat(&fs::read(format!("/proc/{pid}/stat"))?).map_or(0, |s| s.started);
-        Ok(Self { pid, started, fd })
+        Ok(Self { pid, started, fd, outcome: OnceLock::new() })
     }
 
     /// The process that was remembered, if it lives still.
@@ -239,15 +242,17 @@ impl Process {
         self.outcome().map(|ended| ended.to_string())
     }
 
-    /// How it ended; `None` when it has not, or when the kernel tells only its parent. A child's end is told once.
+    /// How the process exited. Returns `None` if it is still running, or if it is not a child of this process.
     pub fn outcome(&self) -> Option<Ended> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
-        let status = waitid(WaitId::PidFd(self.fd.as_fd()), options).ok()??;
-        Some(match (status.exit_status(), status.terminating_signal()) {
+        let Ok(Some(status)) = waitid(WaitId::PidFd(self.fd.as_fd()), options) else {
+            return self.outcome.get().copied();
+        };
+        Some(*self.outcome.get_or_init(|| match (status.exit_status(), status.terminating_signal()) {
             (Some(code), _) => Ended::Code(code),
             (None, Some(signal)) => Ended::Signal(signal),
             (None, None) => Ended::Unknown,
-        })
+        }))
     }
 
     /// How the child of another process ended, while its parent has not asked for that. `None` when it has, or when the kernel does
