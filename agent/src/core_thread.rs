@@ -293,7 +293,8 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
 
     let own = facts.incarnation;
     let pair = driver::Pair::of(quorum.partner(), &config, &switch.devices, permission)?;
-    let core = Core::new(settings::of(&config, facts.incarnation, adopted, pair.as_ref()), clock::now());
+    let settings = settings::of(&config, facts.incarnation, adopted, pair.as_ref(), kernel.enforced());
+    let core = Core::new(settings, clock::now());
     let mut driver = Driver {
         core,
         me,

@@ -13,12 +13,14 @@ use baton_config::{Config, Fence, Group};
 /// A stop that takes all of its time ends its processes at last: it gets the time for that before its node is fenced.
 const STOP_GRACE: Nanos = 5_000 * MILLISECOND;
 
-/// What the core is told once. `adopted`: what the gates do already; `pair`: the other one of two machines.
+/// The core's settings. `adopted` is the current state of the gates, `pair` the other node of a two-node cluster,
+/// and `has_gate` whether the kernel enforces the lease on this node.
 pub(super) fn of(
     config: &Config,
     incarnation: Incarnation,
     adopted: BTreeMap<GroupId, (Epoch, GateRole)>,
     pair: Option<&Pair>,
+    has_gate: bool,
 ) -> Settings {
     let groups = config.shared.groups.values().map(|g| GroupSettings {
         id: g.id.clone(),
@@ -27,7 +29,8 @@ pub(super) fn of(
         stickiness: g.stickiness,
         failback: g.failback,
         failback_after: g.failback_delay_ns,
-        stops_first: g.stop_limit(),
+        // Without a gate, a node serves its VIPs until they are removed, so it must not release a group before that.
+        stops_first: g.stop_limit().or((!has_gate).then_some(0)),
         goes_along: g.resources.iter().any(|r| r.kind.migrates()),
         storage: g.fence.iter().any(|fence| fence.is_awaited()),
         yields_after: g
