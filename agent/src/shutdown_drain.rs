@@ -16,6 +16,7 @@ use baton_api::{
 };
 use baton_cluster::{ids::GroupId, message::Order, placement};
 use baton_netlink::{conntrack, sockets::Sockets};
+use baton_telemetry::recorder::MoveRequest;
 
 /// How long the core may take to answer, and an order to show in the log.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -34,6 +35,8 @@ async fn drain(handle: &Handle) -> Option<()> {
     let status = with_quorum(handle).await?;
     let mut ordered = BTreeSet::new();
     for (group, order) in moves(handle, &status) {
+        let operator = format!("the stopping agent on {}", status.node);
+        handle.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
         if let Ok(Ok(())) = timeout(PATIENCE, handle.ask(|reply| Request::Order(order, reply))).await {
             info!(%group, "stopping: moving the group and draining its connections");
             ordered.insert(group);

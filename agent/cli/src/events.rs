@@ -6,6 +6,7 @@ use super::{
     bars,
     client::{Client, ClientError},
     exit::{Exit, Failure},
+    group,
     terminal::Terminal,
 };
 use baton_api::protocol::{ErrorKind, Request, Response};
@@ -26,9 +27,9 @@ pub(super) struct Args {
     #[arg(long)]
     follow: bool,
     /// Show this member's events that have a higher sequence number
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER", value_parser = sequence_number)]
     since: Option<u64>,
-    /// Show only failovers and switchovers
+    /// Show only failovers and switchovers; text output also includes other outages
     #[arg(long)]
     failovers: bool,
     /// Show only the events of this group
@@ -48,6 +49,10 @@ pub(super) struct Args {
     verbose: bool,
 }
 
+fn sequence_number(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_invalid| "expected an event number, such as 12 for the event lb1#12")
+}
+
 impl Args {
     /// The arguments for `baton fence history`.
     pub(super) fn of_fences(json: bool) -> Self {
@@ -63,7 +68,9 @@ impl Args {
         let waited = |record: &Record| record.phases.iter().any(|phase| phase.phase == PhaseName::FenceAwaited);
         let fences = [Happened::NodeFenced, Happened::FenceFailed];
         let fenced = matches!(event, Event::Notice(notice) if fences.contains(&notice.what));
-        (!self.failovers || event.failover().is_some())
+        // Scripts expect only failover records in the JSON output.
+        let outage = !self.json && matches!(event, Event::Notice(notice) if notice.what == Happened::OutageEnded);
+        (!self.failovers || outage || event.failover().is_some())
             && (!self.fences || fenced || event.failover().is_some_and(waited))
             && self.group.as_deref().is_none_or(|group| event.group() == Some(group))
     }
@@ -145,7 +152,9 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         receive(&mut client, &mut print)?;
     }
     if before.is_none() {
-        eprintln!("no matching events");
+        // The group may have been removed since, so an unknown name is not an error.
+        let unknown = args.group.as_deref().and_then(|name| group::named(&client.status().ok()?, name).err());
+        eprintln!("no matching events{}", unknown.map_or_else(String::new, |error| format!(": {error}")));
     }
     Ok(Exit::Done)
 }

@@ -413,7 +413,7 @@ mod tests {
         assert_eq!(of(Switch::Maintenance(Scope::Group(db())), true), "an operator put db into maintenance");
         assert_eq!(of(Switch::Stopped(db()), true), "an operator stopped db");
         assert_eq!(of(Switch::Unmanaged(db(), "data".into()), true), "an operator set db/data to unmanaged");
-        assert_eq!(Notice::standby("lb1".into(), true).sentence(), "an operator put lb1 on standby");
+        assert_eq!(Notice::standby("lb1".into(), true).sentence(), "an operator put lb1 in standby mode");
     }
 
     #[test]

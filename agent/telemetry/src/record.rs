@@ -323,7 +323,7 @@ impl Record {
             Some(id) => {
                 format!("{} {id}: {from} -> {to}, {}, because {}", self.kind(), self.outcome(), self.explanation())
             }
-            None => format!("{from} was declared failed, and no group had to move"),
+            None => format!("{from} was declared failed; no group changed its owner"),
         };
         format!("{}#{} {} {what}", self.recorded_by, self.seq, wall(self.wall_ns))
     }
@@ -373,7 +373,7 @@ pub fn cause_sentence(cause: Cause, reason: MoveReason) -> &'static str {
             MoveReason::TimeOver => "a temporary move expired",
             MoveReason::Unsaid => "an operator or a placement rule moved it",
         },
-        Cause::Standby => "the owner was put on standby",
+        Cause::Standby => "the owner was put in standby mode",
         Cause::Shutdown => "the owner's agent was stopped",
         Cause::Resource => "a resource failed on the owner",
         Cause::Restart => "the owner restarted",

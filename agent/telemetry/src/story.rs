@@ -310,7 +310,15 @@ impl Story {
         match self.rounds.get_mut(&node) {
             Some(round) if taken_away(cause) && round.steps.iter().any(|s| at < s.at + STALE_NS) => {
                 round.moved = true;
-                round.steps.clone()
+                // A hung node still sends heartbeats. An old silence that ended without a round is not part of this change.
+                let is_sign = |step: &Step| matches!(step.phase, PhaseName::LastBeat | PhaseName::Silent);
+                let is_recent = round.steps.iter().any(|step| is_sign(step) && at < step.at + ROUND_NS);
+                round
+                    .steps
+                    .iter()
+                    .filter(|step| cause == Cause::Silent || is_recent || !is_sign(step))
+                    .cloned()
+                    .collect()
             }
             _ => Vec::new(),
         }

@@ -79,7 +79,7 @@ fn what_operators_switch_is_told_at_once_with_names() {
     recorder.notice(Notice::of(Happened::CleanedUp, &GroupId::new("web"), "cleared 2 failures"));
     until(|| (history.since(0).len() == 3).then_some(()));
     let told: Vec<String> = history.since(0).iter().map(|event| event.render()).collect();
-    assert!(told[0].starts_with("lb2#1 20") && told[0].ends_with("an operator put lb1 on standby"), "{told:?}");
+    assert!(told[0].starts_with("lb2#1 20") && told[0].ends_with("an operator put lb1 in standby mode"), "{told:?}");
     assert!(told[1].ends_with("an operator stopped web"), "{told:?}");
     assert!(told[2].ends_with("an operator cleaned up web on lb2: cleared 2 failures"), "{told:?}");
 }

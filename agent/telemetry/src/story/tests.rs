@@ -228,3 +228,13 @@ fn a_planned_move_says_why_it_was_made() {
         assert_eq!(records.iter().map(|r| r.reason).collect::<Vec<_>>(), [told]);
     }
 }
+
+#[test]
+fn an_old_silence_is_not_part_of_a_later_failover() {
+    let (mut s, later) = (Story::new(C), 28_000 * MILLISECOND);
+    s.mark(100, &Mark::LastBeat { node: A });
+    tell(&mut s, 200, Fact::Silent(A));
+    tell(&mut s, later, Fact::RoundBegan(A, Cause::Wedged));
+    tell(&mut s, later + 1, changed(5, Some(A), Some(B), Cause::Wedged));
+    assert_eq!(phases(&s.settle(later + 2)[0]), [(PhaseName::Round, later), (PhaseName::Committed, later + 1)]);
+}
