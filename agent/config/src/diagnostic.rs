@@ -139,7 +139,8 @@ fn hide_secrets(line: &str) -> String {
     let secret = line.char_indices().zip(cleaned.chars()).find(|((_, old), new)| old != new).map(|((at, _), _)| at);
     let url_path = line.find("://").and_then(|at| Some(at + 4 + line[at + 3..].find(['/', '?'])?));
     let shown = secret.into_iter().chain(url_path).min().unwrap_or(line.len());
-    format!("{}{}", &line[..shown], "*".repeat(line.len() - shown))
+    let end = line.trim_end().trim_end_matches(['"', '\'', ']', '}', ',', ' ']).len().max(shown);
+    format!("{}{}{}", &line[..shown], "*".repeat(end - shown), &line[end..])
 }
 
 fn plural(n: usize, word: &str) -> String {

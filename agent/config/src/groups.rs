@@ -80,7 +80,11 @@ pub(super) fn check_groups(
         let Some(name) = &r.name else { continue };
         check_name(name, "group name", m);
         if groups.insert(group.id.clone(), group).is_some() {
-            m.error(&name.span, format!("duplicate group name \"{}\"", name.value), "use a unique name");
+            m.error(
+                &name.span,
+                format!("duplicate group name \"{}\"", name.value),
+                "use a unique name, or remove this header to add the sections below it to the previous group",
+            );
         }
     }
     constraints::check(raw, &groups, voters, m);

@@ -174,7 +174,12 @@ fn check_with(
         let span = e.span().unwrap_or(0..0);
         // The first error of a line says what is wrong; the next ones are its echo.
         if !m.blames_line_of(&span) {
-            m.error(&span, format!("invalid TOML: {}", e.message()), "see https://toml.io for the syntax");
+            let help = if e.message().contains("duplicate key") {
+                "set each key once; a section that repeats needs double brackets, such as [[group.resource]]"
+            } else {
+                "see https://toml.io for the syntax"
+            };
+            m.error(&span, format!("invalid TOML: {}", e.message()), help);
         }
     }
     let (broken_lines, before) = (m.lines(), m.count());

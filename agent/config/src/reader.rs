@@ -219,7 +219,7 @@ pub(super) fn as_string(m: &mut Mistakes<'_>, table: &str, key: &str, v: &Value<
             let help = match other {
                 DeValue::Integer(n) if is_duration(key) => {
                     // Those of the lease are a fraction of a second.
-                    let (unit, others) = if ["lease", "interval"].contains(&key) {
+                    let (unit, others) = if table == "[cluster]" && ["lease", "interval"].contains(&key) {
                         ("ms", "\"us\", \"s\"")
                     } else {
                         ("s", "\"ms\", \"m\", \"h\"")

@@ -316,3 +316,11 @@ fn quoted_lines_show_no_secrets() {
         );
     }
 }
+
+#[test]
+fn a_bare_check_interval_is_taken_for_seconds() {
+    let check_section = "[[group.track]]\nname = \"t\"\nping = \"192.0.2.1\"\nweight = 200\ninterval = 2\n";
+    let help = |text: &str| format!("{:#}", check(Path::new("x.toml"), text, None).unwrap_err());
+    assert!(help(&format!("{EXAMPLE}{check_section}")).contains("`interval = \"2s\"`"));
+    assert!(help("[cluster]\ninterval = 2\n").contains("`interval = \"2ms\"`"));
+}

@@ -120,11 +120,11 @@ pub(super) fn read(kind: &At<String>, t: &mut Table<'_, '_>, m: &mut Mistakes<'_
     let Some((_, read)) = KINDS.iter().find(|(word, _)| *word == kind.value) else {
         let hint = did_you_mean(&kind.value, words());
         let known = words().collect::<Vec<_>>().join(", ");
-        m.error(
-            &kind.span,
-            format!("unknown resource kind \"{}\"{hint}", kind.value),
-            format!("the kinds are: {known}"),
-        );
+        let help = match kind.value.as_str() {
+            probe @ ("http" | "https" | "tcp" | "ping") => format!("use `kind = \"check\"` with the key `{probe}`"),
+            _ => format!("the kinds are: {known}"),
+        };
+        m.error(&kind.span, format!("unknown resource kind \"{}\"{hint}", kind.value), help);
         t.ask_all();
         return None;
     };
