@@ -62,7 +62,10 @@ pub(super) fn take(
         let goes_on = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
         match kernel::adopt(&kernel_config, hello.incarnation, goes_on) {
             Ok(kernel) => {
-                info!(previous_incarnation = hello.incarnation, "resuming after reload; gates are unchanged");
+                info!(
+                    previous_incarnation = hello.incarnation,
+                    "resuming after reload; VIP traffic was not interrupted"
+                );
                 anew(&kernel);
                 return Ok((kernel, Some(keeper), slots));
             }

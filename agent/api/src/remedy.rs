@@ -54,9 +54,10 @@ pub fn of(why: Unfit, node: &str, group: &str) -> Option<Remedy> {
         }
         Unfit::FrontDown => Remedy::on(node, "ip -brief link", "shows which interface is down"),
         Unfit::OtherConfiguration => Remedy::on(node, "baton status", "shows which configuration keys differ"),
-        Unfit::Refuses => {
-            Remedy::anywhere(format!("baton group cleanup {group}"), "clears the failures; fix their cause first")
-        }
+        Unfit::Refuses => Remedy::anywhere(
+            format!("baton group cleanup {group}"),
+            "clears the failures once their cause is fixed; until then or `failure_timeout`, the node is only a last resort",
+        ),
         Unfit::Unready | Unfit::Outdated => {
             Remedy::on(node, format!("baton group show {group}"), "shows which resource is not ready")
         }

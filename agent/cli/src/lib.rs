@@ -151,12 +151,13 @@ enum Command {
     /// Move all groups off a node and keep them off
     ///
     /// Waits up to 30 s until the node owns no groups, and then until its open connections have drained. Ctrl-C stops
-    /// the waiting, not the standby. The node stays on standby until you run `baton online`.
+    /// the waiting, not the standby. The node stays in standby mode until you run `baton online`.
     #[command(visible_alias = "drain")]
     Standby(standby::Args),
-    /// Allow a node on standby to run groups again
+    /// Allow a node in standby mode to run groups again
     ///
     /// Groups without `failback` stay where they are.
+    #[command(alias = "unstandby")]
     Online(online::Args),
     /// Suspend or resume automatic failover and recovery
     ///
@@ -271,7 +272,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
         Command::Member(args) => voter::run(args, cli.config.as_deref(), client()?),
         Command::Group(args) => group::run(args, client()?),
         Command::Fence(args) => fence::run(args, cli.config.as_deref(), client),
-        Command::Resource(args) => resource::run(args, client()?),
+        Command::Resource(args) => resource::run(args, client),
         Command::Maintenance(args) => maintenance::run(args, client()?),
         Command::Reload(args) => restart::run(args, client),
         // Its exit codes are its own; it never comes here.

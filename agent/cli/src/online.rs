@@ -19,15 +19,18 @@ pub(super) struct Args {
 /// Gives the order and waits until it is in the log. Groups come back only if they are configured to.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let node = &node_or_local(args.node.as_deref(), &mut client)?;
+    let was_online = client.status()?.voters.iter().any(|v| v.name == *node && !v.standby);
     client.order(&Request::Standby { node: node.clone(), on: false, force: false })?;
-    let status = client.wait(LOGGED_WITHIN, &format!("{node} is still on standby"), |s| {
+    let status = client.wait(LOGGED_WITHIN, &format!("{node} is still in standby mode"), |s| {
         s.voters.iter().any(|v| v.name == *node && !v.standby)
     })?;
     let mut out = io::stdout().lock();
-    if status.maintenance || status.voters.iter().any(|v| v.name == *node && v.maintenance) {
-        writeln!(out, "{node} is no longer on standby, but takes no groups until maintenance mode is turned off")?;
+    if was_online {
+        writeln!(out, "{node} was not in standby mode; nothing has changed")?;
+    } else if status.maintenance || status.voters.iter().any(|v| v.name == *node && v.maintenance) {
+        writeln!(out, "{node} is no longer in standby mode, but takes no groups until maintenance mode is turned off")?;
     } else {
-        writeln!(out, "{node} is no longer on standby; groups without `failback` stay where they are")?;
+        writeln!(out, "{node} is no longer in standby mode; groups without `failback` stay where they are")?;
     }
     Ok(Exit::Done)
 }

@@ -177,7 +177,7 @@ fn resource(asked: &Resource, cluster: &mut impl Asked) -> ToolResult {
         return Ok(String::new());
     }
     if !asked.locate {
-        return Err((USAGE, "Baton answers --locate and --ban alone".to_owned()));
+        return Err((USAGE, "Baton supports only --locate and --ban".to_owned()));
     }
     let running = peers.running(instance);
     if running.is_empty() {

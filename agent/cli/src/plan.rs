@@ -31,7 +31,7 @@ pub(super) struct Args {
     /// Simulate the failure of this node (repeatable)
     #[arg(long, value_name = "NODE")]
     down: Vec<String>,
-    /// Simulate putting this node on standby (repeatable)
+    /// Simulate putting this node in standby mode (repeatable)
     #[arg(long, value_name = "NODE")]
     standby: Vec<String>,
     /// Simulate moving a group to a node

@@ -38,31 +38,35 @@ enum Verb {
 
 #[derive(Debug, clap::Args)]
 struct Resource {
-    /// Group that contains the resource
+    /// Group that contains the resource, or GROUP/RESOURCE
     group: String,
     /// Name of a [[group.resource]], or "haproxy", or "vip" for the group's addresses
-    resource: String,
+    resource: Option<String>,
+}
+
+impl Resource {
+    /// The names of the group and the resource, from either spelling.
+    fn names(&self) -> Result<(String, String), Failure> {
+        let names = self.resource.as_deref().map(|name| (&*self.group, name)).or_else(|| self.group.split_once('/'));
+        let missing = || Failure::Wrong("specify a group and a resource, such as web/haproxy".to_owned());
+        names.map(|(group, resource)| (group.to_owned(), resource.to_owned())).ok_or_else(missing)
+    }
 }
 
 /// Asks for it, and says what came of it.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let (Resource { group, resource }, on) = match &args.verb {
-        Verb::Restart(Resource { group, resource }) => {
-            let request = Request::RestartResource { group: group.clone(), resource: resource.clone() };
-            return wait_for(&request, &mut client);
-        }
-        Verb::Reload(Resource { group, resource }) => {
-            return wait_for(
-                &Request::ReloadResource { group: group.clone(), resource: resource.clone() },
-                &mut client,
-            );
-        }
-        Verb::Manage(named) => (named, false),
-        Verb::Unmanage(named) => (named, true),
+pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>) -> Result<Exit, Failure> {
+    let (Verb::Restart(named) | Verb::Reload(named) | Verb::Manage(named) | Verb::Unmanage(named)) = &args.verb;
+    let (group, resource) = named.names()?;
+    let mut client = client()?;
+    let on = match args.verb {
+        Verb::Restart(_) => return wait_for(&Request::RestartResource { group, resource }, &mut client),
+        Verb::Reload(_) => return wait_for(&Request::ReloadResource { group, resource }, &mut client),
+        Verb::Manage(_) => false,
+        Verb::Unmanage(_) => true,
     };
     client.order(&Request::Unmanaged { group: group.clone(), resource: resource.clone(), on })?;
     client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| {
-        let unmanaged = |name: &String| name == resource;
+        let unmanaged = |name: &String| *name == resource;
         s.groups.iter().any(|g| g.name == *group && g.unmanaged.iter().any(unmanaged) == on)
     })?;
     let mut out = io::stdout().lock();

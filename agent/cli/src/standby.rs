@@ -1,4 +1,4 @@
-//! `baton standby`: a node gives all its groups away, for maintenance.
+//! `batin standby mode`: a node gives all its groups away, for maintenance.
 
 use std::{
     io::{self, Write as _},
@@ -15,10 +15,10 @@ use baton_api::{
 };
 use baton_cluster::ids::Role;
 
-/// Arguments of `baton standby`.
+/// Arguments of `batin standby mode`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Node to put on standby [default: this node]
+    /// Node to put in standby mode [default: this node]
     node: Option<String>,
     /// Return as soon as the request is accepted
     #[arg(long)]
@@ -57,7 +57,15 @@ pub(super) fn node_or_local(node: Option<&str>, client: &mut Client) -> Result<S
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let Args { node, no_wait, no_drain, force } = args;
     let node = &node_or_local(node.as_deref(), &mut client)?;
+    let before = client.status()?;
     let message = client.order(&Request::Standby { node: node.clone(), on: true, force: *force })?;
+    let is_stuck = |g: &&GroupStatus| g.owner.as_deref() == Some(node) && g.candidates.is_empty();
+    for GroupStatus { name, .. } in before.groups.iter().filter(is_stuck) {
+        eprintln!(
+            "baton: warning: no other node can take {name} now (see `baton explain {name}`). It stays on {node}, but \
+             will not be restarted there after a failure; run `baton online {node}` to cancel"
+        );
+    }
     let mut out = io::stdout().lock();
     if *no_wait {
         writeln!(out, "{message}")?;
@@ -78,6 +86,6 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
             client.wait(DRAIN_LIMIT, &format!("connections are still open on {node}"), |s| !drains(s))?;
         }
     }
-    writeln!(out, "{node} is on standby and owns no groups; run `baton online {node}` to undo this")?;
+    writeln!(out, "{node} is in standby mode and owns no groups; run `baton online {node}` to undo this")?;
     Ok(Exit::Done)
 }

@@ -173,3 +173,12 @@ fn confirming_the_fence_of_an_unknown_node_fails() {
     assert!(outcome.error.starts_with("unknown node \"lb9\""), "{}", outcome.error);
     assert_eq!(run("fence confirm lb1", status(), "").exit, Exit::Done);
 }
+
+#[test]
+fn a_resource_can_be_named_as_status_shows_it() {
+    let reload = [Request::ReloadResource { group: "web".into(), resource: "haproxy".into() }];
+    for line in ["resource reload web haproxy", "resource reload web/haproxy"] {
+        assert_eq!(run(line, status(), "").requests, reload, "{line}");
+    }
+    assert!(run("resource reload web", status(), "").error.contains("such as web/haproxy"));
+}

@@ -83,7 +83,7 @@ impl Driver {
         if held {
             match self.observed.lease_log.lost_at.take() {
                 Some(lost) => info!(after = %duration::show_micros(now - lost), "lease regained"),
-                None => info!("lease acquired"),
+                None => info!("lease acquired; this member is in contact with a majority"),
             }
             return;
         }

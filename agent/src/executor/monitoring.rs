@@ -192,6 +192,10 @@ pub(super) async fn unready(resource: &mut dyn Resource, within: Duration) -> Op
     match resource.readiness().within(within, &name, Operation::Readiness).await {
         Ok(Readiness::Ready) => None,
         Ok(Readiness::NotReady(why)) => Some(format!("{name}: {why}")),
+        // This limit is not configurable, so the general advice for timeouts does not apply.
+        Err(ResourceError::TimedOut { .. }) => {
+            Some(format!("{name}: no response within {within:?}; check the node's load"))
+        }
         Err(error) => Some(error.to_string()),
     }
 }

@@ -57,7 +57,7 @@ impl Hindrances {
     /// The link is connected.
     pub fn over(&self, peer: VoterId, link: usize) {
         if let Some(known) = self.links().remove(&link).filter(|known| !known.logged.is_empty()) {
-            tracing::info!(member = %peer.name(), link = link + 1, failures = known.failures, "reconnected to member");
+            tracing::info!(member = %peer.name(), backplane_link = link + 1, failed_attempts = known.failures, "reconnected to member");
         }
     }
 

@@ -216,8 +216,13 @@ impl Loop {
     fn watch(&mut self) {
         let mut due = Instant::now();
         let mut early = Early::default();
+        let mut worker = None;
         while !self.ending() {
             let Phase::Up(running) = self.shared.phase() else { return };
+            // A reload ends the warning about a changed file immediately.
+            if worker.replace(running.worker.pid()) != Some(running.worker.pid()) && self.warning.is_some() {
+                due = Instant::now();
+            }
             early.follow(&self.setup, self.exits.as_deref(), &running);
             let mut fds = vec![self.shared.wake.as_fd(), running.master.as_fd(), running.worker.as_fd()];
             fds.extend(early.watches.iter().map(Watch::as_fd));
