@@ -146,7 +146,7 @@ fn a_controller_that_is_silent_late_or_refuses_is_waited_for_and_no_longer() -> 
     bmc.fall_silent()?;
     let began = Instant::now();
     let error = site.off(&devices)?.unwrap_err().to_string();
-    ensure!(error.contains("timed out after 3s"), "{error}");
+    ensure!(error.contains("no response within 3s"), "{error}");
     // The machine may be busy; ten seconds more are another time-out somewhere.
     ensure!(began.elapsed() < devices.longest(LB1) + Duration::from_secs(10), "{:?}", began.elapsed());
     bmc.speak()?;

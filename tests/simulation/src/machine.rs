@@ -103,6 +103,7 @@ impl Machine {
 
 /// What the driver hands to the core.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most items are messages")]
 pub enum Item {
     /// An entry to apply.
     Applied(Index, Option<Entry>),

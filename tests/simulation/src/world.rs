@@ -30,6 +30,7 @@ mod beats;
 
 /// What travels on the channel between two agents.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would allocate for each simulated report")]
 pub enum Payload {
     /// Between the cores.
     Core(Message),
