@@ -186,7 +186,7 @@ mutations! {
     skip_settled: 3 voters, 2500 seeds from 1;
     skip_change_conclusion: 3 voters, 6000 seeds from 4500;
     shorten_at_once: 3 voters, 500 seeds from 1;
-    keep_lease: 3 voters, 300 seeds from 1;
+    keep_lease: 3 voters, 1500 seeds from 400;
     start_unfenced: 3 voters, 2500 seeds from 1;
     vouch_running: 3 voters, 600 seeds from 1;
     start_unclaimed: 3 voters, 400 seeds from 1;
