@@ -93,8 +93,18 @@ impl<'a> Site<'a> {
             return Ok(String::new());
         }
         let member = self.members.get(machine).with_context(|| format!("unknown machine {machine}"))?;
+        if script.contains("systemctl enable") {
+            // A busy test machine stalls for longer than the default lease, which would cause failovers.
+            member.run(&[
+                "sed",
+                "-i",
+                r#"s/^profile = .*/interval = "20ms"\nlease = "1s"/"#,
+                "/etc/baton/baton.toml",
+            ])?;
+        }
         if !script.starts_with("baton cluster init") {
-            return member.run(&["sh", "-ec", &script.replace("TOKEN", &self.token)]);
+            let output = member.run(&["sh", "-ec", &script.replace("TOKEN", &self.token)]);
+            return output.with_context(|| member.journal("baton"));
         }
         member.run(&["sh", "-c", &format!("({script}) </dev/null >/root/init.log 2>&1 &")])?;
         self.token = wait::until_some(LIMIT, "the token", || {
