@@ -18,6 +18,9 @@ use baton_api::status::StatusReport;
 
 /// No further query for resource states is started after this time.
 const QUERY_TIME: Duration = Duration::from_millis(400);
+/// How long to wait for a leader election to finish, and how often to check.
+const ELECTION_TIME: Duration = Duration::from_secs(1);
+const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Arguments of `baton status`.
 #[derive(Debug, clap::Args)]
@@ -32,7 +35,7 @@ pub(super) struct Args {
 
 /// Prints the status. The exit code tells whether there is a quorum.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
-    let status = fetch(&mut client)?;
+    let status = if args.json { fetch(&mut client)? } else { after_election(|| fetch(&mut client))? };
     let text = if args.json {
         serde_json::to_string_pretty(&status).map_err(ClientError::Garbled)?
     } else {
@@ -40,6 +43,20 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     };
     writeln!(io::stdout().lock(), "{text}")?;
     Ok(if status.quorum { Exit::Done } else { Exit::Unavailable })
+}
+
+/// Repeats the query while a leader is being elected. A routine change of leader is not worth a warning.
+pub(super) fn after_election(
+    mut query: impl FnMut() -> Result<StatusReport, ClientError>,
+) -> Result<StatusReport, ClientError> {
+    let deadline = Instant::now() + ELECTION_TIME;
+    loop {
+        let status = query()?;
+        if !status.is_electing() || Instant::now() >= deadline {
+            return Ok(status);
+        }
+        std::thread::sleep(ELECTION_POLL);
+    }
 }
 
 /// Gets the status, with the resource states of the other nodes if they can be queried quickly.

@@ -31,6 +31,12 @@ impl StatusReport {
         self.pair.is_none() && self.alive() < majority(self.voting())
     }
 
+    /// Whether a majority is online but has no leader, as during an election.
+    #[must_use]
+    pub fn is_electing(&self) -> bool {
+        !self.quorum && self.alive() >= majority(self.voting())
+    }
+
     /// Whether a problem of the whole cluster already names the missing members and explains every outage.
     pub(super) fn is_stalled(&self) -> bool {
         self.lacks_majority() || self.pair.as_ref().is_some_and(|pair| pair.is_waiting(&self.node))
