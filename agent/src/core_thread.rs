@@ -247,10 +247,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             return Ok(Ended::Stopped);
         }
     };
-    for input in early {
-        // The receiver is in this very function.
-        drop(sender.send(input));
-    }
+    let inputs = inputs::Queue::new(early, inputs);
     let quorum = Arc::new(quorum);
     quorum.complete_with(inputs::completing(sender.clone()));
 

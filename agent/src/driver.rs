@@ -81,7 +81,7 @@ pub struct Driver {
     pub(super) executor: Executor,
     pub(super) recorder: Recorder,
     pub(super) sender: mpsc::UnboundedSender<Input>,
-    pub(super) inputs: mpsc::UnboundedReceiver<Input>,
+    pub(super) inputs: crate::inputs::Queue,
     pub(super) gate: Gate,
     pub(super) backplane: Backplane,
     pub(super) raft: Raft,

@@ -188,3 +188,43 @@ pub fn remembering(sender: mpsc::UnboundedSender<Input>) -> Memory {
         Box::pin(async move { answer.await.unwrap_or_else(|_ended| Err("the agent is stopping".to_owned())) })
     })
 }
+
+/// The driver's inputs in the order in which they were sent, including those that arrived before it started.
+#[derive(Debug)]
+pub struct Queue<T = Input> {
+    early: std::vec::IntoIter<T>,
+    receiver: mpsc::UnboundedReceiver<T>,
+}
+
+impl<T> Queue<T> {
+    /// `early` has already been taken from `receiver`.
+    pub fn new(early: Vec<T>, receiver: mpsc::UnboundedReceiver<T>) -> Self {
+        Self { early: early.into_iter(), receiver }
+    }
+
+    /// Waits for the next input. Returns `None` when all senders are gone. This method is cancel safe.
+    pub async fn recv(&mut self) -> Option<T> {
+        match self.early.next() {
+            None => self.receiver.recv().await,
+            early => early,
+        }
+    }
+
+    /// Returns the next input if there is one.
+    pub fn try_recv(&mut self) -> Result<T, mpsc::error::TryRecvError> {
+        self.early.next().map_or_else(|| self.receiver.try_recv(), Ok)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn early_inputs_come_before_those_that_are_still_queued() {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        sender.send("passing").unwrap();
+        let mut queue = Queue::new(vec!["pending"], receiver);
+        assert_eq!([queue.try_recv().ok(), queue.try_recv().ok()], [Some("pending"), Some("passing")]);
+    }
+}
