@@ -124,7 +124,11 @@ impl<'a> Site<'a> {
         let mut last = String::new();
         let reached = wait::until(LIMIT, verdict, || {
             last = self.members["lb1"].run(&["baton", "status"]).unwrap_or_else(|error| error.to_string());
-            Ok(last.starts_with(&format!("Health: {verdict}")))
+            // An owner hands over the leadership, and commands are refused during that election.
+            let owner_leads = ["lb1", "lb2"]
+                .iter()
+                .any(|node| last.contains(&format!("Leader: {node}")) && last.contains(&format!("serving  {node}")));
+            Ok(last.starts_with(&format!("Health: {verdict}")) && (verdict != "OK" || !owner_leads))
         });
         reached.with_context(|| format!("{last}\n{}", self.members["lb1"].journal("baton")))
     }

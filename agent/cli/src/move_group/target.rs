@@ -29,7 +29,7 @@ struct Standby<'a> {
 
 /// Returns the node that would take over the group in a failover.
 pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<String, Failure> {
-    let status = client.status()?;
+    let status = crate::status::after_election(|| client.status())?;
     let group = named(&status, name)?;
     let refuse = |kind, cause: &str| -> Failure {
         ClientError::Refused { kind, message: format!("cannot move {name}: {cause}") }.into()
