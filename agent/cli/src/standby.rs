@@ -1,4 +1,4 @@
-//! `batin standby mode`: a node gives all its groups away, for maintenance.
+//! `baton standby`: a node gives all its groups away, for maintenance.
 
 use std::{
     io::{self, Write as _},
@@ -15,7 +15,7 @@ use baton_api::{
 };
 use baton_cluster::ids::Role;
 
-/// Arguments of `batin standby mode`.
+/// Arguments of `baton standby`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Node to put in standby mode [default: this node]
