@@ -124,30 +124,19 @@ impl Ocf {
 
     /// What comes of it changes nothing here, as with Pacemaker.
     async fn notify(&self, operation: Operation, notice: Notice<'_>, until: Instant) {
-        match self.act_on(operation, "notify", Duration::ZERO, until, Some(notice)).await {
-            Ok((Code::Success, _)) => {}
-            Ok((code, answer)) => {
-                let error = self.refused(operation, "notify", code, &answer);
-                warn!(
-                    resource = self.label,
-                    when = %notice.when,
-                    action = %notice.action,
-                    node = %notice.node,
-                    %error,
-                    "OCF notify action failed"
-                );
-            }
-            Err(error) => {
-                warn!(
-                    resource = self.label,
-                    when = %notice.when,
-                    action = %notice.action,
-                    node = %notice.node,
-                    %error,
-                    "OCF notify action failed"
-                )
-            }
-        }
+        let error = match self.act_on(operation, "notify", Duration::ZERO, until, Some(notice)).await {
+            Ok((Code::Success, _)) => return,
+            Ok((code, answer)) => self.refused(operation, "notify", code, &answer),
+            Err(error) => error,
+        };
+        warn!(
+            resource = self.label,
+            when = %notice.when,
+            action = %notice.action,
+            node = %notice.node,
+            %error,
+            "OCF notify action failed"
+        );
     }
 
     /// Waits until the agent wants this instance to be promoted, which most say when they are looked at; in vain if it wants another.
