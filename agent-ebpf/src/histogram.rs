@@ -1,20 +1,18 @@
-//! Histograms with one bucket a power of two, in nanoseconds.
+//! Histograms of nanosecond values, with one bucket per power of two.
 
 use crate::word::Word;
 
-/// Buckets of a histogram.
 pub const BUCKETS: usize = 32;
 
-/// A histogram: bucket b counts values in [2^b, 2^(b+1)) ns, bucket 0 also 0, the last one everything above 2.1 s.
+/// Bucket b counts the values in [2^b, 2^(b+1)) ns. Bucket 0 also counts 0, and the last bucket
+/// counts everything above 2.1 s.
 #[repr(C)]
 #[derive(Debug)]
 pub struct Histogram {
-    /// The counts.
     pub buckets: [Word; BUCKETS],
 }
 
 impl Histogram {
-    /// Counts `value`.
     #[inline(always)]
     pub fn record(&self, value: u64) {
         if let Some(word) = self.buckets.get(bucket(value)) {
@@ -23,13 +21,13 @@ impl Histogram {
     }
 }
 
-/// The bucket of `value`, always below [`BUCKETS`].
+/// Returns the bucket of `value`, which is always below [`BUCKETS`].
 #[inline(always)]
 pub fn bucket(value: u64) -> usize {
     if value >> 31 != 0 {
         return BUCKETS - 1;
     }
-    // A binary search by hand: the BPF target has no instruction that counts leading zeros.
+    // The BPF target has no instruction that counts leading zeros, so this is a binary search.
     let mut v = value;
     let mut b = 0;
     if v >> 16 != 0 {

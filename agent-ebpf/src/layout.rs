@@ -1,6 +1,8 @@
-//! The maps, row by row. Every field is a [`Word`]: both sides read and write them without a system call.
+//! The rows of the shared maps. Every field is a [`Word`], which the BPF programs and user space
+//! both access without a system call.
 //!
-//! A change of any structure here must raise [`LAYOUT_VERSION`]: pinned maps of another version are never adopted.
+//! Any change to these structures must increase [`LAYOUT_VERSION`]. Pinned maps of another version
+//! are never adopted. All timestamps are nanoseconds on `CLOCK_BOOTTIME`.
 
 use crate::{
     histogram::Histogram,
@@ -9,294 +11,296 @@ use crate::{
     word::Word,
 };
 
-/// The version of these layouts and of the map names; part of the folder in which they are pinned.
+/// The version of these layouts and of the map names. It is part of the path of the pin directory.
 pub const LAYOUT_VERSION: u32 = 5;
-/// Rows of the peer table: row = voter number, row 0 is unused.
+/// The number of rows in the peer table. The row index is the voter ID, and row 0 is unused.
 pub const PEERS: usize = VOTERS_MAX + 1;
-/// Rows of the gate table: one a group.
+/// The number of rows in the gate table. Each group has one.
 pub const SLOTS: usize = 256;
-/// The most VIPs that the gate can hold.
+/// The maximum number of VIPs in the gate.
 pub const VIPS_MAX: usize = 4096;
-/// Words of the filter before the VIP map.
+/// The size in words of the bit filter that is checked before the VIP map.
 pub const VIP_FILTER_WORDS: usize = 64;
-/// The tenures that are remembered of each group: those of its last epochs.
-pub const TENURES_EACH: usize = 64;
-/// The most processes whose end is told early.
+/// The number of most recent epochs for which each group keeps a tenure.
+pub const TENURES_PER_GROUP: usize = 64;
+/// The maximum number of processes that can be watched for early notice of their exit.
 pub const WATCHED_MAX: usize = 1024;
-/// The floor that refuses every gate index.
+/// The floor that rejects every gate index.
 pub const FLOOR_INFINITE: u64 = u64::MAX;
-/// Role in a gate word: nothing passes.
+/// The gate role in which no packet passes.
 pub const ROLE_CLOSED: u64 = 0;
-/// The owner. With a peer: packets of flows that it does not know are steered there.
+/// The gate role of the owner. If the gate word names a peer, packets of unknown flows are steered
+/// to it.
 pub const ROLE_OWNER: u64 = 1;
-/// The old owner after a move: it serves the flows it has, and steers new ones to the peer.
+/// The gate role of the old owner after a planned move. It serves its existing flows and steers new
+/// ones to the peer.
 pub const ROLE_DRAIN: u64 = 2;
-/// The next owner before a move is done: it takes what the peer, the owner, steers here.
+/// The gate role of the target during a planned move. It accepts the packets that the owner steers
+/// to it.
 pub const ROLE_RECEIVE: u64 = 3;
 
-/// What the programs must know, and the lease. One row.
+/// The configuration of the programs, and the lease. The map has one row.
 #[repr(C)]
 #[derive(Debug)]
 pub struct Control {
-    /// The cluster's number (u32).
+    /// The cluster ID (32 bits).
     pub cluster: Word,
-    /// This voter's number.
+    /// This voter's ID.
     pub me: Word,
-    /// The UDP port of the heartbeats, host byte order.
+    /// The UDP port of the heartbeats, in host byte order.
     pub port: Word,
-    /// The other machines of the configuration, whose heartbeats are taken: bit = voter number.
+    /// The other configured members, whose heartbeats are accepted. The bit index is the voter ID.
     pub others: Word,
-    /// By whom the lease counts, by [`electorate`]; 0: by nobody, and there is none.
+    /// The voters that count for the lease, encoded by [`electorate`]. With 0, no lease is granted.
     pub electorate: Word,
-    /// The lease, ns.
+    /// The lease duration.
     pub lease_ns: Word,
-    /// The signing key.
+    /// The key that signs heartbeats.
     pub key: [Word; 2],
-    /// This agent's incarnation; 0 while it starts.
+    /// This agent's incarnation, or 0 while the agent is starting.
     pub incarnation: Word,
-    /// When the incarnation was published (ns, boot clock): earlier stamps earn it nothing.
+    /// When the incarnation was published. Acknowledgments of earlier timestamps grant no lease.
     pub started: Word,
-    /// The newest log entry whose effect is in the gate.
+    /// The index of the newest log entry whose effect is in the gate.
     pub gate_index: Word,
-    /// The interface of each link, 0 where there is none.
+    /// The interface index of each backplane link, or 0 if the link is unused.
     pub link_ifindex: [Word; LINKS_MAX],
-    /// Keeps the lease on a cache line of its own.
+    /// Padding that starts a new cache line for the lease.
     pub reserved: Word,
-    /// When this voter's lease ends (ns, boot clock); 0 when it never had one.
+    /// When this voter's lease expires, or 0 if it never had one.
     pub lease_end: Word,
-    /// When the agent last changed roles, VIPs or records of flows (ns, boot clock): what [`crate::recent`] tells from before counts no
-    /// more. `u64::MAX` while no group steers, and nobody needs that. It is read with the lease.
+    /// When the agent last changed roles, VIPs or flow records. Older entries in the
+    /// [`crate::recent`] cache are invalid. The value is `u64::MAX` while no group is steering,
+    /// which disables the cache. This field shares a cache line with the lease, because they are
+    /// read together.
     pub flows_changed: Word,
-    /// Keeps the lease on a cache line of its own.
+    /// Padding to the end of the lease's cache line.
     pub reserved_lease: [Word; 6],
-    /// The newest of this voter's stamps that each voter acknowledged.
+    /// For each voter, the newest of this voter's send timestamps that it has acknowledged.
     pub acked: [Word; PEERS],
-    /// While the cluster's key changes: the other one, by which beats are taken too. Zeros: there is none.
+    /// The second key that is accepted during a key rotation, or zeros if there is none.
     pub other_key: [Word; 2],
-    /// Fills the row.
     pub reserved_acked: [Word; 5],
-    /// One bit for each VIP by [`crate::vips::vip_bit`]: where it is not set, there is no VIP.
+    /// One bit for each VIP, at [`crate::vips::vip_bit`]. An address whose bit is clear is not a
+    /// VIP.
     pub vip_filter: [Word; VIP_FILTER_WORDS],
 }
 
-/// One peer on one link.
+/// The state of one peer on one backplane link.
 #[repr(C)]
 #[derive(Debug)]
 pub struct PeerLink {
-    /// The newest order taken.
-    pub order: Word,
-    /// When it arrived (ns, boot clock).
+    /// The highest accepted sequence number, including its incarnation.
+    pub sequence: Word,
+    /// When the heartbeat with that sequence number arrived.
     pub last_seen: Word,
-    /// Beats taken.
+    /// The number of accepted heartbeats.
     pub received: Word,
-    /// Sequence numbers that were jumped over; those that come late after all are in `reordered` as well.
+    /// The number of skipped sequence numbers. A heartbeat that arrives late is also counted in
+    /// `reordered`.
     pub lost: Word,
-    /// Beats that came after a later one.
+    /// The number of heartbeats that arrived after a later one.
     pub reordered: Word,
-    /// Beats that came twice, or from a past incarnation.
+    /// The number of heartbeats that arrived twice or came from an earlier incarnation.
     pub replayed: Word,
-    /// The newest order that the peer acknowledged on this link.
+    /// The highest of this voter's sequence numbers that the peer has acknowledged on this link.
     pub acked: Word,
-    /// Acknowledgements taken.
+    /// The number of accepted acknowledgments.
     pub ack_received: Word,
-    /// Acknowledgements that came after a later one or twice.
+    /// The number of acknowledgments that arrived twice or after a later one.
     pub ack_stale: Word,
-    /// The sum of the round trips, ns.
+    /// The sum of the round-trip times in nanoseconds.
     pub rtt_sum: Word,
-    /// The sum of the inter-arrival times, ns.
+    /// The sum of the inter-arrival times in nanoseconds.
     pub gap_sum: Word,
-    /// Acknowledgements sent for the peer's beats.
-    pub answered: Word,
-    /// The MAC address that the newest beat came from, by [`crate::steering::mac_number`]; 0 where none was seen.
+    /// The number of acknowledgments sent to the peer.
+    pub acks_sent: Word,
+    /// The source MAC address of the newest heartbeat, encoded by [`crate::steering::mac_number`],
+    /// or 0 if none was seen.
     pub mac: Word,
-    /// Fills the cache lines.
     pub reserved: [Word; 3],
-    /// Round trips, ns.
+    /// The round-trip times.
     pub rtt: Histogram,
-    /// Inter-arrival times, ns.
+    /// The inter-arrival times.
     pub gap: Histogram,
 }
 
-/// One peer. The row is its voter number.
+/// The state of one peer. The row index is its voter ID.
 #[repr(C)]
 #[derive(Debug)]
 pub struct Peer {
-    /// The lowest gate index that is acknowledged; [`FLOOR_INFINITE`] acknowledges nothing.
+    /// The lowest gate index that is acknowledged. With [`FLOOR_INFINITE`], nothing is
+    /// acknowledged.
     pub floor: Word,
-    /// R: when this machine last acknowledged a beat of the peer (ns, boot clock).
+    /// R in the safety argument: when this machine last acknowledged a heartbeat of the peer.
     pub acknowledged: Word,
     /// The newest incarnation seen.
     pub incarnation: Word,
-    /// The newest departure stamp of that incarnation, on the peer's clock.
+    /// The newest send timestamp of that incarnation, on the peer's clock.
     pub stamp: Word,
-    /// The flags of the newest beat.
+    /// The flags of the newest heartbeat.
     pub flags: Word,
-    /// Its gate index.
+    /// The gate index in the newest heartbeat.
     pub gate_index: Word,
-    /// Its last log index.
+    /// The last log index in the newest heartbeat.
     pub log_index: Word,
-    /// Its token of progress.
-    pub token: Word,
-    /// Since when the token has stood still (ns, boot clock).
-    pub token_since: Word,
-    /// The leader it knows; 0 is none.
+    /// The progress counter in the newest heartbeat.
+    pub progress: Word,
+    /// When the progress counter last changed.
+    pub progress_changed_at: Word,
+    /// The leader that the peer knows, or 0 for none.
     pub leader: Word,
-    /// The term it knows.
+    /// The Raft term that the peer knows.
     pub term: Word,
-    /// Its configuration's digest.
+    /// The digest of the peer's configuration.
     pub digest: Word,
-    /// The voters it finds silent: bit = voter number - 1.
-    pub silent: Word,
-    /// When a valid beat last arrived on any link (ns, boot clock).
+    /// The voters that the peer cannot reach. The bit index is the voter ID minus 1.
+    pub unreachable: Word,
+    /// When a valid heartbeat last arrived on any link.
     pub last_seen: Word,
-    /// When a valid acknowledgement last arrived on any link: the host lives, whatever its agent does.
+    /// When a valid acknowledgment last arrived on any link. This shows that the host is running,
+    /// even if its agent is not.
     pub host_seen: Word,
-    /// The way by which packets are steered to it.
+    /// The path on which packets are steered to the peer.
     pub path: PathWords,
-    /// Fills the cache lines.
     pub reserved: [Word; 6],
-    /// Its links.
     pub links: [PeerLink; LINKS_MAX],
 }
 
-/// What was counted on one backplane link. The row is the link.
+/// The packet counters of one backplane link. The row index is the link number.
 #[repr(C)]
 #[derive(Debug)]
 pub struct Counters {
-    /// Tags that did not fit.
+    /// Datagrams with an invalid authentication tag.
     pub forged: Word,
-    /// Datagrams on the heartbeat port that are no heartbeat.
+    /// Datagrams on the heartbeat port that are not heartbeats.
     pub malformed: Word,
-    /// Heartbeats of another cluster (passed on).
+    /// Heartbeats of another cluster, which are passed on.
     pub other_cluster: Word,
-    /// Heartbeats for somebody else, or from a stranger.
+    /// Heartbeats addressed to another member or sent by an unknown peer.
     pub stray: Word,
-    /// Acknowledgements of another incarnation, or with a stamp out of bounds.
+    /// Acknowledgments for another incarnation, or with a timestamp that is out of range.
     pub outdated: Word,
-    /// Beats below the floor, not acknowledged.
+    /// Heartbeats that were not acknowledged because their gate index was below the floor.
     pub refused: Word,
-    /// Beats not acknowledged because an atomic loop was spent.
+    /// Heartbeats that were not acknowledged because an atomic update lost to other CPUs.
     pub busy: Word,
-    /// Acknowledgements sent.
-    pub answered: Word,
-    /// Beats stamped and signed at egress.
+    pub acks_sent: Word,
+    /// Heartbeats that were timestamped and signed at egress.
     pub signed: Word,
-    /// Heartbeats that came on another link than the one they name.
+    /// Heartbeats that arrived on a different link than the one they name.
     pub miswired: Word,
-    /// Fills the cache line.
     pub reserved: [Word; 6],
 }
 
-/// A group in the gate. The row is its slot.
+/// The gate state of one group. The row index is the group's slot.
 #[repr(C)]
 #[derive(Debug)]
 pub struct GateGroup {
-    /// epoch << 16 | peer << 8 | role, read at once.
+    /// `epoch << 16 | peer << 8 | role`, in one word so that it is read atomically.
     pub word: Word,
-    /// Since when this node has had a role for the group without a pause (ns, boot clock): records of flows from before say
-    /// nothing of where they are now.
+    /// Since when this node has continuously had a role for the group. Older flow records are
+    /// invalid.
     pub since: Word,
-    /// Packets to a VIP of the group dropped at ingress.
+    /// Packets to a VIP of the group that were dropped at ingress.
     pub dropped_ingress: Word,
-    /// Packets from a VIP of the group dropped at egress.
+    /// Packets from a VIP of the group that were dropped at egress.
     pub dropped_egress: Word,
-    /// The same on devices other than the front.
+    /// Packets that were dropped on interfaces that are not client-facing.
     pub dropped_other: Word,
-    /// ARP or ND packets among the dropped ones.
+    /// The ARP and neighbor discovery packets among the dropped packets.
     pub dropped_neighbour: Word,
-    /// Packets to a VIP of the group dropped as they came over the backplane.
+    /// Packets to a VIP of the group that were dropped on arrival from the backplane.
     pub dropped_backplane: Word,
-    /// When the role last changed (ns, boot clock): a record of TCP from before is looked over once more.
-    pub turned: Word,
+    /// When the role last changed. An older TCP flow record is checked again.
+    pub role_changed_at: Word,
     /// Packets sent to the peer.
     pub steered: Word,
-    /// Packets of the peer's sent back to it, as final.
+    /// Packets from the peer that were sent back to it, marked as final.
     pub bounced: Word,
-    /// Packets that came over the backplane and were passed.
+    /// Packets that arrived from the backplane and were passed.
     pub taken: Word,
-    /// Among the steered ones: those that opened a flow.
+    /// The steered packets that opened a flow.
     pub new_steered: Word,
     /// Packets that were passed while draining.
     pub drained: Word,
-    /// When the last of them came that has no TCP socket here (ns, boot clock): other protocols, and flows that end in NAT.
+    /// When the last drained packet without a local TCP socket arrived. Such packets belong to
+    /// other protocols or to flows that end in NAT.
     pub drained_at: Word,
-    /// Packets that were to go to the peer, but there was no way, or the peer's host was silent.
+    /// Packets that could not be steered, because there was no path or the peer's host was
+    /// unreachable.
     pub no_path: Word,
-    /// The MAC address that goes with the group, by `mac_number`; 0 for none.
+    /// The group's virtual MAC address, encoded by `mac_number`, or 0 for none.
     pub mac: Word,
 }
 
-/// What the gate let through for a group at an epoch. The row is [`tenure_row`].
+/// What the gate passed for one group in one epoch. The row index is [`tenure_row`].
 #[repr(C)]
 #[derive(Debug)]
 pub struct TenureRow {
-    /// The epoch, set with the role: the row was another one's before.
+    /// The epoch that the row describes. Rows are reused, so it is set together with the role.
     pub epoch: Word,
-    /// See [`Tenure`].
     pub first_answer: Word,
-    /// See [`Tenure`].
     pub last_answer: Word,
-    /// See [`Tenure`].
     pub first_flow: Word,
-    /// See [`Tenure`].
     pub last_flow: Word,
-    /// Until then (ns, boot clock) the old owner has still to tell which flows without connections it goes on serving.
+    /// Until this time, the new owner waits for the old owner's list of the connectionless flows
+    /// that it keeps.
     pub flows_awaited: Word,
-    /// Fills the cache line.
     pub reserved: [Word; 2],
 }
 
-/// The same as read at one time; instants on the boot clock, ns, 0 for never.
+/// A copy of the timestamps in a [`TenureRow`]. A value of 0 means never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tenure {
-    /// The first ARP or ND answer or announcement that left.
+    /// When the first ARP or neighbor discovery response or announcement was sent.
     pub first_answer: u64,
-    /// The last one.
+    /// When the last such packet was sent.
     pub last_answer: u64,
-    /// The first packet that opened a flow, or belonged to a protocol without connections.
+    /// When the first packet arrived that opened a flow or belonged to a connectionless protocol.
     pub first_flow: u64,
-    /// The last one.
+    /// When the last such packet arrived.
     pub last_flow: u64,
 }
 
-/// The row of a group's tenure.
+/// Returns the row index of a group's tenure in an epoch.
 #[inline(always)]
 pub const fn tenure_row(slot: u32, epoch: u64) -> u32 {
-    slot.wrapping_mul(TENURES_EACH as u32).wrapping_add(epoch as u32 & (TENURES_EACH as u32 - 1))
+    slot.wrapping_mul(TENURES_PER_GROUP as u32).wrapping_add(epoch as u32 & (TENURES_PER_GROUP as u32 - 1))
 }
 
-/// The word of an electorate: the voters besides this one (bit = voter number), and how many voters make a majority, this one included.
-/// Read at once, so that no lease counts by a mixture of two.
+/// Encodes an electorate: the other voters (the bit index is the voter ID), and the size of a
+/// majority that includes this voter. Both are in one word, so that no lease is computed from a
+/// mixture of two electorates.
 #[inline(always)]
 pub const fn electorate(others: u16, majority: u8) -> u64 {
     (majority as u64) << 16 | others as u64
 }
 
-/// A gate word from its parts; `peer` is a voter number, 0 for none.
+/// Encodes a gate word. `peer` is a voter ID, or 0 for none.
 #[inline(always)]
 pub const fn gate_word(epoch: u64, role: u64, peer: u8) -> u64 {
     epoch << 16 | (peer as u64) << 8 | role & 0xff
 }
 
-/// The epoch in a gate word.
 #[inline(always)]
 pub const fn gate_epoch(word: u64) -> u64 {
     word >> 16
 }
 
-/// The role in a gate word.
 #[inline(always)]
 pub const fn gate_role(word: u64) -> u64 {
     word & 0xff
 }
 
-/// The peer in a gate word; 0 for none.
+/// Returns the peer in a gate word, or 0 for none.
 #[inline(always)]
 pub const fn gate_peer(word: u64) -> u8 {
     (word >> 8) as u8
 }
 
-// The rows must be whole words for the maps' stride, and the lease alone on its cache line.
+// The rows must consist of whole words to match the stride of the maps, and the lease must start
+// its own cache line.
 const _: () = assert!(size_of::<Control>() == (40 + VIP_FILTER_WORDS) * 8);
 const _: () = assert!(core::mem::offset_of!(Control, lease_end) == 128);
 const _: () = assert!(size_of::<PeerLink>() == (16 + 64) * 8);
@@ -304,4 +308,4 @@ const _: () = assert!(size_of::<Peer>() == (24 + 4 * 80) * 8);
 const _: () = assert!(size_of::<Counters>() == 128);
 const _: () = assert!(size_of::<GateGroup>() == 128);
 const _: () = assert!(size_of::<TenureRow>() == 64);
-const _: () = assert!(TENURES_EACH.is_power_of_two());
+const _: () = assert!(TENURES_PER_GROUP.is_power_of_two());

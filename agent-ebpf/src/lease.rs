@@ -1,28 +1,32 @@
-//! The quorum lease: which instant a majority's acknowledgements reach (docs/internals/safety.md, rule 1).
+//! Computes the quorum lease from the acknowledgments (docs/internals/safety.md, rule 1).
 //!
-//! S is the newest stamp such that so many other voters of the electorate acknowledged a beat stamped at or after it that, with this
-//! voter, which counts without asking, they are a majority. The lease ends at S plus its length, on the sender's clock.
+//! S is the newest timestamp such that a majority of the electorate has acknowledged a heartbeat
+//! sent at or after S. This voter counts itself in that majority. The lease expires at S plus the
+//! lease duration, on this voter's clock.
 
 use crate::{
     layout::{Control, PEERS},
     wire::VOTERS_MAX,
 };
 
-/// 1 when a >= b. Both must be below 2^63 (292 years of nanoseconds). Arithmetic rather than a branch: with a branch
-/// for each pair of voters the verifier would walk every combination.
+/// Returns 1 if `a >= b`, and 0 otherwise. Both must be below 2^63 (292 years in nanoseconds).
+///
+/// This avoids a branch. With one branch for each pair of voters, the verifier would explore every
+/// combination.
 #[inline(always)]
 const fn at_least(a: u64, b: u64) -> u64 {
     1 ^ (a.wrapping_sub(b) >> 63)
 }
 
-/// The larger one, without a branch; both below 2^63.
+/// Returns the larger value. Both must be below 2^63.
 #[inline(always)]
-const fn larger(a: u64, b: u64) -> u64 {
+const fn branchless_max(a: u64, b: u64) -> u64 {
     let take = 0u64.wrapping_sub(at_least(a, b));
     (a & take) | (b & !take)
 }
 
-/// The newest stamp that at least `needed` of `stamps` have reached; 0 when there is none.
+/// Returns the newest timestamp that at least `needed` of `stamps` have reached, or 0 if there is
+/// none.
 #[inline(always)]
 pub fn majority_stamp(stamps: &[u64; VOTERS_MAX], needed: u64) -> u64 {
     let mut best = 0;
@@ -35,24 +39,25 @@ pub fn majority_stamp(stamps: &[u64; VOTERS_MAX], needed: u64) -> u64 {
             j += 1;
         }
         let enough = 0u64.wrapping_sub(at_least(reached, needed));
-        best = larger(best, stamps[i] & enough);
+        best = branchless_max(best, stamps[i] & enough);
         i += 1;
     }
     best
 }
 
-/// Works out the lease from the acknowledged stamps and extends `lease_end`; it never shortens it.
+/// Extends `lease_end` to what the acknowledgments allow. The lease is never shortened.
 #[inline(always)]
 pub fn renew(control: &Control) {
-    let end = earned(control);
+    let end = lease_expiry(control);
     if end != 0 {
         control.lease_end.raise(end);
     }
 }
 
-/// Until when the acknowledged stamps are good for a lease; 0 where they are not, or where nobody else has to acknowledge.
+/// Returns the lease expiry that the acknowledged timestamps allow. Returns 0 if they allow no
+/// lease, or if the electorate needs no acknowledgment from another voter.
 #[inline(always)]
-pub fn earned(control: &Control) -> u64 {
+pub fn lease_expiry(control: &Control) -> u64 {
     let electorate = control.electorate.load();
     let majority = electorate >> 16;
     if majority < 2 {
@@ -65,7 +70,8 @@ pub fn earned(control: &Control) -> u64 {
     let mut i = 1;
     while i < PEERS {
         let stamp = control.acked[i].load() & (u64::MAX >> 1);
-        // Strangers count for nothing, and neither does what an earlier incarnation earned.
+        // Voters outside the electorate do not count, and neither do timestamps from before this
+        // incarnation.
         let counts = (others >> i & 1) & at_least(stamp, started);
         stamps[i - 1] = stamp & 0u64.wrapping_sub(counts);
         i += 1;
@@ -74,7 +80,8 @@ pub fn earned(control: &Control) -> u64 {
     if reached == 0 { 0 } else { reached + control.lease_ns.load() }
 }
 
-/// A cluster of one voter is its own majority: the pulse renews by this, and no acknowledgement is needed.
+/// Renews the lease of a voter that is a majority by itself. The heartbeat thread calls this,
+/// because no acknowledgment is needed.
 pub fn renew_alone(control: &Control, now: u64) {
     if control.electorate.load() >> 16 == 1 && control.incarnation.load() != 0 {
         control.lease_end.raise(now + control.lease_ns.load());

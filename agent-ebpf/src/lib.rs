@@ -1,7 +1,8 @@
-//! Layouts and arithmetic shared by the BPF programs and user space: one source for both sides of every map.
+//! The map layouts and the arithmetic that the BPF programs share with user space.
 //!
-//! `wire` is the heartbeat on the network, `layout` the maps, `receive` and `lease` what is done with an arriving
-//! heartbeat. Without BPF the agent calls the same functions on the same structures in anonymous memory.
+//! `wire` defines the heartbeat format, `layout` defines the maps, and `receive` and `lease`
+//! process an incoming heartbeat. Without BPF, the agent calls the same functions on the same
+//! structures in anonymous memory.
 #![no_std]
 #![cfg_attr(
     target_arch = "bpf",

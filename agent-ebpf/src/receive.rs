@@ -1,32 +1,35 @@
-//! What is done with an arriving heartbeat: by the ingress programs, and by the agent where there is no BPF.
+//! Processes an incoming heartbeat. The ingress programs use this code, and so does the agent if
+//! BPF is unavailable.
 
 use crate::{
     index::masked,
     layout::{Control, Counters, PEERS, Peer},
     lease,
-    wire::{Beat, KIND_ACK, KIND_BEAT, LINKS_MAX, MAGIC, VOTERS_MAX, Words, acknowledge, incarnation, tag},
+    wire::{Heartbeat, KIND_ACK, KIND_HEARTBEAT, LINKS_MAX, MAGIC, VOTERS_MAX, Words, acknowledge, incarnation, tag},
 };
 
-/// What becomes of the datagram.
+/// What the caller must do with the datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It belongs to somebody else on this port: let it pass.
+    /// Pass the datagram on, because it belongs to another cluster that uses this port.
     Pass,
-    /// It has been dealt with.
+    /// Drop the datagram. It has been processed.
     Consumed,
-    /// The words are now an acknowledgement, signed: send them back the way they came.
-    Answer,
+    /// The words now hold a signed acknowledgment. Send it back on the same link.
+    Acknowledge,
 }
 
-/// How far behind a beat may be and still count as reordered rather than replayed.
+/// How far a sequence number may lag and still count as reordered instead of replayed.
 const REORDER_WINDOW: u64 = 64;
-/// All bits that the number of a link, or of a row of peers, can have.
+/// Masks that cover every link number and every row index of the peer table.
 const LINK_MASK: usize = LINKS_MAX.next_power_of_two() - 1;
 const PEER_MASK: usize = PEERS.next_power_of_two() - 1;
 
-/// Checks one heartbeat and records it. `now` is this machine's boot clock in ns, read after the arrival; `arrival`
-/// is the link it came on; `source` the MAC address it came from ([`crate::steering::mac_number`]; 0: not known); `peer` gives
-/// the row of a voter.
+/// Verifies and records one heartbeat or acknowledgment.
+///
+/// `now` is this machine's boot clock in nanoseconds, read after the arrival. `arrival` is the link
+/// on which the datagram arrived. `source` is its source MAC address
+/// ([`crate::steering::mac_number`]), or 0 if that is unknown. `peer` returns the row of a voter.
 #[inline(always)]
 pub fn receive<'a>(
     control: &Control,
@@ -41,24 +44,25 @@ pub fn receive<'a>(
         counters.malformed.add(1);
         return Verdict::Consumed;
     }
-    let beat = Beat::read(words);
-    if u64::from(beat.cluster) != control.cluster.load() {
+    let heartbeat = Heartbeat::read(words);
+    if u64::from(heartbeat.cluster) != control.cluster.load() {
         counters.other_cluster.add(1);
         return Verdict::Pass;
     }
-    let link = usize::from(beat.link);
-    let node = usize::from(beat.node);
+    let link = usize::from(heartbeat.link);
+    let node = usize::from(heartbeat.node);
     if link >= LINKS_MAX || node == 0 || node > VOTERS_MAX {
         counters.malformed.add(1);
         return Verdict::Consumed;
     }
-    if u64::from(beat.to) != control.me.load() || control.others.load() >> node & 1 == 0 {
+    if u64::from(heartbeat.to) != control.me.load() || control.others.load() >> node & 1 == 0 {
         counters.stray.add(1);
         return Verdict::Consumed;
     }
     let mut key = [control.key[0].load(), control.key[1].load()];
     if tag(key, words) != words[8] {
-        // The answer is signed by the key that the beat came with: its sender has that one in any case.
+        // The acknowledgment is signed with the key that verified the heartbeat, because the sender
+        // certainly has that key.
         key = [control.other_key[0].load(), control.other_key[1].load()];
         if key == [0, 0] || tag(key, words) != words[8] {
             counters.forged.add(1);
@@ -72,20 +76,22 @@ pub fn receive<'a>(
         counters.malformed.add(1);
         return Verdict::Consumed;
     };
-    match beat.kind {
-        KIND_BEAT => {
-            if !take_beat(counters, peer, &beat, link, source, now) || !may_answer(counters, peer, &beat, now) {
+    match heartbeat.kind {
+        KIND_HEARTBEAT => {
+            if !accept_heartbeat(counters, peer, &heartbeat, link, source, now)
+                || !may_acknowledge(counters, peer, &heartbeat, now)
+            {
                 return Verdict::Consumed;
             }
-            counters.answered.add(1);
+            counters.acks_sent.add(1);
             if let Some(row) = peer.links.get(masked(link, LINK_MASK)) {
-                row.answered.add(1);
+                row.acks_sent.add(1);
             }
-            acknowledge(words, key, beat.to);
-            Verdict::Answer
+            acknowledge(words, key, heartbeat.to);
+            Verdict::Acknowledge
         }
         KIND_ACK => {
-            take_ack(control, counters, peer, &beat, node, link, now);
+            accept_ack(control, counters, peer, &heartbeat, node, link, now);
             Verdict::Consumed
         }
         _ => {
@@ -95,37 +101,46 @@ pub fn receive<'a>(
     }
 }
 
-/// Takes a beat unless it, or a later one, was taken on its link. False: not taken, and counted.
+/// Accepts a heartbeat, unless the same or a later one was accepted on its link. A rejected
+/// heartbeat is counted, and false is returned.
 #[inline(always)]
-fn take_beat(counters: &Counters, peer: &Peer, beat: &Beat, link: usize, source: u64, now: u64) -> bool {
+fn accept_heartbeat(
+    counters: &Counters,
+    peer: &Peer,
+    heartbeat: &Heartbeat,
+    link: usize,
+    source: u64,
+    now: u64,
+) -> bool {
     let Some(row) = peer.links.get(masked(link, LINK_MASK)) else {
         return false;
     };
-    let life = incarnation(beat.order);
+    let life = incarnation(heartbeat.sequence);
     let known = peer.incarnation.load();
     if life < known || life == 0 {
         row.replayed.add(1);
         return false;
     }
-    let last = row.order.load();
-    if beat.order <= last {
-        if last - beat.order < REORDER_WINDOW && last != beat.order {
+    let last = row.sequence.load();
+    if heartbeat.sequence <= last {
+        if last - heartbeat.sequence < REORDER_WINDOW && last != heartbeat.sequence {
             row.reordered.add(1);
         } else {
             row.replayed.add(1);
         }
         return false;
     }
-    // The compare-and-exchange is the replay check: of two copies on two CPUs one loses, and is not answered.
-    if !row.order.compare_exchange(last, beat.order) {
+    // The compare-and-exchange is the replay check. If two CPUs process two copies, one loses and
+    // sends no acknowledgment.
+    if !row.sequence.compare_exchange(last, heartbeat.sequence) {
         counters.busy.add(1);
         return false;
     }
-    let reborn = life > known && peer.incarnation.raise(life);
+    let restarted = life > known && peer.incarnation.raise(life);
     if incarnation(last) == life {
-        let jumped = beat.order - last - 1;
-        if jumped != 0 {
-            row.lost.add(jumped);
+        let skipped = heartbeat.sequence - last - 1;
+        if skipped != 0 {
+            row.lost.add(skipped);
         }
     }
     let before = row.last_seen.load();
@@ -139,65 +154,78 @@ fn take_beat(counters: &Counters, peer: &Peer, beat: &Beat, link: usize, source:
         row.mac.store(source);
     }
     peer.last_seen.raise(now);
-    // Links differ in delay: only the newest departure describes its sender. A new incarnation may have a new clock.
-    if reborn || beat.stamp >= peer.stamp.load() {
-        note(peer, beat, now, reborn);
+    // Links differ in delay, so only the most recently sent heartbeat describes its sender. A new
+    // incarnation may have a new clock.
+    if restarted || heartbeat.stamp >= peer.stamp.load() {
+        record_sender_state(peer, heartbeat, now, restarted);
     }
     true
 }
 
-/// Records what the newest beat says of its sender.
+/// Records what the newest heartbeat states about its sender.
 #[inline(always)]
-fn note(peer: &Peer, beat: &Beat, now: u64, reborn: bool) {
-    peer.stamp.store(beat.stamp);
-    peer.flags.store(u64::from(beat.flags));
-    peer.gate_index.store(beat.gate_index);
-    peer.log_index.store(beat.log_index);
-    if reborn || u64::from(beat.token) != peer.token.load() {
-        peer.token.store(u64::from(beat.token));
-        peer.token_since.store(now);
+fn record_sender_state(peer: &Peer, heartbeat: &Heartbeat, now: u64, restarted: bool) {
+    peer.stamp.store(heartbeat.stamp);
+    peer.flags.store(u64::from(heartbeat.flags));
+    peer.gate_index.store(heartbeat.gate_index);
+    peer.log_index.store(heartbeat.log_index);
+    if restarted || u64::from(heartbeat.progress) != peer.progress.load() {
+        peer.progress.store(u64::from(heartbeat.progress));
+        peer.progress_changed_at.store(now);
     }
-    peer.leader.store(u64::from(beat.leader));
-    peer.term.store(beat.term);
-    peer.digest.store(u64::from(beat.digest));
-    peer.silent.store(u64::from(beat.silent));
+    peer.leader.store(u64::from(heartbeat.leader));
+    peer.term.store(heartbeat.term);
+    peer.digest.store(u64::from(heartbeat.digest));
+    peer.unreachable.store(u64::from(heartbeat.unreachable));
 }
 
-/// Rules 1 and 3: whether the beat is acknowledged. The floor is read on both sides of a full barrier that writes R;
-/// the agent sets the floor, fences and reads R: one of the two always sees the other.
+/// Decides whether to acknowledge a heartbeat (rules 1 and 3).
+///
+/// The floor is read before and after a full memory barrier that writes R. The agent sets the
+/// floor, executes a fence and then reads R. Either the agent sees the new R, or this function sees
+/// the new floor.
 #[inline(always)]
-fn may_answer(counters: &Counters, peer: &Peer, beat: &Beat, now: u64) -> bool {
-    if beat.gate_index < peer.floor.load() {
+fn may_acknowledge(counters: &Counters, peer: &Peer, heartbeat: &Heartbeat, now: u64) -> bool {
+    if heartbeat.gate_index < peer.floor.load() {
         counters.refused.add(1);
         return false;
     }
-    // R never falls: a CPU that stalled since it read the clock must not undo what another wrote since.
+    // R never decreases. A CPU that stalled after it read the clock must not undo what another CPU
+    // has written since.
     if !peer.acknowledged.raise_fenced(now) {
         counters.busy.add(1);
         return false;
     }
-    if beat.gate_index < peer.floor.load() {
+    if heartbeat.gate_index < peer.floor.load() {
         counters.refused.add(1);
         return false;
     }
     true
 }
 
-/// Takes an acknowledgement of one of this voter's beats, and renews the lease.
+/// Accepts an acknowledgment of one of this voter's heartbeats, and renews the lease.
 #[inline(always)]
-fn take_ack(control: &Control, counters: &Counters, peer: &Peer, ack: &Beat, node: usize, link: usize, now: u64) {
+fn accept_ack(
+    control: &Control,
+    counters: &Counters,
+    peer: &Peer,
+    ack: &Heartbeat,
+    node: usize,
+    link: usize,
+    now: u64,
+) {
     let (Some(row), Some(acked)) =
         (peer.links.get(masked(link, LINK_MASK)), control.acked.get(masked(node, PEER_MASK)))
     else {
         return;
     };
     let life = control.incarnation.load();
-    if life == 0 || incarnation(ack.order) != life || ack.stamp > now || ack.stamp < control.started.load() {
+    if life == 0 || incarnation(ack.sequence) != life || ack.stamp > now || ack.stamp < control.started.load() {
         counters.outdated.add(1);
         return;
     }
     peer.host_seen.raise(now);
-    if row.acked.raise(ack.order) {
+    if row.acked.raise(ack.sequence) {
         row.ack_received.add(1);
         row.rtt.record(now - ack.stamp);
         row.rtt_sum.add(now - ack.stamp);

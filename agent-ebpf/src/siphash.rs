@@ -1,6 +1,6 @@
 //! SipHash-2-4 (Aumasson and Bernstein, 2012) over a whole number of 64-bit words.
 
-/// The tag of `words`, read as little-endian bytes, under `key`.
+/// Returns the tag of `words`, which are read as little-endian bytes.
 #[inline(always)]
 pub fn siphash24<const N: usize>(key: [u64; 2], words: &[u64; N]) -> u64 {
     let mut v = [
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_beat_matters() {
+    fn every_bit_of_a_heartbeat_matters() {
         let words = message::<8>();
         let tag = siphash24(KEY, &words);
         for bit in 0..512 {

@@ -1,62 +1,67 @@
-//! What steering needs beside the gate: the way to a peer, the front devices, and the flows.
+//! The data that steering needs besides the gate: the paths to the peers, the client-facing
+//! interfaces, and the flow records.
 //!
-//! Words that belong together carry one generation in their upper 16 bits. A reader takes them only when all generations
-//! are the same, so that a change in between is seen without any ordering of loads (BPF's instruction set v3 has none).
+//! Words that belong together carry the same generation number in their upper 16 bits. A reader
+//! accepts them only if all generations are equal. This detects a concurrent write without ordered
+//! loads, which BPF instruction set v3 does not have.
 
 use crate::{recent::RECENT_NS, word::Word};
 
-/// The most front devices.
-pub const FRONTS_MAX: usize = 16;
-/// The number that stands for no front.
-pub const NO_FRONT: u32 = 0x1f;
-/// The most flows that are remembered; the least recently used one goes first.
+pub const CLIENT_INTERFACES_MAX: usize = 16;
+/// The interface number of a VIP that has no interface.
+pub const NO_INTERFACE: u32 = 0x1f;
+/// The capacity of the flow table. The least recently used flow is evicted first.
 pub const FLOWS_MAX: usize = 65_536;
-/// The most fragmented packets whose way is remembered.
+/// The capacity of the table of fragmented packets.
 pub const FRAGMENTS_MAX: usize = 4_096;
-/// How long a flow of a protocol without connections counts as alive after its last packet, ns.
+/// How long a connectionless flow stays active after its last packet.
 pub const FLOW_AGE_NS: u64 = 30_000_000_000;
-/// How long it counts that a socket was found for a flow of TCP, or that none was, ns: short beside the time that a client waits
-/// for an answer, or needs until it uses a port again.
-pub const LOOKED_UP_NS: u64 = 1_000_000_000;
-/// How long fragments may follow their first one, ns: Linux gives up on a packet after 30 s (`ipfrag_time`).
+/// How long the result of a TCP socket lookup is valid. This is short compared with the time that a
+/// client waits for a reply, or waits before it reuses a port.
+pub const SOCKET_LOOKUP_TTL_NS: u64 = 1_000_000_000;
+/// How long fragments may follow the first one. Linux discards an incomplete packet after 30 s
+/// (`ipfrag_time`).
 pub const FRAGMENT_AGE_NS: u64 = 30_000_000_000;
-/// The bit of a source MAC's first byte that is flipped in a frame that must not be sent back (IEEE 802: locally administered).
+/// The bit that is flipped in the source MAC address of a frame that must not be sent back. It is
+/// the "locally administered" bit of IEEE 802.
 pub const MAC_FINAL: u64 = 0x02;
-/// The mark of a packet that is handed in at a front again: it came over the backplane from the peer.
-pub const MARK_TAKEN: u32 = 0xba70_0001;
-/// The mark of one that must not be sent back.
+/// The mark of a packet that the peer steered here, and that was redirected to a client-facing
+/// interface.
+pub const MARK_FROM_PEER: u32 = 0xba70_0001;
+/// Like [`MARK_FROM_PEER`], for a packet that must not be sent back.
 pub const MARK_FINAL: u32 = 0xba70_0002;
 
-/// Whether a mark is one of these.
 #[inline(always)]
-pub const fn is_ours(mark: u32) -> bool {
-    mark == MARK_TAKEN || mark == MARK_FINAL
+pub const fn is_steering_mark(mark: u32) -> bool {
+    mark == MARK_FROM_PEER || mark == MARK_FINAL
 }
 
-/// The lower 48 bits: the value of a word with a generation.
+/// The bits of a [`Versioned`] word that hold the value.
 const VALUE: u64 = (1 << 48) - 1;
 
-/// A MAC address as a number: its first byte is the lowest, as in memory on this endianness.
+/// Encodes a MAC address as a number. The first byte is the least significant, as in little-endian
+/// memory.
 #[inline(always)]
 pub const fn mac_number(mac: [u8; 6]) -> u64 {
     let [a, b, c, d, e, f] = mac;
     u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
 }
 
-/// The MAC address in the lower 48 bits of a number.
+/// Decodes the MAC address in the lower 48 bits of a number.
 #[inline(always)]
 pub const fn mac_bytes(number: u64) -> [u8; 6] {
     let [a, b, c, d, e, f, _, _] = number.to_le_bytes();
     [a, b, c, d, e, f]
 }
 
-/// A value that is written as a whole: each word holds 48 bits of it and a generation.
+/// A value of several words that is read consistently. Each word holds 48 bits of the value and a
+/// generation number.
 #[repr(transparent)]
 #[derive(Debug)]
-pub struct Together<const WORDS: usize>([Word; WORDS]);
+pub struct Versioned<const WORDS: usize>([Word; WORDS]);
 
-impl<const WORDS: usize> Together<WORDS> {
-    /// The values, if a single writing wrote them all; `None` while they are being changed.
+impl<const WORDS: usize> Versioned<WORDS> {
+    /// Returns the values if they are all from the same write, and `None` during a write.
     #[inline(always)]
     pub fn load(&self) -> Option<[u64; WORDS]> {
         let mut values = [0; WORDS];
@@ -72,7 +77,8 @@ impl<const WORDS: usize> Together<WORDS> {
         if different == 0 { Some(values) } else { None }
     }
 
-    /// Writes the values, of which the lower 48 bits count, under the next generation. One writer at a time.
+    /// Writes the lower 48 bits of each value with the next generation number. Only one writer may
+    /// call this at a time.
     pub fn store(&self, values: [u64; WORDS]) {
         let generation = (self.0[0].load() >> 48).wrapping_add(1) << 48;
         for (word, value) in self.0.iter().zip(values) {
@@ -81,52 +87,52 @@ impl<const WORDS: usize> Together<WORDS> {
     }
 }
 
-/// The way to one peer: interface number (0: there is none), the peer's MAC address, this machine's.
-pub type PathWords = Together<3>;
+/// The path to a peer: the interface index (0 if there is no path), the peer's MAC address, and the
+/// local MAC address.
+pub type PathWords = Versioned<3>;
 
-/// A front device: interface number (0: there is none), its MAC address.
-pub type FrontWords = Together<2>;
+/// A client-facing interface: its index (0 if there is none) and its MAC address.
+pub type InterfaceWords = Versioned<2>;
 
-/// The fronts. One row.
+/// The client-facing interfaces. The map has one row.
 #[repr(C)]
 #[derive(Debug)]
 pub struct Steer {
-    /// The front devices, by their number.
-    pub fronts: [FrontWords; FRONTS_MAX],
+    /// Indexed by [`vip_interface`].
+    pub interfaces: [InterfaceWords; CLIENT_INTERFACES_MAX],
 }
 
-/// The value of a VIP in its map: 10 bits for the group's slot, 5 for the number of the front that carries it, and 16 for the number
-/// by which flows know the VIP.
+/// Encodes the value of a VIP in the VIP map: 10 bits for the group's slot, 5 for the number of the
+/// VIP's interface, and 16 for the number that identifies the VIP in flow keys.
 #[inline(always)]
-pub const fn vip_value(slot: u32, front: u32, number: u16) -> u32 {
+pub const fn vip_value(slot: u32, interface: u32, number: u16) -> u32 {
     let slot = if slot > 0x3ff { 0x3ff } else { slot };
-    slot | (front & 0x1f) << 10 | (number as u32) << 15
+    slot | (interface & 0x1f) << 10 | (number as u32) << 15
 }
 
-/// The slot in a VIP's value.
 #[inline(always)]
 pub const fn vip_slot(value: u32) -> u32 {
     value & 0x3ff
 }
 
-/// The front's number in a VIP's value; [`NO_FRONT`] for none.
+/// Returns the interface number in a VIP's value, or [`NO_INTERFACE`].
 #[inline(always)]
-pub const fn vip_front(value: u32) -> u32 {
+pub const fn vip_interface(value: u32) -> u32 {
     value >> 10 & 0x1f
 }
 
-/// The VIP's own number in its value.
+/// Returns the number that identifies a VIP in flow keys.
 #[inline(always)]
 pub const fn vip_number(value: u32) -> u16 {
     (value >> 15) as u16
 }
 
-/// A flow as its packets arrive at the VIP: the address as in the VIP map, ports in network byte order (0 where the protocol has
-/// none). Short, for the time that a look into the table takes grows with it.
+/// Identifies a flow by its packets to the VIP. Ports are in network byte order, and are 0 if the
+/// protocol has none. The key is kept short, because the lookup time grows with its size.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlowKey {
-    /// The client.
+    /// The client's address, in the format of the VIP map.
     pub source: [u32; 4],
     /// The client's port.
     pub source_port: u16,
@@ -140,80 +146,87 @@ pub struct FlowKey {
     pub reserved: u8,
 }
 
-/// Its packets are taken by this node.
-pub const HOME_LOCAL: u32 = 1;
-/// Its packets belong to the other node of the move.
-pub const HOME_PEER: u32 = 2;
-/// As [`HOME_LOCAL`], because this node had a TCP socket for it: for [`LOOKED_UP_NS`], then it is looked for again.
-pub const HOME_SOCKET: u32 = 3;
-/// As [`HOME_PEER`], because this node knew nothing of it: for [`LOOKED_UP_NS`] likewise.
-pub const HOME_REFERRED: u32 = 4;
+/// Flow owner: this node.
+pub const FLOW_LOCAL: u32 = 1;
+/// Flow owner: the other node of the move.
+pub const FLOW_PEER: u32 = 2;
+/// Flow owner: this node, because it had a TCP socket for the flow. The lookup is repeated after
+/// [`SOCKET_LOOKUP_TTL_NS`].
+pub const FLOW_SOCKET: u32 = 3;
+/// Flow owner: the peer, because this node did not know the flow. The lookup is repeated after
+/// [`SOCKET_LOOKUP_TTL_NS`].
+pub const FLOW_REFERRED: u32 = 4;
 
-/// No home is recorded, or none that counts.
-pub const HOME_UNKNOWN: u32 = 0;
-/// A flow of TCP was this node's before its present role, and had a packet of late that no socket took: it ends in NAT or a container.
-pub const HOME_FORMER: u32 = 5;
-/// It was this node's before its present role, a while ago: it may have ended, and begun anew elsewhere.
-pub const HOME_AGED: u32 = 6;
+/// There is no valid record of the flow owner.
+pub const FLOW_UNKNOWN: u32 = 0;
+/// The TCP flow belonged to this node before its current role, and recently had a packet that no
+/// socket received. Such a flow ends in NAT or in a container.
+pub const FLOW_FORMER: u32 = 5;
+/// The TCP flow belonged to this node before its current role, but the record is old. The flow may
+/// have ended and begun again on another node.
+pub const FLOW_AGED: u32 = 6;
 
-/// What is known of a flow.
+/// The record of a flow.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlowState {
-    /// When it was last seen (ns, boot clock); of TCP, when it was opened, or last looked up.
+    /// When the flow was last seen, in nanoseconds on the boot clock. For TCP, this is when it was
+    /// opened or last looked up.
     pub last_seen: u64,
-    /// One of the homes up to [`HOME_REFERRED`].
-    pub home: u32,
-    /// The group's slot, and [`AGAIN`].
+    /// One of [`FLOW_LOCAL`], [`FLOW_PEER`], [`FLOW_SOCKET`] and [`FLOW_REFERRED`].
+    pub flow_owner: u32,
+    /// The group's slot, possibly with [`MULTIPLE_PACKETS`] set.
     pub slot: u32,
 }
 
-/// Beside a slot: the flow had more packets than one, so somebody may go on with it.
-pub const AGAIN: u32 = 1 << 31;
+/// A flag in [`FlowState::slot`]: the flow has had more than one packet, so it may continue.
+pub const MULTIPLE_PACKETS: u32 = 1 << 31;
 
 impl FlowState {
-    /// A packet of a flow whose home is this one came.
     #[inline(always)]
-    pub const fn seen(&mut self, slot: u32, home: u32, now: u64) {
-        let again = self.home == home && now.saturating_sub(self.last_seen) < FLOW_AGE_NS;
-        *self = Self { last_seen: now, home, slot: if again { slot | AGAIN } else { slot } };
+    pub const fn record_packet(&mut self, slot: u32, flow_owner: u32, now: u64) {
+        let again = self.flow_owner == flow_owner && now.saturating_sub(self.last_seen) < FLOW_AGE_NS;
+        *self = Self { last_seen: now, flow_owner, slot: if again { slot | MULTIPLE_PACKETS } else { slot } };
     }
 
-    /// Whose a flow of TCP is. That a socket was found counts for a time, and for the role in which it was. `since`: the group has been
-    /// here, as owner or not, since then; `turned`: in its present role.
+    /// Returns the owner of a TCP flow. A found socket is trusted for a limited time, and only
+    /// within the role in which it was found.
+    ///
+    /// `since` is the time since which this node has had any role for the group, and
+    /// `role_changed_at` is when its current role began.
     #[inline(always)]
-    pub const fn of_tcp(&self, since: u64, turned: u64, now: u64) -> u32 {
+    pub const fn tcp_flow_owner(&self, since: u64, role_changed_at: u64, now: u64) -> u32 {
         let age = now.saturating_sub(self.last_seen);
         if self.last_seen < since {
-            return HOME_UNKNOWN;
+            return FLOW_UNKNOWN;
         }
-        match self.home {
-            HOME_PEER => HOME_PEER,
-            HOME_SOCKET | HOME_REFERRED if age >= LOOKED_UP_NS - RECENT_NS => HOME_UNKNOWN,
-            HOME_REFERRED => HOME_REFERRED,
-            home if self.last_seen >= turned => home,
-            HOME_LOCAL if age < FLOW_AGE_NS => HOME_FORMER,
-            HOME_LOCAL => HOME_AGED,
-            _ => HOME_UNKNOWN,
+        match self.flow_owner {
+            FLOW_PEER => FLOW_PEER,
+            FLOW_SOCKET | FLOW_REFERRED if age >= SOCKET_LOOKUP_TTL_NS - RECENT_NS => FLOW_UNKNOWN,
+            FLOW_REFERRED => FLOW_REFERRED,
+            flow_owner if self.last_seen >= role_changed_at => flow_owner,
+            FLOW_LOCAL if age < FLOW_AGE_NS => FLOW_FORMER,
+            FLOW_LOCAL => FLOW_AGED,
+            _ => FLOW_UNKNOWN,
         }
     }
 }
 
-/// The fragments of one packet.
+/// Identifies the fragments of one packet.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FragmentKey {
-    /// The client.
+    /// The client's address.
     pub source: [u32; 4],
     /// The VIP.
     pub destination: [u32; 4],
-    /// The identification: 16 bits of IPv4, 32 of IPv6.
+    /// The IP identification, which has 16 bits in IPv4 and 32 in IPv6.
     pub id: u32,
     /// The IP protocol.
     pub protocol: u32,
 }
 
-const _: () = assert!(size_of::<Steer>() == 2 * FRONTS_MAX * 8);
+const _: () = assert!(size_of::<Steer>() == 2 * CLIENT_INTERFACES_MAX * 8);
 const _: () = assert!(size_of::<Steer>().is_multiple_of(64));
 const _: () = assert!(size_of::<FlowKey>() == 24);
 const _: () = assert!(size_of::<FlowState>() == 16);
@@ -222,15 +235,15 @@ const _: () = assert!(size_of::<FragmentKey>() == 40);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{layout::SLOTS, vips::ASK};
+    use crate::{layout::SLOTS, vips::USE_HASH_MAP};
 
     #[test]
-    fn a_value_in_change_is_not_taken() {
-        let path = Together::<3>([const { Word::new(0) }; 3]);
+    fn a_torn_value_is_not_returned() {
+        let path = Versioned::<3>([const { Word::new(0) }; 3]);
         assert_eq!(path.load(), Some([0; 3]));
         path.store([7, VALUE, 1]);
         assert_eq!(path.load(), Some([7, VALUE, 1]));
-        // What a reader in the middle of the next writing finds.
+        // Simulate what a reader sees in the middle of the next write.
         let before = path.0[1].load();
         path.store([7, 5, 1]);
         let after = path.0[1].load();
@@ -244,34 +257,40 @@ mod tests {
         assert_eq!(path.load(), Some([1, 2, 3]));
     }
 
-    /// Once the group is back, a client may have used the port again at the node that had it meanwhile.
+    /// While the group was away, a client may have reused the port on the other node.
     #[test]
-    fn a_record_from_before_a_move_counts_while_it_is_young() {
+    fn a_flow_record_from_before_a_move_is_trusted_only_while_recent() {
         let second = 1_000_000_000;
         let mut flow = FlowState::default();
-        flow.seen(3, HOME_LOCAL, 100 * second);
+        flow.record_packet(3, FLOW_LOCAL, 100 * second);
         assert_eq!(flow.slot, 3);
-        let home = |flow: &FlowState, turned: u64, now: u64| flow.of_tcp(50 * second, turned * second, now * second);
-        assert_eq!(home(&flow, 90, 500), HOME_LOCAL, "the role is the same");
-        assert_eq!(home(&flow, 110, 129), HOME_FORMER);
-        assert_eq!(home(&flow, 110, 130), HOME_AGED);
-        assert_eq!(flow.of_tcp(101 * second, 110 * second, 111 * second), HOME_UNKNOWN, "the group was elsewhere");
-        flow.seen(3, HOME_LOCAL, 129 * second);
-        assert_eq!((flow.slot, home(&flow, 130, 150)), (3 | AGAIN, HOME_FORMER));
-        flow.seen(3, HOME_PEER, 130 * second);
+        let flow_owner = |flow: &FlowState, role_changed_at: u64, now: u64| {
+            flow.tcp_flow_owner(50 * second, role_changed_at * second, now * second)
+        };
+        assert_eq!(flow_owner(&flow, 90, 500), FLOW_LOCAL, "the role is the same");
+        assert_eq!(flow_owner(&flow, 110, 129), FLOW_FORMER);
+        assert_eq!(flow_owner(&flow, 110, 130), FLOW_AGED);
+        assert_eq!(
+            flow.tcp_flow_owner(101 * second, 110 * second, 111 * second),
+            FLOW_UNKNOWN,
+            "the group was elsewhere"
+        );
+        flow.record_packet(3, FLOW_LOCAL, 129 * second);
+        assert_eq!((flow.slot, flow_owner(&flow, 130, 150)), (3 | MULTIPLE_PACKETS, FLOW_FORMER));
+        flow.record_packet(3, FLOW_PEER, 130 * second);
         assert_eq!(flow.slot, 3, "another conversation");
     }
 
     #[test]
-    fn addresses_and_vips_come_back() {
+    fn mac_addresses_and_vip_values_round_trip() {
         let mac = [2, 3, 4, 5, 6, 0xff];
         assert_eq!(mac_bytes(mac_number(mac)), mac);
         assert_eq!(mac_bytes(mac_number(mac) ^ MAC_FINAL), [0, 3, 4, 5, 6, 0xff]);
         let value = vip_value(255, 15, 7);
-        assert_eq!((vip_slot(value), vip_front(value), vip_number(value)), (255, 15, 7));
-        // A slot that no map has, and no value that stands for something else.
-        let value = vip_value(100_000, NO_FRONT, u16::MAX);
-        assert_eq!((vip_slot(value), vip_front(value), vip_number(value)), (0x3ff, NO_FRONT, u16::MAX));
-        assert!(value < ASK && vip_slot(value) as usize >= SLOTS);
+        assert_eq!((vip_slot(value), vip_interface(value), vip_number(value)), (255, 15, 7));
+        // An oversized slot must map to no row, and must not collide with a sentinel.
+        let value = vip_value(100_000, NO_INTERFACE, u16::MAX);
+        assert_eq!((vip_slot(value), vip_interface(value), vip_number(value)), (0x3ff, NO_INTERFACE, u16::MAX));
+        assert!(value < USE_HASH_MAP && vip_slot(value) as usize >= SLOTS);
     }
 }

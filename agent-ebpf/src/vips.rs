@@ -1,16 +1,18 @@
-//! The VIPs as the programs find them without a call into the kernel: a bit for each in the control row, and a cell that tells all
-//! where only one VIP has the bit. The map of VIPs is asked for the others.
+//! A VIP lookup that needs no helper call.
+//!
+//! Each VIP sets one bit of a filter in the control row. Each bit has a cell, which holds the VIP
+//! and its value if only one VIP has that bit. Other VIPs are looked up in the hash map.
 
-use crate::{layout::VIP_FILTER_WORDS, steering::Together};
+use crate::{layout::VIP_FILTER_WORDS, steering::Versioned};
 
-/// How many cells there are: one for each bit of the filter.
+/// The number of cells. Each bit of the filter has one.
 pub const VIP_CELLS: usize = VIP_FILTER_WORDS * 64;
-/// No VIP; [`crate::steering::vip_value`] gives none such.
+/// The address is not a VIP. [`crate::steering::vip_value`] never returns this value.
 pub const NO_VIP: u32 = u32::MAX;
-/// The cell does not tell: the map must be asked.
-pub const ASK: u32 = u32::MAX - 1;
+/// The cell has no answer, so the hash map must be consulted.
+pub const USE_HASH_MAP: u32 = u32::MAX - 1;
 
-/// The cell of an address: IPv4 as ::ffff:a.b.c.d, words as they stand in memory.
+/// Returns the cell index of an address in network byte order, with IPv4 as ::ffff:a.b.c.d.
 #[inline(always)]
 pub const fn vip_cell(address: &[u32; 4]) -> usize {
     let folded = (address[0] ^ address[2]) as u64 | ((address[1] ^ address[3]) as u64) << 32;
@@ -19,29 +21,30 @@ pub const fn vip_cell(address: &[u32; 4]) -> usize {
     hash as usize & (VIP_CELLS - 1)
 }
 
-/// The word and the bit of a cell in [`crate::layout::Control::vip_filter`].
+/// Returns the word index and the bit of a cell in [`crate::layout::Control::vip_filter`].
 #[inline(always)]
 pub const fn vip_bit(cell: usize) -> (usize, u64) {
     (cell >> 6 & (VIP_FILTER_WORDS - 1), 1 << (cell & 63))
 }
 
-/// A VIP's address and value, where it has the cell for itself. All zero: the map is asked.
+/// The address and value of the only VIP that hashes to this cell. A cell of zeros is empty, and
+/// defers to the hash map.
 #[repr(transparent)]
 #[derive(Debug)]
-pub struct VipCell(Together<4>);
+pub struct VipCell(Versioned<4>);
 
-/// Above the last word of an address: the cell tells of one.
-const TOLD: u64 = 1 << 32;
+/// A flag above the last word of the address, which is set if the cell holds a VIP.
+const OCCUPIED: u64 = 1 << 32;
 
 impl VipCell {
-    /// The value of an address, [`NO_VIP`] if it is none, or [`ASK`].
+    /// Returns the value of an address, [`NO_VIP`] or [`USE_HASH_MAP`].
     #[inline(always)]
-    pub fn look(&self, address: &[u32; 4]) -> u32 {
+    pub fn lookup(&self, address: &[u32; 4]) -> u32 {
         let Some([a, b, c, d]) = self.0.load() else {
-            return ASK;
+            return USE_HASH_MAP;
         };
-        if d & TOLD == 0 {
-            return ASK;
+        if d & OCCUPIED == 0 {
+            return USE_HASH_MAP;
         }
         let different =
             (a as u32 ^ address[0]) | (b as u32 ^ address[1]) | (c as u32 ^ address[2]) | (d as u32 ^ address[3]);
@@ -51,11 +54,12 @@ impl VipCell {
         (a >> 32) as u32 | ((b >> 32) as u32) << 16
     }
 
-    /// Sets the one VIP that has this cell, with its value; `None`: the map is to be asked. One writer at a time.
-    pub fn tell(&self, vip: Option<(&[u32; 4], u32)>) {
+    /// Stores the only VIP of this cell with its value, or empties the cell. Only one writer may
+    /// call this at a time.
+    pub fn store(&self, vip: Option<(&[u32; 4], u32)>) {
         let words = vip.map_or([0; 4], |(address, value)| {
             let [a, b, c, d] = address.map(u64::from);
-            [a | u64::from(value & 0xffff) << 32, b | u64::from(value >> 16) << 32, c, d | TOLD]
+            [a | u64::from(value & 0xffff) << 32, b | u64::from(value >> 16) << 32, c, d | OCCUPIED]
         });
         if self.0.load() != Some(words) {
             self.0.store(words);
@@ -69,22 +73,22 @@ mod tests {
     use crate::{steering::vip_value, word::Word};
 
     #[test]
-    fn a_cell_tells_of_its_own_address_alone() {
-        // SAFETY: words, for which zero is a value.
+    fn a_cell_matches_only_its_own_address() {
+        // SAFETY: the cell consists of words, for which zero is valid.
         let cell: VipCell = unsafe { core::mem::zeroed() };
         let (vip, other) = ([u32::MAX, 2, 3, u32::MAX], [u32::MAX, 2, 3, 5]);
-        assert_eq!(cell.look(&vip), ASK);
+        assert_eq!(cell.lookup(&vip), USE_HASH_MAP);
         for value in [vip_value(0, 0, 0), vip_value(255, 15, 1), vip_value(100_000, 0x1f, u16::MAX)] {
-            cell.tell(Some((&vip, value)));
-            assert_eq!((cell.look(&vip), cell.look(&other)), (value, NO_VIP));
+            cell.store(Some((&vip, value)));
+            assert_eq!((cell.lookup(&vip), cell.lookup(&other)), (value, NO_VIP));
         }
-        cell.tell(None);
-        assert_eq!(cell.look(&vip), ASK);
+        cell.store(None);
+        assert_eq!(cell.lookup(&vip), USE_HASH_MAP);
         assert_eq!(size_of::<VipCell>(), 4 * size_of::<Word>());
     }
 
     #[test]
-    fn every_cell_has_a_bit_of_its_own() {
+    fn every_cell_has_a_distinct_filter_bit() {
         let mut seen = [0u64; VIP_FILTER_WORDS];
         for cell in 0..VIP_CELLS {
             let (word, bit) = vip_bit(cell);

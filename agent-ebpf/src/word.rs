@@ -1,32 +1,33 @@
-//! The shared word: a u64 in a map that the programs and user space both read and write atomically.
+//! A `u64` in a map that the BPF programs and user space both access atomically.
 //!
-//! The BPF target offers none of Rust's atomic operations on instruction set v3, so they are written out: loads and
-//! stores as volatile ones, read-modify-write operations as BPF instructions. A successful fetching one orders everything before and after it (Documentation/atomic_t.txt).
+//! Rust's atomic operations are unavailable for BPF instruction set v3. Loads and stores are
+//! therefore volatile accesses, and read-modify-write operations are inline assembly. A successful
+//! operation that returns a value is a full memory barrier (Documentation/atomic_t.txt).
 
 use core::sync::atomic::AtomicU64;
 #[cfg(not(target_arch = "bpf"))]
 use core::sync::atomic::Ordering;
 
-/// How often a compare-and-exchange loop tries before it gives up.
+/// The maximum number of attempts in a compare-and-exchange loop.
 pub const TRIES_MAX: usize = 8;
 
-/// A u64 shared between the kernel side and user space.
+/// A `u64` that is shared between the BPF programs and user space.
 #[repr(transparent)]
 #[derive(Debug, Default)]
 pub struct Word(AtomicU64);
 
 impl Word {
-    /// A word that holds `value`.
     pub const fn new(value: u64) -> Self {
         Self(AtomicU64::new(value))
     }
 
-    /// The value, without ordering.
+    /// Loads the value with relaxed ordering.
     #[inline(always)]
     pub fn load(&self) -> u64 {
         #[cfg(not(target_arch = "bpf"))]
         return self.0.load(Ordering::Relaxed);
-        // The v3 instruction set has plain loads alone; a volatile one of an aligned word is one instruction.
+        // Instruction set v3 has only plain loads. A volatile load of an aligned word is one
+        // instruction.
         #[cfg(target_arch = "bpf")]
         // SAFETY: this word is valid and aligned.
         unsafe {
@@ -34,7 +35,7 @@ impl Word {
         }
     }
 
-    /// Sets the value, without ordering.
+    /// Stores the value with relaxed ordering.
     #[inline(always)]
     pub fn store(&self, value: u64) {
         #[cfg(not(target_arch = "bpf"))]
@@ -46,7 +47,7 @@ impl Word {
         }
     }
 
-    /// Adds without ordering: for counters.
+    /// Adds to a counter with relaxed ordering.
     #[inline(always)]
     pub fn add(&self, value: u64) {
         #[cfg(not(target_arch = "bpf"))]
@@ -62,7 +63,8 @@ impl Word {
         }
     }
 
-    /// Exchanges `old` for `new`; true when it did. Success is a full barrier, failure orders nothing.
+    /// Replaces `old` with `new`, and returns whether it did. Success is a full memory barrier, and
+    /// failure orders nothing.
     #[inline(always)]
     pub fn compare_exchange(&self, old: u64, new: u64) -> bool {
         #[cfg(not(target_arch = "bpf"))]
@@ -86,7 +88,8 @@ impl Word {
         seen == old
     }
 
-    /// Raises the word to at least `value`. True: it was raised. False: it was there already, or [`TRIES_MAX`] was spent.
+    /// Raises the word to `value`, and returns whether it did. Returns false if the word was
+    /// already at least `value`, or after [`TRIES_MAX`] attempts.
     #[inline(always)]
     pub fn raise(&self, value: u64) -> bool {
         for _ in 0..TRIES_MAX {
@@ -101,7 +104,8 @@ impl Word {
         false
     }
 
-    /// Raises the word to at least `value` by a full barrier, also when it needs no raising. False: [`TRIES_MAX`] was spent.
+    /// Raises the word to at least `value` with a full memory barrier, even if the word does not
+    /// change. Returns false after [`TRIES_MAX`] failed attempts.
     #[inline(always)]
     pub fn raise_fenced(&self, value: u64) -> bool {
         for _ in 0..TRIES_MAX {

@@ -1,4 +1,5 @@
-//! The shared receive logic against plain reference models, and the race of floor and R, on the host.
+//! Tests the shared receive logic on the host, against simple reference models and for the race
+//! between the floor and R.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering, fence},
@@ -10,7 +11,7 @@ use baton_ebpf::{
     layout::{Control, Counters, FLOOR_INFINITE, PEERS, Peer, electorate},
     lease::majority_stamp,
     receive::{Verdict, receive},
-    wire::{self, Beat, KIND_ACK, KIND_BEAT, VOTERS_MAX, Words},
+    wire::{self, Heartbeat, KIND_ACK, KIND_HEARTBEAT, VOTERS_MAX, Words},
     word::Word,
 };
 use proptest::prelude::*;
@@ -21,16 +22,15 @@ const LEASE: u64 = 1_000;
 /// The MAC address that the heartbeats come from.
 const SOURCE: u64 = 0x0605_0403_0202;
 
-/// The tables of voter 1.
+/// The maps of voter 1.
 struct Machine {
     control: Box<Control>,
     peers: Vec<Peer>,
     counters: Box<Counters>,
 }
 
-/// A structure of words, all zero.
 fn zeroed<T>() -> T {
-    // SAFETY: used with `repr(C)` structures of atomics alone, for which zero is a value.
+    // SAFETY: this is used only with `repr(C)` structures of atomics, for which zero is valid.
     unsafe { std::mem::zeroed() }
 }
 
@@ -59,17 +59,26 @@ impl Machine {
     }
 }
 
-fn signed(beat: &Beat) -> Words {
-    let mut words = beat.words();
+fn signed(heartbeat: &Heartbeat) -> Words {
+    let mut words = heartbeat.words();
     words[8] = wire::tag(KEY, &words);
     words
 }
 
-fn beat(order: u64, gate_index: u64) -> Beat {
-    Beat { cluster: CLUSTER, kind: KIND_BEAT, node: 2, to: 1, order, stamp: order, gate_index, ..Beat::default() }
+fn heartbeat(order: u64, gate_index: u64) -> Heartbeat {
+    Heartbeat {
+        cluster: CLUSTER,
+        kind: KIND_HEARTBEAT,
+        node: 2,
+        to: 1,
+        sequence: order,
+        stamp: order,
+        gate_index,
+        ..Heartbeat::default()
+    }
 }
 
-/// S by its definition: try every stamp.
+/// Computes S from its definition, by trying every timestamp.
 fn reference_stamp(stamps: &[u64; VOTERS_MAX], needed: u64) -> u64 {
     let reached = |s: u64| stamps.iter().filter(|stamp| **stamp >= s).count() as u64 >= needed;
     stamps.iter().copied().filter(|s| reached(*s)).max().unwrap_or(0)
@@ -85,7 +94,7 @@ proptest! {
     }
 
     #[test]
-    fn the_majority_stamp_holds_at_the_far_end_of_the_clock(
+    fn the_majority_stamp_is_correct_near_the_clock_limit(
         stamps in prop::array::uniform8((1u64 << 63) - 4..(1u64 << 63)),
         needed in 1u64..=8,
     ) {
@@ -93,40 +102,41 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_at_all_make_it_panic_or_answer(bytes in prop::collection::vec(any::<u8>(), 72)) {
+    fn random_bytes_cause_no_panic_and_no_acknowledgment(bytes in prop::collection::vec(any::<u8>(), 72)) {
         let machine = Machine::new(3);
         let mut words = wire::from_bytes(&bytes).expect("72 bytes");
-        prop_assert_ne!(machine.receive(&mut words, 9), Verdict::Answer);
+        prop_assert_ne!(machine.receive(&mut words, 9), Verdict::Acknowledge);
         words[0] = u64::from(wire::MAGIC) | u64::from(CLUSTER) << 32;
-        prop_assert_ne!(machine.receive(&mut words, 9), Verdict::Answer);
-        // Signed nonsense is taken for what it says, and still nothing breaks.
+        prop_assert_ne!(machine.receive(&mut words, 9), Verdict::Acknowledge);
+        // Correctly signed random data is processed, and must not cause a panic either.
         words[8] = wire::tag(KEY, &words);
         machine.receive(&mut words, 9);
     }
 
-    /// A beat is taken if and only if its order is above every one taken before on its link.
+    /// A heartbeat is accepted if and only if its sequence number is higher than all that were
+    /// accepted on its link.
     #[test]
-    fn each_order_is_taken_once_and_never_after_a_later_one(orders in prop::collection::vec(1u64..40, 1..60)) {
+    fn each_sequence_number_is_accepted_once_and_only_in_order(orders in prop::collection::vec(1u64..40, 1..60)) {
         let machine = Machine::new(3);
         let (mut newest, mut taken) = (0, 0);
         for (now, order) in orders.iter().enumerate() {
-            let mut words = signed(&beat(wire::order(1, *order), 3));
+            let mut words = signed(&heartbeat(wire::sequence_number(1, *order), 3));
             let expected = *order > newest;
             newest = newest.max(*order);
             taken += u64::from(expected);
-            let answered = machine.receive(&mut words, now as u64 + 1) == Verdict::Answer;
+            let answered = machine.receive(&mut words, now as u64 + 1) == Verdict::Acknowledge;
             prop_assert_eq!(answered, expected);
         }
         let row = &machine.peers[2].links[0];
         prop_assert_eq!(row.received.load(), taken);
         prop_assert_eq!(row.received.load() + row.reordered.load() + row.replayed.load(), orders.len() as u64);
-        // Everything up to the newest either came in order or was counted lost.
+        // Every sequence number up to the newest either arrived in order or was counted as lost.
         prop_assert!(row.received.load() + row.lost.load() <= newest);
     }
 
-    /// The lease against a model that keeps every acknowledgement.
+    /// Compares the lease with a model that keeps every acknowledgment.
     #[test]
-    fn the_lease_follows_the_acknowledgements(
+    fn the_lease_matches_the_reference_model(
         voters in 2u64..=8,
         acks in prop::collection::vec((2u64..=8, 1u64..50, 4u64..=6), 1..60),
     ) {
@@ -135,8 +145,8 @@ proptest! {
         let mut end = 0;
         for (sequence, (node, stamp, incarnation)) in acks.iter().enumerate() {
             let now = 30;
-            let order = wire::order(*incarnation, sequence as u64);
-            let ack = Beat { kind: KIND_ACK, node: *node as u8, stamp: *stamp, ..beat(order, 0) };
+            let order = wire::sequence_number(*incarnation, sequence as u64);
+            let ack = Heartbeat { kind: KIND_ACK, node: *node as u8, stamp: *stamp, ..heartbeat(order, 0) };
             machine.receive(&mut signed(&ack), now);
             if *node <= voters && *incarnation == 5 && *stamp <= now {
                 let newest = &mut model[*node as usize - 1];
@@ -152,50 +162,54 @@ proptest! {
 }
 
 #[test]
-fn what_an_earlier_incarnation_earned_counts_for_nothing() {
+fn acknowledgments_from_before_this_incarnation_grant_no_lease() {
     let machine = Machine::new(3);
     machine.control.started.store(100);
     machine.control.acked[2].store(99);
-    let mut words = signed(&Beat { kind: KIND_ACK, node: 3, stamp: 99, ..beat(wire::order(5, 1), 0) });
+    let mut words =
+        signed(&Heartbeat { kind: KIND_ACK, node: 3, stamp: 99, ..heartbeat(wire::sequence_number(5, 1), 0) });
     machine.receive(&mut words, 200);
     assert_eq!(machine.control.lease_end.load(), 0);
-    let mut words = signed(&Beat { kind: KIND_ACK, node: 3, stamp: 100, ..beat(wire::order(5, 2), 0) });
+    let mut words =
+        signed(&Heartbeat { kind: KIND_ACK, node: 3, stamp: 100, ..heartbeat(wire::sequence_number(5, 2), 0) });
     machine.receive(&mut words, 200);
     assert_eq!(machine.control.lease_end.load(), 100 + LEASE);
 }
 
 #[test]
-fn r_never_falls() {
+fn the_last_acknowledgment_time_never_decreases() {
     let machine = Machine::new(3);
-    // A CPU that read the clock at 10 writes after another wrote 20: it may answer, R stays.
-    assert_eq!(machine.receive(&mut signed(&beat(wire::order(1, 1), 0)), 20), Verdict::Answer);
-    assert_eq!(machine.receive(&mut signed(&beat(wire::order(1, 2), 0)), 10), Verdict::Answer);
+    // A CPU that read the clock at 10 writes after another wrote 20. It may acknowledge, but R
+    // stays at 20.
+    assert_eq!(machine.receive(&mut signed(&heartbeat(wire::sequence_number(1, 1), 0)), 20), Verdict::Acknowledge);
+    assert_eq!(machine.receive(&mut signed(&heartbeat(wire::sequence_number(1, 2), 0)), 10), Verdict::Acknowledge);
     assert_eq!(machine.peers[2].acknowledged.load(), 20);
 }
 
 #[test]
-fn a_beat_that_is_taken_shows_its_senders_address() {
+fn an_accepted_heartbeat_records_the_source_mac() {
     let machine = Machine::new(3);
-    let mut words = signed(&beat(wire::order(1, 1), 0));
+    let mut words = signed(&heartbeat(wire::sequence_number(1, 1), 0));
     machine.receive(&mut words, 10);
     assert_eq!(machine.peers[2].links[0].mac.load(), SOURCE);
-    // The same beat again, from elsewhere: not taken.
+    // A replay from another address is not accepted.
     let peers = &machine.peers;
-    let mut words = signed(&beat(wire::order(1, 1), 0));
+    let mut words = signed(&heartbeat(wire::sequence_number(1, 1), 0));
     receive(&machine.control, &machine.counters, 0, 99, |node| peers.get(node), &mut words, 11);
     assert_eq!(peers[2].links[0].mac.load(), SOURCE);
-    // A user-space receiver sees no address, and forgets none.
-    let mut words = signed(&beat(wire::order(1, 2), 0));
+    // A receiver in user space sees no MAC address, and keeps the known one.
+    let mut words = signed(&heartbeat(wire::sequence_number(1, 2), 0));
     receive(&machine.control, &machine.counters, 0, 0, |node| peers.get(node), &mut words, 12);
     assert_eq!(peers[2].links[0].mac.load(), SOURCE);
 }
 
-/// Rule 3: whoever sets the floor, fences and reads R has seen every answer that was given, or will be.
+/// Rule 3: an agent that sets the floor, executes a fence and reads R has seen every acknowledgment
+/// that was or will be sent.
 ///
-/// A race is only found by many tries: each is a few hundred nanoseconds where two CPUs are free, so tries are bounded by
-/// number and by time.
+/// Finding a race takes many attempts. Each takes a few hundred nanoseconds if two CPUs are free,
+/// so the attempts are limited by both number and time.
 #[test]
-fn an_answer_is_either_seen_in_r_or_not_given() {
+fn an_acknowledgment_is_either_visible_in_r_or_not_sent() {
     const ROUNDS: u64 = 400_000;
     const LIMIT: Duration = Duration::from_secs(5);
     let begun = Instant::now();
@@ -220,9 +234,9 @@ fn an_answer_is_either_seen_in_r_or_not_given() {
                 if stop.load(Ordering::Relaxed) {
                     return;
                 }
-                let mut words = signed(&beat(wire::order(1, sequence), 3));
+                let mut words = signed(&heartbeat(wire::sequence_number(1, sequence), 3));
                 let now = clock();
-                if machine.receive(&mut words, now) == Verdict::Answer {
+                if machine.receive(&mut words, now) == Verdict::Acknowledge {
                     last_answered.store(now, Ordering::SeqCst);
                 }
             }
@@ -233,11 +247,12 @@ fn an_answer_is_either_seen_in_r_or_not_given() {
                 break;
             }
             floor.store(0);
-            grows(&machine.counters.answered, 1);
+            grows(&machine.counters.acks_sent, 1);
             floor.store(FLOOR_INFINITE);
             fence(Ordering::SeqCst);
             let seen = machine.peers[2].acknowledged.load();
-            // The first refusal may have begun before the floor; the second one's beat came after any answer was noted.
+            // The first refusal may have begun before the floor was set. The second began after any
+            // acknowledgment was recorded.
             grows(&machine.counters.refused, 2);
             let answered = last_answered.load(Ordering::SeqCst);
             if answered > seen {

@@ -1,4 +1,5 @@
-//! Nothing: cargo looks at the features of build dependencies only where there is a build script.
+//! An empty build script. Cargo resolves the features of build dependencies only for crates that
+//! have one.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -30,12 +30,12 @@ use baton_api::{
     Backend as _,
     alerts::{self, Alert},
 };
-use baton_config::{self as config, AlertKind, AlertTo};
-use baton_host::process::Ended;
-use baton_resources::program_call::Caller;
+use baton_config::{self as config, AlertKind, AlertReceiver};
+use baton_host::process::ExitReason;
+use baton_resources::command_runner::CommandRunner;
 
 /// The delay before the first evaluation. An agent that has just started knows little about the other members.
-const SETTLING: Duration = Duration::from_secs(5);
+const INITIAL_DELAY: Duration = Duration::from_secs(5);
 /// How often the status is evaluated, and how long collecting it may take.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often active alerts are posted again. Alertmanager resolves an alert that is not repeated.
@@ -57,7 +57,7 @@ struct Fired {
 }
 
 /// Evaluates the status for as long as the agent runs. Returns immediately if no receiver is configured.
-pub(super) async fn follow(handle: Arc<Handle>) {
+pub(super) async fn run(handle: Arc<Handle>) {
     let this = &handle.config.this;
     if this.alerts.is_empty() {
         return;
@@ -67,32 +67,32 @@ pub(super) async fn follow(handle: Arc<Handle>) {
     let mut known: BTreeMap<BTreeMap<String, String>, (Option<Instant>, u64)> = BTreeMap::new();
     for (number, alert) in this.alerts.iter().enumerate() {
         let file = |ending: &str| this.run_dir.join(format!("alert-{}.{ending}", number + 1));
-        let receiver = match &alert.to {
-            AlertTo::Url { url, ca_file } => {
+        let receiver = match &alert.receiver {
+            AlertReceiver::Url { url, ca_file } => {
                 Receiver::Webhook(Webhook::new(url, ca_file.clone(), Proxy::try_from_env()))
             }
-            AlertTo::Command { words, user } => {
-                Receiver::Command(words.clone(), Caller::new(file("log"), file("process")).as_user(user.clone()))
+            AlertReceiver::Command { words, user } => {
+                Receiver::Command(words.clone(), CommandRunner::new(file("log"), file("process")).as_user(user.clone()))
             }
         };
         let names = (handle.config.shared.name.clone(), this.name.to_string());
         let alert_sender =
             AlertSender { number: number + 1, config: alert.clone(), receiver, record: file("told"), names };
-        let sent = alert_sender.recorded();
+        let sent = alert_sender.read_delivered();
         known.extend(sent.iter().map(|(labels, fired)| (labels.clone(), (None, fired.since_ns))));
         tokio::spawn(alert_sender.run(sent, sender.subscribe()));
     }
-    sleep(SETTLING).await;
+    sleep(INITIAL_DELAY).await;
     loop {
         if let Ok(report) = timeout(POLL_INTERVAL, handle.status()).await {
             let now = wall_now();
-            let found = alerts::find(&report, &handle.history().since(0), now);
+            let found = alerts::evaluate(&report, &handle.history().since(0), now);
             known.retain(|labels, _| found.iter().any(|f| f.alert.labels == *labels));
             let firing = found.into_iter().filter_map(|f| {
                 let (since, since_ns) =
                     *known.entry(f.alert.labels.clone()).or_insert_with(|| (Some(Instant::now()), now));
                 since
-                    .is_none_or(|since| since.elapsed() >= f.lasts)
+                    .is_none_or(|since| since.elapsed() >= f.pending_for)
                     .then_some((f.kind, Fired { alert: f.alert, since_ns }))
             });
             sender.send_replace(Arc::new(firing.collect()));
@@ -116,7 +116,7 @@ impl Message<'_> {
         let start = |fired: &Fired| now_ns.saturating_sub(local_now.saturating_sub(fired.since_ns));
         let expiry = now_ns.saturating_add(nanos(self.lifetime));
         let firing = self.firing.values().map(|f| (&f.alert, start(f), Some(expiry)));
-        alerts::body(firing.chain(self.resolved.iter().map(|f| (&f.alert, start(f), Some(now_ns)))))
+        alerts::request_body(firing.chain(self.resolved.iter().map(|f| (&f.alert, start(f), Some(now_ns)))))
     }
 
     /// The environment of an alert command.
@@ -142,7 +142,7 @@ impl Message<'_> {
 /// Where alerts are sent.
 enum Receiver {
     Webhook(Webhook),
-    Command(Vec<String>, Caller),
+    Command(Vec<String>, CommandRunner),
 }
 
 /// Delivers alerts to one receiver.
@@ -158,12 +158,12 @@ struct AlertSender {
 
 impl AlertSender {
     async fn run(mut self, mut sent: Firing, mut active: watch::Receiver<Arc<Vec<(AlertKind, Fired)>>>) {
-        let min_interval = Duration::from_nanos(self.config.pause_ns);
+        let min_interval = Duration::from_nanos(self.config.min_interval_ns);
         let lifetime = 4 * min_interval.max(REPEAT);
         let mut last_delivery = Instant::now();
         let (mut last_error, mut retry_delay) = (None, FIRST_RETRY);
         while active.changed().await.is_ok() {
-            let firing = wanted(&active.borrow_and_update(), &self.config.on);
+            let firing = select(&active.borrow_and_update(), &self.config.on);
             let resolved: Vec<Fired> =
                 sent.iter().filter(|(labels, _)| !firing.contains_key(*labels)).map(|(_, f)| f.clone()).collect();
             let changed = !resolved.is_empty() || firing.keys().any(|labels| !sent.contains_key(labels));
@@ -180,7 +180,7 @@ impl AlertSender {
                     }
                     (last_delivery, last_error, retry_delay) = (Instant::now(), None, FIRST_RETRY);
                     sent = firing;
-                    self.remember(&sent);
+                    self.record_delivered(&sent);
                     // Changes during this time are combined into the next message.
                     sleep(min_interval).await;
                 }
@@ -202,8 +202,8 @@ impl AlertSender {
             Receiver::Webhook(webhook) => webhook.send(message).await,
             Receiver::Command(words, caller) => {
                 match timeout(SEND_TIMEOUT, caller.call(words.clone(), message.environment(&self.names))).await {
-                    Ok(Ok(answer)) if answer.ended == Ended::Code(0) => Ok(()),
-                    Ok(Ok(answer)) => Err(answer.words()),
+                    Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => Ok(()),
+                    Ok(Ok(answer)) => Err(answer.describe()),
                     Ok(Err(error)) => Err(error.to_string()),
                     Err(_elapsed) => Err(format!("the command timed out after {} s", SEND_TIMEOUT.as_secs())),
                 }
@@ -211,12 +211,12 @@ impl AlertSender {
         }
     }
 
-    fn recorded(&self) -> Firing {
+    fn read_delivered(&self) -> Firing {
         let known = fs::read(&self.record).ok().and_then(|text| serde_json::from_slice::<Vec<Fired>>(&text).ok());
         known.unwrap_or_default().into_iter().map(|f| (f.alert.labels.clone(), f)).collect()
     }
 
-    fn remember(&self, sent: &Firing) {
+    fn record_delivered(&self, sent: &Firing) {
         let text = serde_json::to_vec(&sent.values().collect::<Vec<_>>()).unwrap_or_default();
         if let Err(error) = fs::write(&self.record, text) {
             warn!(file = %self.record.display(), %error, "cannot record delivered alerts; a reload will resend them");
@@ -224,7 +224,7 @@ impl AlertSender {
     }
 }
 
-fn wanted(found: &[(AlertKind, Fired)], on: &BTreeSet<AlertKind>) -> Firing {
+fn select(found: &[(AlertKind, Fired)], on: &BTreeSet<AlertKind>) -> Firing {
     found.iter().filter(|(kind, _)| on.contains(kind)).map(|(_, f)| (f.alert.labels.clone(), f.clone())).collect()
 }
 

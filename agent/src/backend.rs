@@ -9,33 +9,34 @@ use tokio::{
 
 use super::{
     event_exchange::EventExchange,
-    fence_devices::Trials,
+    fence_devices::DeviceTests,
     inputs::{Input, Plan, Request},
-    restart::Wanted,
+    restart::RestartRequest,
 };
 use baton_api::{
-    Backend, OrderError, outlook,
+    Backend, RequestError,
     protocol::{ErrorKind, MissingMember},
-    resource_order::ResourceOrder,
+    resource_request::ResourceRequest,
+    risks,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
-    core::OrderRefused,
+    core::RequestRefused,
     entry::Attribute,
     ids::{GroupId, Nanos, Role, VoterId},
-    message::Order,
+    message::AdminRequest,
     names,
-    storage_questions::{Ask, AskRefused},
+    storage_requests::{StorageRequest, StorageRequestRefused},
 };
-use baton_config::{Config, Shared};
+use baton_config::{ClusterConfig, Config};
 use baton_host::causes::causes;
-use baton_netlink::{conntrack, sockets::Sockets};
+use baton_netlink::{conntrack, sock_diag::TcpSockets};
 use baton_quorum::Formation;
 use baton_resources::ocf::peers::Peers;
 use baton_telemetry::{
     event::Event,
     history::History,
-    metrics::Snapshot,
+    metrics::MetricsSnapshot,
     notice::Notice,
     recorder::{MoveRequest, Recorder},
 };
@@ -60,8 +61,8 @@ pub struct Handle {
     pub(super) events: Arc<EventExchange>,
     pub(super) formation: Formation,
     pub(super) driver: mpsc::UnboundedSender<Input>,
-    pub(super) restarts: mpsc::UnboundedSender<Wanted>,
-    pub(super) trials: Arc<Trials>,
+    pub(super) restarts: mpsc::UnboundedSender<RestartRequest>,
+    pub(super) trials: Arc<DeviceTests>,
     pub(super) kept_off: baton_resources::fencing::device::KeptOff,
     pub(super) routers: Arc<crate::forwarded_flows::Sampler>,
     pub(super) health: Arc<crate::local_health::LocalHealth>,
@@ -70,7 +71,7 @@ pub struct Handle {
 impl Handle {
     /// Adds the parts of the status that are computed off the real-time thread.
     fn complete(&self, status: &mut StatusReport) {
-        outlook::add(&self.config.shared, status);
+        risks::add(&self.config.shared, status);
         status.add_fence_devices(self.trials.report());
         status.warnings.extend(self.health.warnings());
     }
@@ -87,8 +88,8 @@ impl Handle {
     }
 
     /// Refuses a move to an arbiter.
-    fn refuse_arbiter(&self, order: &Order) -> Result<(), OrderError> {
-        let Order::Move { group, to, .. } = order else { return Ok(()) };
+    fn refuse_arbiter(&self, order: &AdminRequest) -> Result<(), RequestError> {
+        let AdminRequest::Move { group, to, .. } = order else { return Ok(()) };
         match self.config.shared.voters.get(to).filter(|member| member.role == Role::Arbiter) {
             Some(member) => Err(format!("cannot move {group} to {}: arbiters cannot run groups", member.name).into()),
             None => Ok(()),
@@ -96,24 +97,24 @@ impl Handle {
     }
 
     /// The answer to a move to the present owner, which succeeds and does nothing.
-    async fn already_there(&self, order: &Order) -> Option<String> {
-        let Order::Move { group, to, .. } = order else { return None };
+    async fn already_there(&self, order: &AdminRequest) -> Option<String> {
+        let AdminRequest::Move { group, to, .. } = order else { return None };
         let planned = timeout(ANSWER_TIME, self.ask(|reply| Request::Plan(order.clone(), reply))).await;
         let name = self.config.shared.name_of(*to);
-        matches!(planned, Ok(Err(OrderRefused::AlreadyThere(..)))).then(|| format!("{group} is already on {name}"))
+        matches!(planned, Ok(Err(RequestRefused::AlreadyThere(..)))).then(|| format!("{group} is already on {name}"))
     }
 
     /// What an order would do. What passes by itself gets time to: a lease that has lapsed for a stall, an agent that has just started and
     /// cannot steer yet.
-    async fn ask_plan(&self, order: Order) -> Result<Plan, OrderError> {
+    async fn ask_plan(&self, order: AdminRequest) -> Result<Plan, RequestError> {
         self.routers.refresh().await;
         let deadline = Instant::now() + PASSING_TIME;
         loop {
             let order = order.clone();
             let answer = timeout(ANSWER_TIME, self.ask(|reply| Request::Plan(order, reply))).await;
             let passes = match &answer {
-                Ok(Ok(plan)) => plan.breaks.is_some_and(|obstacle| !obstacle.lasts),
-                Ok(Err(OrderRefused::NotFit { passes, .. })) => *passes,
+                Ok(Ok(plan)) => plan.breaks.is_some_and(|obstacle| !obstacle.permanent),
+                Ok(Err(RequestRefused::Ineligible { transient: passes, .. })) => *passes,
                 _ => false,
             };
             if !passes || Instant::now() >= deadline {
@@ -124,32 +125,32 @@ impl Handle {
     }
 
     /// The driver's answer, as the servers pass it on.
-    async fn settled<T>(&self, answer: Result<Result<T, OrderRefused>, Elapsed>) -> Result<T, OrderError> {
+    async fn settled<T>(&self, answer: Result<Result<T, RequestRefused>, Elapsed>) -> Result<T, RequestError> {
         let refused = match answer {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(refused)) => refused,
             Err(_late) => return Err(late()),
         };
-        let kind = if refused == OrderRefused::NoLeader { ErrorKind::NoQuorum } else { ErrorKind::Refused };
-        let OrderRefused::NotFit { group, node, reason, refuses, .. } = &refused else {
-            return Err(OrderError { kind, message: refused.to_string() });
+        let kind = if refused == RequestRefused::NoLeader { ErrorKind::NoQuorum } else { ErrorKind::Refused };
+        let RequestRefused::Ineligible { group, node, reason, refuses, .. } = &refused else {
+            return Err(RequestError { kind, message: refused.to_string() });
         };
         let name = self.config.shared.name_of(*node);
         let next = if *refuses {
             // The node itself knows what failed.
-            let runs = self.runs(group.clone()).await;
+            let runs = self.group_runs(group.clone()).await;
             let failure = runs.iter().find(|r| r.node == *name).and_then(|r| r.run.failure());
             let failure = failure.map_or_else(String::new, |why| format!(" ({why})"));
             format!("{failure}; fix the cause, then run `baton group cleanup {group}`")
         } else {
             "; fix the cause or choose another node".to_owned()
         };
-        Err(OrderError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
+        Err(RequestError { kind, message: format!("cannot move {group} to {name}: {reason}{next}") })
     }
 }
 
 impl Backend for Handle {
-    fn shared(&self) -> &Shared {
+    fn cluster_config(&self) -> &ClusterConfig {
         &self.config.shared
     }
 
@@ -161,7 +162,7 @@ impl Backend for Handle {
         &self.history
     }
 
-    async fn formed(&self) -> Result<(), OrderError> {
+    async fn ensure_formed(&self) -> Result<(), RequestError> {
         let deadline = Instant::now() + FORMATION_TIME;
         while let Some(missing) = self.formation.waiting_for() {
             if Instant::now() >= deadline {
@@ -171,7 +172,7 @@ impl Backend for Handle {
                     format!("cluster is not formed yet: waiting for {}", names::list(missing))
                 };
                 // Scripts know this situation by the exit code of a timeout.
-                return Err(OrderError { kind: ErrorKind::Timeout, message });
+                return Err(RequestError { kind: ErrorKind::Timeout, message });
             }
             sleep(PASSING_LOOK).await;
         }
@@ -198,11 +199,11 @@ impl Backend for Handle {
         status
     }
 
-    async fn runs(&self, group: GroupId) -> Vec<NodeRun> {
+    async fn group_runs(&self, group: GroupId) -> Vec<NodeRun> {
         self.ask(|reply| Request::Runs(group, reply)).await
     }
 
-    async fn overview(&self) -> (StatusReport, Snapshot) {
+    async fn overview(&self) -> (StatusReport, MetricsSnapshot) {
         let (mut snapshot, mut status) = self.ask(Request::Metrics).await;
         self.complete(&mut status);
         snapshot.health = crate::driver::Driver::health_level(&status);
@@ -214,76 +215,79 @@ impl Backend for Handle {
         (status, snapshot)
     }
 
-    async fn metrics(&self) -> Snapshot {
+    async fn metrics(&self) -> MetricsSnapshot {
         self.overview().await.1
     }
 
-    async fn order(&self, order: Order) -> Result<String, OrderError> {
+    async fn submit(&self, order: AdminRequest) -> Result<String, RequestError> {
         let text = self.confirmation(&order);
         self.refuse_arbiter(&order)?;
         if let Some(text) = self.already_there(&order).await {
             return Ok(text);
         }
-        if let Order::Move { force: false, .. } = &order {
+        if let AdminRequest::Move { force: false, .. } = &order {
             refuse_breaking(&self.ask_plan(order.clone()).await?, "")?;
         }
         self.settled(timeout(ANSWER_TIME, self.ask(|reply| Request::Order(order, reply))).await).await?;
         Ok(text)
     }
 
-    async fn check_leaving(&self, node: VoterId, group: Option<GroupId>) -> Result<(), OrderError> {
+    async fn check_lossless_release(&self, node: VoterId, group: Option<GroupId>) -> Result<(), RequestError> {
         self.routers.refresh().await;
         let deadline = Instant::now() + PASSING_TIME;
         loop {
             let asked = self.ask(|reply| Request::PlanLeaving(node, group.clone(), reply));
             let plans = timeout(ANSWER_TIME, asked).await.map_err(|_late| late())?;
-            if plans.iter().all(|(_, plan)| plan.breaks.is_some_and(|why| why.lasts)) || Instant::now() >= deadline {
+            if plans.iter().all(|(_, plan)| plan.breaks.is_some_and(|why| why.permanent)) || Instant::now() >= deadline
+            {
                 return plans.iter().try_for_each(|(group, plan)| refuse_breaking(plan, &format!("{group}: ")));
             }
             sleep(PASSING_LOOK).await;
         }
     }
 
-    async fn ask_log(&self, group: GroupId, ask: Ask) -> Result<String, OrderError> {
+    async fn query_storage(&self, group: GroupId, ask: StorageRequest) -> Result<String, RequestError> {
         let text = match &ask {
-            Ask::Outdate { replica } => {
+            StorageRequest::Outdate { replica } => {
                 format!("{} cannot run {group} until its replica is in sync", self.config.shared.name_of(*replica))
             }
-            Ask::Claim { client, .. } => format!("{client} may write to the storage of {group}"),
+            StorageRequest::Claim { client, .. } => format!("{client} may write to the storage of {group}"),
         };
         let answer = timeout(LOG_TIME, self.ask(|reply| Request::Ask(group, ask, reply))).await;
-        answer.unwrap_or(Err(AskRefused::Late)).map_err(|refused| OrderError {
+        answer.unwrap_or(Err(StorageRequestRefused::TimedOut)).map_err(|refused| RequestError {
             kind: match refused {
-                AskRefused::Late => ErrorKind::NoQuorum,
-                AskRefused::Busy => ErrorKind::Busy,
-                AskRefused::NotHere(_) | AskRefused::NotListed(_) | AskRefused::Refused(_) => ErrorKind::Refused,
+                StorageRequestRefused::TimedOut => ErrorKind::NoQuorum,
+                StorageRequestRefused::Busy => ErrorKind::Busy,
+                StorageRequestRefused::NotOwner(_)
+                | StorageRequestRefused::NotListed(_)
+                | StorageRequestRefused::Refused(_) => ErrorKind::Refused,
             },
             message: causes(&refused),
         })?;
         Ok(text)
     }
 
-    async fn vouch(&self, node: VoterId, forget: bool) -> Result<String, OrderError> {
+    async fn confirm_peer_off(&self, node: VoterId, forget: bool) -> Result<String, RequestError> {
         self.keep_off(node).await?;
         let deadline = Instant::now() + PASSING_TIME;
         loop {
             match timeout(ANSWER_TIME, self.ask(|reply| Request::Vouch(node, forget, reply))).await {
                 Ok(Ok(())) => return Ok(format!("{} is off", self.config.shared.name_of(node))),
                 Ok(Err(refused)) if refused.transient && Instant::now() < deadline => sleep(PASSING_LOOK).await,
-                Ok(Err(refused)) => return Err(OrderError { kind: ErrorKind::Refused, message: refused.message }),
+                Ok(Err(refused)) => return Err(RequestError { kind: ErrorKind::Refused, message: refused.message }),
                 Err(_late) => return Err(late()),
             }
         }
     }
 
-    async fn keep_off(&self, node: VoterId) -> Result<String, OrderError> {
+    async fn keep_off(&self, node: VoterId) -> Result<String, RequestError> {
         let name = self.config.shared.name_of(node);
         if !self.config.shared.fence_devices.is_empty() {
             let kept_off = self.kept_off.clone();
             let recorded = tokio::task::spawn_blocking(move || kept_off.add(node)).await.map_err(std::io::Error::other);
             if let Err(error) = recorded.flatten() {
                 let message = format!("cannot record in `data_dir` that {name} must stay off: {error}");
-                return Err(OrderError { kind: ErrorKind::Refused, message });
+                return Err(RequestError { kind: ErrorKind::Refused, message });
             }
             // The other members learn of it from the next report.
             drop(self.driver.send(Input::Wake));
@@ -295,25 +299,25 @@ impl Backend for Handle {
         self.ask(Request::Peers).await
     }
 
-    async fn remember(&self, what: Attribute) -> Result<String, OrderError> {
+    async fn set_attribute(&self, what: Attribute) -> Result<String, RequestError> {
         match timeout(ANSWER_TIME, self.ask(|reply| Request::Remember(what, reply))).await {
             Ok(Ok(())) => Ok("attribute stored".to_owned()),
-            Ok(Err(message)) => Err(OrderError { kind: ErrorKind::NoQuorum, message }),
+            Ok(Err(message)) => Err(RequestError { kind: ErrorKind::NoQuorum, message }),
             Err(_late) => Err(late()),
         }
     }
 
-    async fn resource_order(&self, resource_order: ResourceOrder) -> Result<String, OrderError> {
+    async fn resource_request(&self, resource_order: ResourceRequest) -> Result<String, RequestError> {
         let limit = Duration::from_nanos(crate::driver::order_timeout(&self.config.shared, &resource_order));
         match timeout(limit + ANSWER_TIME, self.ask(|reply| Request::ResourceOrder(resource_order, reply))).await {
-            Ok(answer) => answer.map_err(|message| OrderError { kind: ErrorKind::Refused, message }),
+            Ok(answer) => answer.map_err(|message| RequestError { kind: ErrorKind::Refused, message }),
             Err(_late) => Err(late()),
         }
     }
 
-    async fn restart(&self, within: Nanos, exit: bool) -> Result<String, OrderError> {
+    async fn restart(&self, within: Nanos, exit: bool) -> Result<String, RequestError> {
         let (reply, answer) = oneshot::channel();
-        if self.restarts.send(Wanted { within, exit, reply: Some(reply) }).is_ok()
+        if self.restarts.send(RestartRequest { within, exit, reply: Some(reply) }).is_ok()
             && let Ok(answer) = answer.await
         {
             return answer;
@@ -322,13 +326,13 @@ impl Backend for Handle {
         std::future::pending().await
     }
 
-    async fn plan(&self, order: Order) -> Result<String, OrderError> {
+    async fn dry_run(&self, order: AdminRequest) -> Result<String, RequestError> {
         self.refuse_arbiter(&order)?;
         if let Some(text) = self.already_there(&order).await {
             return Ok(text);
         }
         let plan = self.ask_plan(order.clone()).await?;
-        let Order::Move { group, to, .. } = order else { return Ok("the command would be accepted".to_owned()) };
+        let AdminRequest::Move { group, to, .. } = order else { return Ok("the command would be accepted".to_owned()) };
         let to = self.config.shared.name_of(to);
         let open = connections(&plan);
         let stops_first = self.config.shared.groups.get(&group).is_some_and(|group| group.stop_limit().is_some());
@@ -345,19 +349,19 @@ impl Backend for Handle {
 /// How many connections to the group's VIPs are open, if it is served on this machine and they can be counted.
 fn connections(plan: &Plan) -> Option<usize> {
     let vips = plan.here.as_ref().filter(|_| !plan.forwards)?;
-    let local = Sockets::open().and_then(|mut sockets| sockets.alive(vips)).ok()?;
-    Some(local + conntrack::translated(vips).unwrap_or(0))
+    let local = TcpSockets::open().and_then(|mut sockets| sockets.count_connections(vips)).ok()?;
+    Some(local + conntrack::count_translated(vips).unwrap_or(0))
 }
 
 /// The precondition of every order that moves a group: no connection breaks.
-fn refuse_breaking(plan: &Plan, subject: &str) -> Result<(), OrderError> {
+fn refuse_breaking(plan: &Plan, subject: &str) -> Result<(), RequestError> {
     let Some(obstacle) = plan.breaks else { return Ok(()) };
     let open = connections(plan);
     if open == Some(0) {
         return Ok(());
     }
     let message = format!("{subject}{}; add --force to move the group anyway", will_break(open, obstacle.why));
-    Err(OrderError { kind: ErrorKind::Refused, message })
+    Err(RequestError { kind: ErrorKind::Refused, message })
 }
 
 fn counted(open: Option<usize>) -> String {
@@ -368,8 +372,8 @@ fn will_break(open: Option<usize>, why: &str) -> String {
     format!("{} would break: {why}", counted(open))
 }
 
-fn late() -> OrderError {
-    OrderError {
+fn late() -> RequestError {
+    RequestError {
         kind: ErrorKind::Timeout,
         message: "the agent did not respond within 3 s; it is still connecting to the other members, or is hung \
              (see the agent log)"

@@ -6,25 +6,25 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// A wait that is longer is no longer an ordinary one for a disk.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(10);
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// So often it is looked at by all means: the machine itself may have stood still.
-const LOOKS_MIN: u32 = 50;
+const CHECKS_MIN: u32 = 50;
 /// The end of the names of the kernel's waits that a signal interrupts after all, as those for a server of NFS.
 const KILLABLE: &str = "_killable";
 
 /// A thread's number, and how often it has gone to sleep so far.
-type Asleep = BTreeMap<String, String>;
+type BlockedThreads = BTreeMap<String, String>;
 
 /// The name of a thread of this process that does not come back from the kernel; takes a second where there is one.
-pub async fn thread() -> Option<String> {
-    let end = Instant::now() + PATIENCE;
-    let mut stuck = waiting();
-    let mut looks = 0;
-    while !stuck.is_empty() && (Instant::now() < end || looks < LOOKS_MIN) {
-        looks += 1;
-        sleep(PAUSE).await;
-        let now = waiting();
+pub async fn find_blocked_thread() -> Option<String> {
+    let end = Instant::now() + BLOCKED_AFTER;
+    let mut stuck = blocked_now();
+    let mut checks = 0;
+    while !stuck.is_empty() && (Instant::now() < end || checks < CHECKS_MIN) {
+        checks += 1;
+        sleep(POLL_INTERVAL).await;
+        let now = blocked_now();
         stuck.retain(|thread, sleeps| now.get(thread) == Some(sleeps));
     }
     let thread = stuck.into_keys().next()?;
@@ -33,7 +33,7 @@ pub async fn thread() -> Option<String> {
 }
 
 /// The threads that wait for a device just now (proc(5)); what cannot be read has ended.
-fn waiting() -> Asleep {
+fn blocked_now() -> BlockedThreads {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let waits = |thread: fs::DirEntry| {
         let status = fs::read_to_string(thread.path().join("status")).ok()?;

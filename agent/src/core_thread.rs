@@ -21,17 +21,17 @@ use super::{
     driver::{self, Driver, Ended},
     event_exchange::EventMessage,
     executor::{Executor, ExecutorContext},
-    fence_permission::Permission,
+    fence_permission::FencePermission,
     first_packet,
     gate_watch::GateWatch,
     inputs::{self, Input, Request},
     isolator::Isolator,
-    link_quality::Quality,
-    network::Network,
+    link_quality::LinkQuality,
+    move_history::MoveHistory,
+    network::NetworkState,
     peer_message::HandoverInbox,
-    planned_moves::Moves,
     settings,
-    slots::Slots,
+    slots::GateSlots,
     stacks,
     status::Facts,
     steering::Steering,
@@ -39,7 +39,7 @@ use super::{
 };
 use baton_backplane::{
     channel::{Channel, ChannelConfig},
-    pulse::{self, Pulse, PulseConfig, PulseShared},
+    heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState},
     responder::Responder,
 };
 use baton_cluster::{
@@ -48,13 +48,13 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Role, VoterId},
 };
 use baton_host::{clock, realtime};
-use baton_keeper::{KeeperConnection, Last};
+use baton_keeper::{HandoverState, HelperConnection};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_netlink::watch::Watch;
 use baton_quorum::{Formation, PROPOSE_DEADLINE, Quorum, QuorumConfig, incarnation, state_machine::AppliedEvent};
 use baton_resources::{
     Notifier,
-    fencing::{device::PowerSwitch, watchdog::Watchdog},
+    fencing::{device::PowerControl, watchdog::Watchdog},
 };
 use baton_telemetry::recorder::Recorder;
 
@@ -71,14 +71,14 @@ pub(super) struct Parts {
     pub(super) interfaces: Interfaces,
     pub(super) kernel: Arc<Kernel>,
     /// The keeper of the agent before, whose gates are kept.
-    pub(super) keeper: Option<KeeperConnection>,
-    pub(super) slots: Slots,
+    pub(super) restart_helper: Option<HelperConnection>,
+    pub(super) slots: GateSlots,
     /// The VIPs that have come from other groups.
     pub(super) withheld_vips: driver::WithheldVips,
     /// What the pulse and others share.
-    pub(super) pulse: Arc<PulseShared>,
+    pub(super) pulse: Arc<HeartbeatState>,
     /// What switches nodes off.
-    pub(super) switch: PowerSwitch,
+    pub(super) switch: PowerControl,
     /// What resets this machine.
     pub(super) watchdog: Watchdog,
     pub(super) recorder: Recorder,
@@ -114,7 +114,7 @@ pub(super) fn spawn_core(
 
 /// The core thread's work: heartbeats first, then the channel, raft, and the driver.
 async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
-    let Parts { facts, interfaces, kernel, keeper, slots, withheld_vips, .. } = parts;
+    let Parts { facts, interfaces, kernel, restart_helper, slots, withheld_vips, .. } = parts;
     let Parts { pulse: shared, switch, watchdog, recorder, starts, drains, sender, mut inputs, .. } = parts;
     let config = Arc::clone(&facts.config);
     let (me, timing, realtime) = (config.this.id, config.shared.timing, config.this.realtime);
@@ -129,13 +129,13 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         .collect();
 
     let watch = Watch::open()?;
-    let gated = kernel.gated();
-    let network = Network::new(&config, gated.as_deref(), &watch);
+    let gated = kernel.gated_interfaces();
+    let network = NetworkState::new(&config, gated.as_deref(), &watch);
     let backplane = locals.iter().copied().zip(interfaces.links.iter().cloned()).collect();
     let gate_watch = GateWatch::start(Arc::clone(&kernel), backplane, settings::stop_timeout(&config), sender.clone())?;
     let steering = Steering::find(&config, &interfaces)?;
     let handovers = Arc::new(HandoverInbox::default());
-    let adopted = if keeper.is_some() { set_gates(&kernel, &slots) } else { BTreeMap::new() };
+    let adopted = if restart_helper.is_some() { set_gates(&kernel, &slots) } else { BTreeMap::new() };
     watchdog
         .arm_for(adopted.keys())
         .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
@@ -148,7 +148,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             let kernel = Arc::clone(&kernel);
             move |slot| kernel.recent_flows(slot)
         }),
-        leased: Box::new({
+        holds_lease: Box::new({
             let kernel = Arc::clone(&kernel);
             move || kernel.tables().lease_end() > clock::now()
         }),
@@ -158,11 +158,11 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
                 let group =
                     config.shared.groups.get(id).ok_or_else(|| format!("the configuration has no group {id}"))?;
                 let is_withheld = |vip: &IpAddr| withheld.contains(vip);
-                stacks::addresses(&config, group, kernel.gated().as_deref(), is_withheld)
+                stacks::addresses(&config, group, kernel.gated_interfaces().as_deref(), is_withheld)
                     .map_err(|error| format!("{error:#}"))
             }
         }),
-        starts_at_once: config.this.starts_at_once,
+        max_concurrent_starts: config.this.max_concurrent_starts,
         realtime,
     };
     let notifier = Notifier::new({
@@ -170,29 +170,29 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         // The driver ends before the resources only at a stop.
         move |event| drop(sender.send(Input::Resource(event)))
     })
-    .asking(inputs::asking(sender.clone()))
-    .remembering(inputs::remembering(sender.clone()));
-    let (withheld, exits) = (withheld_vips.withheld(), kernel.exits());
+    .with_log_queries(inputs::asking(sender.clone()))
+    .with_memory(inputs::remembering(sender.clone()));
+    let (withheld, exits) = (withheld_vips.withheld(), kernel.exit_monitor());
     let stacks = stacks::stacks(&config, gated.as_deref(), withheld, &notifier, exits.as_ref(), (&switch, &watchdog))?;
     let isolator = Isolator::start(&stacks, &executor_context.adopted)?;
     let executor = Executor::start(stacks, executor_context)?;
     let reachability = driver::Reachability::start(&config, &slots, kernel.tables(), sender.clone())?;
 
-    shared.quiet.store(keeper.is_some(), Relaxed);
-    if let Some(keeper) = &keeper {
+    shared.paused.store(restart_helper.is_some(), Relaxed);
+    if let Some(restart_helper) = &restart_helper {
         let sender = sender.clone();
-        keeper.watch(move || drop(sender.send(Input::KeeperGone)))?;
+        restart_helper.on_exit(move || drop(sender.send(Input::RestartHelperGone)))?;
     }
     let port = config.shared.port;
     let with_port = |ips: &[IpAddr]| ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>();
     let peer_addresses: Vec<_> = peers.iter().map(|(peer, ips)| (*peer, with_port(ips))).collect();
-    let sockets = pulse::open_sockets(&with_port(&locals), &peer_addresses)?;
-    let _responder = if kernel.answers() {
+    let sockets = heartbeat::open_sockets(&with_port(&locals), &peer_addresses)?;
+    let _responder = if kernel.acknowledges_heartbeats() {
         None
     } else {
         Some(Responder::start(kernel.tables(), &sockets, realtime.then_some(realtime::RESPONDER_PRIORITY))?)
     };
-    let pulse_config = PulseConfig {
+    let pulse_config = HeartbeatConfig {
         me,
         incarnation: facts.incarnation,
         is_node: mine.role == Role::Node,
@@ -200,10 +200,10 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         interval: timing.interval_ns,
         hold: timing.hold_ns(),
         sockets,
-        slept: clock::slept(),
+        suspended_ns: clock::suspended_time(),
         realtime,
     };
-    let pulse = Pulse::start(pulse_config, kernel.tables(), Arc::clone(&shared))?;
+    let pulse = HeartbeatSender::start(pulse_config, kernel.tables(), Arc::clone(&shared))?;
     let wake: OwnedFd = pulse.wake_fd().try_clone_to_owned()?;
     let wake = timer::readable(wake)?;
 
@@ -217,14 +217,14 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         port,
         peers,
     })?;
-    let permission = Permission::open(&config.this.run_dir, facts.incarnation);
+    let permission = FencePermission::open(&config.this.run_dir, facts.incarnation);
     let quorum_config = QuorumConfig {
         data_dir: config.this.data_dir.clone(),
         cluster: config.shared.name.clone(),
         me,
         voters: config.shared.voters.keys().copied().collect(),
         two_nodes: config.shared.two_nodes,
-        asks_first: !permission.as_ref().is_ok_and(Permission::is_given),
+        check_overruled: !permission.as_ref().is_ok_and(FencePermission::is_granted),
         lease_ns: timing.lease_ns,
         snapshot_entries: None,
         propose_deadline: PROPOSE_DEADLINE,
@@ -241,15 +241,15 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
         started = started => started.map_err(|error| refused::prepare_next(&config, facts.incarnation, error))?,
         () = stop_requested(&mut inputs, &mut early) => {
             kernel.tables().close_gates();
-            if let Some(keeper) = keeper {
-                keeper.end();
+            if let Some(restart_helper) = restart_helper {
+                restart_helper.stop();
             }
             return Ok(Ended::Stopped);
         }
     };
     let inputs = inputs::Queue::new(early, inputs);
     let quorum = Arc::new(quorum);
-    quorum.complete_with(inputs::completing(sender.clone()));
+    quorum.set_proposal_hook(inputs::completing(sender.clone()));
 
     tokio::task::spawn_local({
         let sender = sender.clone();
@@ -303,7 +303,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             kernel: Arc::clone(&kernel),
             slots,
             network,
-            fronts: interfaces.fronts,
+            fronts: interfaces.client_interfaces,
             withheld_vips,
             watch: gate_watch,
             isolator,
@@ -312,7 +312,7 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             pulse: shared,
             channel,
             links: BTreeMap::new(),
-            quality: Quality::default(),
+            quality: LinkQuality::default(),
             steering,
             steers: 0,
         },
@@ -324,9 +324,9 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
             pair,
             power: switch.clone(),
         },
-        lifecycle: driver::Lifecycle::begin(keeper),
+        lifecycle: driver::Lifecycle::begin(restart_helper),
         moves: driver::OwnerChanges {
-            shown: Moves::default(),
+            shown: MoveHistory::default(),
             diverted: BTreeMap::new(),
             drains,
             cleared: BTreeMap::new(),
@@ -359,14 +359,14 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
     }
     // However it ended: without the core nobody would close a gate, and the pulse renews the lease until it is gone.
     kernel.tables().close_gates();
-    driver.gate.isolator.end();
+    driver.gate.isolator.shutdown();
     if driver.is_outlived()
-        && let Err(error) = incarnation::condemn(&config.this.data_dir, own)
+        && let Err(error) = incarnation::mark_stale(&config.this.data_dir, own)
     {
         warn!(%error, "cannot mark `data_dir` as an outdated copy");
     }
-    if let Some(keeper) = driver.lifecycle.keeper.take() {
-        keeper.end();
+    if let Some(restart_helper) = driver.lifecycle.restart_helper.take() {
+        restart_helper.stop();
     }
     if matches!(ended, Ok(Ended::Stopped)) {
         // The heartbeats end last: until here this voter goes on acknowledging and being seen.
@@ -381,18 +381,18 @@ async fn run_core(parts: Parts) -> anyhow::Result<Ended> {
 }
 
 /// The heartbeats go over to the keeper, and only then this agent's threads end: the gates stay as they are.
-fn leave(mut driver: Driver, pulse: Pulse) {
+fn leave(mut driver: Driver, pulse: HeartbeatSender) {
     let (said, left) = (Arc::clone(&driver.backplane.pulse), driver.lifecycle.leaving.take());
-    driver.gate.isolator.leave();
+    driver.gate.isolator.detach();
     drop(pulse);
-    let last = Last {
+    let last = HandoverState {
         sequence: said.sequence.load(Relaxed),
-        token: said.token.load(Relaxed),
+        progress: said.progress.load(Relaxed),
         term: said.term.load(Relaxed),
         log_index: said.log_index.load(Relaxed),
     };
     if let Some(left) = left
-        && let Err(error) = left.go(&last)
+        && let Err(error) = left.hand_over(&last)
     {
         let error = anyhow::Error::new(error);
         error!(%error, "cannot hand heartbeats to the restart helper; the lease will expire during the reload");
@@ -401,7 +401,7 @@ fn leave(mut driver: Driver, pulse: Pulse) {
 }
 
 /// What the gates do, by group.
-fn set_gates(kernel: &Kernel, slots: &Slots) -> BTreeMap<GroupId, (Epoch, GateRole)> {
+fn set_gates(kernel: &Kernel, slots: &GateSlots) -> BTreeMap<GroupId, (Epoch, GateRole)> {
     let tables = kernel.tables();
     let gates = slots.iter().map(|(group, row)| (group.clone(), tables.gate_state(row)));
     gates.filter(|(_, (_, role))| *role != GateRole::Closed).collect()

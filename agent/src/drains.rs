@@ -8,8 +8,8 @@
 //! It also resets what a group leaves here that another node has taken over: those connections can never go on, and a socket that is
 //! left would answer for its client's next connection from the same port, once the group is back.
 
-mod detour;
 mod local_clients;
+mod move_settings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,16 +36,16 @@ use baton_cluster::{
 use baton_config::Config;
 use baton_host::clock;
 use baton_kernel::Kernel;
-use baton_netlink::{NetlinkError, conntrack, sockets::Sockets};
+use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 
 /// How often the flows are looked at.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a drain lasts at least, and how long no new flow must have come here: neighbours learn of the new owner meanwhile.
-const QUIET: Nanos = 1_000 * MILLISECOND;
+const QUIET_PERIOD: Nanos = 1_000 * MILLISECOND;
 /// Of the time, connections are counted for so small a part at most: one in so many.
 const COUNT_SHARE: u64 = 20;
 /// How long the resets of connections may take to leave.
-const RESETS: Duration = Duration::from_millis(20);
+const RESET_FLUSH_TIME: Duration = Duration::from_millis(20);
 /// The thread's stack: memory may be locked.
 const STACK_BYTES: usize = 256 << 10;
 
@@ -66,7 +66,7 @@ pub struct Drain {
 
 /// A group that another node has now, and that does not drain here.
 #[derive(Clone, Debug)]
-pub struct Lost {
+pub struct LostGroup {
     /// The group.
     pub group: GroupId,
     /// The group's row in the gate.
@@ -79,7 +79,7 @@ pub struct Lost {
 enum Task {
     Begin(Drain),
     End(GroupId),
-    Lost(Lost),
+    LostGroup(LostGroup),
     Role(GroupId, BTreeSet<IpAddr>, GateRole),
 }
 
@@ -96,7 +96,7 @@ impl Drains {
         let local_clients = LocalClients::new(config);
         let (sender, tasks) = mpsc::channel();
         let thread = std::thread::Builder::new().name("drains".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || Watcher { kernel, reports, drains: BTreeMap::new(), local_clients }.run(&tasks))?;
+        thread.spawn(move || DrainWorker { kernel, reports, drains: BTreeMap::new(), local_clients }.run(&tasks))?;
         Ok(Self(sender))
     }
 
@@ -107,8 +107,8 @@ impl Drains {
     }
 
     /// Resets the connections of a group that was lost, unless it is back by then.
-    pub fn lost(&self, lost: Lost) {
-        self.0.send(Task::Lost(lost)).ok();
+    pub fn lost(&self, lost: LostGroup) {
+        self.0.send(Task::LostGroup(lost)).ok();
     }
 
     /// The gate of a group has a new role.
@@ -123,7 +123,7 @@ impl Drains {
 }
 
 /// A drain under way.
-struct Watched {
+struct ActiveDrain {
     drain: Drain,
     since: Nanos,
     /// What was there at the start.
@@ -131,9 +131,9 @@ struct Watched {
     forwarded_before: u64,
     packets_before: u64,
     /// The last time that a new flow was seen to come here, and how many had come by then.
-    newcomers: (Nanos, u64),
+    last_new_flow: (Nanos, u64),
     /// When the last conversation without connections is forgotten that went on here before.
-    remembered: Nanos,
+    udp_flows_expire_at: Nanos,
     /// Connections are counted again at this instant: there may be many.
     count_at: Nanos,
 }
@@ -151,20 +151,20 @@ impl CheckSchedule {
             self.due = None;
             return tasks.recv().map_err(|_ended| RecvTimeoutError::Disconnected);
         }
-        let due = *self.due.get_or_insert_with(|| Instant::now() + LOOK);
+        let due = *self.due.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
         let left = due.checked_duration_since(Instant::now()).ok_or(RecvTimeoutError::Timeout);
         left.and_then(|left| tasks.recv_timeout(left)).inspect_err(|_| self.due = None)
     }
 }
 
-struct Watcher {
+struct DrainWorker {
     kernel: Arc<Kernel>,
     reports: UnboundedSender<Input>,
-    drains: BTreeMap<GroupId, Watched>,
+    drains: BTreeMap<GroupId, ActiveDrain>,
     local_clients: LocalClients,
 }
 
-impl Watcher {
+impl DrainWorker {
     fn run(&mut self, tasks: &Receiver<Task>) {
         let mut sockets = None;
         let mut schedule = CheckSchedule::default();
@@ -173,10 +173,10 @@ impl Watcher {
             match task {
                 Ok(Task::Begin(drain)) => self.begin(drain, &mut sockets),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
-                Ok(Task::Lost(lost)) => self.clear(&lost, &mut sockets),
+                Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost, &mut sockets),
                 Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.look(&mut sockets);
+                    self.check_drains(&mut sockets);
                     self.local_clients.check();
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -184,32 +184,32 @@ impl Watcher {
         }
     }
 
-    fn begin(&mut self, drain: Drain, sockets: &mut Option<Sockets>) {
+    fn begin(&mut self, drain: Drain, sockets: &mut Option<TcpSockets>) {
         let counters = self.kernel.tables().gate_counters(drain.slot).unwrap_or_default();
-        let kept = alive(sockets, &drain.vips).unwrap_or_else(|error| {
+        let kept = count_connections(sockets, &drain.vips).unwrap_or_else(|error| {
             warn!(group = %drain.group, %error, "cannot count open connections; the drain may last until its timeout");
             0
         });
         let now = clock::now();
-        let last = self.kernel.last_conversation(drain.slot).unwrap_or_else(|error| {
+        let last = self.kernel.last_multi_packet_flow(drain.slot).unwrap_or_else(|error| {
             warn!(group = %drain.group, %error, "cannot read connectionless flows; assuming that some are active");
             Some(now)
         });
-        let watched = Watched {
+        let active = ActiveDrain {
             since: now,
-            remembered: last.map_or(0, |last| last.saturating_add(FLOW_AGE_NS)),
+            udp_flows_expire_at: last.map_or(0, |last| last.saturating_add(FLOW_AGE_NS)),
             count_at: now,
             kept: kept as u64,
             forwarded_before: counters.new_steered,
             packets_before: counters.drained,
-            newcomers: (now, counters.new_steered),
+            last_new_flow: (now, counters.new_steered),
             drain,
         };
-        info!(group = %watched.drain.group, connections = kept, "drain started");
-        self.drains.insert(watched.drain.group.clone(), watched);
+        info!(group = %active.drain.group, connections = kept, "drain started");
+        self.drains.insert(active.drain.group.clone(), active);
     }
 
-    fn clear(&self, lost: &Lost, sockets: &mut Option<Sockets>) {
+    fn reset_stale_connections(&self, lost: &LostGroup, sockets: &mut Option<TcpSockets>) {
         let closed = || self.kernel.tables().gate_state(lost.slot).1 == GateRole::Closed;
         // Closed before and after the list is made: then none of them is of the group's next time here.
         let cleared = opened(sockets).and_then(|open| if closed() { open.reset_if(&lost.vips, closed) } else { Ok(0) });
@@ -225,24 +225,24 @@ impl Watcher {
         }
     }
 
-    fn look(&mut self, sockets: &mut Option<Sockets>) {
-        let mut over = Vec::new();
-        for (group, watched) in &mut self.drains {
-            let counters = self.kernel.tables().gate_counters(watched.drain.slot).unwrap_or_default();
+    fn check_drains(&mut self, sockets: &mut Option<TcpSockets>) {
+        let mut finished = Vec::new();
+        for (group, active) in &mut self.drains {
+            let counters = self.kernel.tables().gate_counters(active.drain.slot).unwrap_or_default();
             let now = clock::now();
-            if counters.new_steered != watched.newcomers.1 {
-                watched.newcomers = (now, counters.new_steered);
+            if counters.new_steered != active.last_new_flow.1 {
+                active.last_new_flow = (now, counters.new_steered);
             }
-            let late = now >= watched.since.saturating_add(watched.drain.timeout);
+            let late = now >= active.since.saturating_add(active.drain.timeout);
             let forgotten =
-                counters.drained_at < watched.since || now >= counters.drained_at.saturating_add(FLOW_AGE_NS);
-            let quiet = now >= watched.newcomers.0 + QUIET && now >= watched.remembered && forgotten;
-            if !late && (!quiet || now < watched.count_at) {
+                counters.drained_at < active.since || now >= counters.drained_at.saturating_add(FLOW_AGE_NS);
+            let quiet = now >= active.last_new_flow.0 + QUIET_PERIOD && now >= active.udp_flows_expire_at && forgotten;
+            if !late && (!quiet || now < active.count_at) {
                 continue;
             }
-            let counted = alive(sockets, &watched.drain.vips);
+            let counted = count_connections(sockets, &active.drain.vips);
             let done = clock::now();
-            watched.count_at = done.saturating_add(done.saturating_sub(now).saturating_mul(COUNT_SHARE));
+            active.count_at = done.saturating_add(done.saturating_sub(now).saturating_mul(COUNT_SHARE));
             let left = match counted {
                 Ok(left) => left,
                 Err(error) if late => {
@@ -254,20 +254,20 @@ impl Watcher {
             if left > 0 && !late {
                 continue;
             }
-            let reset = if left > 0 { reset(sockets, watched) } else { 0 };
-            over.push((
+            let reset = if left > 0 { reset(sockets, active) } else { 0 };
+            finished.push((
                 group.clone(),
-                watched.drain.epoch,
+                active.drain.epoch,
                 DrainSummary {
-                    kept: watched.kept,
+                    kept: active.kept,
                     reset,
-                    forwarded: counters.new_steered.saturating_sub(watched.forwarded_before),
-                    packets: counters.drained.saturating_sub(watched.packets_before),
-                    lasted_ns: now.saturating_sub(watched.since),
+                    forwarded: counters.new_steered.saturating_sub(active.forwarded_before),
+                    packets: counters.drained.saturating_sub(active.packets_before),
+                    lasted_ns: now.saturating_sub(active.since),
                 },
             ));
         }
-        for (group, epoch, summary) in over {
+        for (group, epoch, summary) in finished {
             self.drains.remove(&group);
             // The driver ends first only at a stop.
             self.reports.send(Input::Drained(group, epoch, summary)).ok();
@@ -276,40 +276,40 @@ impl Watcher {
 }
 
 /// The socket to the kernel, which is opened when it is first needed and again after an error.
-fn opened(sockets: &mut Option<Sockets>) -> Result<&mut Sockets, NetlinkError> {
+fn opened(sockets: &mut Option<TcpSockets>) -> Result<&mut TcpSockets, NetlinkError> {
     match sockets {
         Some(open) => Ok(open),
-        None => Ok(sockets.insert(Sockets::open()?)),
+        None => Ok(sockets.insert(TcpSockets::open()?)),
     }
 }
 
 /// Counts the connections, wherever they end.
-fn alive(sockets: &mut Option<Sockets>, vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
-    let count = opened(sockets)?.alive(vips);
+fn count_connections(sockets: &mut Option<TcpSockets>, vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
+    let count = opened(sockets)?.count_connections(vips);
     if count.is_err() {
         *sockets = None;
     }
-    Ok(count? + conntrack::translated(vips)?)
+    Ok(count? + conntrack::count_translated(vips)?)
 }
 
-fn reset(sockets: &mut Option<Sockets>, watched: &Watched) -> u64 {
+fn reset(sockets: &mut Option<TcpSockets>, active: &ActiveDrain) -> u64 {
     let Some(open) = sockets else { return 0 };
-    match open.reset(&watched.drain.vips) {
+    match open.reset(&active.drain.vips) {
         Ok(0) => {
-            warn!(group = %watched.drain.group, "drain timed out; connections forwarded through this node will break");
+            warn!(group = %active.drain.group, "drain timed out; connections forwarded through this node will break");
             0
         }
         Ok(reset) => {
             warn!(
-                group = %watched.drain.group,
+                group = %active.drain.group,
                 connections = reset,
                 "drain timed out; reset the remaining connections"
             );
-            std::thread::sleep(RESETS);
+            std::thread::sleep(RESET_FLUSH_TIME);
             reset as u64
         }
         Err(error) => {
-            warn!(group = %watched.drain.group, %error, "drain timed out; cannot reset the remaining connections");
+            warn!(group = %active.drain.group, %error, "drain timed out; cannot reset the remaining connections");
             0
         }
     }
@@ -325,9 +325,9 @@ mod tests {
         let (mut schedule, began) = (CheckSchedule::default(), Instant::now());
         sender.send(()).unwrap();
         while schedule.next(&tasks, true).is_ok() {
-            assert!(began.elapsed() < 50 * LOOK, "the check never became due");
+            assert!(began.elapsed() < 50 * CHECK_INTERVAL, "the check never became due");
             sender.send(()).unwrap();
         }
-        assert!(began.elapsed() >= LOOK);
+        assert!(began.elapsed() >= CHECK_INTERVAL);
     }
 }

@@ -126,10 +126,10 @@ impl Driver {
         let mut waiting = None;
         let (mut pace, mut busy_since) = (pace::Pace::default(), clock::now());
         loop {
-            self.backplane.pulse.token.fetch_add(1, Relaxed);
+            self.backplane.pulse.progress.fetch_add(1, Relaxed);
             self.follow_links();
             let tables = self.gate.kernel.tables();
-            self.backplane.quality.follow(
+            self.backplane.quality.update(
                 clock::now(),
                 &self.facts.peers,
                 self.facts.backplane.len(),
@@ -137,7 +137,7 @@ impl Driver {
                 &self.backplane.pulse,
             );
             self.backplane.steers =
-                self.backplane.steering.follow(&tables, &self.backplane.pulse, &self.backplane.quality);
+                self.backplane.steering.update(&tables, &self.backplane.pulse, &self.backplane.quality);
             if let Some(halt) = self.follow_partner().or_else(|| self.has_overslept()).or_else(|| self.settle()) {
                 return Ok(Ended::Halted(halt));
             }
@@ -161,7 +161,7 @@ impl Driver {
             self.follow_lease(now);
             self.observe_service(now);
             self.begin_without_vote(now);
-            self.extend_keeper();
+            self.extend_restart_helper();
             self.compare_configs(now);
             self.follow_members();
             self.end_resource_orders(now);
@@ -224,9 +224,9 @@ impl Driver {
     fn follow_links(&mut self) {
         for peer in &self.facts.peers {
             for link in 0..self.facts.backplane.len() {
-                let alive = self.backplane.pulse.hears(*peer, link);
+                let alive = self.backplane.pulse.is_link_up(*peer, link);
                 if self.backplane.links.insert((*peer, link), alive).is_some_and(|was| was != alive) {
-                    self.backplane.channel.heartbeats(*peer, link, alive);
+                    self.backplane.channel.set_link_alive(*peer, link, alive);
                 }
             }
         }
@@ -241,7 +241,7 @@ impl Driver {
         }
         let (groups, me) = (&self.core.state().groups, self.me);
         let here = |id: &GroupId| groups.get(id).is_some_and(|group| group.owner == Some(me));
-        self.gate.isolator.follow(|id| !held || !here(id));
+        self.gate.isolator.update(|id| !held || !here(id));
     }
 
     /// The next instant at which something is due: the core's deadline, or the token of progress.
@@ -254,7 +254,7 @@ impl Driver {
             self.waiting.run_queries.deadline(),
         ];
         let steady = self.backplane.pulse.is_steady();
-        let core = if steady { self.core.next_deadline_while_beats_come() } else { self.core.next_deadline() };
+        let core = if steady { self.core.next_deadline_except_expiries() } else { self.core.next_deadline() };
         let due = core.into_iter().chain(waits.into_iter().flatten());
         due.fold(token.min(stop), Nanos::min)
     }
@@ -262,7 +262,7 @@ impl Driver {
     fn stopped(&mut self) -> bool {
         let Some(stopping) = &mut self.lifecycle.stopping else { return false };
         let now = clock::now();
-        if !stopping.at_rest && self.core.is_at_rest() {
+        if !stopping.at_rest && self.core.is_locally_idle() {
             // The time for resources is no longer needed, and the others may have stopped before.
             stopping.at_rest = true;
             stopping.deadline = stopping.deadline.min(now.saturating_add(LOG_WITHIN));
@@ -297,7 +297,7 @@ impl Driver {
             Input::Send(to, message) => self.send(to, &message),
             Input::ProposalFailed(entry) => self.core.on_proposal_failed(now, &entry),
             // Whoever asked may have stopped waiting, and goes on with what it has.
-            Input::Release(entry, reply) => drop(reply.send(self.core.complete(now, entry))),
+            Input::Release(entry, reply) => drop(reply.send(self.core.add_successor(now, entry))),
             Input::Wake => {}
             Input::MembersChanged => self.raft.changing_members = false,
             Input::RaftEnded => {
@@ -312,9 +312,9 @@ impl Driver {
             Input::Network(event) => {
                 let interfaces_changed = self.gate.network.changes_interfaces(&event);
                 self.observed.own_addresses.changed |= self.gate.network.changes_own_addresses(&event);
-                self.backplane.steering.note(&event);
+                self.backplane.steering.apply(&event);
                 self.observed.reachability.look_again(now, &event);
-                for (device, up) in self.gate.network.note(&event) {
+                for (device, up) in self.gate.network.apply(&event) {
                     info!(interface = %device, up, "interface state changed");
                 }
                 if interfaces_changed {
@@ -322,7 +322,7 @@ impl Driver {
                 }
                 let mine =
                     |group: &GroupId| self.core.state().groups.get(group).is_some_and(|g| g.owner == Some(self.me));
-                if self.gate.network.is_news(&event, mine) {
+                if self.gate.network.concerns_resources(&event, mine) {
                     self.executor.send(Job::Network(Arc::new(event)));
                 }
             }
@@ -339,7 +339,7 @@ impl Driver {
             Input::Checked(verdict) => self.checked(now, verdict),
             Input::Neighbours(news) => self.neighbours_say(now, news),
             Input::Remembered(index, reply) => self.remembered(index, reply),
-            Input::KeeperGone => self.begin_anew(now),
+            Input::RestartHelperGone => self.begin_anew(now),
             Input::Pair(report) => self.pair_says(now, report),
             Input::Request(request) => self.answer(now, request),
         }
@@ -347,10 +347,10 @@ impl Driver {
 
     fn answer(&mut self, now: Nanos, request: Request) {
         match request {
-            Request::Order(order, reply) => drop(reply.send(self.core.on_order(now, order))),
+            Request::Order(order, reply) => drop(reply.send(self.core.on_request(now, order))),
             Request::Plan(order, reply) => drop(reply.send(self.plan(now, &order))),
             Request::PlanLeaving(node, group, reply) => drop(reply.send(self.plan_leaving(node, group.as_ref()))),
-            Request::TakeNoGroups => self.core.take_no_groups(now),
+            Request::TakeNoGroups => self.core.stop_accepting_groups(now),
             Request::ResourceOrder(resource_order, reply) => self.begin_resource_order(now, &resource_order, reply),
             Request::Ask(group, ask, reply) => self.ask(now, group, ask, reply),
             Request::Vouch(node, forced, reply) => drop(reply.send(self.vouched(now, node, forced))),
@@ -386,11 +386,11 @@ impl Driver {
                 .interval_max
                 .store(self.facts.config.shared.timing.interval_for(self.core.state().lease_ns), Relaxed);
             // In a beat a voter's bit is its number less one.
-            self.backplane.pulse.silent.store(u32::from(self.core.silent() >> 1), Relaxed);
-            self.raft.power.stuck.store(self.core.stuck(), Relaxed);
+            self.backplane.pulse.unreachable.store(u32::from(self.core.unreachable_mask() >> 1), Relaxed);
+            self.raft.power.stuck.store(self.core.cannot_stop_mask(), Relaxed);
             self.raft.power.kept_off_elsewhere.store(self.core.kept_off_elsewhere(), Relaxed);
             let watchdog = &self.observed.watchdog;
-            watchdog.allow(self.core.storage_right(watchdog.groups()));
+            watchdog.set_storage_right(self.core.storage_right(watchdog.groups()));
             if commands.is_empty() {
                 return None;
             }

@@ -7,15 +7,15 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-static CAME: AtomicBool = AtomicBool::new(false);
+static RECEIVED: AtomicBool = AtomicBool::new(false);
 
-extern "C" fn note(_signal: libc::c_int) {
-    CAME.store(true, Relaxed);
+extern "C" fn record_signal(_signal: libc::c_int) {
+    RECEIVED.store(true, Relaxed);
 }
 
 /// Lets SIGHUP wait until [`listen`], in this program or the next that this thread executes: the mask and what is pending outlive
 /// execve(2). To be called by a start before there are other threads.
-pub(super) fn hold() -> io::Result<()> {
+pub(super) fn block() -> io::Result<()> {
     mask(libc::SIG_BLOCK)
 }
 
@@ -23,15 +23,15 @@ pub(super) fn hold() -> io::Result<()> {
 /// start programs, which would hold it back as well.
 pub(super) fn listen() -> io::Result<()> {
     // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
-    if unsafe { libc::signal(libc::SIGHUP, note as *const () as libc::sighandler_t) } == libc::SIG_ERR {
+    if unsafe { libc::signal(libc::SIGHUP, record_signal as *const () as libc::sighandler_t) } == libc::SIG_ERR {
         return Err(io::Error::last_os_error());
     }
     mask(libc::SIG_UNBLOCK)
 }
 
 /// Whether one came since it was asked last.
-pub(super) fn came() -> bool {
-    CAME.swap(false, Relaxed)
+pub(super) fn take_received() -> bool {
+    RECEIVED.swap(false, Relaxed)
 }
 
 fn mask(how: libc::c_int) -> io::Result<()> {
@@ -50,13 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reload_that_was_held_back_is_noted_and_ends_nothing() {
-        hold().unwrap();
+    fn a_blocked_sighup_is_recorded_and_does_not_terminate_the_process() {
+        block().unwrap();
         // SAFETY: it comes to this thread alone, which holds it back.
         assert_eq!(unsafe { libc::raise(libc::SIGHUP) }, 0);
-        assert!(!came());
+        assert!(!take_received());
         listen().unwrap();
-        assert!(came());
-        assert!(!came(), "it counts once");
+        assert!(take_received());
+        assert!(!take_received(), "it counts once");
     }
 }

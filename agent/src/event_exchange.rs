@@ -171,12 +171,12 @@ impl EventExchange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_telemetry::notice::{Happened, Notice};
+    use baton_telemetry::notice::{Notice, NoticeKind};
 
     #[tokio::test]
     async fn a_history_is_fetched_in_pages_and_missing_members_are_named() {
         let history = History::in_memory();
-        (0..200).for_each(|_| history.add(Notice::plain(Happened::QuorumLost, "x".repeat(1_000))));
+        (0..200).for_each(|_| history.add(Notice::new(NoticeKind::QuorumLost, "x".repeat(1_000))));
         let ((driver, mut inputs), (relay, inbox)) = (mpsc::unbounded_channel(), mpsc::channel(INBOX_MAX));
         let exchange = EventExchange::new(history, driver);
         let [responding, hung, older] = [1, 2, 3].map(VoterId);

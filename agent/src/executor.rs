@@ -24,13 +24,15 @@ use tokio::{
 use tracing::{error, warn};
 
 use super::{inputs::Input, peer_message::HandoverInbox};
-use baton_cluster::{ids::GroupId, settings::MIGRATIONS_AT_ONCE};
+use baton_cluster::{ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
 use baton_host::realtime;
 use baton_kernel::{Flow, KernelError};
 use baton_resources::vip::Vip;
 use baton_telemetry::recorder::Recorder;
 
 mod addresses;
+mod benchmark;
+mod desired;
 mod failures;
 mod following;
 mod group;
@@ -38,8 +40,8 @@ mod inbox;
 mod jobs;
 mod live_migration;
 mod monitoring;
+mod operations;
 mod operator_orders;
-mod pace;
 mod planned_move;
 mod recurring;
 mod stack;
@@ -47,21 +49,19 @@ mod starting;
 mod storage;
 #[cfg(test)]
 mod tests;
-mod time_limits;
-mod wanted;
 
-use group::{Group, Shared};
+pub use benchmark::{StackTiming, measure_stack};
+pub use desired::{AdminMode, DesiredState, Stage};
+use group::{GroupReconciler, SharedContext};
 use inbox::Outbox;
 pub use jobs::{Action, Job, Report, Ticket};
-pub use pace::{Pace, pace};
 pub use stack::{Policy, Slot, Stack};
-pub use wanted::{Mode, Stage, Wanted};
 
 /// Reads the flows without connections of a row of the gate.
 pub type FlowSource = Arc<dyn Fn(u32) -> Result<Vec<Flow>, KernelError> + Send + Sync>;
 
 /// Whether this node holds its lease.
-pub type Leased = Box<dyn Fn() -> bool + Send>;
+pub type LeaseCheck = Box<dyn Fn() -> bool + Send>;
 
 /// Makes the addresses of a group that leave some VIPs out, and says how many are in them.
 pub type AddressSource = Box<dyn Fn(&GroupId, &BTreeSet<IpAddr>) -> Result<(Vip, usize), String> + Send>;
@@ -77,13 +77,13 @@ pub struct ExecutorContext {
     /// The flows that are known here.
     pub flows: FlowSource,
     /// Whether this node holds its lease.
-    pub leased: Leased,
+    pub holds_lease: LeaseCheck,
     /// What makes addresses anew.
     pub addresses: AddressSource,
     /// Groups that are adopted as they are: what runs of them is not stopped.
     pub adopted: BTreeSet<GroupId>,
     /// How many groups with resources may be starting at once.
-    pub starts_at_once: usize,
+    pub max_concurrent_starts: usize,
     /// Whether the thread gets a realtime priority.
     pub realtime: bool,
 }
@@ -115,26 +115,35 @@ impl Executor {
                 recorder,
                 handovers,
                 flows,
-                leased,
+                holds_lease: leased,
                 addresses,
                 adopted,
-                starts_at_once,
+                max_concurrent_starts,
                 realtime,
             } = executor_context;
             // Threads and processes that come of it get no such priority: they block.
             if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
                 warn!(%error, "resource executor is running without real-time priority");
             }
-            let (starts, sends) = (Semaphore::new(starts_at_once), Semaphore::new(MIGRATIONS_AT_ONCE));
+            let (starts, sends) = (Semaphore::new(max_concurrent_starts), Semaphore::new(MIGRATIONS_PER_NODE_MAX));
             let resets = Semaphore::new(2);
-            let shared =
-                Rc::new(Shared { reports, recorder, handovers, flows, leased, addresses, starts, resets, sends });
+            let shared = Rc::new(SharedContext {
+                reports,
+                recorder,
+                handovers,
+                flows,
+                holds_lease: leased,
+                addresses,
+                starts,
+                resets,
+                migrations: sends,
+            });
             let local = LocalSet::new();
             let tasks: Vec<_> = tasks
                 .into_iter()
                 .map(|(id, stack, inbox)| {
                     let adopted = adopted.contains(&id);
-                    local.spawn_local(Group::new(id, stack, inbox, Rc::clone(&shared)).run(adopted))
+                    local.spawn_local(GroupReconciler::new(id, stack, inbox, Rc::clone(&shared)).run(adopted))
                 })
                 .collect();
             let ended = runtime.block_on(local.run_until(join_all(tasks)));
@@ -149,20 +158,20 @@ impl Executor {
     }
 
     /// Changes what is wanted of a group; `change` says whether something is different. Never waits.
-    pub fn publish(&self, id: &GroupId, change: impl FnOnce(&mut Wanted) -> bool) {
+    pub fn publish(&self, id: &GroupId, change: impl FnOnce(&mut DesiredState) -> bool) {
         if let Some(outbox) = self.groups.get(id) {
             return outbox.publish(change);
         }
-        let mut wanted = Wanted::default();
-        if change(&mut wanted) {
-            self.refuse(id, &wanted);
+        let mut desired = DesiredState::default();
+        if change(&mut desired) {
+            self.refuse(id, &desired);
         }
     }
 
     /// The same for all groups.
-    pub fn publish_all(&self, mut change: impl FnMut(&GroupId, &mut Wanted) -> bool) {
+    pub fn publish_all(&self, mut change: impl FnMut(&GroupId, &mut DesiredState) -> bool) {
         for (id, outbox) in &self.groups {
-            outbox.publish(|wanted| change(id, wanted));
+            outbox.publish(|desired| change(id, desired));
         }
     }
 
@@ -183,9 +192,9 @@ impl Executor {
     }
 
     /// A group that this node's configuration does not name: what the core waits for is answered.
-    fn refuse(&self, id: &GroupId, wanted: &Wanted) {
+    fn refuse(&self, id: &GroupId, desired: &DesiredState) {
         let (id, reason) = (id.clone(), "the group is not in this node's configuration".to_owned());
-        let report = match (&wanted.stage, wanted.stop) {
+        let report = match (&desired.stage, desired.stop) {
             (Stage::Running { epoch, .. }, _) => Report::StartFailed(id, *epoch, reason),
             (Stage::Receiving(movement), _) => Report::ReceiveFailed(id, *movement, reason),
             (Stage::Stopped, Some((_, epoch))) => Report::Stopped(id, epoch),
@@ -198,7 +207,7 @@ impl Executor {
 impl Drop for Executor {
     fn drop(&mut self) {
         // What waits is worked off first; a thread that has ended needs no job.
-        self.send(Job::End);
+        self.send(Job::Shutdown);
         if let Some(thread) = self.thread.take() {
             // An error is a panic of the thread, which was printed already.
             drop(thread.join());

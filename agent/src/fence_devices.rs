@@ -13,78 +13,78 @@ use super::inputs::Input;
 use baton_api::status::FenceDeviceStatus;
 use baton_config::Config;
 use baton_host::clock;
-use baton_resources::fencing::device::{Power, PowerSwitch};
+use baton_resources::fencing::device::{Power, PowerControl};
 
 /// How often a device is tried that was well, and one that was not.
-const TRY_EVERY: Duration = Duration::from_secs(300);
-const TRY_AGAIN: Duration = Duration::from_secs(20);
+const TEST_INTERVAL: Duration = Duration::from_secs(300);
+const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 /// So many failures in a row count: a controller may be busy, or take one session at a time.
 const FAILURES: u32 = 2;
 /// Nodes begin so much apart: they may all try one device.
-const APART: Duration = Duration::from_secs(2);
+const STAGGER: Duration = Duration::from_secs(2);
 
 /// What came of the last trials, by device.
 #[derive(Debug)]
-pub struct Trials(Mutex<BTreeMap<String, Trial>>);
+pub struct DeviceTests(Mutex<BTreeMap<String, DeviceTest>>);
 
 #[derive(Clone, Debug)]
-struct Trial {
+struct DeviceTest {
     status: FenceDeviceStatus,
     failures: u32,
 }
 
-impl Trials {
+impl DeviceTests {
     /// Those of a configuration; nothing was tried yet.
     pub fn new(config: &Config) -> Self {
-        let trial = |device: &baton_config::FenceDevice| {
-            let status = FenceDeviceStatus::untried(device, &config.shared);
-            (device.name.clone(), Trial { status, failures: 0 })
+        let test = |device: &baton_config::FenceDevice| {
+            let status = FenceDeviceStatus::untested(device, &config.shared);
+            (device.name.clone(), DeviceTest { status, failures: 0 })
         };
-        Self(Mutex::new(config.shared.fence_devices.iter().map(trial).collect()))
+        Self(Mutex::new(config.shared.fence_devices.iter().map(test).collect()))
     }
 
     /// How the devices are, by name.
     pub fn report(&self) -> Vec<FenceDeviceStatus> {
-        let trials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        trials.values().map(|trial| trial.status.clone()).collect()
+        let tests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        tests.values().map(|test| test.status.clone()).collect()
     }
 
     /// Notes what came of a trial. A failure that is not `certain` counts only when it repeats. Returns whether the trial passed.
-    fn note(&self, device: &str, outcome: Result<(), String>, certain: bool) -> bool {
-        let mut trials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(trial) = trials.get_mut(device) else { return true };
-        trial.status.tried_at = Some(clock::today());
-        trial.failures = if outcome.is_ok() { 0 } else { trial.failures.saturating_add(1) };
+    fn record(&self, device: &str, outcome: Result<(), String>, certain: bool) -> bool {
+        let mut tests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(test) = tests.get_mut(device) else { return true };
+        test.status.tried_at = Some(clock::unix_time());
+        test.failures = if outcome.is_ok() { 0 } else { test.failures.saturating_add(1) };
         match outcome {
             Ok(()) => {
-                if trial.status.error.take().is_some() {
+                if test.status.error.take().is_some() {
                     info!(%device, "fence device recovered");
                 }
             }
-            Err(why) if certain || trial.failures >= FAILURES => {
-                if trial.status.error.is_none() {
+            Err(why) if certain || test.failures >= FAILURES => {
+                if test.status.error.is_none() {
                     warn!(%device, error = %why, "fence device check failed");
                 }
-                trial.status.error = Some(why);
+                test.status.error = Some(why);
             }
             Err(_once) => {}
         }
-        trial.failures == 0
+        test.failures == 0
     }
 }
 
 /// Looks after them until the agent ends.
-pub async fn follow(config: Arc<Config>, switch: PowerSwitch, trials: Arc<Trials>, driver: UnboundedSender<Input>) {
+pub async fn run(config: Arc<Config>, power: PowerControl, tests: Arc<DeviceTests>, driver: UnboundedSender<Input>) {
     let me = config.this.id;
     // Only nodes fence, and nobody itself.
-    let fences = config.me().is_some_and(|me| !me.front.is_empty());
+    let fences = config.me().is_some_and(|me| !me.interfaces.is_empty());
     let mut tasks = JoinSet::new();
     for device in config.shared.fence_devices.iter().filter(|d| fences && d.nodes.keys().any(|node| *node != me)) {
-        let tester = Tester { config: Arc::clone(&config), switch: switch.clone(), trials: Arc::clone(&trials) };
+        let tester = Tester { config: Arc::clone(&config), power: power.clone(), tests: Arc::clone(&tests) };
         let (name, driver) = (device.name.clone(), driver.clone());
         tasks.spawn(async move {
-            tester.switch.devices.prepare().await;
-            sleep(APART * u32::from(me.0.saturating_sub(1))).await;
+            tester.power.devices.prepare().await;
+            sleep(STAGGER * u32::from(me.0.saturating_sub(1))).await;
             loop {
                 tester.test(&name, &driver).await;
             }
@@ -95,33 +95,33 @@ pub async fn follow(config: Arc<Config>, switch: PowerSwitch, trials: Arc<Trials
 
 struct Tester {
     config: Arc<Config>,
-    switch: PowerSwitch,
-    trials: Arc<Trials>,
+    power: PowerControl,
+    tests: Arc<DeviceTests>,
 }
 
 impl Tester {
     /// Tests a device, publishes the result, and waits until the next test is due.
     async fn test(&self, name: &str, driver: &UnboundedSender<Input>) {
-        let devices = &self.switch.devices;
+        let devices = &self.power.devices;
         let outcome = devices.test(name).await;
         // Whether an "off" is true shows only once the node runs.
         let reported_off = outcome.iter().flatten().filter(|(_, power)| *power == Power::Off);
         let off: Vec<_> = reported_off.filter_map(|(node, _)| Some(self.config.shared.voter_named(node)?.id)).collect();
         let outcome = outcome.map(drop).map_err(|failure| failure.to_string());
-        let passed = self.trials.note(name, outcome, !devices.is_trusted(name).await);
+        let passed = self.tests.record(name, outcome, !devices.is_trusted(name).await);
 
-        let report = self.trials.report();
+        let report = self.tests.report();
         let usable = |name: &str| report.iter().any(|device| device.name == name && device.error.is_none());
-        let nodes = self.config.shared.voters.keys().filter(|node| devices.has(**node));
+        let nodes = self.config.shared.voters.keys().filter(|node| devices.has_device_for(**node));
         let unusable = nodes.filter(|node| !devices.can_fence(**node, usable)).fold(0, |mask, node| mask | node.bit());
-        if self.switch.unusable.swap(unusable, Relaxed) != unusable {
+        if self.power.unusable.swap(unusable, Relaxed) != unusable {
             drop(driver.send(Input::Wake));
         }
 
-        let due = tokio::time::Instant::now() + if passed { TRY_EVERY } else { TRY_AGAIN };
+        let due = tokio::time::Instant::now() + if passed { TEST_INTERVAL } else { RETRY_INTERVAL };
         while let Some(left) = due.checked_duration_since(tokio::time::Instant::now()) {
-            sleep(if off.is_empty() { left } else { left.min(APART) }).await;
-            if off.iter().any(|node| !(self.switch.is_silent)(*node)) && !devices.is_fabric(name).await {
+            sleep(if off.is_empty() { left } else { left.min(STAGGER) }).await;
+            if off.iter().any(|node| !(self.power.is_unreachable)(*node)) && !devices.is_fabric(name).await {
                 break;
             }
         }
@@ -133,16 +133,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_failure_is_none_and_the_next_is_told_until_it_is_well() {
+    fn the_second_failure_in_a_row_is_reported_until_the_device_recovers() {
         let status = FenceDeviceStatus { name: "ipmi".into(), ..FenceDeviceStatus::default() };
-        let trials = Trials(Mutex::new([("ipmi".to_owned(), Trial { status, failures: 0 })].into()));
-        let error = || trials.report()[0].error.clone();
-        assert!(!trials.note("ipmi", Err("no answer".into()), false));
+        let tests = DeviceTests(Mutex::new([("ipmi".to_owned(), DeviceTest { status, failures: 0 })].into()));
+        let error = || tests.report()[0].error.clone();
+        assert!(!tests.record("ipmi", Err("no answer".into()), false));
         assert_eq!(error(), None, "it may have been busy");
-        assert!(!trials.note("ipmi", Err("no answer".into()), false));
+        assert!(!tests.record("ipmi", Err("no answer".into()), false));
         assert_eq!(error().as_deref(), Some("no answer"));
-        assert!(trials.note("ipmi", Ok(()), false));
+        assert!(tests.record("ipmi", Ok(()), false));
         assert_eq!(error(), None);
-        assert!(trials.report()[0].tried_at.is_some());
+        assert!(tests.report()[0].tried_at.is_some());
     }
 }

@@ -10,7 +10,7 @@ use baton_kernel::Tables;
 use baton_telemetry::{mark::Mark, recorder::Recorder};
 
 /// When to look, after the start; a client that comes later than the last one opens no failover's record any more.
-const LOOKS: [Duration; 5] = [
+const CHECK_DELAYS: [Duration; 5] = [
     Duration::from_millis(5),
     Duration::from_millis(20),
     Duration::from_millis(100),
@@ -30,14 +30,14 @@ pub struct Started {
 }
 
 /// Follows the starts until the sender is gone.
-pub async fn follow(tables: Arc<Tables>, recorder: Recorder, mut starts: mpsc::UnboundedReceiver<Started>) {
+pub async fn run(tables: Arc<Tables>, recorder: Recorder, mut starts: mpsc::UnboundedReceiver<Started>) {
     while let Some(started) = starts.recv().await {
-        tokio::spawn(look(Arc::clone(&tables), recorder.clone(), started));
+        tokio::spawn(record_first_packet(Arc::clone(&tables), recorder.clone(), started));
     }
 }
 
-async fn look(tables: Arc<Tables>, recorder: Recorder, started: Started) {
-    for pause in LOOKS {
+async fn record_first_packet(tables: Arc<Tables>, recorder: Recorder, started: Started) {
+    for pause in CHECK_DELAYS {
         tokio::time::sleep(pause).await;
         if let Some(tenure) = tables.tenure(started.slot, started.epoch)
             && tenure.first_flow != 0

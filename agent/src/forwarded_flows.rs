@@ -22,7 +22,7 @@ use baton_netlink::{
     conntrack::{self, Connection},
     link,
     route::next_hop,
-    sockets::Sockets,
+    sock_diag::TcpSockets,
     sysctl,
 };
 
@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// What each entry of the table adds to the interval, so that sampling takes a small share of the time.
 const INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
 /// How long a group still counts as a router after its last forwarded flow was seen.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const ROUTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of addresses whose route is looked up for one sample.
 const LOOKUPS_MAX: usize = 4096;
 
@@ -55,8 +55,8 @@ impl Sampler {
     }
 
     /// Samples periodically until the agent exits.
-    pub async fn follow(self: Arc<Self>) {
-        while self.config.me().is_some_and(|me| !me.front.is_empty()) {
+    pub async fn run(self: Arc<Self>) {
+        while self.config.me().is_some_and(|me| !me.interfaces.is_empty()) {
             self.refresh().await;
             let entries = sysctl::read("netfilter/nf_conntrack_count").ok().and_then(|count| u32::try_from(count).ok());
             tokio::time::sleep(INTERVAL + INTERVAL_PER_ENTRY * entries.unwrap_or(0)).await;
@@ -85,8 +85,8 @@ fn forwards() -> bool {
 }
 
 fn sample(config: &Config, seen: &mut BTreeMap<GroupId, Instant>) -> Vec<(GroupId, Routing)> {
-    seen.retain(|_, at| at.elapsed() < REMEMBERED);
-    let is_due = |group: &&Group| seen.get(&group.id).is_none_or(|at| at.elapsed() > REMEMBERED / 2);
+    seen.retain(|_, at| at.elapsed() < ROUTER_TIMEOUT);
+    let is_due = |group: &&Group| seen.get(&group.id).is_none_or(|at| at.elapsed() > ROUTER_TIMEOUT / 2);
     let groups = config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id));
     let due: Vec<&Group> = groups.filter(|group| !group.vips.is_empty()).filter(is_due).collect();
     let found = routers(config, &due).unwrap_or_default();
@@ -94,10 +94,10 @@ fn sample(config: &Config, seen: &mut BTreeMap<GroupId, Instant>) -> Vec<(GroupI
     if seen.is_empty() {
         return Vec::new();
     }
-    let replicated = Process::in_own_network().any(|process| process.name().is_ok_and(|name| name == "conntrackd"));
+    let replicated = Process::in_current_netns().any(|process| process.name().is_ok_and(|name| name == "conntrackd"));
     let vips = |id: &GroupId| config.shared.groups.get(id).into_iter().flat_map(|g| &g.vips).map(|vip| vip.address);
     let all = seen.keys().flat_map(vips).collect();
-    let serving = Sockets::open().and_then(|mut sockets| sockets.in_use(&all)).unwrap_or_default();
+    let serving = TcpSockets::open().and_then(|mut sockets| sockets.in_use(&all)).unwrap_or_default();
     let routing = |id: &GroupId| match (replicated, vips(id).any(|vip| serving.contains(&vip))) {
         (false, _) => Routing::NotReplicated,
         (true, true) => Routing::AlsoServes,
@@ -112,9 +112,9 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkEr
         return Ok(Vec::new());
     }
     let mut socket = RequestSocket::open()?;
-    let fronts = config.me().into_iter().flat_map(|me| &me.front);
+    let interfaces = config.me().into_iter().flat_map(|me| &me.interfaces);
     let names: HashMap<u32, &String> =
-        fronts.filter_map(|name| Some((link::by_name(&mut socket, name).ok()?.index, name))).collect();
+        interfaces.filter_map(|name| Some((link::by_name(&mut socket, name).ok()?.index, name))).collect();
     let vips: BTreeSet<IpAddr> = config.shared.groups.values().flat_map(|g| &g.vips).map(|vip| vip.address).collect();
     let mut known = HashMap::new();
     let mut interface = |address: IpAddr| {
@@ -126,11 +126,11 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkEr
         }
         *known.entry(address).or_insert_with(|| next_hop(&mut socket, address, None).map(|hop| hop.index))
     };
-    let mut entrances = BTreeSet::new();
-    conntrack::each(|flow| entrances.extend(unsteered(flow, &mut interface, |index| names.contains_key(&index))))?;
-    let entrances: Vec<&String> = entrances.iter().filter_map(|index| names.get(index).copied()).collect();
+    let mut ingress = BTreeSet::new();
+    conntrack::for_each(|flow| ingress.extend(unsteered(flow, &mut interface, |index| names.contains_key(&index))))?;
+    let ingress: Vec<&String> = ingress.iter().filter_map(|index| names.get(index).copied()).collect();
     let enters = |group: &&&Group| {
-        group.vips.iter().filter_map(|vip| vip.device.get(&config.this.id)).any(|front| entrances.contains(&front))
+        group.vips.iter().filter_map(|vip| vip.interface.get(&config.this.id)).any(|front| ingress.contains(&front))
     };
     Ok(groups.iter().filter(enters).map(|group| group.id.clone()).collect())
 }
@@ -139,11 +139,11 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Vec<GroupId>, NetlinkEr
 fn unsteered(
     flow: &Connection,
     interface: &mut impl FnMut(IpAddr) -> Option<u32>,
-    is_front: impl Fn(u32) -> bool,
+    is_client_interface: impl Fn(u32) -> bool,
 ) -> Vec<u32> {
     let (Some(client), Some(server)) = (interface(flow.original.0), interface(flow.reply.0)) else { return Vec::new() };
     let is_translated = flow.original != (flow.reply.1, flow.reply.0);
-    let crosses = client != server && is_front(client) && is_front(server);
+    let crosses = client != server && is_client_interface(client) && is_client_interface(server);
     if client == LOOPBACK || server == LOOPBACK || !(is_translated || crosses) {
         return Vec::new();
     }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     /// The host of 10.0.0.N is behind interface N. Interfaces 2 and 3 are fronts.
-    fn entrances(original: [u8; 2], reply: [u8; 2]) -> Vec<u32> {
+    fn ingress(original: [u8; 2], reply: [u8; 2]) -> Vec<u32> {
         let ends = |[from, to]: [u8; 2]| (IpAddr::from([10, 0, 0, from]), IpAddr::from([10, 0, 0, to]));
         let flow = Connection { original: ends(original), reply: ends(reply), is_tcp: true };
         let mut interface = |ip: IpAddr| ip.to_string().rsplit('.').next()?.parse().ok();
@@ -165,15 +165,15 @@ mod tests {
 
     #[test]
     fn flows_through_a_router_arrive_without_a_vip() {
-        assert_eq!(entrances([3, 2], [2, 1]), [3], "source NAT");
-        assert_eq!(entrances([2, 1], [3, 2]), [3], "the replies of a port forwarding");
-        assert_eq!(entrances([3, 2], [2, 3]), [3, 2], "a stateful firewall");
+        assert_eq!(ingress([3, 2], [2, 1]), [3], "source NAT");
+        assert_eq!(ingress([2, 1], [3, 2]), [3], "the replies of a port forwarding");
+        assert_eq!(ingress([3, 2], [2, 3]), [3, 2], "a stateful firewall");
     }
 
     #[test]
-    fn flows_of_local_services_and_containers_need_no_front() {
-        assert_eq!(entrances([2, 1], [1, 2]), [0; 0], "a local socket");
-        assert_eq!(entrances([2, 1], [9, 2]), [9], "a published port");
-        assert_eq!(entrances([9, 2], [2, 1]), [9], "a container's outgoing connection");
+    fn flows_of_local_services_and_containers_use_no_client_interface() {
+        assert_eq!(ingress([2, 1], [1, 2]), [0; 0], "a local socket");
+        assert_eq!(ingress([2, 1], [9, 2]), [9], "a published port");
+        assert_eq!(ingress([9, 2], [2, 1]), [9], "a container's outgoing connection");
     }
 }

@@ -21,7 +21,7 @@ use tracing::{error, info, warn};
 use super::inputs::{Input, Request};
 use baton_cluster::ids::Nanos;
 use baton_host::{causes::causes, repeats::Repeats};
-use baton_kernel::{Device, Displaced, Kernel, interfaces};
+use baton_kernel::{DisplacedProgram, Interface, Kernel, interfaces};
 
 /// The interval between checks. A VIP may be served without a lease for this long after another
 /// process has removed the gate.
@@ -44,7 +44,7 @@ impl GateWatch {
     /// link, and `stop_within` is how long the groups of this node may take to stop.
     pub fn start(
         kernel: Arc<Kernel>,
-        backplane: Vec<(IpAddr, Device)>,
+        backplane: Vec<(IpAddr, Interface)>,
         stop_within: Nanos,
         driver: UnboundedSender<Input>,
     ) -> io::Result<Self> {
@@ -73,7 +73,7 @@ impl GateWatch {
 
 struct Worker {
     kernel: Arc<Kernel>,
-    backplane: Vec<(IpAddr, Device)>,
+    backplane: Vec<(IpAddr, Interface)>,
     stop_within: Nanos,
     driver: UnboundedSender<Input>,
     published: Arc<ArcSwap<Vec<String>>>,
@@ -125,12 +125,12 @@ impl Worker {
 
     fn try_attach(&mut self) -> anyhow::Result<Vec<String>> {
         let present = interfaces::all_except_loopback()?;
-        let uncovered = self.kernel.cover(&present).into_iter();
+        let uncovered = self.kernel.cover_interfaces(&present).into_iter();
         let mut errors: Vec<String> = uncovered
             .map(|error| format!("the gate does not cover an interface, and Baton will retry: {}", causes(&error)))
             .collect();
         for (link, (address, known)) in self.backplane.iter_mut().enumerate() {
-            let Some(device) = interfaces::with_address(&present, *address, Some(known))? else { continue };
+            let Some(device) = interfaces::find_by_address(&present, *address, Some(known))? else { continue };
             if device.ifindex != known.ifindex {
                 if let Err(error) = self.kernel.move_backplane(link, &device) {
                     errors.push(format!("backplane link {address} is down, and Baton will retry: {}", causes(&error)));
@@ -147,8 +147,8 @@ impl Worker {
     }
 
     /// Restores displaced programs. Returns false if the gate is missing and cannot be restored.
-    fn restore(&mut self, displaced: &[Displaced]) -> bool {
-        let gone = displaced.iter().any(|program| program.gone);
+    fn restore(&mut self, displaced: &[DisplacedProgram]) -> bool {
+        let gone = displaced.iter().any(|program| program.removed);
         let is_recent = self.contested.is_some_and(|since| since.elapsed() < CONTEST);
         if displaced.is_empty()
             && !is_recent
@@ -160,14 +160,14 @@ impl Worker {
             return true;
         }
         self.contested = Some(Instant::now());
-        let what = displaced.iter().map(Displaced::to_string).collect::<Vec<_>>().join(", ");
+        let what = displaced.iter().map(DisplacedProgram::to_string).collect::<Vec<_>>().join(", ");
         let is_logged = gone || self.contests.failed();
         if is_logged {
             warn!(cause = %what, "restoring the gate; use `tc filter show` or `bpftool net` to find the other program");
         }
         // An interface that was renamed a moment ago would fail the attempt.
         self.attach_to_new_interfaces();
-        match self.kernel.put_back() {
+        match self.kernel.reattach() {
             Ok(()) if is_logged => info!("gate restored"),
             Err(error) if gone => {
                 error!(error = causes(&error), "cannot restore the gate; releasing all groups and exiting");

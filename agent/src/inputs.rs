@@ -8,31 +8,31 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     driver::{Answer, AttributeReply, PairReport},
     executor::Report,
-    neighbours::News,
+    neighbor_listener::NeighborEvent,
     peer_message::PeerMessage,
     steering::Obstacle,
-    track_checks::Verdict,
+    weighted_checks::CheckResult,
 };
 use baton_api::{
-    resource_order::ResourceOrder,
+    resource_request::ResourceRequest,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
-    core::OrderRefused,
+    core::RequestRefused,
     entry::{Attribute, DrainSummary, Entry},
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
-    message::{Order, Routing},
+    message::{AdminRequest, Routing},
     state::State,
-    storage_questions::{Ask, AskRefused},
+    storage_requests::{StorageRequest, StorageRequestRefused},
 };
-use baton_keeper::Left;
+use baton_keeper::HelperProcess;
 use baton_netlink::watch::Event;
-use baton_quorum::Complete;
+use baton_quorum::ProposalHook;
 use baton_resources::{
     ResourceEvent,
-    ocf::peers::{Memory, Peers},
+    ocf::peers::{AttributeStore, Peers},
 };
-use baton_telemetry::{metrics::Snapshot, recorder::MoveRequest};
+use baton_telemetry::{metrics::MetricsSnapshot, recorder::MoveRequest};
 
 /// How long a release waits for the core to name the next owner.
 const COMPLETE_LIMIT: Duration = Duration::from_millis(20);
@@ -70,19 +70,19 @@ pub enum Input {
     /// A device or an address changed.
     Network(Event),
     /// A backplane link uses another interface now, or its interface was renamed.
-    BackplaneMoved(usize, baton_kernel::Device),
+    BackplaneMoved(usize, baton_kernel::Interface),
     /// A resource reports by itself.
     Resource(ResourceEvent),
     /// A check that weighs has changed its verdict about this node.
-    Checked(Verdict),
+    Checked(CheckResult),
     /// Something was heard on a front.
-    Neighbours(News),
+    Neighbours(NeighborEvent),
     /// The log has what an OCF agent wants remembered, as this entry.
     Remembered(Index, AttributeReply),
     /// The groups for which this node forwards stateful flows.
     Routers(Vec<(GroupId, Routing)>),
     /// The keeper of the agent before this one has ended.
-    KeeperGone,
+    RestartHelperGone,
     /// Something about the other one of two machines is done.
     Pair(PairReport),
     /// Somebody asks.
@@ -104,19 +104,19 @@ pub struct Plan {
 #[derive(Debug)]
 pub enum Request {
     /// An order for the cluster.
-    Order(Order, oneshot::Sender<Result<(), OrderRefused>>),
+    Order(AdminRequest, oneshot::Sender<Result<(), RequestRefused>>),
     /// What an order would do; nothing is done.
-    Plan(Order, oneshot::Sender<Result<Plan, OrderRefused>>),
+    Plan(AdminRequest, oneshot::Sender<Result<Plan, RequestRefused>>),
     /// What would happen to the connections of each group that left a node; only to those of one group, if given.
     PlanLeaving(VoterId, Option<GroupId>, oneshot::Sender<Vec<(GroupId, Plan)>>),
     /// The agent is about to stop, and must not be given groups any more.
     TakeNoGroups,
     /// Something of the nodes of a group.
-    ResourceOrder(ResourceOrder, oneshot::Sender<Answer>),
+    ResourceOrder(ResourceRequest, oneshot::Sender<Answer>),
     /// An operator vouches for it that the other one of two machines is off; and perhaps gives up what that may have written alone.
     Vouch(VoterId, bool, oneshot::Sender<Result<(), crate::driver::ConfirmRefused>>),
     /// A storage resource, or a helper of its driver, asks the log about a group.
-    Ask(GroupId, Ask, oneshot::Sender<Result<(), AskRefused>>),
+    Ask(GroupId, StorageRequest, oneshot::Sender<Result<(), StorageRequestRefused>>),
     /// An operator is about to move groups.
     AnnounceMove(MoveRequest),
     /// The other members, each with the reason why its events cannot be collected, if there is one.
@@ -130,13 +130,13 @@ pub enum Request {
     /// How a group runs on each of its nodes that says so.
     Runs(GroupId, oneshot::Sender<Vec<NodeRun>>),
     /// What the metrics show, and the status of that moment.
-    Metrics(oneshot::Sender<(Snapshot, StatusReport)>),
+    Metrics(oneshot::Sender<(MetricsSnapshot, StatusReport)>),
     /// Whether the agent may be restarted now, and who sends its heartbeats meanwhile.
-    MayRestart(oneshot::Sender<Result<crate::restart::Heartbeats, String>>),
+    MayRestart(oneshot::Sender<Result<crate::restart::HeartbeatHandover, String>>),
     /// Whether a failover in a pair is waiting for a fence that this node is about to carry out.
     FencePending(oneshot::Sender<bool>),
     /// Hand over the leadership, start the new keeper if there is one, and exit.
-    Restart(Option<Left>),
+    Restart(Option<HelperProcess>),
     /// Give everything up, then end.
     Stop {
         /// Told when it is done.
@@ -147,7 +147,7 @@ pub enum Request {
 }
 
 /// Lets the core name the next owner in releases of other voters, if it can at once.
-pub fn completing(sender: mpsc::UnboundedSender<Input>) -> Complete {
+pub fn completing(sender: mpsc::UnboundedSender<Input>) -> ProposalHook {
     Box::new(move |entry| {
         let sender = sender.clone();
         Box::pin(async move {
@@ -165,26 +165,26 @@ pub fn completing(sender: mpsc::UnboundedSender<Input>) -> Complete {
 /// Asks the log through the driver.
 pub fn asking(
     sender: mpsc::UnboundedSender<Input>,
-) -> impl Fn(GroupId, Ask) -> BoxFuture<'static, Result<(), AskRefused>> + Send + Sync {
+) -> impl Fn(GroupId, StorageRequest) -> BoxFuture<'static, Result<(), StorageRequestRefused>> + Send + Sync {
     move |group, ask| {
         let (reply, answer) = oneshot::channel();
         // Without a driver there is no answer, and so no leave.
         drop(sender.send(Input::Request(Request::Ask(group, ask, reply))));
-        Box::pin(async move { answer.await.unwrap_or(Err(AskRefused::Late)) })
+        Box::pin(async move { answer.await.unwrap_or(Err(StorageRequestRefused::TimedOut)) })
     }
 }
 
 /// The way of OCF agents to what the cluster remembers.
-pub fn remembering(sender: mpsc::UnboundedSender<Input>) -> Memory {
-    let keeper = sender.clone();
+pub fn remembering(sender: mpsc::UnboundedSender<Input>) -> AttributeStore {
+    let restart_helper = sender.clone();
     let look = move || -> BoxFuture<'static, _> {
         let (reply, answer) = oneshot::channel();
         drop(sender.send(Input::Request(Request::Peers(reply))));
         Box::pin(async move { answer.await.ok() })
     };
-    Memory::new(look, move |what| {
+    AttributeStore::new(look, move |what| {
         let (reply, answer) = oneshot::channel();
-        drop(keeper.send(Input::Request(Request::Remember(what, reply))));
+        drop(restart_helper.send(Input::Request(Request::Remember(what, reply))));
         Box::pin(async move { answer.await.unwrap_or_else(|_ended| Err("the agent is stopping".to_owned())) })
     })
 }

@@ -13,16 +13,16 @@ use rustix::{
 ///
 /// # Errors
 /// Another agent has it, or the file cannot be made.
-pub fn take(folder: &Path) -> anyhow::Result<File> {
-    let path = folder.join("agent.lock");
-    let file = files::make_private(folder).and_then(|()| File::create(&path));
+pub fn acquire(dir: &Path) -> anyhow::Result<File> {
+    let path = dir.join("agent.lock");
+    let file = files::create_private_dir(dir).and_then(|()| File::create(&path));
     let file = file.with_context(|| format!("cannot create {}", path.display()))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(Errno::WOULDBLOCK) => Err(anyhow!(
             "another agent is already running with {}; stop it first, or give this agent a separate \
                      data_dir",
-            folder.display()
+            dir.display()
         )),
         Err(errno) => Err(errno).with_context(|| format!("cannot lock {}", path.display())),
     }
@@ -32,19 +32,19 @@ pub fn take(folder: &Path) -> anyhow::Result<File> {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::take;
+    use super::acquire;
 
     #[test]
     fn a_second_agent_is_refused_until_the_first_has_ended() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("data");
-        let first = take(&data).unwrap();
-        let refused = take(&data).unwrap_err();
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let first = acquire(&data).unwrap();
+        let refused = acquire(&data).unwrap_err();
         assert!(refused.to_string().contains("already running"), "{refused}");
         drop(first);
         // What another test has just started holds all descriptors of this process until it is a program of its own.
         let until = Instant::now() + Duration::from_secs(30);
-        while let Err(error) = take(&data) {
+        while let Err(error) = acquire(&data) {
             assert!(Instant::now() < until, "{error}");
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -20,23 +20,23 @@ use tracing::{error, info, warn};
 use super::executor::Stack;
 use baton_cluster::ids::GroupId;
 use baton_host::repeats::Repeats;
-use baton_netlink::ends::Ends;
+use baton_netlink::guest_ports::GuestPorts;
 use baton_resources::Isolate;
 
 /// After a round in which something was switched, or could not be, the next one comes so soon.
-const SOON: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// While a group must be silent it is looked again at least as often: a start that was under way may have come to its end.
-const LATEST: Duration = Duration::from_secs(2);
+const MAX_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the end may take.
-const END: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The thread's stack: memory may be locked.
 const STACK_BYTES: usize = 256 << 10;
 
-enum News {
+enum IsolatorCommand {
     /// A group must be silent here, or need not be any more.
-    Silent(GroupId, bool),
+    Isolate(GroupId, bool),
     /// All must be, for good. Answered once they are.
-    End(SyncSender<()>),
+    IsolateAllAndExit(SyncSender<()>),
 }
 
 /// The handle of the thread. There is none where nothing could be isolated.
@@ -45,7 +45,7 @@ pub struct Isolator {
     /// What was told last of each group that is isolated.
     last_sent: BTreeMap<GroupId, bool>,
     groups: BTreeSet<GroupId>,
-    news: Option<Sender<News>>,
+    commands: Option<Sender<IsolatorCommand>>,
 }
 
 impl Isolator {
@@ -59,51 +59,56 @@ impl Isolator {
         let isolated =
             stacks.iter().filter(|(_, stack)| stack.isolates).map(|(id, stack)| (id.clone(), resources(stack)));
         let groups: BTreeMap<GroupId, Vec<_>> = isolated.filter(|(_, resources)| !resources.is_empty()).collect();
-        Self::of(groups, adopted)
+        Self::with_resources(groups, adopted)
     }
 
-    fn of(groups: BTreeMap<GroupId, Vec<Arc<dyn Isolate>>>, adopted: &BTreeSet<GroupId>) -> io::Result<Self> {
+    fn with_resources(
+        groups: BTreeMap<GroupId, Vec<Arc<dyn Isolate>>>,
+        adopted: &BTreeSet<GroupId>,
+    ) -> io::Result<Self> {
         let names: BTreeSet<GroupId> = groups.keys().cloned().collect();
         if names.is_empty() {
-            return Ok(Self { last_sent: BTreeMap::new(), groups: names, news: None });
+            return Ok(Self { last_sent: BTreeMap::new(), groups: names, commands: None });
         }
-        let (news, heard) = channel();
-        let silent: BTreeMap<GroupId, bool> = names.difference(adopted).map(|id| (id.clone(), true)).collect();
+        let (commands, receiver) = channel();
+        let isolated: BTreeMap<GroupId, bool> = names.difference(adopted).map(|id| (id.clone(), true)).collect();
         let worker = Worker {
             groups,
-            silent: silent.clone(),
-            left_off: false,
+            isolated: isolated.clone(),
+            any_disconnected: false,
             listing: Repeats::default(),
             switching: BTreeMap::new(),
         };
         let thread = std::thread::Builder::new().name("isolator".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || worker.run(&heard))?;
-        Ok(Self { last_sent: silent, groups: names, news: Some(news) })
+        thread.spawn(move || worker.run(&receiver))?;
+        Ok(Self { last_sent: isolated, groups: names, commands: Some(commands) })
     }
 
     /// Tells which groups must be silent, where that has changed. Never waits.
-    pub fn follow(&mut self, silent: impl Fn(&GroupId) -> bool) {
-        let Some(news) = &self.news else { return };
+    pub fn update(&mut self, isolated: impl Fn(&GroupId) -> bool) {
+        let Some(commands) = &self.commands else { return };
         for id in &self.groups {
-            let silent = silent(id);
-            if self.last_sent.get(id) != Some(&silent) {
-                self.last_sent.insert(id.clone(), silent);
+            let isolated = isolated(id);
+            if self.last_sent.get(id) != Some(&isolated) {
+                self.last_sent.insert(id.clone(), isolated);
                 // A thread that has ended has panicked, which was printed.
-                news.send(News::Silent(id.clone(), silent)).ok();
+                commands.send(IsolatorCommand::Isolate(id.clone(), isolated)).ok();
             }
         }
     }
 
     /// Ends the thread, and leaves everything as it is: to the next agent, which is about to start.
-    pub fn leave(&mut self) {
-        self.news = None;
+    pub fn detach(&mut self) {
+        self.commands = None;
     }
 
     /// Takes all that still runs off the network, and waits for that, up to [`END`]: no agent follows the lease any more.
-    pub fn end(&mut self) {
-        let Some(news) = self.news.take() else { return };
+    pub fn shutdown(&mut self) {
+        let Some(commands) = self.commands.take() else { return };
         let (done, end) = sync_channel(1);
-        if news.send(News::End(done)).is_ok() && end.recv_timeout(END).is_err() {
+        if commands.send(IsolatorCommand::IsolateAllAndExit(done)).is_ok()
+            && end.recv_timeout(SHUTDOWN_TIMEOUT).is_err()
+        {
             warn!(
                 "timed out disconnecting guests and containers from the network; they may conflict with the \
                      next owner's"
@@ -114,15 +119,15 @@ impl Isolator {
 
 impl Drop for Isolator {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }
 
 struct Worker {
     groups: BTreeMap<GroupId, Vec<Arc<dyn Isolate>>>,
-    silent: BTreeMap<GroupId, bool>,
+    isolated: BTreeMap<GroupId, bool>,
     /// A device is off. It may be there before the guest that speaks through it, and has to be on for it.
-    left_off: bool,
+    any_disconnected: bool,
     /// Consecutive failures to list the interfaces.
     listing: Repeats,
     /// Consecutive failures by resource and by whether it was to be disconnected.
@@ -130,28 +135,28 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, news: &Receiver<News>) {
-        let mut pause = SOON;
+    fn run(mut self, commands: &Receiver<IsolatorCommand>) {
+        let mut pause = RETRY_INTERVAL;
         loop {
-            let unsettled = self.round();
-            pause = if unsettled { SOON } else { (pause * 2).min(LATEST) };
-            let first = if unsettled || self.left_off || self.silent.values().any(|silent| *silent) {
-                news.recv_timeout(pause)
+            let unsettled = self.reconcile();
+            pause = if unsettled { RETRY_INTERVAL } else { (pause * 2).min(MAX_INTERVAL) };
+            let first = if unsettled || self.any_disconnected || self.isolated.values().any(|isolated| *isolated) {
+                commands.recv_timeout(pause)
             } else {
-                news.recv().map_err(RecvTimeoutError::from)
+                commands.recv().map_err(RecvTimeoutError::from)
             };
             let first = match first {
                 Ok(first) => first,
                 Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            pause = SOON;
-            for news in std::iter::once(first).chain(news.try_iter()) {
-                match news {
-                    News::Silent(id, silent) => drop(self.silent.insert(id, silent)),
-                    News::End(done) => {
-                        self.silent = self.groups.keys().map(|id| (id.clone(), true)).collect();
-                        self.round();
+            pause = RETRY_INTERVAL;
+            for commands in std::iter::once(first).chain(commands.try_iter()) {
+                match commands {
+                    IsolatorCommand::Isolate(id, isolated) => drop(self.isolated.insert(id, isolated)),
+                    IsolatorCommand::IsolateAllAndExit(done) => {
+                        self.isolated = self.groups.keys().map(|id| (id.clone(), true)).collect();
+                        self.reconcile();
                         // Whoever waits may have given up.
                         done.send(()).ok();
                         return;
@@ -162,8 +167,8 @@ impl Worker {
     }
 
     /// Switches what has to be switched. Returns whether something was, or could not be.
-    fn round(&mut self) -> bool {
-        let mut ends = match Ends::look() {
+    fn reconcile(&mut self) -> bool {
+        let mut ends = match GuestPorts::list() {
             Ok(ends) => ends,
             Err(error) => {
                 if self.listing.failed() {
@@ -175,18 +180,19 @@ impl Worker {
         if let Some(failures) = self.listing.recovered() {
             info!(failures, "listed the interfaces of guests and containers");
         }
-        self.left_off = ends.are_off();
+        self.any_disconnected = ends.any_disabled();
         let mut unsettled = false;
-        for (id, silent) in self.silent.iter().filter(|(_, silent)| **silent || self.left_off) {
+        for (id, isolated) in self.isolated.iter().filter(|(_, isolated)| **isolated || self.any_disconnected) {
             for resource in self.groups.get(id).into_iter().flatten() {
                 let object = resource.object();
-                let devices = resource.devices(&mut ends);
-                let switched = devices.and_then(|devices| ends.switch(&devices, !silent).map_err(io::Error::other));
-                let repeats = self.switching.entry((object.to_string(), *silent)).or_default();
+                let devices = resource.interfaces(&mut ends);
+                let switched =
+                    devices.and_then(|devices| ends.set_enabled(&devices, !isolated).map_err(io::Error::other));
+                let repeats = self.switching.entry((object.to_string(), *isolated)).or_default();
                 let failures = if switched.is_ok() { repeats.recovered() } else { None };
                 match switched {
                     Ok(0) => continue,
-                    Ok(_) if *silent => {
+                    Ok(_) if *isolated => {
                         warn!(
                             group = %id,
                             %object,
@@ -195,7 +201,7 @@ impl Worker {
                         );
                     }
                     Ok(_) => info!(group = %id, %object, failures, "reconnected to the network"),
-                    Err(error) => match (repeats.failed(), *silent) {
+                    Err(error) => match (repeats.failed(), *isolated) {
                         (true, true) => error!(group = %id, %object, %error, "cannot disconnect from the network"),
                         (true, false) => error!(group = %id, %object, %error, "cannot reconnect to the network"),
                         (false, _) => {}
@@ -226,23 +232,23 @@ mod tests {
             "guest".to_owned()
         }
 
-        fn devices(&self, _: &mut Ends) -> io::Result<Vec<u32>> {
+        fn interfaces(&self, _: &mut GuestPorts) -> io::Result<Vec<u32>> {
             self.0.fetch_add(1, SeqCst);
             Ok(Vec::new())
         }
     }
 
     #[test]
-    fn a_group_is_told_of_when_that_changes_and_all_are_silent_at_the_end() {
+    fn only_changes_are_sent_and_all_groups_are_isolated_at_shutdown() {
         let [web, db] = ["web", "db"].map(GroupId::new);
         let guests = [Arc::new(Guest::default()), Arc::new(Guest::default())];
         let resources = guests.iter().map(|guest| vec![Arc::clone(guest) as Arc<dyn Isolate>]);
         let groups = [web.clone(), db.clone()].into_iter().zip(resources).collect();
-        let mut isolator = Isolator::of(groups, &BTreeSet::from([web.clone()])).unwrap();
+        let mut isolator = Isolator::with_resources(groups, &BTreeSet::from([web.clone()])).unwrap();
         // What is adopted is left alone until something is known.
         assert_eq!(isolator.last_sent, BTreeMap::from([(db.clone(), true)]));
         let asked = Mutex::new(0);
-        isolator.follow(|id| {
+        isolator.update(|id| {
             *asked.lock().unwrap() += 1;
             *id == db
         });

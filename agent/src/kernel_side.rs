@@ -4,36 +4,36 @@ use anyhow::anyhow;
 use baton_ebpf::layout::SLOTS;
 use tracing::{info, warn};
 
-use super::{slots::Slots, stacks, vip_history};
+use super::{slots::GateSlots, stacks, vip_history};
 use baton_cluster::ids::{GroupId, Incarnation, Role};
 use baton_config::{Config, Hook};
-use baton_keeper::KeeperConnection;
+use baton_keeper::HelperConnection;
 use baton_kernel::interfaces::Interfaces;
 use baton_kernel::{self as kernel, Chain, Kernel, KernelConfig, LinkConfig, LinkHook};
 
 /// The kernel side: BPF, or memory where that is allowed; as a keeper has kept it, if there is one. And which row of the gate is whose.
-pub(super) fn take(
+pub(super) fn attach_or_adopt(
     config: &Config,
     incarnation: Incarnation,
     interfaces: &Interfaces,
-    aside: &vip_history::Withheld,
+    withheld: &vip_history::Withheld,
     rows: &[GroupId],
-) -> anyhow::Result<(Kernel, Option<KeeperConnection>, Slots)> {
+) -> anyhow::Result<(Kernel, Option<HelperConnection>, GateSlots)> {
     let me = config.me().ok_or_else(|| anyhow!("this machine is not listed in a [[voter]] section"))?;
     let links = interfaces.links.iter().zip(&me.links).map(|(device, link)| LinkConfig {
-        device: device.clone(),
+        interface: device.clone(),
         hook: match link.hook {
             Hook::Auto => LinkHook::Auto,
             Hook::Tc => LinkHook::Tc,
             Hook::Xdp => LinkHook::Xdp,
         },
     });
-    let keeper = KeeperConnection::find(&config.this.run_dir);
+    let restart_helper = HelperConnection::connect(&config.this.run_dir);
     let groups = || config.shared.groups.keys();
-    let before = keeper.as_ref().map_or(rows, |keeper| &keeper.hello().groups).to_vec();
-    let slots = Slots::keeping(&before, groups(), SLOTS as u32).unwrap_or_else(|| Slots::new(groups()));
+    let before = restart_helper.as_ref().map_or(rows, |restart_helper| &restart_helper.hello().groups).to_vec();
+    let slots = GateSlots::preserving(&before, groups(), SLOTS as u32).unwrap_or_else(|| GateSlots::new(groups()));
     // A row that had another group forgets it once its gate is closed.
-    let anew = |kernel: &Kernel| {
+    let clear_reassigned_rows = |kernel: &Kernel| {
         let others = slots.iter().filter(|(group, row)| before.get(*row as usize) != Some(group));
         others.for_each(|(_, row)| kernel.tables().clear_row(row));
     };
@@ -44,30 +44,30 @@ pub(super) fn take(
         bpffs: config.this.bpffs.clone(),
         me: config.this.id,
         voters: config.shared.voters.keys().copied().collect(),
-        key: config.key.beat_key(&config.shared.name),
-        other_key: config.key.other().map(|key| key.beat_key(&config.shared.name)),
+        key: config.key.heartbeat_key(&config.shared.name),
+        other_key: config.key.other().map(|key| key.heartbeat_key(&config.shared.name)),
         port: config.shared.port,
         incarnation,
         links: links.collect(),
-        fronts: interfaces.fronts.clone(),
+        client_interfaces: interfaces.client_interfaces.clone(),
         others: interfaces.others.clone(),
-        vips: stacks::vips(config, &slots, &interfaces.fronts, aside),
-        macs: if interfaces.fronts.is_empty() { Vec::new() } else { stacks::macs(config, &slots) },
+        vips: stacks::vips(config, &slots, &interfaces.client_interfaces, withheld),
+        macs: if interfaces.client_interfaces.is_empty() { Vec::new() } else { stacks::macs(config, &slots) },
         chain: Chain::Auto,
         realtime: config.this.realtime,
     };
-    interfaces.accept(&kernel_config.macs);
-    if let Some(keeper) = keeper {
-        let hello = keeper.hello();
-        let goes_on = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
-        match kernel::adopt(&kernel_config, hello.incarnation, goes_on) {
+    interfaces.accept_macs(&kernel_config.macs);
+    if let Some(restart_helper) = restart_helper {
+        let hello = restart_helper.hello();
+        let is_kept = |row| hello.groups.get(row as usize).is_some_and(|group| slots.of(group) == Some(row));
+        match kernel::adopt(&kernel_config, hello.incarnation, is_kept) {
             Ok(kernel) => {
                 info!(
                     previous_incarnation = hello.incarnation,
                     "resuming after reload; VIP traffic was not interrupted"
                 );
-                anew(&kernel);
-                return Ok((kernel, Some(keeper), slots));
+                clear_reassigned_rows(&kernel);
+                return Ok((kernel, Some(restart_helper), slots));
             }
             Err(error) => {
                 warn!(
@@ -76,14 +76,14 @@ pub(super) fn take(
                 );
             }
         }
-        if let Err(error) = keeper.watch(|| ()) {
+        if let Err(error) = restart_helper.on_exit(|| ()) {
             warn!(%error, "cannot monitor the restart helper");
         }
-        keeper.end();
+        restart_helper.stop();
     }
     match kernel::attach(&kernel_config) {
         Ok(kernel) => {
-            anew(&kernel);
+            clear_reassigned_rows(&kernel);
             Ok((kernel, None, slots))
         }
         Err(error) if me.role == Role::Arbiter || config.this.unenforced_lease => {

@@ -3,6 +3,8 @@
 mod alerts;
 mod backend;
 mod blocked_threads;
+mod client_probe;
+mod client_traffic;
 mod core_thread;
 mod drains;
 mod driver;
@@ -13,8 +15,6 @@ mod fence_devices;
 mod fence_permission;
 mod first_packet;
 mod forwarded_flows;
-mod front_probe;
-mod front_traffic;
 mod gate_watch;
 mod inputs;
 mod instance_lock;
@@ -22,12 +22,12 @@ mod isolator;
 mod kernel_side;
 mod link_quality;
 mod local_health;
-mod neighbours;
+mod move_history;
+mod neighbor_listener;
 mod network;
 mod notify;
 mod panics;
 mod peer_message;
-mod planned_moves;
 mod power_on;
 mod preflight;
 mod privileges;
@@ -42,8 +42,8 @@ mod start_events;
 mod status;
 mod steering;
 mod timer;
-mod track_checks;
 mod vip_history;
+mod weighted_checks;
 
 use std::{sync::Arc, thread::JoinHandle, time::Duration};
 
@@ -57,19 +57,19 @@ use self::{
     drains::Drains,
     driver::WithheldVips,
     event_exchange::EventExchange,
-    fence_devices::Trials,
+    fence_devices::DeviceTests,
     local_health::LocalHealth,
     power_on::PowerOn,
-    restart::{Program, Restarter},
+    restart::{Executable, Restarter},
     serve::Next,
     status::Facts,
     vip_history::VipHistory,
 };
 pub use self::{
-    executor::{Pace, pace},
+    executor::{StackTiming, measure_stack},
     preflight::{is_unchanged, preflight},
 };
-use baton_backplane::pulse::PulseShared;
+use baton_backplane::heartbeat::HeartbeatState;
 use baton_config::Config;
 use baton_host::clock;
 use baton_host::rcu;
@@ -78,7 +78,7 @@ use baton_kernel::interfaces::Interfaces;
 use baton_quorum::{Formation, incarnation};
 use baton_resources::{
     fencing::{
-        device::{Heartbeat, Heartbeats, PowerSwitch},
+        device::{Heartbeat, Heartbeats, PowerControl},
         watchdog::Watchdog,
     },
     ocf::tools,
@@ -87,21 +87,21 @@ use baton_telemetry::{history::History, log, recorder::Recorder};
 
 /// Runs the agent until SIGTERM or SIGINT, or until it cannot go on.
 pub fn run(config: Config) -> anyhow::Result<()> {
-    early_reload::hold().context("cannot block SIGHUP")?;
+    early_reload::block().context("cannot block SIGHUP")?;
     let config = Arc::new(config);
     baton_cluster::names::register(config.shared.voters.values().map(|v| (v.id, Arc::clone(&v.name))));
-    let program = Program::of_this_process()?;
+    let program = Executable::of_this_process()?;
     if config.this.realtime {
         realtime::lock_memory()?;
     }
     // Until this is over nobody beats for this machine, or a keeper whose time is short. The kernel checks the BPF programs on this thread's
     // time, of which a busy machine gives an ordinary one little.
     let boost = config.this.realtime.then(PriorityBoost::begin).transpose()?;
-    panics::end_the_process();
+    panics::abort_on_panic();
     privileges::drop_unneeded(&config);
-    log::detach(config.this.realtime).context("cannot start the logging thread")?;
+    log::start_writer_thread(config.this.realtime).context("cannot start the logging thread")?;
     // Before anything in the kernel is touched: a second agent would close the gates of the one that runs.
-    let _only = instance_lock::take(&config.this.data_dir)?;
+    let _only = instance_lock::acquire(&config.this.data_dir)?;
     rcu::clean_up();
     let interfaces = Interfaces::find(&config)?;
     // A start that found no network counts for nothing: one of an old copy of the folder could be counted up to the newest.
@@ -110,23 +110,24 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let health = Arc::new(LocalHealth::default());
     health.check_network(&config);
     let mut vip_history = VipHistory::read(&config.this.data_dir);
-    let aside = vip_history.clear(&config);
+    let aside = vip_history.remove_stale(&config);
     if let Err(error) = tools::install(&config.this.run_dir, program.path()) {
         warn!(%error, "cannot install the Pacemaker helper commands; OCF agents that call them will fail");
     }
-    let (kernel, keeper, slots) = kernel_side::take(&config, incarnation, &interfaces, &aside, vip_history.rows())?;
+    let (kernel, restart_helper, slots) =
+        kernel_side::attach_or_adopt(&config, incarnation, &interfaces, &aside, vip_history.rows())?;
     if config.this.realtime {
         // The loader has read the kernel's types, megabytes of them.
         realtime::trim_locked_memory()?;
     }
-    vip_history.note(&config, slots.rows(), &aside, false)();
+    vip_history.update(&config, slots.rows(), &aside, false)();
     early_reload::listen().context("cannot listen for SIGHUP")?;
     let kernel = Arc::new(kernel);
-    let orders = restart::orders(&config, incarnation, &slots)
+    let orders = restart::helper_config(&config, incarnation, &slots)
         .context("this machine has no [[voter]] section in the configuration")?;
 
     let history = History::open(&config.this.data_dir).context("cannot open the event history in `data_dir`")?;
-    history.track(config.shared.groups.keys());
+    history.track_groups(config.shared.groups.keys());
     let names = config.shared.voters.values().map(|v| (v.id, Arc::clone(&v.name))).collect();
     let recorder = Recorder::start(config.this.id, names, history.clone()).context("cannot start the recorder")?;
 
@@ -139,15 +140,15 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         config: Arc::clone(&config),
     };
     let (starts, started) = mpsc::unbounded_channel();
-    let packets = first_packet::follow(kernel.tables(), recorder.clone(), started);
-    let checks = track_checks::follow(Arc::clone(&config), sender.clone());
-    let pulse = Arc::new(PulseShared::default());
+    let packets = first_packet::run(kernel.tables(), recorder.clone(), started);
+    let checks = weighted_checks::run(Arc::clone(&config), sender.clone());
+    let pulse = Arc::new(HeartbeatState::default());
     let heartbeats = heartbeats(&config, incarnation, kernel.tables());
-    let switch = PowerSwitch::new(
+    let switch = PowerControl::new(
         &config,
         Arc::new({
             let pulse = Arc::clone(&pulse);
-            move |node| pulse.is_silent(node)
+            move |node| pulse.is_unreachable(node)
         }),
         Arc::clone(&heartbeats),
     );
@@ -157,15 +158,15 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let watchdog = Watchdog::new(&config, move || tables.lease_end() > clock::now(), same_configuration);
     let power_on = PowerOn::new(Arc::clone(&config), switch.clone(), heartbeats, Arc::clone(&health), sender.clone());
     let (restarts, restart_requests) = mpsc::unbounded_channel();
-    let trials = Arc::new(Trials::new(&config));
-    let devices = fence_devices::follow(Arc::clone(&config), switch.clone(), Arc::clone(&trials), sender.clone());
+    let trials = Arc::new(DeviceTests::new(&config));
+    let devices = fence_devices::run(Arc::clone(&config), switch.clone(), Arc::clone(&trials), sender.clone());
     let routers = forwarded_flows::Sampler::new(Arc::clone(&config), sender.clone());
-    let sampling = Arc::clone(&routers).follow();
+    let sampling = Arc::clone(&routers).run();
     let events = Arc::new(EventExchange::new(history.clone(), sender.clone()));
     let (event_inbox, event_messages) = mpsc::channel(event_exchange::INBOX_MAX);
     let (exchange, formation) = (Arc::clone(&events), Formation::default());
     let record_start = {
-        let (config, reloaded, recorder) = (Arc::clone(&config), keeper.is_some(), recorder.clone());
+        let (config, reloaded, recorder) = (Arc::clone(&config), restart_helper.is_some(), recorder.clone());
         move || start_events::record(&config, reloaded, &recorder)
     };
     let follower = async move {
@@ -193,7 +194,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         facts,
         interfaces,
         kernel,
-        keeper,
+        restart_helper,
         slots,
         withheld_vips,
         pulse,
@@ -214,9 +215,9 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     let outcome = serve::serve(Arc::new(handle), follower, end, &restarter, restart_requests);
     join(core);
     match outcome? {
-        Next::Restart => Err(restarter.program.execute()),
+        Next::Restart => Err(restarter.executable.execute()),
         Next::End => {
-            watchdog.end();
+            watchdog.disarm_if_idle();
             Ok(())
         }
     }

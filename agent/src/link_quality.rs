@@ -3,20 +3,20 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use baton_backplane::pulse::PulseShared;
+use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::ids::{MILLISECOND, Nanos, VoterId};
 use baton_kernel::{LinkView, Tables};
-use baton_telemetry::log2::Log2;
+use baton_telemetry::histogram::Log2Histogram;
 
 /// How long heartbeats are counted before a link is judged anew.
-const SPAN_NS: Nanos = 5_000 * MILLISECOND;
+const SAMPLE_INTERVAL: Nanos = 5_000 * MILLISECOND;
 /// Fewer heartbeats than this say nothing.
-const BEATS_MIN: u64 = 100;
+const HEARTBEATS_MIN: u64 = 100;
 /// Fewer lost ones are no loss: those at the ends of a span may be on their way.
 const LOST_MIN: u64 = 3;
 /// A link is lossy from so many heartbeats in a thousand on, and is not any more below [`LOSSY_UNTIL`].
-const LOSSY_FROM: u64 = 10;
-const LOSSY_UNTIL: u64 = 3;
+const LOSSY_THRESHOLD: u64 = 10;
+const RECOVERY_THRESHOLD: u64 = 3;
 /// A link is slow if its round trips take so many times as long as those of the best link to the same voter, and
 /// [`SLOWER_NS_MIN`] longer; it is not any more below half of that.
 const SLOW_TIMES: u64 = 4;
@@ -24,7 +24,7 @@ const SLOWER_NS_MIN: Nanos = MILLISECOND / 2;
 
 /// What became of the heartbeats of one span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Span {
+struct Sample {
     /// The peer's that never came.
     lost: u64,
     /// The peer's, those included. As many of this machine's were sent.
@@ -35,7 +35,7 @@ struct Span {
     rtt_ns: Option<Nanos>,
 }
 
-impl Span {
+impl Sample {
     /// From what had been counted at its begin and at its end.
     fn between(before: &LinkView, now: &LinkView) -> Self {
         let lost = now.lost.saturating_sub(before.lost);
@@ -44,19 +44,19 @@ impl Span {
             lost,
             all: lost + now.received.saturating_sub(before.received),
             acknowledged: now.acknowledged.saturating_sub(before.acknowledged),
-            rtt_ns: Log2::from_buckets(buckets).quantile(0.5),
+            rtt_ns: Log2Histogram::from_buckets(buckets).quantile(0.5),
         }
     }
 
     /// How many of a thousand heartbeats were acknowledged. Fewer than all also where the peer refuses to, on whatever link.
-    fn answered(&self) -> u64 {
+    fn acknowledged_permille(&self) -> u64 {
         (self.acknowledged * 1_000 / self.all.max(1)).min(1_000)
     }
 
     /// How many of a thousand were lost on either way, where the best link to the same voter had so many answered. What this machine
     /// sends is what steered packets share the fate of, and only the answers tell of it.
     fn loss(&self, best: u64) -> u64 {
-        let unanswered = (best - self.answered().min(best)) * 1_000 / best.max(1);
+        let unanswered = (best - self.acknowledged_permille().min(best)) * 1_000 / best.max(1);
         let few = |permille: u64| permille * self.all < LOST_MIN * 1_000;
         [self.lost * 1_000 / self.all.max(1), unanswered].into_iter().filter(|p| !few(*p)).max().unwrap_or(0)
     }
@@ -97,7 +97,7 @@ impl fmt::Display for Fault {
 #[derive(Debug, Default)]
 struct Link {
     /// The last span; none until one was whole since the link came back.
-    last: Option<Span>,
+    last: Option<Sample>,
     fault: Option<Fault>,
 }
 
@@ -113,10 +113,10 @@ struct Peer {
 }
 
 impl Peer {
-    fn follow(&mut self, now: Nanos, alive: u32, links: usize, view: impl Fn(usize) -> LinkView) {
+    fn update(&mut self, now: Nanos, alive: u32, links: usize, view: impl Fn(usize) -> LinkView) {
         let is_alive = |link: usize| alive >> link & 1 == 1;
         let changed = alive != self.alive || links != self.links.len();
-        if !changed && now.saturating_sub(self.since) < SPAN_NS {
+        if !changed && now.saturating_sub(self.since) < SAMPLE_INTERVAL {
             return;
         }
         let views: Vec<LinkView> = (0..links).map(view).collect();
@@ -126,33 +126,33 @@ impl Peer {
             let dead = self.links.iter_mut().enumerate().filter(|(link, _)| !is_alive(*link));
             dead.for_each(|(_, link)| *link = Link::default());
         } else {
-            let spans: Vec<Span> =
-                self.before.iter().zip(&views).map(|(before, now)| Span::between(before, now)).collect();
-            let living = || spans.iter().enumerate().filter(|(link, _)| is_alive(*link));
-            if living().any(|(_, span)| span.all < BEATS_MIN) {
+            let samples: Vec<Sample> =
+                self.before.iter().zip(&views).map(|(before, now)| Sample::between(before, now)).collect();
+            let living = || samples.iter().enumerate().filter(|(link, _)| is_alive(*link));
+            if living().any(|(_, sample)| sample.all < HEARTBEATS_MIN) {
                 return;
             }
-            living().for_each(|(link, span)| self.links[link].last = Some(*span));
-            self.judge();
+            living().for_each(|(link, sample)| self.links[link].last = Some(*sample));
+            self.evaluate();
         }
         (self.alive, self.since, self.before) = (alive, now, views);
     }
 
-    fn judge(&mut self) {
-        let spans: Vec<Span> = self.links.iter().filter_map(|link| link.last).collect();
-        let best_ns = spans.iter().filter_map(|span| span.rtt_ns).min().unwrap_or(0);
-        let best_answered = spans.iter().map(Span::answered).max().unwrap_or(0);
+    fn evaluate(&mut self) {
+        let samples: Vec<Sample> = self.links.iter().filter_map(|link| link.last).collect();
+        let best_ns = samples.iter().filter_map(|sample| sample.rtt_ns).min().unwrap_or(0);
+        let best_answered = samples.iter().map(Sample::acknowledged_permille).max().unwrap_or(0);
         for link in &mut self.links {
             let before = link.fault.take();
-            let Some(span) = link.last else { continue };
-            let lossy = if matches!(before, Some(Fault::Lossy(_))) { LOSSY_UNTIL } else { LOSSY_FROM };
+            let Some(sample) = link.last else { continue };
+            let lossy = if matches!(before, Some(Fault::Lossy(_))) { RECOVERY_THRESHOLD } else { LOSSY_THRESHOLD };
             let times = if matches!(before, Some(Fault::Slow { .. })) { SLOW_TIMES / 2 } else { SLOW_TIMES };
             let slow = |rtt: &Nanos| *rtt >= best_ns * times && *rtt >= best_ns + SLOWER_NS_MIN * times / SLOW_TIMES;
-            let loss = span.loss(best_answered);
+            let loss = sample.loss(best_answered);
             link.fault = if loss >= lossy {
                 Some(Fault::Lossy(loss))
             } else {
-                span.rtt_ns.filter(slow).map(|rtt_ns| Fault::Slow { rtt_ns, best_ns })
+                sample.rtt_ns.filter(slow).map(|rtt_ns| Fault::Slow { rtt_ns, best_ns })
             };
         }
     }
@@ -177,16 +177,23 @@ impl Peer {
 
 /// The links to all other voters.
 #[derive(Debug, Default)]
-pub struct Quality {
+pub struct LinkQuality {
     peers: BTreeMap<VoterId, Peer>,
 }
 
-impl Quality {
+impl LinkQuality {
     /// Takes note of what the programs have counted. Cheap, but for once in some seconds.
-    pub fn follow(&mut self, now: Nanos, peers: &[VoterId], links: usize, tables: &Tables, pulse: &PulseShared) {
+    pub fn update(
+        &mut self,
+        now: Nanos,
+        peers: &[VoterId],
+        links: usize,
+        tables: &Tables,
+        heartbeats: &HeartbeatState,
+    ) {
         for peer in peers {
             let view = |link| tables.link_view(*peer, link).unwrap_or_default();
-            self.peers.entry(*peer).or_default().follow(now, pulse.heard_on(*peer), links, view);
+            self.peers.entry(*peer).or_default().update(now, heartbeats.live_links(*peer), links, view);
         }
     }
 
@@ -217,47 +224,47 @@ mod tests {
     impl Lab {
         fn new(links: usize) -> Self {
             let mut lab = Self { peer: Peer::default(), views: vec![LinkView::default(); links], now: MILLISECOND };
-            lab.look(u32::MAX);
+            lab.update(u32::MAX);
             lab
         }
 
-        fn look(&mut self, alive: u32) {
+        fn update(&mut self, alive: u32) {
             let alive = alive & ((1 << self.views.len()) - 1);
-            self.peer.follow(self.now, alive, self.views.len(), |link| self.views[link]);
+            self.peer.update(self.now, alive, self.views.len(), |link| self.views[link]);
         }
 
-        fn span(&mut self, links: &[(u64, u64, usize)]) -> Vec<Option<Fault>> {
+        fn sample(&mut self, links: &[(u64, u64, usize)]) -> Vec<Option<Fault>> {
             for (view, (received, lost, bucket)) in self.views.iter_mut().zip(links) {
                 view.received += received;
                 view.acknowledged += received;
                 view.lost += lost;
                 view.rtt[*bucket] += received;
             }
-            self.now += SPAN_NS;
-            self.look(u32::MAX);
+            self.now += SAMPLE_INTERVAL;
+            self.update(u32::MAX);
             self.peer.links.iter().map(|link| link.fault).collect()
         }
     }
 
     #[test]
-    fn a_link_that_loses_heartbeats_is_said_until_it_is_well_again() {
+    fn a_lossy_link_is_reported_until_it_recovers() {
         let mut lab = Lab::new(2);
-        assert_eq!(lab.span(&[(500, 0, 17), (500, 0, 17)]), [None, None]);
-        assert_eq!(lab.span(&[(480, 20, 17), (500, 0, 17)]), [Some(Fault::Lossy(40)), None]);
+        assert_eq!(lab.sample(&[(500, 0, 17), (500, 0, 17)]), [None, None]);
+        assert_eq!(lab.sample(&[(480, 20, 17), (500, 0, 17)]), [Some(Fault::Lossy(40)), None]);
         assert!(lab.peer.is_better(1, 0) && !lab.peer.is_better(0, 1));
         // Better, but not well: it would come and go.
-        assert_eq!(lab.span(&[(995, 5, 17), (1_000, 0, 17)]), [Some(Fault::Lossy(5)), None]);
-        assert_eq!(lab.span(&[(998, 2, 17), (1_000, 0, 17)]), [None, None]);
+        assert_eq!(lab.sample(&[(995, 5, 17), (1_000, 0, 17)]), [Some(Fault::Lossy(5)), None]);
+        assert_eq!(lab.sample(&[(998, 2, 17), (1_000, 0, 17)]), [None, None]);
         assert!(lab.peer.is_better(0, 1), "the first one of two that are well");
     }
 
     #[test]
-    fn what_is_lost_on_the_way_out_is_seen_by_the_answers_that_lack() {
+    fn outgoing_loss_is_detected_from_missing_acknowledgments() {
         let mut lab = Lab::new(2);
-        lab.span(&[(500, 0, 17), (500, 0, 17)]);
+        lab.sample(&[(500, 0, 17), (500, 0, 17)]);
         let unanswered = |lab: &mut Lab, missing: [u64; 2]| {
             lab.views.iter_mut().zip(missing).for_each(|(view, missing)| view.acknowledged -= missing);
-            lab.span(&[(500, 0, 17), (500, 0, 17)])
+            lab.sample(&[(500, 0, 17), (500, 0, 17)])
         };
         assert_eq!(unanswered(&mut lab, [100, 0]), [Some(Fault::Lossy(200)), None]);
         assert_eq!(unanswered(&mut lab, [1, 0]), [None, None], "one may be on its way");
@@ -268,34 +275,38 @@ mod tests {
     #[test]
     fn of_two_lossy_links_the_one_in_use_stays_unless_it_is_far_worse() {
         let mut lab = Lab::new(2);
-        lab.span(&[(450, 50, 17), (440, 60, 17)]);
+        lab.sample(&[(450, 50, 17), (440, 60, 17)]);
         assert!(!lab.peer.is_better(0, 1) && !lab.peer.is_better(1, 0));
-        lab.span(&[(450, 50, 17), (490, 10, 17)]);
+        lab.sample(&[(450, 50, 17), (490, 10, 17)]);
         assert!(lab.peer.is_better(1, 0));
     }
 
     #[test]
-    fn a_link_is_slow_beside_a_better_one() {
+    fn a_link_is_slow_only_in_comparison_with_a_faster_one() {
         let mut lab = Lab::new(2);
         // 131 µs and 262 µs: a switch more. 131 µs and 2 ms: a detour.
-        assert_eq!(lab.span(&[(500, 0, 17), (500, 0, 18)]), [None, None]);
-        let found = lab.span(&[(500, 0, 17), (500, 0, 21)]);
+        assert_eq!(lab.sample(&[(500, 0, 17), (500, 0, 18)]), [None, None]);
+        let found = lab.sample(&[(500, 0, 17), (500, 0, 21)]);
         assert!(found[0].is_none() && matches!(found[1], Some(Fault::Slow { rtt_ns, .. }) if rtt_ns >= 2_000_000));
-        assert_eq!(lab.span(&[(500, 0, 21), (500, 0, 21)]), [None, None], "both are: the voter is far away");
+        assert_eq!(lab.sample(&[(500, 0, 21), (500, 0, 21)]), [None, None], "both are: the voter is far away");
     }
 
     #[test]
-    fn few_heartbeats_say_nothing_and_an_outage_is_no_loss() {
+    fn small_samples_are_ignored_and_an_outage_does_not_count_as_loss() {
         let mut lab = Lab::new(2);
-        assert_eq!(lab.span(&[(40, 10, 17), (50, 0, 17)]), [None, None]);
-        assert_eq!(lab.span(&[(60, 0, 17), (60, 0, 17)]), [Some(Fault::Lossy(91)), None], "they are counted together");
-        lab.look(0b10);
+        assert_eq!(lab.sample(&[(40, 10, 17), (50, 0, 17)]), [None, None]);
+        assert_eq!(
+            lab.sample(&[(60, 0, 17), (60, 0, 17)]),
+            [Some(Fault::Lossy(91)), None],
+            "they are counted together"
+        );
+        lab.update(0b10);
         assert_eq!(lab.peer.links[0].fault, None);
         // The first heartbeat after the outage tells how many there would have been.
         lab.views[0].lost += 5_000;
-        lab.look(u32::MAX);
+        lab.update(u32::MAX);
         assert!(!lab.peer.is_better(0, 1), "it may go again");
-        assert_eq!(lab.span(&[(500, 0, 17), (500, 0, 17)]), [None, None]);
+        assert_eq!(lab.sample(&[(500, 0, 17), (500, 0, 17)]), [None, None]);
         assert!(lab.peer.is_better(0, 1));
     }
 }

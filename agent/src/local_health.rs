@@ -43,7 +43,7 @@ impl LocalHealth {
         self.set("sysctls", joined(baton_kernel::interfaces::enforce_sysctls(config)));
         self.set(
             "VIP interfaces",
-            joined(baton_resources::vip::check_here(config).into_iter().take(NAMED_MAX).collect()),
+            joined(baton_resources::vip::check_local_addresses(config).into_iter().take(NAMED_MAX).collect()),
         );
     }
 

@@ -14,19 +14,19 @@ use tracing::{info, warn};
 
 use super::inputs::{Input, Request};
 use baton_api::status::{GroupStatus, StatusReport};
-use baton_cluster::{ids::Epoch, placement::Unfit};
+use baton_cluster::{ids::Epoch, placement::Ineligibility};
 use baton_config::{Arguments, Config, Group, GroupState, Notify};
-use baton_host::process::Ended;
-use baton_resources::{Common, program_call::Caller};
+use baton_host::process::ExitReason;
+use baton_resources::{ResourceInfo, command_runner::CommandRunner};
 use baton_telemetry::history::History;
 
 /// The status is asked for so often at most, and at least.
-const PAUSE: Duration = Duration::from_millis(100);
-const LOOK: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// So long must a fault last before anybody is notified: a lease may lapse for a moment.
-const FAULT_LASTS: Duration = Duration::from_secs(1);
+const FAULT_DELAY: Duration = Duration::from_secs(1);
 /// What keepalived says where a node has no score.
-const PRIORITY: i32 = 100;
+const DEFAULT_PRIORITY: i32 = 100;
 
 /// What the programs of a group are called for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Notifications {
     /// Begins to follow the groups' states.
     pub fn start(config: Arc<Config>, history: History, driver: UnboundedSender<Input>) -> Self {
         let (end, ended) = oneshot::channel();
-        Self { end, task: tokio::spawn(follow(config, history, driver, ended)) }
+        Self { end, task: tokio::spawn(run(config, history, driver, ended)) }
     }
 
     /// Calls the programs for the end of the agent, after those that run.
@@ -57,47 +57,42 @@ impl Notifications {
     }
 }
 
-async fn follow(
-    config: Arc<Config>,
-    history: History,
-    driver: UnboundedSender<Input>,
-    mut ended: oneshot::Receiver<()>,
-) {
+async fn run(config: Arc<Config>, history: History, driver: UnboundedSender<Input>, mut ended: oneshot::Receiver<()>) {
     let (mut tasks, mut groups) = (JoinSet::new(), BTreeMap::new());
-    for group in mine(&config) {
+    for group in local_groups(&config) {
         let (sender, changes) = watch::channel(None);
         groups.insert(group.id.to_string(), sender);
-        tasks.spawn(call_at_changes(Callers::of(&config, group), changes));
+        tasks.spawn(run_on_changes(NotifyScripts::of(&config, group), changes));
     }
     if groups.is_empty() {
         return;
     }
-    let mut events = history.follow();
+    let mut events = history.subscribe();
     // Since when each group has had a fault here; and whether there has been a quorum since the start.
     let (mut faults, mut settled) = (BTreeMap::<String, Instant>::new(), false);
     loop {
         let (reply, answer) = oneshot::channel();
         drop(driver.send(Input::Request(Request::Status(reply))));
         // Without an answer, as at the start, the next question is as good.
-        if let Ok(Ok(status)) = timeout(LOOK, answer).await {
+        if let Ok(Ok(status)) = timeout(MAX_POLL_INTERVAL, answer).await {
             settled |= status.quorum;
             for group in status.groups.iter().filter(|_| settled) {
                 let Some((sender, state)) = groups.get(&group.name).zip(state(&status, group)) else { continue };
                 if state == GroupState::Fault {
                     let since = faults.entry(group.name.clone()).or_insert_with(Instant::now);
-                    if since.elapsed() < FAULT_LASTS {
+                    if since.elapsed() < FAULT_DELAY {
                         continue;
                     }
                 } else {
                     faults.remove(&group.name);
                 }
-                tell(sender, Change { state, epoch: group.epoch });
+                publish_change(sender, Change { state, epoch: group.epoch });
             }
         }
         // Whatever happens, the status says what it has come to.
         let next = async {
-            sleep(PAUSE).await;
-            drop(timeout(LOOK, events.recv()).await);
+            sleep(MIN_POLL_INTERVAL).await;
+            drop(timeout(MAX_POLL_INTERVAL, events.recv()).await);
         };
         tokio::select! {
             () = next => {}
@@ -113,7 +108,7 @@ async fn follow(
 }
 
 /// A group that goes to another owner has another epoch, and is on standby here as before.
-fn tell(sender: &watch::Sender<Option<Change>>, change: Change) {
+fn publish_change(sender: &watch::Sender<Option<Change>>, change: Change) {
     sender.send_if_modified(|known| {
         let changed = known.map(|known| known.state) != Some(change.state);
         *known = Some(change);
@@ -124,10 +119,10 @@ fn tell(sender: &watch::Sender<Option<Change>>, change: Change) {
 /// How long [`Notifications::stop`] may take.
 pub fn stop_limit(config: &Config) -> Duration {
     let at_stop = |group: &Group| -> u64 { group.notifies.iter().map(|n| n.timeout_ns).fold(0, u64::saturating_add) };
-    Duration::from_nanos(mine(config).map(at_stop).max().unwrap_or(0))
+    Duration::from_nanos(local_groups(config).map(at_stop).max().unwrap_or(0))
 }
 
-fn mine(config: &Config) -> impl Iterator<Item = &Group> {
+fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
     let groups = config.shared.groups.values();
     groups.filter(|group| !group.notifies.is_empty() && group.nodes.contains(&config.this.id))
 }
@@ -143,73 +138,77 @@ fn state(status: &StatusReport, group: &GroupStatus) -> Option<GroupState> {
         group.runs.iter().filter(|on| on.node == status.node).any(|on| {
             on.run.blocked.is_some() || on.run.resources.iter().any(|resource| resource.last_error.is_some())
         });
-    let failed = |why: &Unfit| match why {
-        Unfit::Refuses => broken,
-        Unfit::FrontDown | Unfit::Unready | Unfit::CheckFailed | Unfit::NoLease | Unfit::Outdated => true,
+    let failed = |why: &Ineligibility| match why {
+        Ineligibility::Refuses => broken,
+        Ineligibility::InterfaceDown
+        | Ineligibility::Unready
+        | Ineligibility::CheckFailed
+        | Ineligibility::NoLease
+        | Ineligibility::Outdated => true,
         _ => false,
     };
-    let against = group.against.get(&status.node).is_some_and(|reasons| reasons.iter().any(failed));
+    let against = group.obstacles.get(&status.node).is_some_and(|reasons| reasons.iter().any(failed));
     Some(if against || !status.quorum { GroupState::Fault } else { GroupState::Standby })
 }
 
-async fn call_at_changes(callers: Callers, mut changes: watch::Receiver<Option<Change>>) {
+async fn run_on_changes(scripts: NotifyScripts, mut changes: watch::Receiver<Option<Change>>) {
     // The last change is seen although the sender is gone.
     while changes.changed().await.is_ok() {
         let change = *changes.borrow_and_update();
         if let Some(change) = change {
-            callers.call(change).await;
+            scripts.call(change).await;
         }
     }
 }
 
 /// The programs of one group.
-struct Callers {
+struct NotifyScripts {
     group: String,
     node: String,
     priority: i32,
     /// The state that they were called for last.
     record: PathBuf,
-    programs: Vec<(Notify, Caller)>,
+    scripts: Vec<(Notify, CommandRunner)>,
 }
 
-impl Callers {
+impl NotifyScripts {
     fn of(config: &Config, group: &Group) -> Self {
         let program = |notify: &Notify| {
-            let common = Common::of_track(config, group, &notify.name);
-            let caller = Caller::new(common.file("notify.log"), common.file("notify"));
+            let common = ResourceInfo::of_track(config, group, &notify.name);
+            let caller = CommandRunner::new(common.file("notify.log"), common.file("notify"));
             (notify.clone(), caller.as_user(notify.user.clone()))
         };
         Self {
             group: group.id.to_string(),
             node: config.this.name.to_string(),
-            priority: group.prefer.get(&config.this.id).copied().unwrap_or(PRIORITY),
+            priority: group.prefer.get(&config.this.id).copied().unwrap_or(DEFAULT_PRIORITY),
             record: config.this.run_dir.join(format!("{}.notified", group.id)),
-            programs: group.notifies.iter().map(program).collect(),
+            scripts: group.notifies.iter().map(program).collect(),
         }
     }
 
     /// Calls all that want to know of a state, one after the other, unless they were called for it last.
     async fn call(&self, Change { state, epoch }: Change) {
-        if fs::read_to_string(&self.record).is_ok_and(|known| known == state.word()) {
+        if fs::read_to_string(&self.record).is_ok_and(|known| known == state.as_str()) {
             return;
         }
-        for (notify, caller) in self.programs.iter().filter(|(notify, _)| notify.on.contains(&state)) {
+        for (notify, caller) in self.scripts.iter().filter(|(notify, _)| notify.on.contains(&state)) {
             let name = format!("{}/{}", self.group, notify.name);
-            let called = caller.call(self.words(notify, state), self.environment(notify, state, epoch));
+            let called = caller.call(self.command_line(notify, state), self.environment(notify, state, epoch));
             match timeout(Duration::from_nanos(notify.timeout_ns), called).await {
-                Ok(Ok(answer)) if answer.ended == Ended::Code(0) => {
-                    info!(script = %name, state = %state.word(), "notify script completed")
+                Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => {
+                    info!(script = %name, state = %state.as_str(), "notify script completed")
                 }
                 Ok(Ok(answer)) => {
-                    warn!(script = %name, state = %state.word(), error = %answer.words(), "notify script failed")
+                    warn!(script = %name, state = %state.as_str(), error = %answer.describe(), "notify script failed")
                 }
                 Ok(Err(error)) => warn!(script = %name, %error, "cannot run notify script"),
                 Err(_late) => {
-                    warn!(script = %name, state = %state.word(), "notify script timed out and was killed")
+                    warn!(script = %name, state = %state.as_str(), "notify script timed out and was killed")
                 }
             }
         }
-        if let Err(error) = fs::write(&self.record, state.word()) {
+        if let Err(error) = fs::write(&self.record, state.as_str()) {
             warn!(
                 file = %self.record.display(),
                 %error,
@@ -218,8 +217,8 @@ impl Callers {
         }
     }
 
-    fn words(&self, notify: &Notify, state: GroupState) -> Vec<String> {
-        let mut words = notify.command.clone();
+    fn command_line(&self, notify: &Notify, state: GroupState) -> Vec<String> {
+        let mut arguments = notify.command.clone();
         if notify.arguments == Arguments::Keepalived {
             let state = match state {
                 GroupState::Owner => "MASTER",
@@ -227,9 +226,9 @@ impl Callers {
                 GroupState::Fault => "FAULT",
                 GroupState::Stop => "STOP",
             };
-            words.extend(["INSTANCE", &self.group, state, &self.priority.to_string()].map(str::to_owned));
+            arguments.extend(["INSTANCE", &self.group, state, &self.priority.to_string()].map(str::to_owned));
         }
-        words
+        arguments
     }
 
     /// Baton's variables, and those that agents of Pacemaker's alerts know.
@@ -244,7 +243,7 @@ impl Callers {
         [
             ("BATON_GROUP", self.group.as_str()),
             ("BATON_NODE", &self.node),
-            ("BATON_STATE", state.word()),
+            ("BATON_STATE", state.as_str()),
             ("BATON_EPOCH", &epoch),
             ("CRM_alert_kind", "resource"),
             ("CRM_alert_version", "1.1.0"),

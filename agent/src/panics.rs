@@ -5,10 +5,10 @@ use std::{backtrace::Backtrace, env, panic, process, thread};
 
 /// Threads that may panic without an end of the process: the main thread ends it in order, or goes on without the one task of
 /// a client; what the others do fails with an error at whoever waits for it, or only records.
-const SPARED: [&str; 4] = ["main", "tokio-rt-worker", "baton-recorder", "baton-journal"];
+const NON_FATAL_THREADS: [&str; 4] = ["main", "tokio-rt-worker", "baton-recorder", "baton-journal"];
 
 /// From now on a panic is printed with its backtrace, and then the process is aborted.
-pub fn end_the_process() {
+pub fn abort_on_panic() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         print(info);
@@ -16,7 +16,7 @@ pub fn end_the_process() {
         if env::var_os("RUST_BACKTRACE").is_none() {
             eprintln!("{}", Backtrace::force_capture());
         }
-        if !thread::current().name().is_some_and(|name| SPARED.contains(&name)) {
+        if !thread::current().name().is_some_and(|name| NON_FATAL_THREADS.contains(&name)) {
             process::abort();
         }
     }));
@@ -26,22 +26,21 @@ pub fn end_the_process() {
 mod tests {
     use std::{os::unix::process::ExitStatusExt, process::Command, thread};
 
-    use super::end_the_process;
+    use super::abort_on_panic;
 
     /// Set in the process that is to panic: the name of the thread that does.
     const THREAD: &str = "BATON_TEST_PANIC_THREAD";
 
     #[test]
-    fn a_panic_of_a_working_thread_ends_the_process_and_one_that_serves_a_client_does_not() {
+    fn a_panic_aborts_the_process_except_on_threads_that_serve_clients() {
         if let Ok(name) = std::env::var(THREAD) {
-            end_the_process();
+            abort_on_panic();
             let thread = thread::Builder::new().name(name).spawn(|| panic!("on purpose")).unwrap();
             assert!(thread.join().is_err());
             return;
         }
         let module = module_path!().split_once("::").unwrap().1;
-        let test =
-            format!("{module}::a_panic_of_a_working_thread_ends_the_process_and_one_that_serves_a_client_does_not");
+        let test = format!("{module}::a_panic_aborts_the_process_except_on_threads_that_serve_clients");
         for (name, aborts) in [("core", true), ("pulse", true), ("executor", true), ("main", false)] {
             let child = Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", &test, "--nocapture"])
@@ -51,8 +50,8 @@ mod tests {
                 .unwrap();
             let ran = String::from_utf8_lossy(&child.stdout);
             assert!(ran.contains("running 1 test"), "{ran}");
-            let said = String::from_utf8_lossy(&child.stderr);
-            assert!(said.contains("thread_start"), "no backtrace: {said}");
+            let stderr = String::from_utf8_lossy(&child.stderr);
+            assert!(stderr.contains("thread_start"), "no backtrace: {stderr}");
             assert_eq!(child.status.signal() == Some(libc::SIGABRT), aborts, "{name}: {:?}", child.status);
             assert!(aborts || child.status.success(), "{name}: {:?}", child.status);
         }

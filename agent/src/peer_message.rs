@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{driver::ServiceReport, event_exchange::EventMessage};
-use baton_api::resource_order::ResourceOrder;
+use baton_api::resource_request::ResourceRequest;
 use baton_cluster::{
     ids::{Epoch, GroupId, Index},
     message::Message,
@@ -66,22 +66,24 @@ pub enum PeerMessage {
     },
     /// An operator on the sender's machine asks something of this node.
     #[serde(rename = "mend")]
-    ResourceOrder {
+    ResourceRequest {
         /// The sender's number of it.
         number: u64,
         /// What.
         #[serde(rename = "mend")]
-        resource_order: ResourceOrder,
+        request: ResourceRequest,
     },
     /// How does a group run there? For nodes whose report says that they tell it.
-    AskRun {
+    #[serde(rename = "ask_run")]
+    RunQuery {
         /// The sender's number of the question.
         number: u64,
         /// The group.
         group: GroupId,
     },
     /// The answer to that.
-    Run {
+    #[serde(rename = "run")]
+    RunReply {
         /// The number of the question.
         number: u64,
         /// How it runs; none: nothing of it has run there.
@@ -89,16 +91,18 @@ pub enum PeerMessage {
     },
     /// The answer to [`Self::ResourceOrder`].
     #[serde(rename = "mended")]
-    ResourceOrderAnswer {
+    ResourceReply {
         /// The number of the request.
         number: u64,
         /// What is done, or why not.
         answer: Result<String, String>,
     },
     /// Who answers for these VIPs? Sent only to agents that say that they know it.
-    WhoHas(Question),
+    #[serde(rename = "who_has")]
+    ProbeRequest(ProbeRequest),
     /// The answer to that.
-    Heard(Heard),
+    #[serde(rename = "heard")]
+    ProbeReply(ProbeReply),
     /// Whether the sender's groups are served. Like the next two, it is sent only to agents that can read it.
     Service(Vec<ServiceReport>),
     /// An operator on the sender is about to move groups.
@@ -109,7 +113,7 @@ pub enum PeerMessage {
 
 /// The owner of a group asks who answers for its VIPs on the receiver's front.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct ProbeRequest {
     /// The group.
     pub group: GroupId,
     /// The epoch in which it is served.
@@ -125,7 +129,7 @@ pub struct Question {
 
 /// Who answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heard {
+pub struct ProbeReply {
     /// The group.
     pub group: GroupId,
     /// The epoch that was asked about.
@@ -143,7 +147,7 @@ pub struct Heard {
 #[derive(Debug, Default)]
 pub struct HandoverInbox {
     received: Mutex<Received>,
-    news: Notify,
+    arrived: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -162,7 +166,7 @@ impl HandoverInbox {
         received.handover.push((group, movement, handover));
         let surplus = received.handover.len().saturating_sub(HANDOVERS_MAX);
         received.handover.drain(..surplus);
-        self.news.notify_waiters();
+        self.arrived.notify_waiters();
     }
 
     /// Waits for it, and takes it.
@@ -175,18 +179,18 @@ impl HandoverInbox {
     }
 
     async fn wait<T>(&self, within: Duration, mut take: impl FnMut(&mut Received) -> Option<T>) -> Option<T> {
-        let come = async {
+        let arrival = async {
             loop {
                 // Registered before the look: what comes in between is not missed.
-                let mut news = pin!(self.news.notified());
-                news.as_mut().enable();
+                let mut arrived = pin!(self.arrived.notified());
+                arrived.as_mut().enable();
                 if let Some(found) = take(&mut self.lock()) {
                     return found;
                 }
-                news.await;
+                arrived.await;
             }
         };
-        tokio::time::timeout(within, come).await.ok()
+        tokio::time::timeout(within, arrival).await.ok()
     }
 
     /// Lists hold no invariant that a panic elsewhere could break.
@@ -207,7 +211,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn what_comes_is_waited_for_and_only_what_was_asked() {
+    async fn only_the_handover_of_the_requested_move_is_returned() {
         let handovers = Arc::new(HandoverInbox::default());
         let web = || GroupId::new("web");
         let waiter = tokio::spawn({
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_board_is_bounded() {
+    fn the_inbox_is_bounded() {
         let handovers = HandoverInbox::default();
         for number in 0..2 * HANDOVERS_MAX {
             handovers.put(GroupId::new(&number.to_string()), 1, Err(String::new()));

@@ -19,7 +19,7 @@ use super::{
 };
 use baton_cluster::ids::VoterId;
 use baton_config::Config;
-use baton_resources::fencing::device::{Heartbeats, PowerSwitch};
+use baton_resources::fencing::device::{Heartbeats, PowerControl};
 
 /// The interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const RUN_DOWN: Duration = Duration::from_secs(2);
 /// The task that powers nodes on. It runs in the main thread's runtime.
 pub struct PowerOn {
     config: Arc<Config>,
-    switch: PowerSwitch,
+    power: PowerControl,
     heartbeats: Heartbeats,
     health: Arc<LocalHealth>,
     driver: UnboundedSender<Input>,
@@ -46,19 +46,19 @@ impl PowerOn {
     /// Creates the task.
     pub fn new(
         config: Arc<Config>,
-        switch: PowerSwitch,
+        power: PowerControl,
         heartbeats: Heartbeats,
         health: Arc<LocalHealth>,
         driver: UnboundedSender<Input>,
     ) -> Self {
-        Self { config, switch, heartbeats, health, driver, off_since: BTreeMap::new(), retries: BTreeMap::new() }
+        Self { config, power, heartbeats, health, driver, off_since: BTreeMap::new(), retries: BTreeMap::new() }
     }
 
     /// Runs until the agent exits.
     pub async fn run(mut self) {
         while !self.config.shared.fence_devices.is_empty() {
             self.update_kept_off().await;
-            let due = self.switch.due.clone();
+            let due = self.power.pending_power_on.clone();
             let due = spawn_blocking(move || due.list()).await.unwrap_or_default();
             self.retries.retain(|node, _| due.contains(node));
             for node in due {
@@ -68,20 +68,22 @@ impl PowerOn {
             self.health.set("power-on", Some(errors.join("; ")).filter(|text| !text.is_empty()));
             tokio::select! {
                 () = sleep(INTERVAL) => {}
-                () = self.switch.due.added() => {}
+                () = self.power.pending_power_on.added() => {}
             }
         }
     }
 
     /// Adopts the markers that other members report, and removes those of nodes that run again.
     async fn update_kept_off(&mut self) {
-        let (kept_off, before) = (self.switch.kept_off.clone(), self.switch.kept_off.mask());
+        let (kept_off, before) = (self.power.kept_off.clone(), self.power.kept_off.mask());
         let voters = || self.config.shared.voters.keys().copied();
-        let reported = self.switch.kept_off_elsewhere.load(Relaxed);
+        let reported = self.power.kept_off_elsewhere.load(Relaxed);
         let adopted: Vec<_> =
-            voters().filter(|node| reported & node.bit() != 0 && (self.switch.is_silent)(*node)).collect();
+            voters().filter(|node| reported & node.bit() != 0 && (self.power.is_unreachable)(*node)).collect();
         let runs_again = |(node, since): (&VoterId, &Instant)| {
-            (self.heartbeats)(*node).is_some_and(|beat| beat.age + RUN_DOWN < since.elapsed()).then_some(*node)
+            (self.heartbeats)(*node)
+                .is_some_and(|heartbeat| heartbeat.age + RUN_DOWN < since.elapsed())
+                .then_some(*node)
         };
         let returned: Vec<_> = self.off_since.iter().filter_map(runs_again).collect();
         let all: Vec<_> = voters().collect();
@@ -105,7 +107,7 @@ impl PowerOn {
                 self.off_since.entry(node).or_insert_with(Instant::now);
             }
         }
-        if self.switch.kept_off.mask() != before {
+        if self.power.kept_off.mask() != before {
             drop(self.driver.send(Input::Wake));
         }
     }
@@ -115,10 +117,10 @@ impl PowerOn {
             return;
         }
         let name = self.config.shared.name_of(node);
-        let kept_off = self.switch.kept_off.clone();
+        let kept_off = self.power.kept_off.clone();
         let kept_off = spawn_blocking(move || kept_off.refresh()).await.unwrap_or(u16::MAX);
-        if (kept_off | self.switch.kept_off_elsewhere.load(Relaxed)) & node.bit() == 0 {
-            match self.switch.devices.restore_power(node).await {
+        if (kept_off | self.power.kept_off_elsewhere.load(Relaxed)) & node.bit() == 0 {
+            match self.power.devices.restore_power(node).await {
                 Ok(false) => {}
                 Ok(true) => {
                     warn!(node = %name, "fabric fence stays in place; reboot the node, then run `baton fence on {name}`");
@@ -133,7 +135,7 @@ impl PowerOn {
         } else {
             info!(node = %name, "not powering the node on, because an operator keeps it off");
         }
-        let due = self.switch.due.clone();
+        let due = self.power.pending_power_on.clone();
         if let Ok(Err(error)) = spawn_blocking(move || due.remove(node)).await {
             warn!(node = %name, %error, "cannot record that the node was powered on");
         }

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use baton_backplane::pulse;
+use baton_backplane::heartbeat;
 use baton_cli::Preflight;
 use baton_cluster::ids::{Role, VoterId};
 use baton_config::{Config, Fence};
@@ -73,7 +73,7 @@ impl Identity {
 pub fn preflight(config: &Config, depth: Preflight) -> Vec<String> {
     let mut errors = Vec::new();
     if let Some(group) = &config.this.status_group {
-        match account::group_named(group) {
+        match account::lookup_group(group) {
             Ok(Some(_)) => {}
             Ok(None) => {
                 errors.push(format!("`status_group` {group:?} does not exist; create the group or fix the name"))
@@ -115,12 +115,13 @@ fn check_kernel(config: &Config, interfaces: &Interfaces) -> Vec<String> {
     }
     let links = config.me().iter().flat_map(|me| &me.links).map(|link| link.address).collect::<Vec<_>>();
     for ip in links {
-        errors.extend(pulse::bind(SocketAddr::new(ip, config.shared.port)).err().map(|error| causes(&error)));
+        errors.extend(heartbeat::bind(SocketAddr::new(ip, config.shared.port)).err().map(|error| causes(&error)));
     }
     let needs_bpf = config.me().is_some_and(|me| me.role == Role::Node) && !config.this.unenforced_lease;
     if needs_bpf {
         let virtual_macs = config.shared.groups.values().any(|group| group.virtual_mac.is_some());
-        let validated = baton_kernel::validate(interfaces.links.iter().chain(&interfaces.fronts), virtual_macs);
+        let validated =
+            baton_kernel::validate(interfaces.links.iter().chain(&interfaces.client_interfaces), virtual_macs);
         errors.extend(validated.err().map(|error| causes(&error)));
     }
     errors

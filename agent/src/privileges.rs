@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_needed_is_gone_for_the_thread_and_its_children_alone() {
+    fn capabilities_are_dropped_only_for_the_thread_and_its_children() {
         let before = capabilities(None).unwrap().permitted;
         let after = std::thread::spawn(|| {
             keep(CapabilitySet::NET_ADMIN).unwrap();

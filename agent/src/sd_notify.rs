@@ -47,8 +47,8 @@ mod tests {
 
     #[test]
     fn both_kinds_of_addresses_are_reached() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let name = format!("baton-manager-{}", std::process::id());
         let sockets = [
             (UnixDatagram::bind(&path).unwrap(), path.into_os_string()),

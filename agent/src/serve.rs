@@ -13,10 +13,10 @@ use super::{
     inputs::{Input, Request},
     local_health,
     notify::{self, Notifications},
-    restart::{self, Restarter, Wanted},
+    restart::{self, RestartRequest, Restarter},
     sd_notify, shutdown_drain,
 };
-use baton_api::{control::Control, http::Http};
+use baton_api::{control::ControlSocket, http::HttpServer};
 use baton_host::causes::causes;
 
 /// How long an orderly stop may take, the stops of resources apart.
@@ -49,7 +49,7 @@ pub(super) fn serve(
     follower: impl Future<Output = ()> + Send + 'static,
     mut end: oneshot::Receiver<anyhow::Result<Ended>>,
     restarter: &Restarter,
-    mut wanted: mpsc::UnboundedReceiver<Wanted>,
+    mut wanted: mpsc::UnboundedReceiver<RestartRequest>,
 ) -> anyhow::Result<Next> {
     let (config, history, driver) = (&Arc::clone(&handle.config), handle.history.clone(), handle.driver.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -57,12 +57,12 @@ pub(super) fn serve(
         tokio::spawn(local_health::monitor(Arc::clone(&handle.health), Arc::clone(config)));
         tokio::spawn(follower);
         let notifications = Notifications::start(Arc::clone(config), history, driver.clone());
-        let mut control = Control::bind(&config.socket())?;
-        if let Some(Err(error)) = config.this.status_group.as_ref().map(|group| control.show_to(group)) {
+        let mut control = ControlSocket::bind(&config.socket())?;
+        if let Some(Err(error)) = config.this.status_group.as_ref().map(|group| control.allow_read_access(group)) {
             handle.health.set("status_group", Some(format!("only root can read the status: {}", causes(&error))));
         }
         tokio::spawn(control.serve(Arc::clone(&handle)));
-        tokio::spawn(alerts::follow(Arc::clone(&handle)));
+        tokio::spawn(alerts::run(Arc::clone(&handle)));
         if let Some(address) = config.this.metrics {
             tokio::spawn(serve_http(address, Arc::clone(&handle)));
         }
@@ -76,9 +76,9 @@ pub(super) fn serve(
             sd_notify::ready();
         });
         // One that came earlier may be about a configuration that is newer than the one that was read.
-        let mut early = if early_reload::came() { EARLY_TRIES } else { 0 };
+        let mut early = if early_reload::take_received() { EARLY_TRIES } else { 0 };
         loop {
-            let reload = || Wanted { within: restart::WITHIN, exit: false, reply: None };
+            let reload = || RestartRequest { within: restart::DEFAULT_TIMEOUT, exit: false, reply: None };
             let restart = tokio::select! {
                 ended = &mut end => return outcome(ended, Next::End),
                 _ = term.recv() => break,
@@ -135,7 +135,7 @@ async fn serve_http(address: SocketAddr, handle: Arc<Handle>) {
     const SUBJECT: &str = "metrics listener";
     loop {
         let served = async {
-            let http = Http::bind(address).await?;
+            let http = HttpServer::bind(address).await?;
             handle.health.set(SUBJECT, None);
             http.serve(Arc::clone(&handle)).await
         };

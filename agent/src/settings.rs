@@ -30,23 +30,23 @@ pub(super) fn of(
         failback: g.failback,
         failback_after: g.failback_delay_ns,
         // Without a gate, a node serves its VIPs until they are removed, so it must not release a group before that.
-        stops_first: g.stop_limit().or((!has_gate).then_some(0)),
-        goes_along: g.resources.iter().any(|r| r.kind.migrates()),
+        exclusive_stop_timeout: g.stop_limit().or((!has_gate).then_some(0)),
+        migrates_live: g.resources.iter().any(|r| r.kind.migrates()),
         storage: g.fence.iter().any(|fence| fence.is_awaited()),
-        yields_after: g
+        disown_after: g
             .stop_limit()
-            .filter(|_| g.fence.iter().any(|fence| fence.needs_nobody()))
+            .filter(|_| g.fence.iter().any(|fence| fence.is_automatic()))
             .map(|limit| limit.saturating_add(STOP_GRACE)),
         constraints: g.constraints.clone(),
         refused_for: if g.resources.is_empty() { FAILURE_EXPIRES } else { g.failure_timeout_ns },
     });
-    let rooms = config.shared.voters.values().filter_map(|v| Some((v.id, v.capacity?.room())));
+    let rooms = config.shared.voters.values().filter_map(|v| Some((v.id, v.capacity?.allocatable())));
     Settings {
         me: config.this.id,
         role: config.me().map_or(Role::Arbiter, |me| me.role),
         voters: config.shared.roles(),
         groups: groups.collect(),
-        rooms: rooms.collect(),
+        capacities: rooms.collect(),
         timing: config.shared.timing,
         incarnation,
         adopted,

@@ -11,15 +11,15 @@ use crate::{
 };
 use baton_api::{
     Backend as _,
+    plan_input::{ConfigSource, world},
     status::{GroupStatus, StatusReport},
-    world::{Origin, world},
 };
-use baton_cluster::{ids::GroupId, message::Order, placement};
-use baton_netlink::{conntrack, sockets::Sockets};
+use baton_cluster::{ids::GroupId, message::AdminRequest, placement};
+use baton_netlink::{conntrack, sock_diag::TcpSockets};
 use baton_telemetry::recorder::MoveRequest;
 
 /// How long the core may take to answer, and an order to show in the log.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns when no connection drains on this node any more, or after `shutdown_drain_timeout`.
@@ -37,7 +37,7 @@ async fn drain(handle: &Handle) -> Option<()> {
     for (group, order) in moves(handle, &status) {
         let operator = format!("the stopping agent on {}", status.node);
         handle.announce_move(MoveRequest { operator, group: Some(group.clone()), standby: None });
-        if let Ok(Ok(())) = timeout(PATIENCE, handle.ask(|reply| Request::Order(order, reply))).await {
+        if let Ok(Ok(())) = timeout(TIMEOUT, handle.ask(|reply| Request::Order(order, reply))).await {
             info!(%group, "stopping: moving the group and draining its connections");
             ordered.insert(group);
         }
@@ -46,7 +46,7 @@ async fn drain(handle: &Handle) -> Option<()> {
     let mut status = status.clone();
     loop {
         let is_pending = |group: &GroupStatus| {
-            let is_ordered = began.elapsed() < PATIENCE && ordered.contains(&GroupId::new(&group.name));
+            let is_ordered = began.elapsed() < TIMEOUT && ordered.contains(&GroupId::new(&group.name));
             let leaves = group.owner.as_ref() == me && (group.moving_to.is_some() || is_ordered);
             leaves || group.draining_on.as_ref() == me
         };
@@ -59,23 +59,25 @@ async fn drain(handle: &Handle) -> Option<()> {
 }
 
 async fn with_quorum(handle: &Handle) -> Option<StatusReport> {
-    timeout(PATIENCE, handle.status()).await.ok().filter(|status| status.quorum)
+    timeout(TIMEOUT, handle.status()).await.ok().filter(|status| status.quorum)
 }
 
 /// The moves of the groups whose connections can go on, to the nodes that `baton standby` would choose.
-fn moves(handle: &Handle, status: &StatusReport) -> Vec<(GroupId, Order)> {
+fn moves(handle: &Handle, status: &StatusReport) -> Vec<(GroupId, AdminRequest)> {
     let (shared, me) = (&handle.config.shared, handle.config.this.id);
     let vips = shared.groups.values().flat_map(|group| &group.vips).map(|vip| vip.address).collect();
-    let mut in_use = Sockets::open().and_then(|mut sockets| sockets.in_use(&vips)).unwrap_or_default();
-    drop(conntrack::each(|flow| in_use.extend(flow.translated_address().filter(|to| vips.contains(to)))));
+    let mut in_use = TcpSockets::open().and_then(|mut sockets| sockets.in_use(&vips)).unwrap_or_default();
+    drop(conntrack::for_each(|flow| in_use.extend(flow.translated_address().filter(|to| vips.contains(to)))));
     let drains = |id: &GroupId| {
         let group = shared.groups.get(id).filter(|group| group.stop_limit().is_none());
         group.is_some_and(|group| group.vips.iter().any(|vip| in_use.contains(&vip.address)))
     };
-    let mut world = world(shared, Some(status), Origin::Running);
+    let mut world = world(shared, Some(status), ConfigSource::Running);
     world.put_on_standby(me);
     let steps = placement::plan(&world).steps.into_iter().filter(|step| step.from == Some(me) && drains(&step.group));
     steps
-        .filter_map(|step| Some((step.group.clone(), Order::Move { group: step.group, to: step.to?, force: false })))
+        .filter_map(|step| {
+            Some((step.group.clone(), AdminRequest::Move { group: step.group, to: step.to?, force: false }))
+        })
         .collect()
 }

@@ -6,9 +6,9 @@ use baton_cluster::ids::GroupId;
 
 /// The rows, by group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Slots(BTreeMap<GroupId, u32>);
+pub struct GateSlots(BTreeMap<GroupId, u32>);
 
-impl Slots {
+impl GateSlots {
     /// One row for each group of the configuration, in the order of their names.
     pub fn new<'a>(groups: impl Iterator<Item = &'a GroupId>) -> Self {
         Self(groups.cloned().zip(0..).collect())
@@ -16,7 +16,7 @@ impl Slots {
 
     /// The same where the gates go on: a group keeps the row that it has in `before` ([`Self::rows`]), and a new one gets a row that no
     /// group has there. `None`: there are not enough.
-    pub fn keeping<'a>(before: &[GroupId], groups: impl Iterator<Item = &'a GroupId>, rows: u32) -> Option<Self> {
+    pub fn preserving<'a>(before: &[GroupId], groups: impl Iterator<Item = &'a GroupId>, rows: u32) -> Option<Self> {
         let taken: BTreeMap<&GroupId, u32> = before.iter().zip(0..).filter(|(group, _)| !group.0.is_empty()).collect();
         let used: BTreeSet<u32> = taken.values().copied().collect();
         let mut free = (0..rows).filter(|row| !used.contains(row));
@@ -52,15 +52,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_keeps_its_row_and_a_new_one_gets_nobodys() {
+    fn a_group_keeps_its_slot_and_a_new_group_gets_a_free_one() {
         let names = |names: &[&str]| names.iter().map(|name| GroupId::new(name)).collect::<Vec<_>>();
-        let first = Slots::new(names(&["a", "b", "c"]).iter());
-        let second = Slots::keeping(&first.rows(), names(&["aa", "c"]).iter(), 4).unwrap();
+        let first = GateSlots::new(names(&["a", "b", "c"]).iter());
+        let second = GateSlots::preserving(&first.rows(), names(&["aa", "c"]).iter(), 4).unwrap();
         assert_eq!((second.of(&GroupId::new("c")), second.of(&GroupId::new("aa"))), (Some(2), Some(3)));
         assert_eq!(second.rows(), names(&["", "", "c", "aa"]));
         // Whose group has gone before is free by now.
-        let third = Slots::keeping(&second.rows(), names(&["aa", "b", "c", "d"]).iter(), 4).unwrap();
+        let third = GateSlots::preserving(&second.rows(), names(&["aa", "b", "c", "d"]).iter(), 4).unwrap();
         assert_eq!(third.rows(), names(&["b", "d", "c", "aa"]));
-        assert_eq!(Slots::keeping(&third.rows(), names(&["a", "b"]).iter(), 4), None);
+        assert_eq!(GateSlots::preserving(&third.rows(), names(&["a", "b"]).iter(), 4), None);
     }
 }

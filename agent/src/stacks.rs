@@ -11,12 +11,12 @@ use tracing::warn;
 
 use super::{
     executor::{Policy, Slot, Stack},
-    slots::Slots,
+    slots::GateSlots,
     vip_history::Withheld,
 };
 use baton_cluster::ids::{GroupId, VoterId};
-use baton_config::{self as config, ADDRESSES, AddressScope, Config, Group, HAPROXY, Kind, OnFailed, RouteKind};
-use baton_kernel::{Device, Exits, GroupMac, VipRow};
+use baton_config::{self as config, ADDRESSES, AddressScope, Config, FailurePolicy, Group, HAPROXY, Kind, RouteKind};
+use baton_kernel::{ExitMonitor, GroupMac, Interface, VipRow};
 use baton_netlink::{
     NetlinkError,
     address::Scope,
@@ -25,44 +25,45 @@ use baton_netlink::{
 };
 use baton_resources::fencing::{
     self,
-    device::PowerSwitch,
+    device::PowerControl,
     watchdog::{GUARD, Guard, Watchdog},
 };
 use baton_resources::{
-    Common, Notifier, factory,
+    Notifier, ResourceInfo, factory,
     haproxy::{Haproxy, Setup},
-    vip::{PathSpecs, Vip, VipSpec},
+    vip::{RoutingSpec, Vip, VipSpec},
 };
 
 /// No row of the gate has this number.
-const NOBODYS: u32 = u32::MAX;
+const NO_SLOT: u32 = u32::MAX;
 
 /// Each VIP with its group's slot and the front that carries it here. One that is held has no slot; a link-local one that stands on several
 /// devices has no front, as a packet that another node passes on does not tell by which it came.
-pub(super) fn vips(config: &Config, slots: &Slots, fronts: &[Device], withheld: &Withheld) -> Vec<VipRow> {
+pub(super) fn vips(config: &Config, slots: &GateSlots, interfaces: &[Interface], withheld: &Withheld) -> Vec<VipRow> {
     let known =
         |vip: &&IpAddr| config.shared.groups.values().any(|group| group.vips.iter().any(|v| v.address == **vip));
     let gone = withheld.not_removed.iter().filter(|vip| !known(vip));
     let me = config.this.id;
     // By their place in `front`: the kernel may have another name for a device.
-    let names = config.me().map_or(&[][..], |me| &me.front);
-    let front = |name: &str| names.iter().zip(fronts).find(|(known, _)| *known == name).map_or(0, |(_, d)| d.ifindex);
+    let names = config.me().map_or(&[][..], |me| &me.interfaces);
+    let front =
+        |name: &str| names.iter().zip(interfaces).find(|(known, _)| *known == name).map_or(0, |(_, d)| d.ifindex);
     let groups = config.shared.groups.values();
     let vips = groups.filter_map(|group| Some((slots.of(&group.id)?, group)));
     let vips = vips.flat_map(|(slot, group)| group.vips.iter().map(move |vip| (slot, vip)));
     let mut rows: BTreeMap<IpAddr, VipRow> = BTreeMap::new();
     for (slot, vip) in vips {
-        let slot = if withheld.has(&vip.address) { NOBODYS } else { slot };
-        let front = vip.device.get(&me).map_or(0, |name| front(name));
-        let row = VipRow { address: vip.address, slot, front };
-        rows.entry(vip.address).and_modify(|row| row.front = 0).or_insert(row);
+        let slot = if withheld.has(&vip.address) { NO_SLOT } else { slot };
+        let front = vip.interface.get(&me).map_or(0, |name| front(name));
+        let row = VipRow { address: vip.address, slot, ifindex: front };
+        rows.entry(vip.address).and_modify(|row| row.ifindex = 0).or_insert(row);
     }
-    rows.extend(gone.map(|vip| (*vip, VipRow { address: *vip, slot: NOBODYS, front: 0 })));
+    rows.extend(gone.map(|vip| (*vip, VipRow { address: *vip, slot: NO_SLOT, ifindex: 0 })));
     rows.into_values().collect()
 }
 
 /// The Ethernet addresses that go with groups, with their slots.
-pub(super) fn macs(config: &Config, slots: &Slots) -> Vec<GroupMac> {
+pub(super) fn macs(config: &Config, slots: &GateSlots) -> Vec<GroupMac> {
     let groups = config.shared.groups.values();
     groups.filter_map(|group| Some(GroupMac { slot: slots.of(&group.id)?, mac: group.virtual_mac? })).collect()
 }
@@ -71,11 +72,11 @@ pub(super) fn macs(config: &Config, slots: &Slots) -> Vec<GroupMac> {
 /// `exits` tells them early that a process ends.
 pub(super) fn stacks(
     config: &Config,
-    gated: Option<&[Device]>,
+    gated: Option<&[Interface]>,
     withheld: &Withheld,
     notifier: &Notifier,
-    exits: Option<&Arc<Exits>>,
-    fencers: (&PowerSwitch, &Watchdog),
+    exits: Option<&Arc<ExitMonitor>>,
+    fencers: (&PowerControl, &Watchdog),
 ) -> anyhow::Result<BTreeMap<GroupId, Stack>> {
     let mine = config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id));
     mine.map(|group| Ok((group.id.clone(), stack(config, group, (gated, withheld), notifier, exits, fencers)?)))
@@ -86,10 +87,10 @@ pub(super) fn stacks(
 fn stack(
     config: &Config,
     group: &Group,
-    (gated, withheld): (Option<&[Device]>, &Withheld),
+    (gated, withheld): (Option<&[Interface]>, &Withheld),
     notifier: &Notifier,
-    exits: Option<&Arc<Exits>>,
-    (switch, watchdog): (&PowerSwitch, &Watchdog),
+    exits: Option<&Arc<ExitMonitor>>,
+    (switch, watchdog): (&PowerControl, &Watchdog),
 ) -> anyhow::Result<Stack> {
     let mut slots: Vec<Slot> = group
         .resources
@@ -100,7 +101,7 @@ fn stack(
             ..Slot::plain(
                 &resource.name,
                 resource.kind.word(),
-                factory::configured(Common::of(config, group, resource), resource, notifier),
+                factory::configured(ResourceInfo::of(config, group, resource), resource, notifier),
             )
         })
         .collect();
@@ -134,7 +135,7 @@ fn stack(
         addresses,
         vips: group.vips.iter().map(|vip| vip.address).filter(|_| gated.is_some()).collect(),
         announce_interval: group.announce_interval_ns,
-        knowledge,
+        transfers_state: knowledge,
         replicas: replicas(config, group),
         fences,
         stops_first: group.stop_limit().is_some(),
@@ -157,10 +158,10 @@ fn replicas(config: &Config, group: &Group) -> Vec<VoterId> {
 fn policy(resource: &config::Resource) -> Policy {
     match resource.on_failure {
         // Restarting a check would only remove the addresses.
-        OnFailed::Restart if matches!(resource.kind, Kind::Check(_)) => Policy::Move,
-        OnFailed::Restart => Policy::Restart,
-        OnFailed::Move => Policy::Move,
-        OnFailed::Ignore => Policy::Ignore,
+        FailurePolicy::Restart if matches!(resource.kind, Kind::Check(_)) => Policy::Move,
+        FailurePolicy::Restart => Policy::Restart,
+        FailurePolicy::Move => Policy::Move,
+        FailurePolicy::Ignore => Policy::Ignore,
     }
 }
 
@@ -186,7 +187,7 @@ fn order(slots: &[(String, Vec<String>)]) -> Vec<Vec<usize>> {
 pub(super) fn addresses(
     config: &Config,
     group: &Group,
-    gated: Option<&[Device]>,
+    gated: Option<&[Interface]>,
     withheld: impl Fn(&IpAddr) -> bool,
 ) -> anyhow::Result<(Vip, usize)> {
     let me = config.this.id;
@@ -196,7 +197,7 @@ pub(super) fn addresses(
         // On the device it would be this machine's own for its own programs.
         .filter(|vip| !withheld(&vip.address))
         .filter_map(|vip| {
-            let device = vip.device.get(&me)?;
+            let device = vip.interface.get(&me)?;
             let scope = match vip.scope {
                 AddressScope::Global => Scope::Universe,
                 AddressScope::Link => Scope::Link,
@@ -207,14 +208,14 @@ pub(super) fn addresses(
         .collect();
     let count = specs.len();
     let prepared = || -> Result<Vip, NetlinkError> {
-        let mut vip = Vip::new(&format!("{}/vip", group.id), specs)?.with_paths(paths(group, me))?;
+        let mut vip = Vip::new(&format!("{}/vip", group.id), specs)?.with_routing(paths(group, me))?;
         if let Some(gated) = gated {
-            vip.confine(&gated.iter().map(|device| device.ifindex).collect())?;
+            vip.restrict_to_gated(&gated.iter().map(|device| device.ifindex).collect())?;
         }
         Ok(vip)
     };
     let vip = prepared().with_context(|| format!("cannot prepare the VIPs of group {}", group.id))?;
-    for device in vip.missing() {
+    for device in vip.missing_interfaces() {
         warn!(
             group = %group.id,
             interface = %device,
@@ -225,7 +226,7 @@ pub(super) fn addresses(
 }
 
 /// The routes and rules that go with the group's addresses on a node.
-fn paths(group: &Group, node: VoterId) -> PathSpecs {
+fn paths(group: &Group, node: VoterId) -> RoutingSpec {
     let route = |route: &config::Route| {
         let made = Route {
             gateway: route.gateway(node),
@@ -241,7 +242,7 @@ fn paths(group: &Group, node: VoterId) -> PathSpecs {
             onlink: route.onlink,
             ..Route::to(route.to, route.prefix)
         };
-        (made, route.device.get(&node).filter(|_| !route.any_device).map(|device| Arc::from(device.as_str())))
+        (made, route.interface.get(&node).filter(|_| !route.any_interface).map(|device| Arc::from(device.as_str())))
     };
     let rule = |rule: &config::Rule| Rule {
         ipv6: rule.from.or(rule.to).is_some_and(|(ip, _)| ip.is_ipv6()),
@@ -249,10 +250,10 @@ fn paths(group: &Group, node: VoterId) -> PathSpecs {
         table: rule.table,
         from: rule.from,
         to: rule.to,
-        device: rule.iif.clone(),
+        interface: rule.iif.clone(),
         mark: rule.mark,
     };
-    PathSpecs { routes: group.routes.iter().map(route).collect(), rules: group.rules.iter().map(rule).collect() }
+    RoutingSpec { routes: group.routes.iter().map(route).collect(), rules: group.rules.iter().map(rule).collect() }
 }
 
 #[cfg(test)]
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_come_after_all_that_does_not_require_them() {
+    fn addresses_start_after_everything_that_does_not_require_them() {
         let stack = [
             ("data", &[][..]),
             ("db", &["data"]),
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_may_be_addresses_alone() {
+    fn a_group_may_consist_of_addresses_only() {
         assert_eq!(order_of(&[("vip", &[])]), [Vec::<usize>::new()]);
     }
 }

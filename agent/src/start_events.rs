@@ -5,7 +5,7 @@ use std::{fs, io, path::Path};
 use baton_config::{Config, Sections, differences, sections};
 use baton_host::{files, version};
 use baton_telemetry::{
-    notice::{Happened, Notice},
+    notice::{Notice, NoticeKind},
     recorder::Recorder,
 };
 
@@ -16,8 +16,8 @@ const KEYS_MAX: usize = 12;
 
 /// Records the events. This reads and writes a file, so it must not run on a thread that serves clients.
 pub(super) fn record(config: &Config, reloaded: bool, recorder: &Recorder) {
-    let what = if reloaded { Happened::AgentReloaded } else { Happened::AgentStarted };
-    recorder.notice(Notice::plain(what, format!("version {}", version::full())));
+    let what = if reloaded { NoticeKind::AgentReloaded } else { NoticeKind::AgentStarted };
+    recorder.notice(Notice::new(what, format!("version {}", version::full())));
     match changed_keys(&config.this.data_dir.join(FILE), &sections(&config.shared)) {
         Ok(keys) if keys.is_empty() => {}
         Ok(mut keys) => {
@@ -25,7 +25,7 @@ pub(super) fn record(config: &Config, reloaded: bool, recorder: &Recorder) {
                 let more = keys.drain(KEYS_MAX..).count();
                 keys.push(format!("and {more} more"));
             }
-            recorder.notice(Notice::plain(Happened::ConfigChanged, keys.join("; ")));
+            recorder.notice(Notice::new(NoticeKind::ConfigChanged, keys.join("; ")));
         }
         Err(error) => tracing::warn!(%error, file = FILE, "cannot record configuration changes"),
     }

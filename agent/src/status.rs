@@ -7,21 +7,21 @@ use std::{
 
 use super::driver::Driver;
 use baton_api::status::{
-    FenceStatus, FrontStatus, GroupStatus, LeaseStatus, Life, LinkStatus, MoveStatus, NodeRun, StatusReport, VipStatus,
-    VoterStatus,
+    FenceStatus, GroupStatus, InterfaceStatus, LeaseStatus, LinkStatus, Liveness, MoveStatus, NodeRun, StatusReport,
+    VipStatus, VoterStatus,
 };
 use baton_cluster::{
     command::GateRole,
-    entry::{Scope, Switch},
+    entry::{AdminFlag, Scope},
     ids::{GroupId, Incarnation, MILLISECOND, Nanos, Role, VoterId},
-    placement::Unfit,
+    placement::Ineligibility,
     state::{GroupState, StayReason},
     timing::majority,
 };
 use baton_config::{Config, Group, Voter};
 use baton_host::version;
 use baton_kernel::{Hook, Mechanism, PeerView};
-use baton_telemetry::log2::Log2;
+use baton_telemetry::histogram::Log2Histogram;
 
 mod metrics;
 
@@ -50,8 +50,8 @@ impl Driver {
         let raft = self.raft.quorum.view();
         let voters: Vec<VoterStatus> = config.shared.voters.values().map(|v| self.voter_status(now, v)).collect();
         let voting = voters.iter().filter(|v| v.votes).count();
-        let alive = voters.iter().filter(|v| v.votes && v.life == Life::Alive).count();
-        let strangers = self.core.unnamed_voters();
+        let alive = voters.iter().filter(|v| v.votes && v.liveness == Liveness::Alive).count();
+        let strangers = self.core.unconfigured_voters();
         let unknown = strangers.iter().filter(|v| !config.shared.voters.contains_key(v)).count();
         let lease_end = self.gate.kernel.tables().lease_end();
         let mut report = StatusReport {
@@ -67,7 +67,8 @@ impl Driver {
             lease_ns: Some(self.core.state().lease_ns)
                 .filter(|lease| *lease > 0)
                 .unwrap_or(self.facts.config.shared.timing.lease_ns),
-            quorum: raft.leader.is_some() && (alive >= majority(voting + unknown) || self.raft.quorum.has_seat()),
+            quorum: raft.leader.is_some()
+                && (alive >= majority(voting + unknown) || self.raft.quorum.holds_tie_breaker()),
             leader: raft.leader.map(|l| self.name(l)),
             term: raft.term,
             applied: self.core.state().applied,
@@ -76,16 +77,16 @@ impl Driver {
                 held: lease_end > now,
                 remaining_ns: lease_end.saturating_sub(now),
                 enforced: self.gate.kernel.enforced(),
-                lapsed: self.backplane.pulse.lapses.load(Relaxed),
+                lapsed: self.backplane.pulse.lease_expiries.load(Relaxed),
                 disturbed: self.observed.lease_log.disturbed,
             },
             voters,
             changing: self.core.state().change.open.is_some(),
             groups: config.shared.groups.values().map(|g| self.group_status(now, g)).collect(),
-            maintenance: self.core.state().switches.contains(&Switch::Maintenance(Scope::Cluster)),
-            stopped: self.core.state().standing.halted,
+            maintenance: self.core.state().admin_flags.contains(&AdminFlag::Maintenance(Scope::Cluster)),
+            stopped: self.core.state().directives.cluster_stopped,
             refused: self.lately_refused(),
-            fronts: self.front_statuses(),
+            interfaces: self.front_statuses(),
             pair: self.pair_status(now),
             // The servers add them, off this thread.
             fence_devices: Vec::new(),
@@ -99,11 +100,11 @@ impl Driver {
         report.add_advisories(config.warnings.iter().cloned());
         report.add_advisories(self.gate.kernel.hooks().iter().filter_map(|hook| {
             let why = hook.fallback.as_ref()?;
-            Some(format!("{} uses tc instead of XDP: {why}", hook.device.name))
+            Some(format!("{} uses tc instead of XDP: {why}", hook.interface.name))
         }));
         report.warnings.extend(self.refused_heartbeats());
         report.warnings.extend(self.gate_warnings());
-        let alive = report.voters.iter().filter(|voter| voter.life == Life::Alive);
+        let alive = report.voters.iter().filter(|voter| voter.liveness == Liveness::Alive);
         report
             .warnings
             .extend(alive.filter_map(|voter| self.core.report_of(voter.id)).flat_map(|r| r.warnings.clone()));
@@ -115,21 +116,21 @@ impl Driver {
                  `systemctl reload baton`, then `baton member remove NAME`"
             )
         }));
-        report.find_warnings();
+        report.add_warnings();
         report
     }
 
     /// What stands beside or before the gate: other people's programs on the front.
     fn gate_warnings(&self) -> Vec<String> {
         let mut found = Vec::new();
-        match self.gate.kernel.bypasses() {
+        match self.gate.kernel.xdp_bypasses() {
             Ok(bypasses) => found.extend(bypasses.iter().map(|(device, program)| {
                 let device = &device.name;
                 format!("foreign XDP program {program} on {device} can bypass the gate. Check `bpftool net`")
             })),
             Err(error) => found.push(format!("cannot check for XDP programs that bypass the gate: {error}")),
         }
-        found.extend(self.gate.network.taken());
+        found.extend(self.gate.network.enslaved_warnings());
         found.extend(self.gate.watch.warnings());
         found
     }
@@ -143,19 +144,19 @@ impl Driver {
     }
 
     /// How long a voter may say nothing before it counts as silent in the status.
-    fn patience(&self) -> Nanos {
+    fn timeout(&self) -> Nanos {
         self.facts.config.shared.timing.hold_ns().max(5 * self.facts.config.shared.timing.interval_ns)
     }
 
-    fn life(&self, now: Nanos, row: &PeerView) -> Life {
+    fn life(&self, now: Nanos, row: &PeerView) -> Liveness {
         if row.last_seen == 0 {
-            Life::NeverSeen
-        } else if now.saturating_sub(row.last_seen) > self.patience() {
-            Life::Silent
+            Liveness::NeverSeen
+        } else if now.saturating_sub(row.last_seen) > self.timeout() {
+            Liveness::Unreachable
         } else if now.saturating_sub(row.token_since) > self.facts.config.shared.timing.wedge_ns {
-            Life::Wedged
+            Liveness::Wedged
         } else {
-            Life::Alive
+            Liveness::Alive
         }
     }
 
@@ -165,19 +166,19 @@ impl Driver {
         let heard = !me && row.last_seen != 0;
         let on_record = self.core.state().voters.get(&voter.id);
         let front_up = if me {
-            Some(self.gate.network.fronts_up())
+            Some(self.gate.network.all_interfaces_up())
         } else {
-            self.core.report_of(voter.id).map(|report| report.front_up)
+            self.core.report_of(voter.id).map(|report| report.interfaces_up)
         };
         let keys = self.core.report_of(voter.id).into_iter().flat_map(|report| &report.keys);
         // The last report of a disconnected voter is outdated.
-        let report = self.core.report_of(voter.id).filter(|_| self.core.disconnected() & voter.id.bit() == 0);
+        let report = self.core.report_of(voter.id).filter(|_| self.core.disconnected_mask() & voter.id.bit() == 0);
         let names = |mask: u16| {
             let voters = self.facts.config.shared.voters.keys().filter(|v| **v != voter.id && mask & v.bit() != 0);
             voters.map(|v| self.name(*v)).collect()
         };
         VoterStatus {
-            cannot_reach: names(report.map_or(0, |report| report.disconnected | report.silent)),
+            cannot_reach: names(report.map_or(0, |report| report.disconnected | report.unreachable)),
             cannot_fence: names(report.map_or(0, |report| report.cannot_fence)),
             kept_off: self.raft.power.kept_off.mask() & voter.id.bit() != 0,
             id: voter.id,
@@ -185,7 +186,7 @@ impl Driver {
             role: voter.role,
             me,
             votes: self.core.state().voters.is_empty() || self.core.state().members().any(|v| v == voter.id),
-            life: if me { Life::Alive } else { self.life(now, &row) },
+            liveness: if me { Liveness::Alive } else { self.life(now, &row) },
             last_seen_ns: heard.then(|| now.saturating_sub(row.last_seen)),
             incarnation: on_record.map_or(0, |v| v.incarnation),
             holds_lease: if me {
@@ -197,14 +198,14 @@ impl Driver {
             maintenance: self.core.state().in_maintenance(voter.id),
             same_configuration: heard.then_some(row.digest == self.facts.config.digest as u32),
             differs_in: if me { Vec::new() } else { self.differences(voter.id, row.digest) },
-            front_up: front_up.filter(|_| voter.role == Role::Node),
+            interfaces_up: front_up.filter(|_| voter.role == Role::Node),
             disk_hangs: if me {
-                self.raft.quorum.disk_hangs()
+                self.raft.quorum.is_disk_hung()
             } else {
                 self.core.report_of(voter.id).is_some_and(|report| report.disk_hangs)
             },
-            doubted: self.core.is_doubted(voter.id),
-            hindrance: self.hindrance(now, voter.id, row.last_seen),
+            suspected: self.core.is_under_round(voter.id),
+            connect_error: self.hindrance(now, voter.id, row.last_seen),
             keys: keys.map(|key| format!("{key:08x}")).collect(),
             links: if me { Vec::new() } else { self.link_statuses(now, voter) },
         }
@@ -215,12 +216,12 @@ impl Driver {
         // A connection is closed when the heartbeats stop, so one that is there has been made since: the agent at its end lives.
         let connected = self.backplane.channel.connected(voter).contains(&true);
         let unheard = now.saturating_sub(last_seen.max(self.facts.started));
-        if !connected || unheard <= self.patience() + CLOSED_WITHIN {
-            let disconnected = (self.core.disconnected() & voter.bit() != 0).then(|| {
+        if !connected || unheard <= self.timeout() + CLOSED_WITHIN {
+            let disconnected = (self.core.disconnected_mask() & voter.bit() != 0).then(|| {
                 let port = self.facts.config.shared.port;
                 format!("its messages do not arrive; check that the firewalls on both machines allow TCP port {port}")
             });
-            return self.backplane.channel.hindrance(voter).or(disconnected);
+            return self.backplane.channel.connect_error(voter).or(disconnected);
         }
         Some(format!(
             "TCP works but heartbeats do not arrive, so a firewall drops UDP port {} (check `nft list ruleset` on both \
@@ -234,16 +235,16 @@ impl Driver {
         let (rows, hooks) = (voter.links.iter().enumerate(), self.gate.kernel.hooks());
         rows.map(|(number, link)| {
             let row = tables.link_view(voter.id, number).unwrap_or_default();
-            let rtt = Log2 { buckets: row.rtt, sum_ns: Some(row.rtt_sum) };
+            let rtt = Log2Histogram { buckets: row.rtt, sum_ns: Some(row.rtt_sum) };
             let device = self.facts.backplane.get(number);
             let hook = hooks
                 .iter()
-                .find(|h| Some(&h.device.name) == device && matches!(h.program, "beat_ingress" | "beat_xdp"));
+                .find(|h| Some(&h.interface.name) == device && matches!(h.program, "beat_ingress" | "beat_xdp"));
             LinkStatus {
                 address: link.address.to_string(),
                 device: device.cloned().unwrap_or_default(),
                 hook: hook.map_or("none", mechanism).to_owned(),
-                up: row.last_seen != 0 && now.saturating_sub(row.last_seen) <= self.patience(),
+                up: row.last_seen != 0 && now.saturating_sub(row.last_seen) <= self.timeout(),
                 last_seen_ns: (row.last_seen != 0).then(|| now.saturating_sub(row.last_seen)),
                 rtt_p50_ns: rtt.quantile(0.5),
                 rtt_p99_ns: rtt.quantile(0.99),
@@ -261,7 +262,7 @@ impl Driver {
         let explanation = self.core.explain(&group.id);
         let owner = state.and_then(|s| s.owner);
         let candidates = explanation.iter().flat_map(|e| &e.candidates);
-        let against = candidates.clone().filter(|c| !c.against.is_empty());
+        let against = candidates.clone().filter(|c| !c.ineligible.is_empty());
         let node_checks = group.resources.iter().filter(|resource| group.decides_eligibility(resource));
         let tracks = group.tracks.iter().filter(|_| group.nodes.contains(&self.me));
         GroupStatus {
@@ -282,32 +283,42 @@ impl Driver {
                 prepared_ns: m.ready_ns,
                 moved_ns: m.diverted_ns,
                 drained: m.drained,
-                given_up: m.hindrance.text(&self.name(m.to)),
+                abort_reason: m.abort_reason.text(&self.name(m.to)),
             }),
             serving_here: serving,
             why: self.why(now, group, state, serving),
             fence: self.fence_status(now, &group.id),
             outdated: self.outdated_nodes(&group.id),
             stopped: self.core.state().stopped(&group.id),
-            maintenance: self.core.state().switches.contains(&Switch::Maintenance(Scope::Group(group.id.clone()))),
-            bans: self.core.state().standing.bans.get(&group.id).map_or_else(BTreeMap::new, |nodes| {
+            maintenance: self
+                .core
+                .state()
+                .admin_flags
+                .contains(&AdminFlag::Maintenance(Scope::Group(group.id.clone()))),
+            bans: self.core.state().directives.bans.get(&group.id).map_or_else(BTreeMap::new, |nodes| {
                 nodes.iter().map(|(node, until)| (self.name(*node), *until)).collect()
             }),
-            lent: self.core.state().standing.lent.get(&group.id).map(|loan| (self.name(loan.home), loan.until)),
+            returns_to: self
+                .core
+                .state()
+                .directives
+                .temporary_moves
+                .get(&group.id)
+                .map(|loan| (self.name(loan.origin), loan.until)),
             unmanaged: self.core.state().unmanaged(&group.id).into_iter().collect(),
             runs: self.node_runs(&group.id),
-            weighed: self.weighed(&group.id),
+            check_weights: self.weighed(&group.id),
             node_checks: node_checks.map(|check| check.name.clone()).collect(),
             weighted_checks: tracks.map(|track| track.name.clone()).collect(),
             checks: self.failed_checks(group),
             flapping: self.flapping(&group.id),
-            seen: self.seen(now, &group.id),
+            probe: self.seen(now, &group.id),
             vips: group.vips.iter().map(|vip| self.vip_status(now, vip)).collect(),
             candidates: candidates
-                .filter(|c| c.against.is_empty() && Some(c.node) != owner)
+                .filter(|c| c.ineligible.is_empty() && Some(c.node) != owner)
                 .map(|c| self.name(c.node))
                 .collect(),
-            against: against.map(|c| (self.name(c.node), c.against.clone())).collect(),
+            obstacles: against.map(|c| (self.name(c.node), c.ineligible.clone())).collect(),
             unready: self.unready_nodes(&group.id),
         }
     }
@@ -315,7 +326,7 @@ impl Driver {
     /// Who has to be fenced before the group is started.
     fn fence_status(&self, now: Nanos, group: &GroupId) -> Option<FenceStatus> {
         let writer = self.core.state().unfenced(group)?;
-        let awaited = self.core.awaited(group).filter(|awaited| awaited.writer == writer);
+        let awaited = self.core.pending_fence(group).filter(|awaited| awaited.writer == writer);
         Some(FenceStatus {
             node: self.name(writer.node),
             epoch: writer.epoch,
@@ -361,8 +372,8 @@ impl Driver {
         let Some(owner) = state.owner else { return self.why_unowned(&group.id) };
         let name = self.name(owner);
         if owner == self.me && serving {
-            let wrong = self.seen(now, &group.id).filter(|seen| !seen.wrong.is_empty());
-            let but = wrong.map(|seen| format!(", but {} reports that {}", seen.by, seen.wrong.join("; ")));
+            let wrong = self.seen(now, &group.id).filter(|seen| !seen.problems.is_empty());
+            let but = wrong.map(|seen| format!(", but {} reports that {}", seen.by, seen.problems.join("; ")));
             format!("{name} is the owner and holds a lease{}", but.unwrap_or_default())
         } else if let Some(fence) = self.fence_status(now, &group.id) {
             let why = fence.why.map_or_else(String::new, |why| format!(": {why}"));
@@ -382,16 +393,18 @@ impl Driver {
     }
 
     fn why_unowned(&self, group: &GroupId) -> String {
-        if let Some(reason) = self.core.state().held(group) {
+        if let Some(reason) = self.core.state().stay_reason(group) {
             return self.stay_reason_text(reason);
         }
         let mut nodes = self.core.explain(group).map(|e| e.candidates).unwrap_or_default();
-        nodes.retain(|c| !c.against.contains(&Unfit::Arbiter) && !c.against.contains(&Unfit::NotAllowed));
-        if nodes.is_empty() || nodes.iter().any(|c| c.against.is_empty()) {
+        nodes.retain(|c| {
+            !c.ineligible.contains(&Ineligibility::Arbiter) && !c.ineligible.contains(&Ineligibility::NotAllowed)
+        });
+        if nodes.is_empty() || nodes.iter().any(|c| c.ineligible.is_empty()) {
             return "waiting for the leader to assign it".to_owned();
         }
         let reasons = nodes.iter().map(|c| {
-            let reasons: Vec<String> = c.against.iter().map(ToString::to_string).collect();
+            let reasons: Vec<String> = c.ineligible.iter().map(ToString::to_string).collect();
             format!("{}: {}", self.name(c.node), reasons.join(", "))
         });
         format!("no node is eligible ({})", reasons.collect::<Vec<_>>().join("; "))
@@ -406,12 +419,14 @@ impl Driver {
     fn stay_reason_text(&self, why: StayReason) -> String {
         match why {
             StayReason::Owner(node) => format!("{} is in maintenance", self.name(node)),
-            StayReason::Stopped | StayReason::Halted | StayReason::Cluster | StayReason::Group => why.to_string(),
+            StayReason::Stopped | StayReason::ClusterStopped | StayReason::Cluster | StayReason::Group => {
+                why.to_string()
+            }
         }
     }
 
     fn vip_status(&self, now: Nanos, vip: &baton_config::Vip) -> VipStatus {
-        let device = vip.device.get(&self.me).cloned().unwrap_or_default();
+        let device = vip.interface.get(&self.me).cloned().unwrap_or_default();
         VipStatus {
             address: format!("{}/{}", vip.address, vip.prefix),
             present: self.gate.network.has(&device, vip.address),
@@ -421,15 +436,15 @@ impl Driver {
         }
     }
 
-    fn front_statuses(&self) -> Vec<FrontStatus> {
+    fn front_statuses(&self) -> Vec<InterfaceStatus> {
         let hooks = self.gate.kernel.hooks();
         let gate = |device: &str| {
             let index = self.gate.network.find(device).map(|link| link.index);
-            let hook = hooks.iter().find(|h| Some(h.device.ifindex) == index && h.program == "gate_ingress");
+            let hook = hooks.iter().find(|h| Some(h.interface.ifindex) == index && h.program == "gate_ingress");
             hook.map_or("none", mechanism).to_owned()
         };
-        let fronts = self.gate.network.fronts();
-        fronts.map(|(device, up)| FrontStatus { device: device.to_owned(), up, gate: gate(device) }).collect()
+        let fronts = self.gate.network.client_interfaces();
+        fronts.map(|(device, up)| InterfaceStatus { device: device.to_owned(), up, gate: gate(device) }).collect()
     }
 }
 

@@ -25,7 +25,7 @@ use baton_resources::{
 
 const FILE: &str = "vips.json";
 /// For taking addresses off.
-const LIMIT: Duration = Duration::from_secs(30);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The VIPs that nobody is served by here, whoever owns their group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,15 +101,15 @@ impl VipHistory {
     }
 
     /// Takes off its devices what shall not stand there by this configuration, and says what is held.
-    pub fn clear(&self, config: &Config) -> Withheld {
-        let (mut withheld, nobodys) = (Withheld::default(), GroupId::new(""));
+    pub fn remove_stale(&self, config: &Config) -> Withheld {
+        let (mut withheld, no_group) = (Withheld::default(), GroupId::new(""));
         let Some(Record { places, further, groups, .. }) = &self.record else { return withheld };
         let (now, on) = (groups_of(config), devices_of(config).collect::<BTreeSet<_>>());
         for (vip, group) in now {
             let was = groups.get(&vip);
-            if was.is_some_and(|was| was.iter().any(|was| *was != group && *was != nobodys)) {
+            if was.is_some_and(|was| was.iter().any(|was| *was != group && *was != no_group)) {
                 withheld.moved.insert(vip);
-            } else if was.is_none_or(|was| was.contains(&nobodys)) {
+            } else if was.is_none_or(|was| was.contains(&no_group)) {
                 withheld.new.insert(vip);
             }
         }
@@ -124,10 +124,10 @@ impl VipHistory {
             let vips: Vec<IpAddr> = specs.iter().map(|spec| spec.ip).collect();
             info!(
                 interface = %device,
-                vips = %listed(&vips),
+                vips = %format_list(&vips),
                 "removing VIPs that this node no longer serves, or may not serve yet"
             );
-            if let Err(error) = take_off(specs) {
+            if let Err(error) = remove_addresses(specs) {
                 warn!(
                     interface = %device,
                     error = %format_args!("{error:#}"),
@@ -141,7 +141,7 @@ impl VipHistory {
 
     /// Has it written down what the configuration says. Until all nodes have the same one, the groups that a VIP was in stay; what could not
     /// be taken off is tried again at the next start. Returns how to write it, which may take as long as a disk does.
-    pub fn note(
+    pub fn update(
         &mut self,
         config: &Config,
         rows: Vec<GroupId>,
@@ -186,13 +186,13 @@ impl VipHistory {
     }
 }
 
-fn take_off(specs: Vec<VipSpec>) -> anyhow::Result<()> {
+fn remove_addresses(specs: Vec<VipSpec>) -> anyhow::Result<()> {
     const NAME: &str = "former VIPs";
     let mut vip = Vip::new(NAME, specs)?;
     // Many take turns.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let context = Context::new(GroupId::new(NAME), 0);
-    Ok(runtime.block_on(async { vip.stop(&context).within(LIMIT, NAME, Operation::Stop).await })?)
+    Ok(runtime.block_on(async { vip.stop(&context).within(REMOVE_TIMEOUT, NAME, Operation::Stop).await })?)
 }
 
 fn groups_of(config: &Config) -> BTreeMap<IpAddr, GroupId> {
@@ -203,14 +203,14 @@ fn groups_of(config: &Config) -> BTreeMap<IpAddr, GroupId> {
 /// Each VIP with a device that it may stand on here.
 fn devices_of(config: &Config) -> impl Iterator<Item = (IpAddr, &str)> {
     let vips = config.shared.groups.values().flat_map(|group| &group.vips);
-    vips.filter_map(|vip| Some((vip.address, vip.device.get(&config.this.id)?.as_str())))
+    vips.filter_map(|vip| Some((vip.address, vip.interface.get(&config.this.id)?.as_str())))
 }
 
 /// What is written down of that: the first device of each, and the further ones.
 fn places_of(config: &Config) -> (VipDevices, BTreeSet<(IpAddr, String)>) {
     let (mut first, mut further) = (VipDevices::new(), BTreeSet::new());
     for vip in config.shared.groups.values().flat_map(|group| &group.vips) {
-        let Some(device) = vip.device.get(&config.this.id).cloned() else { continue };
+        let Some(device) = vip.interface.get(&config.this.id).cloned() else { continue };
         if let Entry::Vacant(place) = first.entry(vip.address) {
             place.insert((device, vip.prefix));
         } else {
@@ -221,7 +221,7 @@ fn places_of(config: &Config) -> (VipDevices, BTreeSet<(IpAddr, String)>) {
 }
 
 /// Addresses for a line of the log: a thousand are counted, not listed.
-pub fn listed(addresses: &[IpAddr]) -> String {
+pub fn format_list(addresses: &[IpAddr]) -> String {
     const NAMED_MAX: usize = 8;
     let named: Vec<String> = addresses.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     match addresses.len().saturating_sub(NAMED_MAX) {
@@ -236,7 +236,7 @@ mod tests {
     use baton_config::{ClusterKey, load};
 
     #[test]
-    fn a_vip_that_changed_its_group_is_held_until_all_have_the_same_file() {
+    fn a_vip_that_changed_its_group_is_withheld_until_all_nodes_agree() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("cluster.key");
         ClusterKey::generate(&key).unwrap();
@@ -251,33 +251,33 @@ mod tests {
         let (first, swapped) = (read(&text), read(&text.replace(one, "@").replace(other, one).replace('@', other)));
 
         let nothing = Withheld::default;
-        let note = |config, withheld: &Withheld, all_agree| {
+        let update = |config, withheld: &Withheld, all_agree| {
             let mut known = VipHistory::read(dir.path());
-            known.note(config, Vec::new(), withheld, all_agree)();
+            known.update(config, Vec::new(), withheld, all_agree)();
             VipHistory::read(dir.path())
         };
         let vips = |last: &[u8]| last.iter().map(|last| IpAddr::from([192, 0, 2, *last])).collect::<BTreeSet<_>>();
-        assert_eq!(VipHistory::read(dir.path()).clear(&first), nothing(), "nothing was known");
-        let known = note(&first, &nothing(), true);
-        assert_eq!(known.clear(&first), nothing());
+        assert_eq!(VipHistory::read(dir.path()).remove_stale(&first), nothing(), "nothing was known");
+        let known = update(&first, &nothing(), true);
+        assert_eq!(known.remove_stale(&first), nothing());
         let both = Withheld { moved: vips(&[10, 11]), ..nothing() };
-        assert_eq!(known.clear(&swapped), both);
+        assert_eq!(known.remove_stale(&swapped), both);
         // Another start meanwhile, and one with the old file: others may have heard of the new one by now.
-        assert_eq!(note(&swapped, &both, false).clear(&swapped), both);
-        assert_eq!(VipHistory::read(dir.path()).clear(&first), both);
-        assert_eq!(note(&swapped, &nothing(), true).clear(&swapped), nothing());
+        assert_eq!(update(&swapped, &both, false).remove_stale(&swapped), both);
+        assert_eq!(VipHistory::read(dir.path()).remove_stale(&first), both);
+        assert_eq!(update(&swapped, &nothing(), true).remove_stale(&swapped), nothing());
 
         // One that is new stays so until all have it, and then to whichever group it comes.
         let more = read(&text.replace(one, "192.0.2.12/24"));
         let new = Withheld { new: vips(&[12]), ..nothing() };
-        let known = note(&first, &nothing(), true);
-        assert_eq!(known.clear(&more), new);
-        let known = note(&more, &new, false);
-        assert_eq!(known.clear(&more), new);
+        let known = update(&first, &nothing(), true);
+        assert_eq!(known.remove_stale(&more), new);
+        let known = update(&more, &new, false);
+        assert_eq!(known.remove_stale(&more), new);
         // What is in no group for a while, and comes back, has not moved.
-        assert_eq!(known.clear(&first), nothing());
+        assert_eq!(known.remove_stale(&first), nothing());
         let other = read(&text.replace(other, "192.0.2.12/24"));
-        assert_eq!(known.clear(&other), Withheld { moved: vips(&[12]), ..nothing() });
+        assert_eq!(known.remove_stale(&other), Withheld { moved: vips(&[12]), ..nothing() });
 
         // A router's link-local address stands on several devices, and leaves each of them.
         let on = |devices: &[&str]| {
@@ -291,6 +291,6 @@ mod tests {
         assert_eq!((both.0[&place.0].0.as_str(), both.1), ("eth8", BTreeSet::from([place])));
 
         fs::write(dir.path().join(FILE), "{").unwrap();
-        assert_eq!(VipHistory::read(dir.path()).clear(&first), nothing());
+        assert_eq!(VipHistory::read(dir.path()).remove_stale(&first), nothing());
     }
 }

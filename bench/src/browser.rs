@@ -1,4 +1,5 @@
-//! A headless Chromium, driven over a pair of pipes by the [DevTools protocol](https://chromedevtools.github.io/devtools-protocol/).
+//! A headless Chromium, controlled over a pair of pipes with the [DevTools
+//! protocol](https://chromedevtools.github.io/devtools-protocol/).
 
 use std::{
     fs::{self, File},
@@ -9,10 +10,11 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use baton_lab::{home::Home, netns::NetNs, process::Proc};
+use baton_lab::{lab_dir::LabDir, netns::NetNs, process::Proc};
 use serde_json::{Value, json};
 
-/// No page here has a reason to ask others. Root may not use the sandbox, and the lab runs as root.
+/// These flags turn off background network traffic. They also disable the sandbox, which Chromium
+/// cannot use as root.
 const FLAGS: [&str; 10] = [
     "--headless",
     "--remote-debugging-pipe",
@@ -26,78 +28,81 @@ const FLAGS: [&str; 10] = [
     "--hide-scrollbars",
 ];
 
-/// A browser with one page; it ends when dropped.
+/// A browser with one page. Dropping it kills the browser.
 pub struct Browser {
-    asks: File,
-    answers: BufReader<File>,
+    requests: File,
+    responses: BufReader<File>,
     session: Value,
-    number: u64,
-    _program: Proc,
+    last_id: u64,
+    _process: Proc,
 }
 
 impl Browser {
-    /// Starts it on a machine of the lab.
-    pub fn start(home: &Home, ns: &NetNs) -> Result<Self> {
-        let folder = tempfile::tempdir_in(home.path())?.keep();
-        let [asks, answers] = ["asks", "answers"].map(|name| folder.join(name));
-        let made = Command::new("mkfifo").args([&asks, &answers]).status().context("cannot run mkfifo")?;
-        ensure!(made.success(), "mkfifo failed: {made}");
+    /// Starts the browser in the namespace of a lab machine.
+    pub fn start(lab_dir: &LabDir, ns: &NetNs) -> Result<Self> {
+        let dir = tempfile::tempdir_in(lab_dir.path())?.keep();
+        let [requests, responses] = ["asks", "answers"].map(|name| dir.join(name));
+        let status = Command::new("mkfifo").args([&requests, &responses]).status().context("cannot run mkfifo")?;
+        ensure!(status.success(), "mkfifo failed: {status}");
         let mut command = Command::new("sh");
-        let pipes = format!("exec chromium \"$@\" 3<{} 4>{}", asks.display(), answers.display());
+        let pipes = format!("exec chromium \"$@\" 3<{} 4>{}", requests.display(), responses.display());
         command.args(["-c", &pipes, "sh"]).args(FLAGS);
-        command.arg(format!("--user-data-dir={}", folder.join("profile").display()));
-        let program = Proc::spawn(home, ns, "chromium", command)?;
-        // Each waits until the other end is open, in the same order.
-        let asks = File::options().write(true).open(asks)?;
-        let answers = BufReader::new(File::open(answers)?);
-        let mut browser = Self { asks, answers, session: Value::Null, number: 0, _program: program };
+        command.arg(format!("--user-data-dir={}", dir.join("profile").display()));
+        let program = Proc::spawn(lab_dir, ns, "chromium", command)?;
+        // Opening a FIFO blocks until its other end is open, so use the same order as the shell.
+        let requests = File::options().write(true).open(requests)?;
+        let responses = BufReader::new(File::open(responses)?);
+        let mut browser = Self { requests, responses, session: Value::Null, last_id: 0, _process: program };
         let page = browser.call("Target.createTarget", json!({ "url": "about:blank" }))?;
-        let wanted = json!({ "targetId": page["targetId"], "flatten": true });
-        browser.session = browser.call("Target.attachToTarget", wanted)?["sessionId"].clone();
+        let params = json!({ "targetId": page["targetId"], "flatten": true });
+        browser.session = browser.call("Target.attachToTarget", params)?["sessionId"].clone();
         Ok(browser)
     }
 
     fn call(&mut self, method: &str, parameters: Value) -> Result<Value> {
-        self.number += 1;
-        let mut message = json!({ "id": self.number, "method": method, "params": parameters });
+        self.last_id += 1;
+        let mut message = json!({ "id": self.last_id, "method": method, "params": parameters });
         if !self.session.is_null() {
             message["sessionId"] = self.session.clone();
         }
-        write!(self.asks, "{message}\0")
+        write!(self.requests, "{message}\0")
             .context("the browser exited; check that it is installed (`apt-get install chromium`)")?;
         loop {
-            let mut answer = Vec::new();
-            self.answers.read_until(0, &mut answer)?;
-            ensure!(answer.pop() == Some(0), "the browser exited during {method}; check that `chromium` is installed");
-            let mut answer: Value = serde_json::from_slice(&answer)?;
-            // Events come in between.
-            if answer["id"] == self.number {
-                ensure!(answer["error"].is_null(), "{method} failed: {}", answer["error"]);
-                return Ok(answer["result"].take());
+            let mut response = Vec::new();
+            self.responses.read_until(0, &mut response)?;
+            ensure!(
+                response.pop() == Some(0),
+                "the browser exited during {method}; check that `chromium` is installed"
+            );
+            let mut response: Value = serde_json::from_slice(&response)?;
+            // Skip the events that arrive before the response.
+            if response["id"] == self.last_id {
+                ensure!(response["error"].is_null(), "{method} failed: {}", response["error"]);
+                return Ok(response["result"].take());
             }
         }
     }
 
-    /// The value of an expression on the page; a promise is waited for.
+    /// Evaluates a JavaScript expression on the page, and awaits it if it is a promise.
     pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
-        let wanted = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
-        let mut answer = self.call("Runtime.evaluate", wanted)?;
-        ensure!(answer["exceptionDetails"].is_null(), "the page threw {}", answer["exceptionDetails"]);
-        Ok(answer["result"]["value"].take())
+        let params = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
+        let mut response = self.call("Runtime.evaluate", params)?;
+        ensure!(response["exceptionDetails"].is_null(), "the page threw {}", response["exceptionDetails"]);
+        Ok(response["result"]["value"].take())
     }
 
-    /// Opens an address, and waits until all of it is there and painted.
-    pub fn open(&mut self, address: &str) -> Result<()> {
-        self.call("Page.navigate", json!({ "url": address }))?;
+    /// Opens a URL and waits until the page has loaded and been painted.
+    pub fn open(&mut self, url: &str) -> Result<()> {
+        self.call("Page.navigate", json!({ "url": url }))?;
         let painted = "new Promise(done => { const look = () =>
             document.readyState === 'complete' && performance.getEntriesByName('first-contentful-paint').length ? done(1) : setTimeout(look, 5); look(); })";
-        // What is asked while the old page gives way to the new one is lost with it.
+        // An evaluation fails if the navigation replaces the page while it is running.
         while self.evaluate(painted).is_err() {}
         Ok(())
     }
 
-    /// Writes the whole page as PNG, as wide as this, by day or by night.
-    pub fn picture(&mut self, file: &Path, width: u32, dark: bool) -> Result<()> {
+    /// Saves the whole page as a PNG file, `width` pixels wide, in the light or dark color scheme.
+    pub fn screenshot(&mut self, file: &Path, width: u32, dark: bool) -> Result<()> {
         let scheme = if dark { "dark" } else { "light" };
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.call("Emulation.setEmulatedMedia", media)?;
@@ -105,9 +110,9 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", size)?;
         let page = self.call("Page.getLayoutMetrics", json!({}))?["cssContentSize"].take();
         let clip = json!({ "x": 0, "y": 0, "width": width, "height": page["height"], "scale": 1 });
-        let wanted = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
-        let picture = self.call("Page.captureScreenshot", wanted)?;
-        let picture = BASE64_STANDARD.decode(picture["data"].as_str().context("the screenshot has no data")?)?;
-        fs::write(file, picture).with_context(|| format!("cannot write {}", file.display()))
+        let params = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
+        let screenshot = self.call("Page.captureScreenshot", params)?;
+        let screenshot = BASE64_STANDARD.decode(screenshot["data"].as_str().context("the screenshot has no data")?)?;
+        fs::write(file, screenshot).with_context(|| format!("cannot write {}", file.display()))
     }
 }

@@ -20,7 +20,7 @@ use serde_json::json;
 
 use crate::stats::{median, quantile};
 
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const PROBE_INTERVAL_NS: u64 = 10_000_000;
 const GROUPS: [usize; 3] = [64, 128, 256];
 const VIPS_PER_GROUP: usize = 16;
@@ -42,8 +42,8 @@ pub struct Arguments {
 fn measure(groups: usize, trials: usize) -> Result<Vec<u64>> {
     let vips = groups * VIPS_PER_GROUP;
     let baton = many_groups::configure(Baton::new(Profile::named("default")?, gates::INSPECT), groups, vips);
-    let mut scene = Scene::around(Lab::new(Spec::usual("evacuate"))?, Box::new(baton), PROBE_INTERVAL_NS)?;
-    scene.steady(LIMIT)?;
+    let mut scene = Scene::in_lab(Lab::new(Spec::standard("evacuate"))?, Box::new(baton), PROBE_INTERVAL_NS)?;
+    scene.wait_until_steady(TIMEOUT)?;
     let mut times = Vec::new();
     for trial in 0..=trials {
         let (from, to) = (&scene.lab.nodes[trial % 2], &scene.lab.nodes[1 - trial % 2]);
@@ -51,16 +51,16 @@ fn measure(groups: usize, trials: usize) -> Result<Vec<u64>> {
         thread::sleep(DRAIN);
         let began = Instant::now();
         Baton::command(&scene.lab, from, &["standby", "--no-wait", &from.name])?;
-        many_groups::wait_for_all(to, vips, LIMIT)?;
+        many_groups::wait_for_all(to, vips, TIMEOUT)?;
         // The first round only gathers all groups on one node.
         times.extend((trial > 0).then_some(u64::try_from(began.elapsed().as_nanos())?));
     }
     Ok(times)
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED).set_header(["groups", "VIPs", "median, ms", "max, ms", "per group, ms"]);
     let mut rows = Vec::new();

@@ -1,7 +1,7 @@
-//! `failover`: what a client sees when the owner fails, for Baton and for keepalived, trial by trial in turns.
+//! `failover`: the downtime that a client sees when the owner fails, for Baton and keepalived.
 //!
-//! In every round each system gets a fresh cluster and meets each of its rows once, in an order that changes from round
-//! to round: a slow spell of the machine hits all alike.
+//! In every round, each system gets a new cluster and runs each of its rows once. The order is
+//! shuffled per round, so that a slow period of the test machine affects all systems equally.
 
 use std::{thread, time::Duration};
 
@@ -12,7 +12,7 @@ use baton_lab::{
     lock::Exclusive,
     scene::Scene,
     system,
-    trial::{self, Expectation, Fault, Watch},
+    trial::{self, Expectation, Fault, TrialOptions},
 };
 use rand::{SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
@@ -47,10 +47,10 @@ pub struct Arguments {
     json: bool,
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
-    let rows = if arguments.rows.is_empty() { Row::usual() } else { arguments.rows.clone() };
+    let _lock = Exclusive::take()?;
+    let rows = if arguments.rows.is_empty() { Row::standard() } else { arguments.rows.clone() };
     let chosen = !arguments.systems.is_empty();
     let contenders = if chosen { arguments.systems.clone() } else { Contender::all() };
     let mut cells = Cells::new();
@@ -63,13 +63,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             let mut rows: Vec<Row> = rows
                 .iter()
                 .copied()
-                .filter(|row| chosen || contender.usually_meets(*row))
+                .filter(|row| chosen || contender.runs_by_default(*row))
                 .filter(|row| round < if *row == Row::Load { arguments.load_trials } else { arguments.trials })
                 .collect();
             rows.shuffle(&mut random);
             if !rows.is_empty() {
                 eprintln!("round {} of {rounds}: {contender}", round + 1);
-                meet(contender, &rows, Duration::from_secs(arguments.load_seconds), &mut cells)?;
+                run_rows(contender, &rows, Duration::from_secs(arguments.load_seconds), &mut cells)?;
             }
         }
     }
@@ -82,8 +82,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// One cluster through its rows; a cluster that doesn't recover is replaced for the next row.
-fn meet(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cells) -> Result<()> {
+/// Runs the rows on one cluster. A cluster that does not recover is replaced for the next row.
+fn run_rows(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cells) -> Result<()> {
     let mut scene: Option<Scene> = None;
     for row in rows {
         let cell = cells.entry((*row, contender)).or_default();
@@ -92,10 +92,10 @@ fn meet(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cells) -
             cell.system = (system.name().to_owned(), system.profile().to_owned());
             scene = Some(Scene::new(contender.spec(), system, MILLISECOND)?);
         }
-        let Some(stage) = &mut scene else { continue };
-        cell.system = (stage.system.name().to_owned(), stage.system.profile().to_owned());
-        cell.stall_limit_ns = system::stall_limit_ns(stage.system.as_ref());
-        match try_row(stage, *row, load) {
+        let Some(current) = &mut scene else { continue };
+        cell.system = (current.system.name().to_owned(), current.system.profile().to_owned());
+        cell.stall_limit_ns = system::stall_limit_ns(current.system.as_ref());
+        match try_row(current, *row, load) {
             Ok(sample) => {
                 eprintln!(
                     "  {row}: downtime {:.1} ms, {} probes lost, split brain {:.1} ms, stall {:.1} ms",
@@ -107,7 +107,7 @@ fn meet(contender: Contender, rows: &[Row], load: Duration, cells: &mut Cells) -
                 cell.samples.push(sample);
             }
             Err(error) => {
-                // The logs that the error carries are long: the first line and the causes say enough here.
+                // The error may contain whole logs, so print only the first lines.
                 let reason = error.chain().last().map(ToString::to_string).unwrap_or_default();
                 eprintln!("  {row}: failed: {}: {}", first_line(&error.to_string()), first_line(&reason));
                 cell.failed += 1;
@@ -124,28 +124,29 @@ fn first_line(text: &str) -> &str {
 
 fn try_row(scene: &mut Scene, row: Row, load: Duration) -> Result<Sample> {
     match row {
-        Row::Fault(fault) => one_fault(scene, fault),
+        Row::Fault(fault) => run_fault_trial(scene, fault),
         Row::Loaded(fault) => {
-            scene.steady(Watch::default().steady_limit)?;
-            let _burners = Burners::start(scene.lab.home(), &scene.lab.observer.ns, BURNERS)?;
-            one_fault(scene, fault)
+            scene.wait_until_steady(TrialOptions::default().steady_timeout)?;
+            let _burners = Burners::start(scene.lab.dir(), &scene.lab.observer.ns, BURNERS)?;
+            run_fault_trial(scene, fault)
         }
-        Row::Load => under_load(scene, load),
+        Row::Load => run_load_trial(scene, load),
     }
 }
 
-fn one_fault(scene: &mut Scene, fault: Fault) -> Result<Sample> {
-    let outcome = trial::run(scene, fault, Watch::default())?;
+fn run_fault_trial(scene: &mut Scene, fault: Fault) -> Result<Sample> {
+    let outcome = trial::run(scene, fault, TrialOptions::default())?;
     let moved = outcome.after.is_some_and(|after| after != outcome.before);
     let unexpected = match fault.expectation() {
         Expectation::Moves => !moved,
         Expectation::Stays => outcome.after != Some(outcome.before),
         Expectation::Serves => outcome.after.is_none(),
     };
-    let taken = moved.then(|| scene.probe.first_answer_by_another(outcome.harmed, outcome.before)).flatten();
+    let failed_over_at =
+        moved.then(|| scene.probe.first_response_from_other(outcome.injected_at, outcome.before)).flatten();
     Ok(Sample {
         gap_ns: outcome.gap_ns,
-        takeover_ns: taken.map(|at| at.saturating_sub(outcome.harmed)),
+        failover_ns: failed_over_at.map(|at| at.saturating_sub(outcome.injected_at)),
         lost: outcome.lost,
         overlap_ns: outcome.overlap.ns(),
         false_failovers: u64::from(fault.expectation() == Expectation::Stays && unexpected),
@@ -154,25 +155,25 @@ fn one_fault(scene: &mut Scene, fault: Fault) -> Result<Sample> {
     })
 }
 
-/// Busy loops while nothing fails: every change of the owner is a false one.
-fn under_load(scene: &mut Scene, span: Duration) -> Result<Sample> {
-    let limit = Watch::default().steady_limit;
-    scene.steady(limit)?;
-    let before = scene.system.takeovers(&scene.lab)?;
+/// Runs busy loops without injecting a fault, so that every failover is a false one.
+fn run_load_trial(scene: &mut Scene, span: Duration) -> Result<Sample> {
+    let limit = TrialOptions::default().steady_timeout;
+    scene.wait_until_steady(limit)?;
+    let before = scene.system.failover_count(&scene.lab)?;
     let start = clock::now();
-    let burners = Burners::start(scene.lab.home(), &scene.lab.observer.ns, BURNERS)?;
+    let burners = Burners::start(scene.lab.dir(), &scene.lab.observer.ns, BURNERS)?;
     thread::sleep(span);
     let end = clock::now();
     drop(burners);
-    let seen = scene.probe.report(start, end - 20 * MILLISECOND);
+    let probe_report = scene.probe.report(start, end - 20 * MILLISECOND);
     let overlap = scene.overlap(start, end)?;
     let stall_ns = scene.stall.worst(start, end);
-    scene.steady(limit)?;
-    let false_failovers = scene.system.takeovers(&scene.lab)? - before;
+    scene.wait_until_steady(limit)?;
+    let false_failovers = scene.system.failover_count(&scene.lab)? - before;
     Ok(Sample {
-        gap_ns: seen.gap_ns,
-        takeover_ns: None,
-        lost: seen.lost,
+        gap_ns: probe_report.gap_ns,
+        failover_ns: None,
+        lost: probe_report.lost,
         overlap_ns: overlap.ns(),
         false_failovers,
         stall_ns,

@@ -1,8 +1,8 @@
-//! `idle`: what the agents of a healthy cluster cost while nothing happens, from /proc.
+//! `idle`: the CPU and memory usage of the agents in a healthy, idle cluster, read from /proc.
 //!
-//! The CPU time is that of the process, user and system. In namespaces of one machine a packet's whole way is the
-//! sender's time: the other machine's programs run in the system call that sends, and so does the acknowledgement's way
-//! back. Machines of their own would share that between the two of them.
+//! The CPU time is the user and system time of the process. With network namespaces on one machine,
+//! the sender is charged for a packet's entire path: the receiver's BPF programs and the returning
+//! acknowledgment run inside the sending system call. Separate machines would share that cost.
 
 use std::{io::Write, thread, time::Duration};
 
@@ -20,8 +20,8 @@ use baton_lab::{
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 
-const LIMIT: Duration = Duration::from_secs(60);
-/// The targets at `quick`.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The targets for the `quick` profile.
 const CPU_TARGET_PERCENT: f64 = 1.5;
 const RESIDENT_TARGET_MIB: f64 = 20.0;
 
@@ -39,17 +39,17 @@ pub struct Arguments {
     json: bool,
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
-    let program = Baton::program()?;
+    let _lock = Exclusive::take()?;
+    let program = Baton::binary()?;
     if cfg!(debug_assertions) {
         eprintln!("the benchmark and the agent were built without optimizations; use `cargo xtask bench`");
     }
-    let lab = Lab::new(Spec::usual("idle"))?;
+    let lab = Lab::new(Spec::standard("idle"))?;
     let mut baton = Baton::new(Profile::named(&arguments.profile)?, gates::INSPECT);
     baton.start(&lab)?;
-    wait::until(LIMIT, "the cluster to become ready", || baton.ready(&lab))?;
+    wait::until(TIMEOUT, "the cluster to become ready", || baton.ready(&lab))?;
     let owner = baton.owner(&lab)?;
     let began = clock::now();
     let before = usages(&mut baton, &lab)?;
@@ -63,7 +63,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     table.set_header(["machine", "role", "CPU, % of one core", "resident, MiB"]);
     let mut rows = Vec::new();
     for (n, machine) in lab.voters().enumerate() {
-        let role = match machine.front {
+        let role = match machine.client_addresses {
             None => "arbiter",
             Some(_) if Some(n) == owner => "owner",
             Some(_) => "standby",
@@ -90,7 +90,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     baton.stop()
 }
 
-/// CPU time and memory of each voter's agent.
+/// Returns the CPU time in nanoseconds and the resident memory in bytes of each voter's agent.
 fn usages(baton: &mut Baton, lab: &Lab) -> Result<Vec<(u64, u64)>> {
     let agents = 0..lab.voters().count();
     agents.map(|n| baton.process(n).map(|agent: &mut Proc| agent.usage()).context("an agent is missing")?).collect()

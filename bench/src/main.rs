@@ -1,4 +1,5 @@
-//! Baton's benchmarks: failover against the peers, the takeover's phases, stacks of resources, what an idle agent and the BPF programs cost.
+//! Baton's benchmarks: failovers and switchovers compared with keepalived and Pacemaker, resource
+//! stacks, and the cost of an idle agent and of the BPF programs.
 
 mod browser;
 mod evacuate;
@@ -28,11 +29,11 @@ use clap::{Parser, Subcommand};
 #[command(name = "baton-bench", about = "Baton's benchmarks")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Benchmark,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Benchmark {
     /// Measure client downtime during a failover, compared with keepalived.
     Failover(failover::Arguments),
     /// Measure the time from the failover decision to the first response, with 1 and 1,000 VIPs.
@@ -57,15 +58,15 @@ enum Verb {
 
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().verb {
-        Verb::Failover(arguments) => failover::run(&arguments),
-        Verb::Takeover(arguments) => takeover::run(&arguments),
-        Verb::Move(arguments) => moves::run(&arguments),
-        Verb::Evacuate(arguments) => evacuate::run(&arguments),
-        Verb::Pair(arguments) => pair::run(&arguments),
-        Verb::Stack(arguments) => stack::run(&arguments),
-        Verb::Idle(arguments) => idle::run(&arguments),
-        Verb::Placement(arguments) => placement::run(&arguments),
-        Verb::Page(arguments) => page::run(&arguments),
-        Verb::Programs(arguments) => programs::run(&arguments),
+        Benchmark::Failover(arguments) => failover::run(&arguments),
+        Benchmark::Takeover(arguments) => takeover::run(&arguments),
+        Benchmark::Move(arguments) => moves::run(&arguments),
+        Benchmark::Evacuate(arguments) => evacuate::run(&arguments),
+        Benchmark::Pair(arguments) => pair::run(&arguments),
+        Benchmark::Stack(arguments) => stack::run(&arguments),
+        Benchmark::Idle(arguments) => idle::run(&arguments),
+        Benchmark::Placement(arguments) => placement::run(&arguments),
+        Benchmark::Page(arguments) => page::run(&arguments),
+        Benchmark::Programs(arguments) => programs::run(&arguments),
     }
 }

@@ -1,4 +1,4 @@
-//! Which systems meet which faults.
+//! The systems and faults that the failover benchmark combines.
 
 use std::{fmt, str::FromStr};
 
@@ -12,20 +12,20 @@ use baton_lab::{
     trial::Fault,
 };
 
-/// A system with a setting.
+/// A system under test with a particular timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contender {
-    /// Baton, 10 ms beats and a lease of 50 ms.
+    /// Baton with a heartbeat every 10 ms and a lease of 50 ms.
     BatonDefault,
-    /// Baton, 4 and 16 ms.
+    /// Baton with a heartbeat every 4 ms and a lease of 16 ms.
     BatonQuick,
-    /// Baton, 1 and 4 ms.
+    /// Baton with a heartbeat every 1 ms and a lease of 4 ms.
     BatonFast,
-    /// keepalived, advertisements every 10 ms, realtime priority.
-    KeepalivedFloor,
-    /// keepalived, advertisements every 10 ms, ordinary priority.
-    KeepalivedFloorNormal,
-    /// keepalived, advertisements every second.
+    /// keepalived with an advertisement every 10 ms, at real-time priority.
+    KeepalivedFastest,
+    /// keepalived with an advertisement every 10 ms, at normal priority.
+    KeepalivedFastestNormal,
+    /// keepalived with an advertisement every second.
     KeepalivedDefault,
 }
 
@@ -33,18 +33,17 @@ const CONTENDERS: [(Contender, &str); 6] = [
     (Contender::BatonDefault, "baton-default"),
     (Contender::BatonQuick, "baton-quick"),
     (Contender::BatonFast, "baton-fast"),
-    (Contender::KeepalivedFloor, "keepalived-floor"),
-    (Contender::KeepalivedFloorNormal, "keepalived-floor-normal"),
+    (Contender::KeepalivedFastest, "keepalived-floor"),
+    (Contender::KeepalivedFastestNormal, "keepalived-floor-normal"),
     (Contender::KeepalivedDefault, "keepalived-default"),
 ];
 
 impl Contender {
-    /// All of them.
     pub fn all() -> Vec<Self> {
         CONTENDERS.map(|(contender, _)| contender).to_vec()
     }
 
-    /// A fresh system.
+    /// Creates a new instance of the system.
     pub fn system(self) -> Result<Box<dyn System>> {
         let baton =
             |name| -> Result<Box<dyn System>> { Ok(Box::new(Baton::new(Profile::named(name)?, gates::INSPECT))) };
@@ -52,29 +51,29 @@ impl Contender {
             Self::BatonDefault => baton("default"),
             Self::BatonQuick => baton("quick"),
             Self::BatonFast => baton("fast"),
-            Self::KeepalivedFloor => Ok(Box::new(Keepalived::floor_realtime())),
-            Self::KeepalivedFloorNormal => Ok(Box::new(Keepalived::floor())),
+            Self::KeepalivedFastest => Ok(Box::new(Keepalived::fastest_realtime())),
+            Self::KeepalivedFastestNormal => Ok(Box::new(Keepalived::fastest())),
             Self::KeepalivedDefault => Ok(Box::new(Keepalived::default_setting())),
         }
     }
 
-    /// Its cluster: keepalived has no use for an arbiter.
+    /// Returns the lab topology for the system. Only Baton uses an arbiter.
     pub fn spec(self) -> Spec {
-        Spec { arbiter: self.is_baton(), ..Spec::usual("bench") }
+        Spec { arbiter: self.is_baton(), ..Spec::standard("bench") }
     }
 
     fn is_baton(self) -> bool {
         matches!(self, Self::BatonDefault | Self::BatonQuick | Self::BatonFast)
     }
 
-    /// Whether the bench asks for this pair unless told otherwise: the settings that the numbers speak of.
-    pub fn usually_meets(self, row: Row) -> bool {
+    /// Returns whether this system runs `row` when no systems are selected on the command line.
+    pub fn runs_by_default(self, row: Row) -> bool {
         match (self, row) {
-            (Self::KeepalivedFloorNormal, row) => row == Row::Load,
+            (Self::KeepalivedFastestNormal, row) => row == Row::Load,
             (Self::BatonFast, row) => row == Row::Fault(Fault::CutOff),
             (Self::BatonDefault, row) => matches!(row, Row::Fault(Fault::CutOff) | Row::Load),
             (Self::KeepalivedDefault, row) => matches!(row, Row::Fault(_)),
-            (Self::BatonQuick | Self::KeepalivedFloor, _) => true,
+            (Self::BatonQuick | Self::KeepalivedFastest, _) => true,
         }
     }
 }
@@ -95,21 +94,21 @@ impl FromStr for Contender {
     }
 }
 
-/// What happens in a trial.
+/// The scenario of a trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Row {
     /// A fault on an idle machine.
     Fault(Fault),
     /// A fault while busy loops compete for the CPUs.
     Loaded(Fault),
-    /// Busy loops alone: nothing fails.
+    /// Busy loops without a fault.
     Load,
 }
 
 impl Row {
-    /// The rows of the usual bench.
-    pub fn usual() -> Vec<Self> {
-        let faults = [Fault::CutOff, Fault::Kill, Fault::Stop, Fault::Backplane, Fault::FrontDown, Fault::Move];
+    /// Returns the rows that run by default.
+    pub fn standard() -> Vec<Self> {
+        let faults = [Fault::CutOff, Fault::Kill, Fault::Stop, Fault::Backplane, Fault::ClientLinkDown, Fault::Move];
         faults.map(Self::Fault).into_iter().chain([Self::Loaded(Fault::CutOff), Self::Load]).collect()
     }
 }
@@ -143,8 +142,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back() {
-        for row in Row::usual() {
+    fn row_and_system_names_round_trip() {
+        for row in Row::standard() {
             assert_eq!(row.to_string().parse::<Row>().unwrap(), row);
         }
         for contender in Contender::all() {

@@ -1,7 +1,7 @@
-//! `move`: what a planned move costs the clients of a service under load, for Baton, keepalived and Pacemaker in turns.
+//! `move`: the effect of a switchover on clients under load, for Baton, keepalived and Pacemaker.
 //!
-//! Each trial has a fresh cluster, HAProxy on both nodes, and the usual load. The same clients are watched for the same
-//! time right before the move, without one: that is the baseline.
+//! Each trial has a new cluster, HAProxy on both nodes, and the standard load. The baseline is a
+//! period of the same length with the same clients, immediately before the switchover.
 
 use std::{fmt, str::FromStr, thread, time::Duration};
 
@@ -32,8 +32,8 @@ use crate::{
     moves_steering,
 };
 
-const LIMIT: Duration = Duration::from_secs(60);
-/// After the last connection was opened, until the baseline begins.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The time between opening the last connection and the start of the baseline.
 const SETTLE: Duration = Duration::from_secs(1);
 
 /// Options of `move`.
@@ -71,20 +71,20 @@ pub struct Arguments {
     json: bool,
 }
 
-/// A system, and the way in which its operator asks for a move.
+/// A system and the method by which an operator requests a switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Row {
     /// `baton move`.
     Baton,
-    /// keepalived with an advertisement every 10 ms and realtime priority: its daemon on the owner is stopped.
+    /// Stops keepalived on the owner. It advertises every 10 ms, at real-time priority.
     KeepalivedStop,
-    /// The same, its priority on the owner is lowered.
+    /// Lowers the owner's VRRP priority, with the timing of [`Self::KeepalivedStop`].
     KeepalivedPriority,
-    /// keepalived's default of an advertisement a second, stopped.
+    /// Stops keepalived on the owner. It advertises at its default interval of one second.
     KeepalivedDefault,
     /// `crm_resource --move`.
     PacemakerMove,
-    /// The owner becomes a standby.
+    /// Puts the owner in standby mode.
     PacemakerStandby,
 }
 
@@ -98,7 +98,7 @@ const ROWS: [(Row, &str, &str); 6] = [
 ];
 
 impl Row {
-    /// The system's name and the method's.
+    /// Returns the names of the system and the method.
     pub fn names(self) -> (&'static str, &'static str) {
         ROWS.iter().find(|(row, ..)| *row == self).map_or(("?", "?"), |(_, system, method)| (system, method))
     }
@@ -106,8 +106,8 @@ impl Row {
     fn system(self, profile: &Profile) -> Box<dyn System> {
         match self {
             Self::Baton => Box::new(Baton::new(profile.clone(), gates::INSPECT).with_haproxy("")),
-            Self::KeepalivedStop => Box::new(Keepalived::floor_realtime()),
-            Self::KeepalivedPriority => Box::new(Keepalived::floor_realtime().moved_by_priority()),
+            Self::KeepalivedStop => Box::new(Keepalived::fastest_realtime()),
+            Self::KeepalivedPriority => Box::new(Keepalived::fastest_realtime().moved_by_priority()),
             Self::KeepalivedDefault => Box::new(Keepalived::default_setting()),
             Self::PacemakerMove => Box::new(Pacemaker::new(Method::Move)),
             Self::PacemakerStandby => Box::new(Pacemaker::new(Method::Standby)),
@@ -127,14 +127,14 @@ impl FromStr for Row {
 
     fn from_str(text: &str) -> Result<Self> {
         let all = || ROWS.map(|(row, ..)| row.to_string()).join(", ");
-        let found = ROWS.iter().find(|(row, ..)| row.to_string() == text);
-        found.map(|(row, ..)| *row).ok_or_else(|| anyhow!("unknown row `{text}`; expected one of: {}", all()))
+        let result = ROWS.iter().find(|(row, ..)| row.to_string() == text);
+        result.map(|(row, ..)| *row).ok_or_else(|| anyhow!("unknown row `{text}`; expected one of: {}", all()))
     }
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let profile = Profile::named(&arguments.profile)?;
     let rows = if arguments.rows.is_empty() { ROWS.map(|(row, ..)| row).to_vec() } else { arguments.rows.clone() };
     let mut cells = Cells::new();
@@ -158,10 +158,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let killed = (arguments.kills > 0)
         .then(|| moves_killed::trials(&profile, arguments.kills, arguments.kept, arguments.new))
-        .and_then(|found| told("killing HAProxy", found));
+        .and_then(|result| log_failure("killing HAProxy", result));
     let steering = (arguments.questions > 0)
         .then(|| moves_steering::measure(&profile, arguments.questions, arguments.uploads))
-        .and_then(|found| told("forwarding", found));
+        .and_then(|result| log_failure("forwarding", result));
     moves_report::print_table(&cells, killed.as_ref());
     if let Some(steering) = steering {
         steering.print();
@@ -169,59 +169,60 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.json {
         moves_report::print_json(&cells, killed.as_ref())?;
     }
-    let asked = arguments.trials > 0;
+    let trials_requested = arguments.trials > 0;
     ensure!(
-        !asked || cells.values().any(|cell| !cell.samples.is_empty()),
+        !trials_requested || cells.values().any(|cell| !cell.samples.is_empty()),
         "no trial produced a result; see the errors above"
     );
     Ok(())
 }
 
-/// What a part of the bench found. That it failed is said; the other parts count still.
-fn told<T>(part: &str, found: Result<T>) -> Option<T> {
-    found.inspect_err(|error| eprintln!("{part}: failed: {}", first_lines(error))).ok()
+/// Logs the failure of one part of the benchmark, so that the other parts can still be reported.
+fn log_failure<T>(part: &str, result: Result<T>) -> Option<T> {
+    result.inspect_err(|error| eprintln!("{part}: failed: {}", first_lines(error))).ok()
 }
 
-/// The first line of an error and of each of its causes: the logs that they may carry are long.
+/// Returns the first line of an error and of each of its causes, which may contain whole logs.
 pub fn first_lines(error: &Error) -> String {
     let lines = error.chain().map(|e| e.to_string().lines().next().unwrap_or_default().to_owned());
     lines.collect::<Vec<_>>().join(": ")
 }
 
-/// One move in a cluster of its own.
+/// Measures one switchover in a new cluster.
 fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
-    let spec = Spec { arbiter: row == Row::Baton, ..Spec::usual("move") };
+    let spec = Spec { arbiter: row == Row::Baton, ..Spec::standard("move") };
     let proxied = if row == Row::Baton { Proxied::BySystem } else { Proxied::ByStage };
     let mut stage = Stage::new(spec, row.system(profile), proxied)?;
-    let owner = stage.steady(LIMIT)?;
-    let usual = http::Spec::usual((VIP4, proxy::PORT).into());
-    let spec = http::Spec { kept: arguments.kept, fresh_per_second: arguments.new, ..usual };
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let usual = http::Spec::standard((VIP4, proxy::PORT).into());
+    let spec = http::Spec { persistent: arguments.kept, new_per_second: arguments.new, ..usual };
     let load = Load::start(&stage.client()?, spec.clone())?;
-    load.ready(&spec, LIMIT)?;
+    load.ready(&spec, TIMEOUT)?;
     thread::sleep(SETTLE);
 
     let span = Duration::from_secs(arguments.seconds);
     let begin = clock::now();
     thread::sleep(span);
-    let ordered = clock::now();
+    let requested = clock::now();
     stage.system.planned_move(&stage.lab, owner, 1 - owner)?;
     thread::sleep(span);
-    let moved = |report: &Report| report.nodes(Kind::Fresh).contains(&(1 - owner));
-    // A slow one gets as long as it needs: the window grows with it.
-    let end = wait::until_some(stage.system.patience(), "new connections to be answered by the other node", || {
-        let now = clock::now();
-        let there = moved(&load.report(now.saturating_sub(1_000_000_000), now)?);
-        if !there {
-            thread::sleep(Duration::from_millis(200));
-        }
-        Ok(there.then_some(now))
-    })
-    .context("the VIP did not move")?;
+    let moved = |report: &Report| report.nodes(Kind::New).contains(&(1 - owner));
+    // Extend the measurement until a slow switchover has completed.
+    let end =
+        wait::until_some(stage.system.failover_timeout(), "new connections to be answered by the other node", || {
+            let now = clock::now();
+            let has_moved = moved(&load.report(now.saturating_sub(1_000_000_000), now)?);
+            if !has_moved {
+                thread::sleep(Duration::from_millis(200));
+            }
+            Ok(has_moved.then_some(now))
+        })
+        .context("the VIP did not move")?;
     Ok(Sample {
-        connections: spec.kept,
-        calm: load.report(begin, ordered)?,
-        moved: load.report(ordered, end)?,
-        stall_ns: stage.stall.worst(ordered, end),
+        connections: spec.persistent,
+        baseline: load.report(begin, requested)?,
+        moved: load.report(requested, end)?,
+        stall_ns: stage.stall.worst(requested, end),
     })
 }
 
@@ -230,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_found_by_their_names() {
+    fn row_names_round_trip() {
         for (row, ..) in ROWS {
             assert_eq!(row.to_string().parse::<Row>().unwrap(), row);
         }

@@ -1,4 +1,5 @@
-//! HAProxy killed on the owner: how long until the other node answers a new connection, and what the clients saw.
+//! Kills HAProxy on the owner, and measures the time until the other node responds on a new
+//! connection and the errors that clients see.
 
 use std::{thread, time::Duration};
 
@@ -23,15 +24,16 @@ use rustix::process::{Signal, kill_process};
 
 use crate::{
     moves::first_lines,
-    moves_report::{Killed, KilledRow},
+    moves_report::{KillSample, KilledRow},
 };
 
-const LIMIT: Duration = Duration::from_secs(60);
-/// Until the first answer of the other node is looked for; what comes later is found as well.
-const LOOK: Duration = Duration::from_millis(50);
-/// Clients are watched for so long after the kill.
-const WATCH: Duration = Duration::from_secs(6);
-/// What is told of each kill: when it was reached first, on any node.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How often to check for the other node's first response. Responses carry their own timestamps, so
+/// this does not limit the resolution.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long clients are observed after the kill.
+const OBSERVATION_TIME: Duration = Duration::from_secs(6);
+/// The phases to print for each kill, with the time at which any node first reached them.
 const PHASES: [(PhaseName, &str); 7] = [
     (PhaseName::ResourceFailed, "detected"),
     (PhaseName::GateClosed, "gate closed"),
@@ -41,22 +43,22 @@ const PHASES: [(PhaseName, &str); 7] = [
     (PhaseName::Announced, "gratuitous ARP sent"),
     (PhaseName::FirstPacket, "first packet"),
 ];
-/// New connections a second where the time to the first answer is measured: its resolution.
-const DENSE: u32 = 1_000;
+/// The connection rate of the client that detects the first response. It sets the resolution.
+const DENSE_CONNECTIONS_PER_SECOND: u32 = 1_000;
 
-/// Kills so many HAProxies, in one cluster, each on the node that owns the VIP then.
+/// Kills HAProxy on the current owner `trials` times, in one cluster.
 pub fn trials(profile: &Profile, trials: u32, kept: usize, new: u32) -> Result<KilledRow> {
-    // The deaths here are close together and no sign of an ill HAProxy.
+    // Raise the restart limit, so that the repeated kills do not mark HAProxy as failed.
     let agents = Baton::new(profile.clone(), gates::INSPECT).with_haproxy("restarts = 1000\nrestart_window = \"10s\"");
-    let mut stage = Stage::new(Spec::usual("killed"), Box::new(agents), Proxied::BySystem)?;
+    let mut stage = Stage::new(Spec::standard("killed"), Box::new(agents), Proxied::BySystem)?;
     let mut row = KilledRow { connections: kept, killed: Vec::new(), failed: 0 };
     for trial in 1..=trials {
-        match one(&mut stage, kept, new) {
+        match run_trial(&mut stage, kept, new) {
             Ok(killed) => {
                 let ms = killed.took_ns as f64 / 1e6;
                 eprintln!(
                     "HAProxy killed, {trial} of {trials}: the other node responded after {ms:.1} ms; {}",
-                    killed.seen
+                    killed.report
                 );
                 row.killed.push(killed);
             }
@@ -69,44 +71,47 @@ pub fn trials(profile: &Profile, trials: u32, kept: usize, new: u32) -> Result<K
     Ok(row)
 }
 
-fn one(stage: &mut Stage, kept: usize, new: u32) -> Result<Killed> {
-    let owner = stage.steady(LIMIT)?;
+fn run_trial(stage: &mut Stage, kept: usize, new: u32) -> Result<KillSample> {
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let client = stage.client()?;
-    let usual = http::Spec::usual(at_vips(proxy::PORT)[0]);
-    let spec = http::Spec { kept, fresh_per_second: new, ..usual.clone() };
+    let usual = http::Spec::standard(at_vips(proxy::PORT)[0]);
+    let spec = http::Spec { persistent: kept, new_per_second: new, ..usual.clone() };
     let load = Load::start(&client, spec.clone())?;
-    load.ready(&spec, LIMIT)?;
+    load.ready(&spec, TIMEOUT)?;
     let ramp = Duration::from_millis(100);
-    let dense = Load::start(&client, http::Spec { kept: 0, fresh_per_second: DENSE, ramp, ..usual })?;
+    let dense = Load::start(
+        &client,
+        http::Spec { persistent: 0, new_per_second: DENSE_CONNECTIONS_PER_SECOND, ramp, ..usual },
+    )?;
     thread::sleep(Duration::from_secs(1));
     let worker = proxy::worker(&stage.lab, &stage.lab.nodes[owner])?;
-    realtime::unfavour(worker)?;
+    realtime::reset_priority(worker)?;
     let killed = clock::now();
     kill_process(worker, Signal::KILL).context("cannot kill HAProxy")?;
-    let first = wait::until_some(LIMIT, "the other node to answer", || {
-        thread::sleep(LOOK);
-        Ok(dense.first_answer(killed, Kind::Fresh, 1 - owner))
+    let first = wait::until_some(TIMEOUT, "the other node to answer", || {
+        thread::sleep(POLL_INTERVAL);
+        Ok(dense.first_response(killed, Kind::New, 1 - owner))
     })?;
     drop(dense);
-    thread::sleep(WATCH);
-    let seen = load.report(killed, clock::now())?;
-    eprintln!("after the kill, in ms: {}", phases(&stage.lab, killed));
-    // The node that gave the group up refuses it for half a minute; this spares the wait.
-    let desk = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
-    Baton::command(&stage.lab, desk, &["group", "cleanup", GROUP])?;
-    Ok(Killed { took_ns: first.saturating_sub(killed), seen })
+    thread::sleep(OBSERVATION_TIME);
+    let report = load.report(killed, clock::now())?;
+    eprintln!("after the kill, in ms: {}", format_phases(&stage.lab, killed));
+    // Without a cleanup, the node that released the group would refuse it for 30 s.
+    let arbiter = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
+    Baton::command(&stage.lab, arbiter, &["group", "cleanup", GROUP])?;
+    Ok(KillSample { took_ns: first.saturating_sub(killed), report })
 }
 
-/// What the agents recorded since the kill; they and the bench have one clock.
-fn phases(lab: &Lab, killed: Nanos) -> String {
+/// Formats the phases that the agents recorded after the kill. They share the benchmark's clock.
+fn format_phases(lab: &Lab, killed: Nanos) -> String {
     let records = records::of_all(lab);
-    let told: Vec<String> = PHASES
+    let formatted: Vec<String> = PHASES
         .iter()
-        .filter_map(|(name, words)| {
+        .filter_map(|(name, label)| {
             let instants = records.iter().flat_map(|r| &r.phases).filter(|p| p.phase == *name && p.at_ns >= killed);
             let first = instants.map(|p| p.at_ns).min()?;
-            Some(format!("{words} {:.1}", (first - killed) as f64 / 1e6))
+            Some(format!("{label} {:.1}", (first - killed) as f64 / 1e6))
         })
         .collect();
-    told.join(", ")
+    formatted.join(", ")
 }

@@ -1,4 +1,4 @@
-//! What the bench of moves prints: a table for people on standard error, JSON for programs on standard output.
+//! The output of the `move` benchmark: a table on standard error and JSON on standard output.
 
 use std::{collections::BTreeMap, io::Write};
 
@@ -13,75 +13,73 @@ use crate::{
     stats::{median, quantile},
 };
 
-/// What the rows without a move are called.
+/// The method name of the baseline rows.
 const BASELINE: &str = "none";
-/// What the row of killed HAProxies is called.
+/// The method name of the row in which HAProxy is killed.
 const KILLED: &str = "haproxy-killed";
 
-/// What one trial gave.
+/// The result of one trial.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// Long-lived connections that the load held.
+    /// The number of persistent connections.
     pub connections: usize,
-    /// What the client saw before the move.
-    pub calm: Report,
-    /// What it saw from the order to move on.
+    /// The client's report for the period before the switchover.
+    pub baseline: Report,
+    /// The client's report for the period after the switchover was requested.
     pub moved: Report,
-    /// The machine's own longest stall from the order on.
+    /// The longest stall of the test machine after the switchover was requested.
     pub stall_ns: Nanos,
 }
 
 /// The samples of a row.
 #[derive(Clone, Debug, Default)]
 pub struct Cell {
-    /// One a trial.
     pub samples: Vec<Sample>,
-    /// Trials that gave nothing.
+    /// The number of trials without a result.
     pub failed: u64,
 }
 
 /// All rows, in the order of the table.
 pub type Cells = BTreeMap<Row, Cell>;
 
-/// HAProxy killed once.
+/// The result of killing HAProxy once.
 #[derive(Clone, Debug)]
-pub struct Killed {
-    /// From the kill to the first answer of the other node over a new connection.
+pub struct KillSample {
+    /// The time from the kill to the other node's first response on a new connection.
     pub took_ns: Nanos,
-    /// What the clients saw from the kill on.
-    pub seen: Report,
+    /// The client's report for the period after the kill.
+    pub report: Report,
 }
 
-/// HAProxy killed again and again.
+/// The results of all trials in which HAProxy was killed.
 #[derive(Clone, Debug, Default)]
 pub struct KilledRow {
-    /// Long-lived connections that the load held.
+    /// The number of persistent connections.
     pub connections: usize,
-    /// One a kill.
-    pub killed: Vec<Killed>,
-    /// Kills that gave nothing.
+    pub killed: Vec<KillSample>,
+    /// The number of trials without a result.
     pub failed: u64,
 }
 
 impl KilledRow {
-    fn took(&self) -> Vec<Nanos> {
+    fn durations(&self) -> Vec<Nanos> {
         self.killed.iter().map(|k| k.took_ns).collect()
     }
 
-    fn seen(&self, figure: fn(&Report) -> u64) -> Vec<u64> {
-        self.killed.iter().map(|k| figure(&k.seen)).collect()
+    fn values(&self, metric: fn(&Report) -> u64) -> Vec<u64> {
+        self.killed.iter().map(|k| metric(&k.report)).collect()
     }
 
-    /// Its gap is the time until the other node answered.
+    /// Returns the JSON row, in which the gap is the time until the other node responded.
     fn row(&self) -> Option<JsonRow> {
         (!self.killed.is_empty()).then(|| JsonRow {
             system: "baton",
             method: KILLED,
             connections: self.connections,
-            broken_connections: quantile(&self.seen(Report::lost), 1.0),
-            failed_requests: quantile(&self.seen(|r| r.failed), 1.0),
-            slowest_ms: ms(median(&self.seen(Report::slowest_ns))),
-            gap_ms: ms(median(&self.took())),
+            broken_connections: quantile(&self.values(Report::lost), 1.0),
+            failed_requests: quantile(&self.values(|r| r.failed), 1.0),
+            slowest_ms: ms(median(&self.values(Report::slowest_ns))),
+            gap_ms: ms(median(&self.durations())),
         })
     }
 }
@@ -91,7 +89,7 @@ struct Json {
     rows: Vec<JsonRow>,
 }
 
-/// Counts are those of the worst trial, times are medians of the trials.
+/// A row of the JSON output. Counts are from the worst trial, and times are medians.
 #[derive(Debug, PartialEq, Serialize)]
 struct JsonRow {
     system: &'static str,
@@ -103,12 +101,12 @@ struct JsonRow {
     gap_ms: f64,
 }
 
-/// A row for the moves and one for the time before them.
+/// Returns one row for the switchovers and one for their baseline.
 fn rows(row: Row, cell: &Cell) -> Vec<JsonRow> {
     let (system, method) = row.names();
     let Some(connections) = cell.samples.iter().map(|s| s.connections).max() else { return Vec::new() };
     let line = |method: &'static str, of: fn(&Sample) -> &Report| {
-        let all = |figure: fn(&Report) -> u64| cell.samples.iter().map(|s| figure(of(s))).collect::<Vec<_>>();
+        let all = |metric: fn(&Report) -> u64| cell.samples.iter().map(|s| metric(of(s))).collect::<Vec<_>>();
         JsonRow {
             system,
             method,
@@ -119,10 +117,10 @@ fn rows(row: Row, cell: &Cell) -> Vec<JsonRow> {
             gap_ms: ms(median(&all(|r| r.gap_ns))),
         }
     };
-    vec![line(method, |s| &s.moved), line(BASELINE, |s| &s.calm)]
+    vec![line(method, |s| &s.moved), line(BASELINE, |s| &s.baseline)]
 }
 
-/// One object on standard output.
+/// Prints one JSON object on standard output.
 pub fn print_json(cells: &Cells, killed: Option<&KilledRow>) -> Result<()> {
     let moves = cells.iter().flat_map(|(row, cell)| rows(*row, cell));
     let rows = moves.chain(killed.and_then(KilledRow::row)).collect();
@@ -130,7 +128,7 @@ pub fn print_json(cells: &Cells, killed: Option<&KilledRow>) -> Result<()> {
     Ok(())
 }
 
-/// The table.
+/// Prints the table on standard error.
 pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -155,8 +153,9 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
     ]);
     for (row, cell) in cells {
         let (system, method) = row.names();
-        let moved = |figure: fn(&Report) -> u64| cell.samples.iter().map(|s| figure(&s.moved)).collect::<Vec<_>>();
-        let calm = |figure: fn(&Report) -> u64| cell.samples.iter().map(|s| figure(&s.calm)).collect::<Vec<_>>();
+        let moved = |metric: fn(&Report) -> u64| cell.samples.iter().map(|s| metric(&s.moved)).collect::<Vec<_>>();
+        let baseline =
+            |metric: fn(&Report) -> u64| cell.samples.iter().map(|s| metric(&s.baseline)).collect::<Vec<_>>();
         let (slowest, gaps) = (moved(Report::slowest_ns), moved(|r| r.gap_ns));
         let stalls: Vec<_> = cell.samples.iter().map(|s| s.stall_ns).collect();
         table.add_row([
@@ -169,13 +168,13 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
             median(&moved(|r| r.failed)).to_string(),
             quantile(&moved(|r| r.failed), 1.0).to_string(),
             median(&moved(|r| r.tcp.syn_retransmits)).to_string(),
-            shown(median(&slowest)),
-            shown(quantile(&slowest, 1.0)),
-            shown(median(&gaps)),
-            shown(quantile(&gaps, 1.0)),
-            shown(median(&calm(Report::slowest_ns))),
-            shown(median(&calm(|r| r.gap_ns))),
-            shown(quantile(&stalls, 1.0)),
+            format_ms(median(&slowest)),
+            format_ms(quantile(&slowest, 1.0)),
+            format_ms(median(&gaps)),
+            format_ms(quantile(&gaps, 1.0)),
+            format_ms(median(&baseline(Report::slowest_ns))),
+            format_ms(median(&baseline(|r| r.gap_ns))),
+            format_ms(quantile(&stalls, 1.0)),
             cell.failed.to_string(),
         ]);
     }
@@ -191,15 +190,15 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
          baseline: the same load without a switchover."
     );
     if let Some(row) = killed {
-        let (took, broken, failed) = (row.took(), row.seen(Report::lost), row.seen(|r| r.failed));
+        let (took, broken, failed) = (row.durations(), row.values(Report::lost), row.values(|r| r.failed));
         eprintln!(
             "HAProxy killed on the owner ({} trials completed, {} failed):\n  \
              the other node responded after {} ms (median; max {}; target ≤ 5)\n  \
              {} connections open, {} broken, {} requests failed (medians)",
             took.len(),
             row.failed,
-            shown(median(&took)),
-            shown(quantile(&took, 1.0)),
+            format_ms(median(&took)),
+            format_ms(quantile(&took, 1.0)),
             row.connections,
             median(&broken),
             median(&failed)
@@ -207,12 +206,12 @@ pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
     }
 }
 
-/// Milliseconds with two digits after the point.
+/// Converts to milliseconds, rounded to two decimal places.
 fn ms(ns: Nanos) -> f64 {
     (ns as f64 / 1e4).round() / 100.0
 }
 
-fn shown(ns: Nanos) -> String {
+fn format_ms(ns: Nanos) -> String {
     format!("{:.1}", ns as f64 / 1e6)
 }
 
@@ -222,15 +221,15 @@ mod tests {
     use baton_lab::load::record::{Event, Kind, Reason, Record};
 
     fn sample(broken: usize, took_ns: Nanos) -> Sample {
-        let record = |event| Record { at: 5, kind: Kind::Kept, event };
+        let record = |event| Record { at: 5, kind: Kind::Persistent, event };
         let mut records = vec![record(Event::Broken(Reason::Reset)); broken];
-        let calm = Report::of(&[], 0, 1_000_000).unwrap();
+        let baseline = Report::of(&[], 0, 1_000_000).unwrap();
         records.push(record(Event::Answered { took_ns, by: 0 }));
-        Sample { connections: 7, calm, moved: Report::of(&records, 0, 10).unwrap(), stall_ns: 0 }
+        Sample { connections: 7, baseline, moved: Report::of(&records, 0, 10).unwrap(), stall_ns: 0 }
     }
 
     #[test]
-    fn counts_are_of_the_worst_trial_and_times_are_medians() {
+    fn rows_report_worst_counts_and_median_times() {
         let samples = vec![sample(0, 1_000_000), sample(3, 5_000_000), sample(1, 2_000_000)];
         let found = rows(Row::KeepalivedStop, &Cell { samples, failed: 0 });
         assert_eq!((found[0].system, found[0].method, found[0].connections), ("keepalived-0.01s", "stop", 7));

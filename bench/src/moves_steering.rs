@@ -1,7 +1,9 @@
-//! What steering costs a flow: latency beside a round trip over the backplane, and the throughput of an upload.
+//! The cost of steering a flow: added latency compared with a backplane round trip, and upload
+//! throughput.
 //!
-//! In the middle of a drain one connection lives on the old owner, so that what it sends passes the new owner and the
-//! backplane, and another on the new owner, so that it doesn't. Both are asked in turns, and so is the backplane.
+//! During a drain, one connection is served by the old owner, so its packets pass through the new
+//! owner and the backplane. A second connection is served directly by the new owner. Requests on
+//! both are interleaved with round trips over the backplane.
 
 use std::{
     net::{SocketAddr, UdpSocket},
@@ -20,8 +22,8 @@ use baton_lab::{
     baton::{Baton, GROUP, Profile},
     gates,
     load::{
-        line::Line,
         server,
+        session::HttpSession,
         stage::{Proxied, Stage, at_vips},
     },
     topology::{Machine, Spec},
@@ -29,65 +31,68 @@ use baton_lab::{
 
 use crate::stats::{median, quantile};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ECHO_PORT: u16 = 7009;
 const UPLOAD_BYTES: u64 = 100 << 20;
-/// Rounds that are not counted: caches and windows grow first.
+/// The number of initial rounds that are discarded while caches and TCP windows warm up.
 const WARM_UP: usize = 50;
 
-/// What was measured, in nanoseconds.
+/// The measured times, in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Steering {
-    /// A question over the connection that isn't steered, and its answer.
+    /// Requests on the direct connection.
     direct: Vec<Nanos>,
-    /// The same over the steered one.
+    /// Requests on the steered connection.
     steered: Vec<Nanos>,
-    /// A datagram over the backplane and back, from one program to the other.
+    /// UDP round trips between two processes over the backplane.
     backplane: Vec<Nanos>,
-    /// 100 MiB that are not steered.
+    /// Uploads of 100 MiB on the direct connection.
     upload_direct: Vec<Nanos>,
-    /// 100 MiB that are.
+    /// Uploads of 100 MiB on the steered connection.
     upload_steered: Vec<Nanos>,
 }
 
-/// Measures so many rounds of questions, and of uploads.
+/// Measures `rounds` requests and `uploads` uploads on each connection.
 pub fn measure(profile: &Profile, rounds: usize, uploads: usize) -> Result<Steering> {
     let agents = Baton::new(profile.clone(), gates::INSPECT);
-    let mut stage = Stage::new(Spec::usual("steering"), Box::new(agents), Proxied::No)?;
-    let old = stage.steady(LIMIT)?;
+    let mut stage = Stage::new(Spec::standard("steering"), Box::new(agents), Proxied::No)?;
+    let old = stage.wait_until_steady(TIMEOUT)?;
     let (client, target) = (stage.client()?, at_vips(server::PORT)[0]);
-    let mut steered = Line::open(&client, target)?;
-    ensure!(steered.ask()?.by == old, "the response did not come from the owner");
+    let mut steered = HttpSession::open(&client, target)?;
+    ensure!(steered.request()?.by == old, "the response did not come from the owner");
     let (owner, standby) = (&stage.lab.nodes[old], &stage.lab.nodes[1 - old]);
-    let desk = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
-    Baton::command(&stage.lab, desk, &["move", "--no-drain", GROUP, &standby.name])?;
-    let mut direct = Line::open(&client, target)?;
-    ensure!(direct.ask()?.by == 1 - old && steered.ask()?.by == old, "a connection is served by the wrong node");
+    let arbiter = stage.lab.arbiter.as_ref().context("the lab has no arbiter")?;
+    Baton::command(&stage.lab, arbiter, &["move", "--no-drain", GROUP, &standby.name])?;
+    let mut direct = HttpSession::open(&client, target)?;
+    ensure!(
+        direct.request()?.by == 1 - old && steered.request()?.by == old,
+        "a connection is served by the wrong node"
+    );
 
-    let echo = Echo::start(owner)?;
-    let backplane = echo.line(standby)?;
-    let mut found = Steering::default();
+    let echo = EchoServer::start(owner)?;
+    let backplane = echo.connect(standby)?;
+    let mut results = Steering::default();
     let before = gates::counters(&stage.lab, 1 - old)?.steered;
     for round in 0..rounds + WARM_UP {
-        let took = [direct.ask()?.took_ns, steered.ask()?.took_ns, ask(&backplane)?];
+        let took = [direct.request()?.took_ns, steered.request()?.took_ns, round_trip(&backplane)?];
         if round >= WARM_UP {
-            found.direct.push(took[0]);
-            found.steered.push(took[1]);
-            found.backplane.push(took[2]);
+            results.direct.push(took[0]);
+            results.steered.push(took[1]);
+            results.backplane.push(took[2]);
         }
     }
     for _ in 0..uploads {
-        found.upload_direct.push(direct.upload(UPLOAD_BYTES)?);
-        found.upload_steered.push(steered.upload(UPLOAD_BYTES)?);
+        results.upload_direct.push(direct.upload(UPLOAD_BYTES)?);
+        results.upload_steered.push(steered.upload(UPLOAD_BYTES)?);
     }
     let passed = gates::counters(&stage.lab, 1 - old)?.steered - before;
     ensure!(passed >= rounds as u64, "only {passed} packets were forwarded");
-    ensure!(steered.ask()?.by == old, "the forwarded connection left the old owner");
-    Ok(found)
+    ensure!(steered.request()?.by == old, "the forwarded connection left the old owner");
+    Ok(results)
 }
 
 impl Steering {
-    /// Lines for people on standard error.
+    /// Prints a summary on standard error.
     pub fn print(&self) {
         let us = |values: &[Nanos], q: f64| format!("{:.1}", quantile(values, q) as f64 / 1e3);
         let line = |what: &str, values: &[Nanos]| {
@@ -115,14 +120,14 @@ impl Steering {
     }
 }
 
-/// A program that sends datagrams back over the backplane.
-struct Echo {
+/// A UDP echo server on the backplane.
+struct EchoServer {
     address: SocketAddr,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Echo {
+impl EchoServer {
     fn start(machine: &Machine) -> Result<Self> {
         let address = SocketAddr::new(
             (*machine.backplane.first().context("the machine has no backplane address")?).into(),
@@ -131,20 +136,20 @@ impl Echo {
         let socket = machine.ns.run(move || UdpSocket::bind(address))??;
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let stop = Arc::new(AtomicBool::new(false));
-        let inside = stop.clone();
+        let stopped = stop.clone();
         let thread = thread::spawn(move || {
             let mut bytes = [0; 64];
-            while !inside.load(Ordering::Relaxed) {
-                if let Ok((count, asker)) = socket.recv_from(&mut bytes) {
-                    // An answer that is not sent ends the measurement, by the asker's time limit.
-                    socket.send_to(&bytes[..count], asker).ok();
+            while !stopped.load(Ordering::Relaxed) {
+                if let Ok((count, client)) = socket.recv_from(&mut bytes) {
+                    // If the send fails, the client times out and aborts the measurement.
+                    socket.send_to(&bytes[..count], client).ok();
                 }
             }
         });
         Ok(Self { address, stop, thread: Some(thread) })
     }
 
-    fn line(&self, from: &Machine) -> Result<UdpSocket> {
+    fn connect(&self, from: &Machine) -> Result<UdpSocket> {
         let (to, own) = (self.address, *from.backplane.first().context("the machine has no backplane address")?);
         let socket = from.ns.run(move || UdpSocket::bind((own, 0)).and_then(|s| s.connect(to).map(|()| s)))??;
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -152,7 +157,7 @@ impl Echo {
     }
 }
 
-impl Drop for Echo {
+impl Drop for EchoServer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -161,7 +166,7 @@ impl Drop for Echo {
     }
 }
 
-fn ask(socket: &UdpSocket) -> Result<Nanos> {
+fn round_trip(socket: &UdpSocket) -> Result<Nanos> {
     let began = clock::now();
     socket.send(&[1; 16])?;
     socket.recv(&mut [0; 64]).context("no response over the backplane")?;

@@ -1,4 +1,5 @@
-//! `page`: the status page in a browser: how large it is, when it is painted, when it shows a failover, and what open pages cost the agent.
+//! `page`: the size of the status page, its time to first paint, how soon it shows a failover, and
+//! the CPU time that open pages cost the agent.
 
 use std::{
     fs,
@@ -24,10 +25,10 @@ use serde_json::{Value, json};
 
 use crate::browser::Browser;
 
-const LIMIT: Duration = Duration::from_secs(120);
-const ADDRESS: &str = "http://127.0.0.1:9420/";
-/// Longer than the agent hands out the page that it has.
-const PAUSE: Duration = Duration::from_millis(700);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const URL: &str = "http://127.0.0.1:9420/";
+/// Longer than the time for which the agent caches a rendered page.
+const CACHE_EXPIRY: Duration = Duration::from_millis(700);
 
 /// Options of `page`.
 #[derive(clap::Args)]
@@ -52,10 +53,10 @@ pub struct Arguments {
     json: bool,
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec::usual("page"))?;
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec::standard("page"))?;
     let groups = (1..arguments.groups).map(|n| {
         let (high, low) = (n / 200, n % 200 + 1);
         format!("[[group]]\nname = \"site-{n:03}\"\n\n[[group.vip]]\naddress = \"198.18.{high}.{low}/32\"\ndevice = \"front0\"\n\n")
@@ -63,21 +64,21 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let profile = Profile::named("default")?;
     let mut baton = Baton::new(profile, gates::INSPECT).with_groups(&groups.collect::<String>());
     baton.start(&lab)?;
-    steady(&mut baton, &lab)?;
-    // The arbiter outlives every owner.
+    wait_until_ready(&mut baton, &lab)?;
+    // Load the page from the arbiter, which is never killed.
     let arbiter = lab.arbiter.clone().context("the lab has no arbiter")?;
-    let mut browser = Browser::start(lab.home(), &arbiter.ns)?;
+    let mut browser = Browser::start(lab.dir(), &arbiter.ns)?;
     let mut found = json!({ "groups": arguments.groups });
-    found["bytes"] = size(&arbiter)?.into();
-    let [answer, paint] = paint(&mut browser, arguments.trials)?;
-    (found["answer_ms"], found["first_paint_ms"]) = (answer.into(), paint.into());
-    found["failover_visible_ms"] = failovers(&mut baton, &lab, &mut browser, arguments.trials)?.into();
+    found["bytes"] = page_size(&arbiter)?.into();
+    let [answer, measure_first_paint] = measure_first_paint(&mut browser, arguments.trials)?;
+    (found["answer_ms"], found["first_paint_ms"]) = (answer.into(), measure_first_paint.into());
+    found["failover_visible_ms"] = measure_failover_delay(&mut baton, &lab, &mut browser, arguments.trials)?.into();
     if arguments.pages > 0 {
-        found["followers"] = followers(&mut baton, &lab, arguments)?;
+        found["followers"] = measure_open_pages(&mut baton, &lab, arguments)?;
     }
-    if let Some(folder) = &arguments.pictures {
+    if let Some(dir) = &arguments.pictures {
         drop(browser);
-        pictures(&mut baton, &lab, folder)?;
+        save_screenshots(&mut baton, &lab, dir)?;
     }
     eprintln!("{found:#}");
     if arguments.json {
@@ -87,9 +88,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 /// Waits until every group has an owner and a standby.
-fn steady(baton: &mut Baton, lab: &Lab) -> Result<()> {
-    wait::until(LIMIT, "the cluster to become ready", || {
-        // Hundreds of groups start at once, and an agent may be too busy to say how far it is.
+fn wait_until_ready(baton: &mut Baton, lab: &Lab) -> Result<()> {
+    wait::until(TIMEOUT, "the cluster to become ready", || {
+        // An agent that is starting hundreds of groups may be too busy to report its status.
         let status = |machine| Baton::status(lab, machine).ok().flatten();
         let statuses: Vec<Option<Value>> = lab.voters().map(status).collect();
         let served = |status: &Value| {
@@ -100,21 +101,22 @@ fn steady(baton: &mut Baton, lab: &Lab) -> Result<()> {
     })
 }
 
-/// What a browser loads to show the page, head lines included.
-fn size(machine: &Machine) -> Result<usize> {
+/// Returns the number of bytes that a browser loads for the page, including HTTP headers.
+fn page_size(machine: &Machine) -> Result<usize> {
     let parts = ["/", "/live.js"].map(|path| metrics::get(machine, path).map(|answer| answer.len()));
     parts.into_iter().sum()
 }
 
-/// From the request until the agent's answer is there, and until the first paint: ms, medians.
-fn paint(browser: &mut Browser, trials: u32) -> Result<[f64; 2]> {
+/// Returns the median times in milliseconds from the request to the response and to the first
+/// paint.
+fn measure_first_paint(browser: &mut Browser, trials: u32) -> Result<[f64; 2]> {
     const TIMES: &str = "[performance.getEntriesByType('navigation')[0].responseEnd,
         performance.getEntriesByName('first-contentful-paint')[0].startTime]";
     let mut found: [Vec<f64>; 2] = Default::default();
-    // The first one also waits for the browser to wake up.
+    // Discard the first trial, which includes the browser's warm-up.
     for trial in 0..=trials {
-        thread::sleep(PAUSE);
-        browser.open(ADDRESS)?;
+        thread::sleep(CACHE_EXPIRY);
+        browser.open(URL)?;
         let times = browser.evaluate(TIMES)?;
         for (number, found) in found.iter_mut().enumerate().filter(|_| trial > 0) {
             found.push(times[number].as_f64().context("the browser returned no timing")?);
@@ -127,8 +129,9 @@ fn paint(browser: &mut Browser, trials: u32) -> Result<[f64; 2]> {
     }))
 }
 
-/// From the entry of the log that gives the groups of a dead owner to another, until the page shows no group on the old one: ms, the longest.
-fn failovers(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -> Result<f64> {
+/// Returns the longest time in milliseconds from the commit of a failover until the page shows no
+/// group on the old owner.
+fn measure_failover_delay(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -> Result<f64> {
     let arbiter = lab.arbiter.as_ref().context("the lab has no arbiter")?;
     let mut found = Vec::new();
     for _ in 0..trials {
@@ -143,23 +146,23 @@ fn failovers(baton: &mut Baton, lab: &Lab, browser: &mut Browser, trials: u32) -
                 new MutationObserver(look).observe(document.body, {{ childList: true, subtree: true }});
             }}), 1"
         );
-        browser.open(ADDRESS)?;
+        browser.open(URL)?;
         browser.evaluate(&watch)?;
         baton.kill(owner)?;
         let shown = browser.evaluate("window.gone")?.as_f64().context("the page returned no timestamp")?;
         let events = Baton::command(lab, arbiter, &["events", "--json", "--failovers"])?;
-        let committed = events.lines().filter_map(|line| committed(line, name)).fold(0.0, f64::max);
-        ensure!(committed > 0.0, "no failover from {name} is recorded");
-        found.push(shown - committed);
+        let commit_time_ms = events.lines().filter_map(|line| commit_time_ms(line, name)).fold(0.0, f64::max);
+        ensure!(commit_time_ms > 0.0, "no failover from {name} is recorded");
+        found.push(shown - commit_time_ms);
         baton.start(lab)?;
-        steady(baton, lab)?;
+        wait_until_ready(baton, lab)?;
     }
     eprintln!("failover visible after: {found:.0?} ms");
     Ok(found.into_iter().fold(0.0, f64::max))
 }
 
-/// When a record's change of owner was applied, by the wall clock, in ms.
-fn committed(record: &str, from: &str) -> Option<f64> {
+/// Returns the wall-clock time in milliseconds at which the record's change of owner was applied.
+fn commit_time_ms(record: &str, from: &str) -> Option<f64> {
     let record: Value = serde_json::from_str(record).ok()?;
     let phases = record["phases"].as_array().filter(|_| record["from"] == from)?;
     let at = |phase: &Value| phase["at_ns"].as_u64();
@@ -167,9 +170,9 @@ fn committed(record: &str, from: &str) -> Option<f64> {
     Some((record["wall_ns"].as_u64()? + at(change)? - at(phases.first()?)?) as f64 / 1e6)
 }
 
-/// The agent's time with open pages and without, in % of a core, and how many leases ended meanwhile. A page is what its script is: a
-/// connection that reads what comes.
-fn followers(baton: &mut Baton, lab: &Lab, arguments: &Arguments) -> Result<Value> {
+/// Measures the agent's CPU usage with and without open pages, and counts the leases that expire
+/// meanwhile. An open page is simulated by a connection that reads the stream of updates.
+fn measure_open_pages(baton: &mut Baton, lab: &Lab, arguments: &Arguments) -> Result<Value> {
     let owner = baton.owner(lab)?.context("the group has no owner")?;
     let machine = lab.nodes[owner].clone();
     let lapsed = || -> Result<Value> {
@@ -177,39 +180,40 @@ fn followers(baton: &mut Baton, lab: &Lab, arguments: &Arguments) -> Result<Valu
         Ok(status["lease"]["lapsed"].clone())
     };
     let before = lapsed()?;
-    let alone = busy(baton, owner, arguments.seconds)?;
+    let idle_cpu = cpu_percent(baton, owner, arguments.seconds)?;
     for _ in 0..arguments.pages {
         let ns = machine.ns.clone();
-        // They end with the agent, or with this process.
-        thread::spawn(move || ns.enter().map(|()| while follow("/live?since=0").is_ok() {}));
+        // The thread exits when the agent or this process does.
+        thread::spawn(move || ns.enter().map(|()| while read_stream("/live?since=0").is_ok() {}));
     }
-    thread::sleep(PAUSE);
-    let read = busy(baton, owner, arguments.seconds)?;
+    thread::sleep(CACHE_EXPIRY);
+    let read = cpu_percent(baton, owner, arguments.seconds)?;
     let lapsed = lapsed()?.as_u64().zip(before.as_u64()).map(|(after, before)| after - before);
     Ok(
-        json!({ "pages": arguments.pages, "cpu_percent_without": alone, "cpu_percent_with": read, "leases_lost": lapsed }),
+        json!({ "pages": arguments.pages, "cpu_percent_without": idle_cpu, "cpu_percent_with": read, "leases_lost": lapsed }),
     )
 }
 
-fn follow(path: &str) -> Result<()> {
+fn read_stream(path: &str) -> Result<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", 9420))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-    let mut piece = [0; 65_536];
-    while stream.read(&mut piece)? > 0 {}
+    let mut buffer = [0; 65_536];
+    while stream.read(&mut buffer)? > 0 {}
     Ok(())
 }
 
-fn busy(baton: &mut Baton, node: usize, seconds: u64) -> Result<f64> {
+fn cpu_percent(baton: &mut Baton, node: usize, seconds: u64) -> Result<f64> {
     let mut usage = || -> Result<u64> { Ok(baton.process(node).context("the agent is not running")?.usage()?.0) };
     let (before, began) = (usage()?, clock::now());
     thread::sleep(Duration::from_secs(seconds));
     Ok((usage()? - before) as f64 / (clock::now() - began) as f64 * 100.0)
 }
 
-/// The page of a node, by day and by night: all is well; its standby is gone; the arbiter, too.
-fn pictures(baton: &mut Baton, lab: &Lab, folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder)?;
-    let mut browser = Browser::start(lab.home(), &lab.nodes[0].ns)?;
+/// Saves light and dark screenshots of a node's page in three states: healthy, without the standby,
+/// and without both the standby and the arbiter.
+fn save_screenshots(baton: &mut Baton, lab: &Lab, dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir)?;
+    let mut browser = Browser::start(lab.dir(), &lab.nodes[0].ns)?;
     for state in ["well", "degraded", "broken"] {
         match state {
             "degraded" => baton.kill(1)?,
@@ -217,22 +221,24 @@ fn pictures(baton: &mut Baton, lab: &Lab, folder: &Path) -> Result<()> {
             _ => {}
         }
         // Agents older than 0.2.0 have no banner and put the class on the heading.
-        let verdict =
-            format!("document.querySelector('#verdict .banner, #verdict h2').classList.contains('{}')", class(state));
-        wait::until(LIMIT, "the page to show the new state", || {
-            browser.open(ADDRESS)?;
+        let verdict = format!(
+            "document.querySelector('#verdict .banner, #verdict h2').classList.contains('{}')",
+            css_class(state)
+        );
+        wait::until(TIMEOUT, "the page to show the new state", || {
+            browser.open(URL)?;
             Ok(browser.evaluate(&verdict)? == true)
         })?;
         for (width, dark) in [390, 1_100, 2_560].into_iter().flat_map(|width| [(width, false), (width, true)]) {
-            let night = if dark { "-dark" } else { "" };
-            browser.picture(&folder.join(format!("{state}-{width}{night}.png")), width, dark)?;
+            let suffix = if dark { "-dark" } else { "" };
+            browser.screenshot(&dir.join(format!("{state}-{width}{suffix}.png")), width, dark)?;
         }
     }
     Ok(())
 }
 
-/// The page's own word for a state.
-fn class(state: &str) -> &str {
+/// Returns the CSS class that the page uses for a state.
+fn css_class(state: &str) -> &str {
     match state {
         "degraded" => "risk",
         "broken" => "down",

@@ -1,4 +1,5 @@
-//! `pair`: two machines without an arbiter, which switch each other off by IPMI, beside Pacemaker with the same controllers.
+//! `pair`: failover between two nodes that have no arbiter and fence each other over IPMI, compared
+//! with Pacemaker using the same BMCs.
 
 use std::{fs, io::Write, thread, time::Duration};
 
@@ -22,10 +23,10 @@ use serde_json::json;
 
 use crate::stats::{median, quantile};
 
-const LIMIT: Duration = Duration::from_secs(90);
-/// Both systems try their devices when they start, which a fence would wait for.
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// Both systems test their fence devices at startup, which would delay an early fencing action.
 const SETTLE: Duration = Duration::from_secs(3);
-/// So long the other node must have answered alone.
+/// How long the other node must be the only one to respond before it counts as the owner.
 const SERVED: Nanos = 20 * MILLISECOND;
 const BURNERS: usize = 8;
 
@@ -43,73 +44,78 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Makes a system whose nodes are switched by these controllers.
-type Make = fn(&Lab, &[Bmc]) -> Result<Box<dyn System>>;
+/// Creates a system whose nodes are fenced through the given BMCs.
+type SystemFactory = fn(&Lab, &[Bmc]) -> Result<Box<dyn System>>;
 
-/// A pair that serves.
-struct Site {
-    // They end before their lab.
+/// A running two-node cluster and its BMCs.
+struct FencedPair {
+    // Declared first, so that the BMCs are dropped before their lab.
     bmcs: Vec<Bmc>,
     scene: Scene,
     owner: usize,
 }
 
-impl Site {
-    fn new(make: Make) -> Result<Self> {
-        let lab = Lab::new(Spec { arbiter: false, back_ends: 1, ..Spec::usual("pair") })?;
-        let bmcs = lab.nodes.iter().zip(0..).map(|(node, n)| Bmc::start(lab.home(), &lab.back_ends[0], &node.name, n));
+impl FencedPair {
+    fn new(factory: SystemFactory) -> Result<Self> {
+        let lab = Lab::new(Spec { arbiter: false, backends: 1, ..Spec::standard("pair") })?;
+        let bmcs = lab.nodes.iter().zip(0..).map(|(node, n)| Bmc::start(lab.dir(), &lab.backends[0], &node.name, n));
         let bmcs = bmcs.collect::<Result<Vec<_>>>()?;
-        let system = make(&lab, &bmcs)?;
-        let mut scene = Scene::around(lab, system, MILLISECOND)?;
-        let owner = scene.steady(LIMIT)?;
+        let system = factory(&lab, &bmcs)?;
+        let mut scene = Scene::in_lab(lab, system, MILLISECOND)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
         thread::sleep(SETTLE);
         Ok(Self { bmcs, scene, owner })
     }
 
-    /// A node falls silent on all networks at one instant, as without power.
+    /// Simulates a power failure by cutting a node off all networks at the same instant.
     fn kill(&mut self, node: usize) -> Result<()> {
         let lab = &self.scene.lab;
-        lab.wires().cut_off(&lab.nodes[node].name, &lab.networks())?;
+        lab.network_faults().cut_off(&lab.nodes[node].name, &lab.networks())?;
         self.scene.system.pause(node)
     }
 
-    /// The client's gap when the owner dies.
-    fn owner_dies(&mut self) -> Result<Nanos> {
+    /// Kills the owner and returns the client's downtime.
+    fn measure_owner_failure(&mut self) -> Result<Nanos> {
         let from = clock::now();
         self.kill(self.owner)?;
-        self.scene.served_by_another(self.owner, SERVED, LIMIT).with_context(|| self.scene.system.logs())?;
+        self.scene.wait_for_other_owner(self.owner, SERVED, TIMEOUT).with_context(|| self.scene.system.logs())?;
         let gap = self.scene.probe.report(from, clock::now()).gap_ns;
-        ensure!(self.bmcs[self.owner].cuts() > 0, "the other node is serving, but the owner was not fenced");
+        ensure!(self.bmcs[self.owner].power_off_count() > 0, "the other node is serving, but the owner was not fenced");
         self.scene.system.kill(self.owner)?;
         Ok(gap)
     }
 
-    /// The questions that get no answer when the standby dies.
-    fn standby_dies(&mut self) -> Result<u64> {
+    /// Kills the standby and returns the number of lost probes.
+    fn measure_standby_failure(&mut self) -> Result<u64> {
         let (from, standby) = (clock::now(), 1 - self.owner);
         self.kill(standby)?;
-        wait::until(LIMIT, "the standby to be fenced", || Ok(self.bmcs[standby].cuts() > 0))?;
+        wait::until(TIMEOUT, "the standby to be fenced", || Ok(self.bmcs[standby].power_off_count() > 0))?;
         thread::sleep(SETTLE);
         self.scene.system.kill(standby)?;
         Ok(self.scene.probe.report(from, clock::now() - 100 * MILLISECOND).lost)
     }
 
-    /// The fences while nothing fails and the processors are saturated, and the machine's longest stall.
-    fn under_load(&self, lasts: Duration) -> Result<(usize, Nanos)> {
+    /// Saturates the CPUs without injecting a fault. Returns the number of fencing actions and the
+    /// longest stall of the test machine.
+    fn under_load(&self, duration: Duration) -> Result<(usize, Nanos)> {
         let (lab, from) = (&self.scene.lab, clock::now());
-        let _burners = Burners::start(lab.home(), &lab.client()?.ns, BURNERS)?;
-        thread::sleep(lasts);
-        Ok((self.bmcs.iter().map(Bmc::cuts).sum(), self.scene.stall.worst(from, clock::now())))
+        let _burners = Burners::start(lab.dir(), &lab.client()?.ns, BURNERS)?;
+        thread::sleep(duration);
+        Ok((self.bmcs.iter().map(Bmc::power_off_count).sum(), self.scene.stall.worst(from, clock::now())))
     }
 }
 
 fn baton(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
     // Only Baton needs a gateway. With one that forwards nothing, Pacemaker takes minutes to start.
     lab.add_gateway()?;
-    let password = lab.home().path().join("password");
+    let password = lab.dir().path().join("password");
     fs::write(&password, PASSWORD)?;
     let sections = lab.nodes.iter().zip(bmcs).map(|(node, bmc)| {
-        format!("\n[[fence_device]]\nname = \"ipmi-{0}\"\nnodes = [\"{0}\"]\n{1}", node.name, bmc.device(&password))
+        format!(
+            "\n[[fence_device]]\nname = \"ipmi-{0}\"\nnodes = [\"{0}\"]\n{1}",
+            node.name,
+            bmc.fence_device_config(&password)
+        )
     });
     Ok(Box::new(Baton::new(Profile::named("default")?, gates::INSPECT).two_nodes_with(sections.collect())))
 }
@@ -118,7 +124,7 @@ fn pacemaker(lab: &Lab, bmcs: &[Bmc]) -> Result<Box<dyn System>> {
     Ok(Box::new(Pacemaker::new(Method::Move).fenced_by(lab, bmcs)))
 }
 
-/// How long Baton's fence took, from the call of the agent to the proof, by its log.
+/// Parses the agent log for the time from calling the fence agent to the confirmed power-off.
 fn fence_ns(log: &str) -> Option<Nanos> {
     let field = |event: &str, key: &str| Some(log.lines().find(|line| line.contains(event))?.split_once(key)?.1);
     // The second wording is that of agents older than 0.2.0.
@@ -128,24 +134,24 @@ fn fence_ns(log: &str) -> Option<Nanos> {
     Some((number.parse::<f64>().ok()? * unit) as Nanos)
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
-    let [mut gaps, mut fences, mut rests, mut peers] = [const { Vec::new() }; 4];
+    let _lock = Exclusive::take()?;
+    let [mut gaps, mut fences, mut remainders, mut peers] = [const { Vec::new() }; 4];
     for trial in 1..=arguments.trials {
         eprintln!("trial {trial} of {}", arguments.trials);
-        peers.push(Site::new(pacemaker)?.owner_dies()?);
-        let mut site = Site::new(baton)?;
-        let gap = site.owner_dies()?;
+        peers.push(FencedPair::new(pacemaker)?.measure_owner_failure()?);
+        let mut site = FencedPair::new(baton)?;
+        let gap = site.measure_owner_failure()?;
         let log = site.scene.system.process(1 - site.owner).context("the new owner has no agent")?.output();
         let fence = fence_ns(&log).with_context(|| format!("the agent log has no fencing duration:\n{log}"))?;
         gaps.push(gap);
         fences.push(fence);
-        rests.push(gap.saturating_sub(fence));
+        remainders.push(gap.saturating_sub(fence));
     }
-    let lost = Site::new(baton)?.standby_dies()?;
+    let lost = FencedPair::new(baton)?.measure_standby_failure()?;
     eprintln!("{BURNERS} busy loops for {} s", arguments.load_seconds);
-    let (false_fences, stall) = Site::new(baton)?.under_load(Duration::from_secs(arguments.load_seconds))?;
+    let (false_fences, stall) = FencedPair::new(baton)?.under_load(Duration::from_secs(arguments.load_seconds))?;
 
     let ms = |ns: Nanos| ns as f64 / 1e6;
     let mut table = Table::new();
@@ -154,7 +160,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     for (name, values, target) in [
         ("baton: gap", &gaps, ""),
         ("baton: the fence", &fences, ""),
-        ("baton: gap without the fence", &rests, "≤ 1400"),
+        ("baton: gap without the fence", &remainders, "≤ 1400"),
         ("pacemaker: gap", &peers, ""),
     ] {
         let [median, min, max] = [median(values), quantile(values, 0.0), quantile(values, 1.0)].map(ms);

@@ -1,4 +1,5 @@
-//! `placement`: how long the leader thinks about where everything goes when a node dies, and in which steps.
+//! `placement`: the time that the leader needs to plan the placement of all groups after a node
+//! fails.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -6,15 +7,15 @@ use anyhow::{Result, ensure};
 use baton_cluster::{
     ids::{GroupId, VoterId},
     placement::{
-        Amount, Constraints, Plan, Room, World, plan,
-        world::{Group, Node},
+        Amount, Constraints, NodeCapacity, Plan, PlanInput,
+        input::{Group, Node},
+        plan,
     },
 };
 use serde_json::json;
 
 use crate::stats;
 
-/// What the issue of the placement asks for.
 const TARGET_MS: f64 = 10.0;
 
 /// Options of `placement`.
@@ -34,12 +35,12 @@ pub struct Arguments {
     json: bool,
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
     if cfg!(debug_assertions) {
         eprintln!("the benchmark was built without optimizations; use `cargo xtask bench`");
     }
-    let mut world = formed(arguments.groups, arguments.nodes);
+    let mut world = build_world(arguments.groups, arguments.nodes);
     world.lose(VoterId(1));
     let mut took = Vec::with_capacity(arguments.trials);
     let mut steps = 0;
@@ -47,7 +48,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let began = Instant::now();
         let plan = plan(&world);
         took.push(u64::try_from(began.elapsed().as_nanos())?);
-        steps = placed(&plan)?;
+        steps = count_steps(&plan)?;
     }
     let (median, worst) = (stats::median(&took) as f64 / 1e6, stats::quantile(&took, 1.0) as f64 / 1e6);
     let Arguments { groups, nodes, .. } = arguments;
@@ -63,9 +64,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Every third group comes after the one before it, every fifth is with it, every seventh keeps apart from it; all need room.
-fn formed(groups: u32, nodes: u8) -> World {
-    let mut world = World::default();
+/// Builds a cluster in which all groups are placed. Relative to its predecessor, every third group
+/// starts after it, every fifth is colocated with it, and every seventh is kept apart from it. All
+/// groups need CPU and memory.
+fn build_world(groups: u32, nodes: u8) -> PlanInput {
+    let mut world = PlanInput::default();
     let name = |number: u32| GroupId::new(&format!("group{number:04}"));
     let all = || (1..=nodes).map(VoterId);
     for number in 0..groups {
@@ -79,12 +82,14 @@ fn formed(groups: u32, nodes: u8) -> World {
             ..Constraints::default()
         };
         let against: BTreeMap<VoterId, Vec<_>> = all().map(|node| (node, Vec::new())).collect();
-        world.groups.insert(name(number), Group { against, constraints, stickiness: 100, ..Group::default() });
+        world
+            .groups
+            .insert(name(number), Group { ineligible: against, constraints, stickiness: 100, ..Group::default() });
     }
-    // Those that are left have just the room for the others.
-    let room = u64::from(groups) * 5 / (u64::from(nodes - 1) * 4) + 2;
-    let room = Room { cpu: Some(room * 1_000), memory: Some(room << 30) };
-    world.nodes = all().map(|node| (node, Node { room, ..Node::default() })).collect();
+    // The surviving nodes have just enough capacity for the groups of the failed node.
+    let capacity = u64::from(groups) * 5 / (u64::from(nodes - 1) * 4) + 2;
+    let capacity = NodeCapacity { cpu: Some(capacity * 1_000), memory: Some(capacity << 30) };
+    world.nodes = all().map(|node| (node, Node { capacity, ..Node::default() })).collect();
     let first = plan(&world);
     let mut world = world.after(&first);
     for node in all() {
@@ -96,9 +101,9 @@ fn formed(groups: u32, nodes: u8) -> World {
     world
 }
 
-/// How many steps there are; every group must have a place.
-fn placed(plan: &Plan) -> Result<usize> {
-    let homeless = plan.places.values().filter(|place| place.node.is_none()).count();
-    ensure!(homeless == 0, "{homeless} groups could not be placed");
+/// Returns the number of steps in the plan, or an error if a group has no node.
+fn count_steps(plan: &Plan) -> Result<usize> {
+    let unplaced = plan.places.values().filter(|place| place.node.is_none()).count();
+    ensure!(unplaced == 0, "{unplaced} groups could not be placed");
     Ok(plan.steps.len())
 }

@@ -1,4 +1,4 @@
-//! What the failover bench prints: a table for people on standard error, JSON for programs on standard output.
+//! The output of the `failover` benchmark: a table on standard error and JSON on standard output.
 
 use std::{collections::BTreeMap, io::Write};
 
@@ -12,39 +12,39 @@ use crate::{
     stats::{median, quantile},
 };
 
-/// What one trial gave.
+/// The result of one trial.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
-    /// The client's longest time without an answer.
+    /// The client's longest time without a response.
     pub gap_ns: Nanos,
-    /// From the fault until the client was served by another node; `None` where nobody else had to serve, or did.
-    pub takeover_ns: Option<Nanos>,
-    /// Probes never answered.
+    /// The time from the fault to the first response from another node, or `None` if the owner did
+    /// not change.
+    pub failover_ns: Option<Nanos>,
+    /// The number of unanswered probes.
     pub lost: u64,
-    /// Two owners at once.
+    /// The time during which two nodes served the VIP.
     pub overlap_ns: Nanos,
-    /// Changes of the owner that no fault asked for.
+    /// The number of failovers that no fault justified.
     pub false_failovers: u64,
-    /// The machine's own longest stall.
+    /// The longest stall of the test machine.
     pub stall_ns: Nanos,
-    /// Whether the outcome was not the one expected (nobody took over, or somebody did without need).
+    /// Whether a failover was missing or unnecessary.
     pub unexpected: bool,
 }
 
-/// The samples of a pair, and what it needs to be printed.
+/// The results of one system in one row.
 #[derive(Clone, Debug, Default)]
 pub struct Cell {
-    /// The system's name and setting.
+    /// The name and timing profile of the system.
     pub system: (String, String),
-    /// Trials in which the machine stalled for longer than this are left out of the calm row.
+    /// Trials with a longer stall of the test machine are excluded from the stall-free results.
     pub stall_limit_ns: Nanos,
-    /// One a trial.
     pub samples: Vec<Sample>,
-    /// Trials that gave nothing: the cluster didn't become steady before or after.
+    /// The number of trials in which the cluster did not become steady before or after the fault.
     pub failed: u64,
 }
 
-/// All pairs, in the order of the table.
+/// All results, in the order of the table.
 pub type Cells = BTreeMap<(Row, Contender), Cell>;
 
 #[derive(Serialize)]
@@ -71,12 +71,17 @@ struct Gap {
     max: f64,
 }
 
-/// One object on standard output. A fault's row counts all trials; the row `<fault>/calm` leaves out those in which the
-/// machine itself stalled. Lost probes are the median of a trial, overlap and false failovers the sum of all.
+/// Prints one JSON object on standard output.
+///
+/// The row of a fault includes all trials, and the row `<fault>/calm` excludes those in which the
+/// test machine stalled. Lost probes are the median per trial. Overlap and false failovers are
+/// totals.
 pub fn print_json(cells: &Cells) -> Result<()> {
     let mut rows = Vec::new();
     for ((row, _), cell) in cells {
-        for (fault, samples) in [(row.to_string(), cell.samples.clone()), (format!("{row}/calm"), calm(cell))] {
+        for (fault, samples) in
+            [(row.to_string(), cell.samples.clone()), (format!("{row}/calm"), stall_free_samples(cell))]
+        {
             let gaps: Vec<_> = samples.iter().map(|s| s.gap_ns).collect();
             let lost: Vec<_> = samples.iter().map(|s| s.lost).collect();
             rows.push(JsonRow {
@@ -95,12 +100,12 @@ pub fn print_json(cells: &Cells) -> Result<()> {
             });
         }
     }
-    // Structs rather than `json!`, which would sort the keys.
+    // Use structs, because `json!` would sort the keys.
     writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows })?)?;
     Ok(())
 }
 
-/// The table.
+/// Prints the table on standard error.
 pub fn print_table(cells: &Cells) {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -126,28 +131,28 @@ pub fn print_table(cells: &Cells) {
     ]);
     for ((row, _), cell) in cells {
         let all = &cell.samples;
-        let quiet = calm(cell);
+        let stall_free = stall_free_samples(cell);
         let column = |samples: &[Sample], f: fn(&Sample) -> u64| samples.iter().map(f).collect::<Vec<_>>();
-        let (gaps, calm_gaps) = (column(all, |s| s.gap_ns), column(&quiet, |s| s.gap_ns));
+        let (gaps, stall_free_gaps) = (column(all, |s| s.gap_ns), column(&stall_free, |s| s.gap_ns));
         let overlaps = column(all, |s| s.overlap_ns);
-        let takeovers: Vec<_> = all.iter().filter_map(|s| s.takeover_ns).collect();
+        let failovers: Vec<_> = all.iter().filter_map(|s| s.failover_ns).collect();
         table.add_row([
             row.to_string(),
             cell.system.0.clone(),
             cell.system.1.clone(),
             all.len().to_string(),
-            shown(median(&gaps)),
-            shown(quantile(&gaps, 0.95)),
-            shown(quantile(&gaps, 1.0)),
-            quiet.len().to_string(),
-            shown(median(&calm_gaps)),
-            shown(quantile(&calm_gaps, 0.95)),
-            if takeovers.is_empty() { "–".to_owned() } else { shown(median(&takeovers)) },
+            format_ms(median(&gaps)),
+            format_ms(quantile(&gaps, 0.95)),
+            format_ms(quantile(&gaps, 1.0)),
+            stall_free.len().to_string(),
+            format_ms(median(&stall_free_gaps)),
+            format_ms(quantile(&stall_free_gaps, 0.95)),
+            if failovers.is_empty() { "–".to_owned() } else { format_ms(median(&failovers)) },
             median(&column(all, |s| s.lost)).to_string(),
-            shown(median(&overlaps)),
-            shown(quantile(&overlaps, 1.0)),
+            format_ms(median(&overlaps)),
+            format_ms(quantile(&overlaps, 1.0)),
             all.iter().map(|s| s.false_failovers).sum::<u64>().to_string(),
-            shown(quantile(&column(all, |s| s.stall_ns), 1.0)),
+            format_ms(quantile(&column(all, |s| s.stall_ns), 1.0)),
             all.iter().filter(|s| s.unexpected).count().to_string(),
             cell.failed.to_string(),
         ]);
@@ -164,7 +169,7 @@ pub fn print_table(cells: &Cells) {
     );
 }
 
-fn calm(cell: &Cell) -> Vec<Sample> {
+fn stall_free_samples(cell: &Cell) -> Vec<Sample> {
     cell.samples.iter().filter(|s| s.stall_ns <= cell.stall_limit_ns).copied().collect()
 }
 
@@ -172,6 +177,6 @@ fn ms(ns: Nanos) -> f64 {
     (ns as f64 / 1e4).round() / 100.0
 }
 
-fn shown(ns: Nanos) -> String {
+fn format_ms(ns: Nanos) -> String {
     format!("{:.1}", ns as f64 / 1e6)
 }

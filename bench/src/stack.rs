@@ -1,10 +1,10 @@
-//! `stack`: what the executor adds to what resources take, how long the death of a process goes unnoticed, and how long many groups
-//! take to fail over when only some may start at once.
+//! `stack`: the executor's overhead per resource, the time to detect that a process has exited, and
+//! the failover time of many groups when concurrent starts are limited.
 
 use std::io::Write;
 
 use anyhow::Result;
-use baton::{Pace, pace};
+use baton::{StackTiming, measure_stack};
 use baton_cluster::ids::Nanos;
 use baton_lab::lock::Exclusive;
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
@@ -15,12 +15,12 @@ use crate::{
     stats::{median, quantile},
 };
 
-/// As many resources as the stack has whose actions do nothing.
+/// The number of no-op resources in the stack.
 const RESOURCES: usize = 6;
-/// What the executor may add to a resource, and how long a death may go unnoticed, medians.
+/// The targets for the median overhead per resource and the median detection time.
 const OVERHEAD_TARGET_MS: f64 = 1.0;
-const DEATH_TARGET_MS: f64 = 2.0;
-/// How much longer than its rounds of starts a failover may take.
+const DETECTION_TARGET_MS: f64 = 2.0;
+/// The target for the ratio of the failover time to the time that its batches of starts need.
 const FAILOVER_TARGET: f64 = 1.2;
 
 /// Options of `stack`.
@@ -47,9 +47,9 @@ fn ms(ns: Nanos) -> f64 {
     ns as f64 / 1e6
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
     table.set_header(["measurement", "runs", "median", "p95", "target"]);
@@ -64,8 +64,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         );
     };
 
-    let paces = pace(RESOURCES, arguments.rounds, true)?;
-    let share = |of: fn(&Pace) -> Nanos| paces.iter().map(|p| of(p) / RESOURCES as u64).collect::<Vec<_>>();
+    let timings = measure_stack(RESOURCES, arguments.rounds, true)?;
+    let share = |of: fn(&StackTiming) -> Nanos| timings.iter().map(|p| of(p) / RESOURCES as u64).collect::<Vec<_>>();
     row(
         "start of a resource, by the executor alone",
         "executor overhead per start",
@@ -82,28 +82,28 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         "death of a process until it is told",
         "detection of a killed process",
         &stack_deaths::processes(arguments.deaths)?,
-        DEATH_TARGET_MS,
+        DETECTION_TARGET_MS,
     );
     row(
         "death of a container until it is told",
         "detection of a killed container",
         &stack_deaths::containers(arguments.deaths)?,
-        DEATH_TARGET_MS,
+        DETECTION_TARGET_MS,
     );
 
     let failovers = stack_failover::run(arguments.groups, arguments.failovers)?;
     for failover in &failovers {
         let ratio = failover.ratio();
         table.add_row([
-            format!("{} groups fail over, {} at a time", arguments.groups, stack_failover::AT_ONCE),
+            format!("{} groups fail over, {} at a time", arguments.groups, stack_failover::MAX_CONCURRENT_STARTS),
             "1".to_owned(),
             format!("{:.0} ms", ms(failover.total)),
-            format!("{ratio:.2} times {} batches of {:.0} ms", failover.rounds, ms(failover.slowest)),
+            format!("{ratio:.2} times {} batches of {:.0} ms", failover.batches, ms(failover.slowest)),
             format!("≤ {FAILOVER_TARGET}"),
         ]);
         rows.push(json!({
             "what": "failover", "groups": arguments.groups, "total_ms": ms(failover.total), "slowest_ms": ms(failover.slowest),
-            "rounds": failover.rounds, "ratio": ratio, "target_ratio": FAILOVER_TARGET,
+            "rounds": failover.batches, "ratio": ratio, "target_ratio": FAILOVER_TARGET,
         }));
     }
     for column in table.column_iter_mut().skip(1) {

@@ -1,28 +1,28 @@
-//! From the signal that kills a process, or a container, to the moment at which its resource tells of it.
+//! Measures the time from killing a process or container until its resource reports the exit.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use baton_cluster::ids::{GroupId, Nanos};
-use baton_config::kinds::{Kind, Lxc, Place, Process as Program};
+use baton_config::kinds::{ContainerId, Kind, Lxc, Process as Program};
 use baton_host::clock;
 use baton_host::process::Process;
 use baton_host::realtime;
-use baton_lab::home::Home;
-use baton_resources::{Common, Context, Notifier, Operation, Others, Timeouts, What, factory::build};
+use baton_lab::lab_dir::LabDir;
+use baton_resources::{Context, HealthEvent, Notifier, Operation, PeerNodes, ResourceInfo, Timeouts, factory::build};
 use rustix::process::Signal;
 use tokio::{
     sync::mpsc::unbounded_channel,
     time::{sleep, timeout},
 };
 
-const LIMIT: Duration = Duration::from_secs(30);
-/// Until whoever watches has begun to wait.
-const CALM: Duration = Duration::from_millis(5);
-/// What makes a container of busybox.
-const MAKE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/containers");
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that the resource's monitor gets to start waiting.
+const SETTLE_TIME: Duration = Duration::from_millis(5);
+/// The script that creates a busybox container.
+const CONTAINER_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/containers");
 
-/// Kills a process that sleeps, again and again.
+/// Kills a sleeping process `count` times, and returns the detection times.
 pub fn processes(count: u32) -> Result<Vec<Nanos>> {
     let spec = Program {
         command: ["/bin/sleep", "1000"].map(str::to_owned).to_vec(),
@@ -38,69 +38,70 @@ pub fn processes(count: u32) -> Result<Vec<Nanos>> {
         memory: None,
         pids: None,
     };
-    on_a_thread(count, "main", &Home::new("bench-process")?, Kind::Process(spec))
+    run_on_realtime_thread(count, "main", &LabDir::new("bench-process")?, Kind::Process(spec))
 }
 
-/// Kills the first process of a container, again and again.
+/// Kills a container's init process `count` times, and returns the detection times.
 pub fn containers(count: u32) -> Result<Vec<Nanos>> {
-    let home = Home::new("bench-container")?;
+    let lab_dir = LabDir::new("bench-container")?;
     let container = format!("bench-{}", std::process::id());
-    let made = Command::new(MAKE).arg(home.path()).arg(&container).status()?;
-    ensure!(made.success(), "cannot create a container; run `cargo xtask setup` to install the dependencies");
-    let place = Place { path: home.path().to_owned(), container };
+    let status = Command::new(CONTAINER_SCRIPT).arg(lab_dir.path()).arg(&container).status()?;
+    ensure!(status.success(), "cannot create a container; run `cargo xtask setup` to install the dependencies");
+    let place = ContainerId { path: lab_dir.path().to_owned(), container };
     let spec = Lxc { place, config: None, options: Default::default(), memory: None, kill_after_ns: Some(1_000_000) };
-    on_a_thread(count, "init", &home, Kind::Lxc(spec))
+    run_on_realtime_thread(count, "init", &lab_dir, Kind::Lxc(spec))
 }
 
-/// As the executor does it: on one thread with its priority. `victim` is what the resource's record calls the process to be killed.
-fn on_a_thread(count: u32, victim: &'static str, home: &Home, kind: Kind) -> Result<Vec<Nanos>> {
-    let common = Common {
+/// Runs the measurement on one thread with the executor's priority. `victim` is the key of the
+/// process to kill in the resource's state file.
+fn run_on_realtime_thread(count: u32, victim: &'static str, lab_dir: &LabDir, kind: Kind) -> Result<Vec<Nanos>> {
+    let common = ResourceInfo {
         group: GroupId::new("bench"),
         name: format!("{victim}-{}", std::process::id()),
         nodes: vec!["bench".to_owned()],
-        others: Others::default(),
+        peers: PeerNodes::default(),
         node: "here".to_owned(),
-        timeouts: Timeouts::all(LIMIT),
+        timeouts: Timeouts::all(TIMEOUT),
         monitor_interval: None,
-        run_dir: home.path().to_owned(),
-        data_dir: home.path().to_owned(),
+        run_dir: lab_dir.path().to_owned(),
+        data_dir: lab_dir.path().to_owned(),
         realtime: true,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let work = move || {
         realtime::become_fifo(realtime::WORKER_PRIORITY)?;
-        runtime.block_on(deaths(count, victim, &common, &kind))
+        runtime.block_on(measure_detection(count, victim, &common, &kind))
     };
     std::thread::spawn(work).join().map_err(|_| anyhow!("the monitoring thread panicked"))?
 }
 
-async fn deaths(count: u32, victim: &str, common: &Common, kind: &Kind) -> Result<Vec<Nanos>> {
-    let (sender, mut told) = unbounded_channel();
+async fn measure_detection(count: u32, victim: &str, common: &ResourceInfo, kind: &Kind) -> Result<Vec<Nanos>> {
+    let (sender, mut exits) = unbounded_channel();
     let notifier = Notifier::new(move |event| {
-        if matches!(event.what, What::Died { .. }) {
-            // Nobody listens after the last one.
+        if matches!(event.kind, HealthEvent::Died { .. }) {
+            // The receiver is dropped after the last trial.
             sender.send(clock::now()).ok();
         }
     });
     let mut resource = build(common.clone(), kind, &notifier);
     let context = Context::new(common.group.clone(), 1);
-    let mut found = Vec::new();
+    let mut delays = Vec::new();
     let mut all = async || -> Result<()> {
         for _ in 0..count {
-            resource.start(&context).within(LIMIT, &common.name, Operation::Start).await?;
-            sleep(CALM).await;
+            resource.start(&context).within(TIMEOUT, &common.name, Operation::Start).await?;
+            sleep(SETTLE_TIME).await;
             let process = Process::open(pid(&common.file("json"), victim)?)?;
             let killed = clock::now();
             process.signal(Signal::KILL)?;
-            let at = timeout(LIMIT, told.recv()).await.context("the resource did not report the exit")?;
-            found.push(at.context("the event channel was closed")? - killed);
+            let at = timeout(TIMEOUT, exits.recv()).await.context("the resource did not report the exit")?;
+            delays.push(at.context("the event channel was closed")? - killed);
         }
         Ok(())
     };
     let done = all().await;
-    // Whatever failed: nothing stays behind.
-    resource.stop(&context).within(LIMIT, &common.name, Operation::Stop).await?;
-    done.map(|()| found)
+    // Stop the resource even if a trial has failed.
+    resource.stop(&context).within(TIMEOUT, &common.name, Operation::Stop).await?;
+    done.map(|()| delays)
 }
 
 fn pid(record: &Path, name: &str) -> Result<u32> {

@@ -1,4 +1,5 @@
-//! Many groups on one node, whose agent is killed: how long the other node takes until all of them run there.
+//! Kills the agent of a node that owns many groups, and measures the time until all of them run on
+//! the other node.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -12,10 +13,11 @@ use baton_lab::{
     wait,
 };
 
-const LIMIT: Duration = Duration::from_secs(120);
-/// `starts_at_once`, as the agents of a lab have it.
-pub const AT_ONCE: u16 = 16;
-/// A service that takes half a second to start, and writes down its node, its group, and when its start began and ended (ns).
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The value of `starts_at_once` in the lab.
+pub const MAX_CONCURRENT_STARTS: u16 = 16;
+/// A service that takes 500 ms to start. It logs its node, its group, and the times in nanoseconds
+/// at which the start began and ended.
 const SERVICE: &str = r#"#!/bin/sh
 D=$(dirname "$0")
 run=$D/run-$BATON_NODE-$BATON_GROUP
@@ -26,25 +28,26 @@ stop) rm -f "$run";;
 esac
 "#;
 
-/// One failover.
+/// The measurements of one failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failover {
-    /// From the kill to the end of the last start.
+    /// The time from the kill to the end of the last start.
     pub total: Nanos,
-    /// The longest start.
+    /// The duration of the slowest start.
     pub slowest: Nanos,
-    /// In how many rounds the groups must start, with so many at once.
-    pub rounds: u64,
+    /// The number of batches that the limit on concurrent starts requires.
+    pub batches: u64,
 }
 
 impl Failover {
-    /// How much longer it took than all rounds would, were each as slow as the slowest start.
+    /// Returns the total time, divided by the time that all batches would take if each were as slow
+    /// as the slowest start.
     pub fn ratio(&self) -> f64 {
-        self.total as f64 / (self.slowest * self.rounds) as f64
+        self.total as f64 / (self.slowest * self.batches) as f64
     }
 }
 
-/// Kills the owner of all groups so many times; each time the other node takes them.
+/// Kills the owner of all groups `count` times, and measures each failover.
 pub fn run(groups: u16, count: u32) -> Result<Vec<Failover>> {
     if count == 0 {
         return Ok(Vec::new());
@@ -55,56 +58,62 @@ pub fn run(groups: u16, count: u32) -> Result<Vec<Failover>> {
          command = \"{{lab}}/service\"\nmonitor_interval = \"1h\"\n",
         names.join(", ")
     );
-    let lab = Lab::new(Spec::usual("stack"))?;
+    let lab = Lab::new(Spec::standard("stack"))?;
     let agents = Baton::new(Profile::named("default")?, gates::INSPECT);
-    let mut agents = agents.with_groups(&sections).with_program("service", SERVICE);
+    let mut agents = agents.with_groups(&sections).with_script("service", SERVICE);
     agents.start(&lab)?;
-    let starts = lab.home().path().join("starts");
+    let starts = lab.dir().path().join("starts");
     let groups = usize::from(groups);
     let mut owner = 0;
-    wait::until(LIMIT, "all groups to run on one node", || {
-        Ok(read(&starts, &lab.nodes[owner].name).len() == groups && agents.ready(&lab)?)
+    wait::until(TIMEOUT, "all groups to run on one node", || {
+        Ok(read_start_times(&starts, &lab.nodes[owner].name).len() == groups && agents.ready(&lab)?)
     })?;
     let mut failovers = Vec::new();
     for _ in 0..count {
-        wait::until(LIMIT, "the other node to be ready for all groups", || spare(&lab, groups))?;
+        wait::until(TIMEOUT, "the other node to be ready for all groups", || all_groups_have_standby(&lab, groups))?;
         fs::write(&starts, "")?;
         let killed = now()?;
         agents.kill(owner)?;
         owner = 1 - owner;
         let name = &lab.nodes[owner].name;
-        wait::until(LIMIT, "all groups to run on the other node", || Ok(read(&starts, name).len() == groups))?;
-        let took = read(&starts, name);
+        wait::until(TIMEOUT, "all groups to run on the other node", || {
+            Ok(read_start_times(&starts, name).len() == groups)
+        })?;
+        let took = read_start_times(&starts, name);
         let last = took.iter().map(|(_, ended)| *ended).max().context("no group has started")?;
         let slowest = took.iter().map(|(began, ended)| ended - began).max().context("no group has started")?;
         ensure!(last > killed, "the clock was set back");
-        failovers.push(Failover { total: last - killed, slowest, rounds: groups.div_ceil(AT_ONCE.into()) as u64 });
+        failovers.push(Failover {
+            total: last - killed,
+            slowest,
+            batches: groups.div_ceil(MAX_CONCURRENT_STARTS.into()) as u64,
+        });
         agents.start(&lab)?;
-        wait::until(LIMIT, "the killed agent to restart", || agents.ready(&lab))?;
+        wait::until(TIMEOUT, "the killed agent to restart", || agents.ready(&lab))?;
     }
     agents.stop()?;
     Ok(failovers)
 }
 
-/// The scripts know only this clock.
+/// Returns the wall-clock time, because the service script has no other clock.
 fn now() -> Result<Nanos> {
     Ok(u64::try_from(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_nanos())?)
 }
 
-/// When the starts on a node began and ended.
-fn read(starts: &Path, node: &str) -> Vec<(Nanos, Nanos)> {
+/// Returns the times at which each start on `node` began and ended.
+fn read_start_times(starts: &Path, node: &str) -> Vec<(Nanos, Nanos)> {
     let text = fs::read_to_string(starts).unwrap_or_default();
     let one = |line: &str| {
-        let mut words = line.split(' ');
-        let (here, _group) = (words.next()? == node, words.next()?);
-        let times = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let mut fields = line.split(' ');
+        let (here, _group) = (fields.next()? == node, fields.next()?);
+        let times = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         here.then_some(times)
     };
     text.lines().filter_map(one).collect()
 }
 
-/// Whether every group could go to another node at once.
-fn spare(lab: &Lab, groups: usize) -> Result<bool> {
+/// Returns whether every group could fail over immediately.
+fn all_groups_have_standby(lab: &Lab, groups: usize) -> Result<bool> {
     let Some(status) = Baton::status(lab, lab.arbiter.as_ref().context("the lab has no arbiter")?)? else {
         return Ok(false);
     };

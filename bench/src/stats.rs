@@ -1,6 +1,6 @@
-//! Order statistics of a handful of values: exact, no buckets.
+//! Exact order statistics for small samples.
 
-/// The value at a quantile by nearest rank, or 0 without values.
+/// Returns the nearest-rank quantile, or 0 if there are no values.
 pub fn quantile(values: &[u64], q: f64) -> u64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
@@ -8,7 +8,7 @@ pub fn quantile(values: &[u64], q: f64) -> u64 {
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(0)
 }
 
-/// The middle value; the mean of the two middle ones of an even number.
+/// Returns the median, or 0 if there are no values.
 pub fn median(values: &[u64]) -> u64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();

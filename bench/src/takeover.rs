@@ -1,7 +1,8 @@
-//! `takeover`: from the decision to the client's first answer, phase by phase, for one VIP and for a thousand.
+//! `takeover`: the phases between the failover decision and the client's first response, with one
+//! VIP and with a thousand.
 //!
-//! The instants are those of the flight recorder (some stamped by the gate program) and of the client's kernel. The
-//! usual probe's millisecond would hide what is measured, so a denser one runs beside it around the takeover.
+//! The timestamps come from the flight recorder, the gate and the client's kernel. The regular
+//! probe's interval of 1 ms is too coarse, so a denser probe runs during the takeover.
 
 use std::{fmt, net::IpAddr, thread, time::Duration};
 
@@ -17,7 +18,7 @@ use baton_lab::{
     scene::Scene,
     system,
     topology::{Spec, VIP4},
-    trial::{Fault, Watch},
+    trial::{Fault, TrialOptions},
     wait,
 };
 use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
@@ -27,14 +28,14 @@ use crate::{
     timeline::{Span, Timeline},
 };
 
-/// Between two questions of the usual probe, which tells when the cluster is steady.
-const PROBE_NS: Nanos = 1_000_000;
-/// And of the dense one.
-const DENSE_NS: Nanos = 100_000;
-/// Another node must have served alone for so long to count as the new owner.
+/// The interval of the regular probe, which detects when the cluster is steady.
+const PROBE_INTERVAL_NS: Nanos = 1_000_000;
+/// The interval of the dense probe.
+const DENSE_INTERVAL_NS: Nanos = 100_000;
+/// How long another node must be the only one to respond before it counts as the new owner.
 const SERVED_NS: Nanos = 20_000_000;
-/// The recorder tells a record 2 s after the change of owner at the latest.
-const TOLD: Duration = Duration::from_secs(10);
+/// The flight recorder publishes a record at most 2 s after the change of owner.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `takeover`.
 #[derive(clap::Args)]
@@ -62,12 +63,12 @@ pub struct Arguments {
     json: bool,
 }
 
-/// What a row of the table stands for.
+/// The parameters of a row in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Row {
-    /// How many VIPs the group has.
+    /// The number of VIPs in the group.
     pub vips: u16,
-    /// What makes another node take over.
+    /// The fault that causes the failover.
     pub fault: Fault,
 }
 
@@ -77,13 +78,13 @@ impl fmt::Display for Row {
     }
 }
 
-/// The verb.
+/// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let profile = Profile::named(&arguments.profile)?;
     let mut cells = Cells::new();
-    rows(1, &arguments.faults, arguments.trials, &profile, &mut cells)?;
-    rows(arguments.many, &arguments.many_faults, arguments.many_trials, &profile, &mut cells)?;
+    run_rows(1, &arguments.faults, arguments.trials, &profile, &mut cells)?;
+    run_rows(arguments.many, &arguments.many_faults, arguments.many_trials, &profile, &mut cells)?;
     takeover_report::print_table(&cells);
     if arguments.json {
         takeover_report::print_json(&arguments.profile, &cells)?;
@@ -93,8 +94,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// All trials with that many VIPs, in one cluster as long as it recovers, the faults in turns.
-fn rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: &mut Cells) -> Result<()> {
+/// Runs all trials with `vips` VIPs, interleaving the faults. The cluster is reused as long as it
+/// recovers.
+fn run_rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: &mut Cells) -> Result<()> {
     let mut scene: Option<Scene> = None;
     let mut random = SmallRng::from_os_rng();
     for round in 1..=trials {
@@ -107,8 +109,9 @@ fn rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: &mut
                 Some(stage) => stage,
                 None => {
                     let baton = Baton::new(profile.clone(), gates::INSPECT).with_vips(addresses(vips));
-                    let stage = scene.insert(Scene::new(Spec::usual("takeover"), Box::new(baton), PROBE_NS)?);
-                    // Nothing here looks at its records.
+                    let stage =
+                        scene.insert(Scene::new(Spec::standard("takeover"), Box::new(baton), PROBE_INTERVAL_NS)?);
+                    // This benchmark does not use the address events.
                     stage.addresses.stop();
                     stage
                 }
@@ -119,8 +122,8 @@ fn rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: &mut
                     cell.samples.push(sample);
                 }
                 Err(error) => {
-                    // The logs that an error may carry are long: the beginnings say enough here.
-                    let lines: Vec<_> = error.chain().map(|e| beginning(&e.to_string())).collect();
+                    // The error may contain whole logs, so print only the first lines.
+                    let lines: Vec<_> = error.chain().map(|e| first_two_lines(&e.to_string())).collect();
                     eprintln!("round {round} of {trials}: {row}: failed: {}", lines.join(": "));
                     cell.failed += 1;
                     scene = None;
@@ -131,51 +134,54 @@ fn rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: &mut
     Ok(())
 }
 
-/// The first two lines as one: `baton` says what it is about to do before it says why it cannot.
-fn beginning(text: &str) -> String {
+/// Joins the first two lines. `baton` prints what it is about to do before it prints an error.
+fn first_two_lines(text: &str) -> String {
     text.lines().take(2).collect::<Vec<_>>().join("; ")
 }
 
-/// The lab's own VIP, and as many host addresses of the network for benchmarks (RFC 2544) as are missing.
+/// Returns `count` addresses: the lab's VIP, followed by addresses from the benchmarking range of
+/// RFC 2544.
 fn addresses(count: u16) -> Vec<IpAddr> {
-    let further = (1..count).map(|n| {
+    let extra = (1..count).map(|n| {
         let [high, low] = n.to_be_bytes();
         IpAddr::from([198, 18, high, low])
     });
-    std::iter::once(IpAddr::from(VIP4)).chain(further).collect()
+    std::iter::once(IpAddr::from(VIP4)).chain(extra).collect()
 }
 
-/// One takeover, and the repair.
+/// Measures one takeover and repairs the cluster.
 fn trial(scene: &mut Scene, fault: Fault, random: &mut SmallRng) -> Result<Sample> {
-    let limit = Watch::default().steady_limit;
-    let before = scene.steady(limit)?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
-    // It takes half a processor, so it gives way to the agents: when it is late, that counts against them.
-    let dense = Probe::with_priority(&scene.lab.client()?.ns, VIP4.into(), DENSE_NS, realtime::LOAD)?;
-    wait::until(limit, "a response to the high-frequency probe", || Ok(dense.first_answer(0).is_some()))?;
+    let limit = TrialOptions::default().steady_timeout;
+    let before = scene.wait_until_steady(limit)?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
+    // This probe uses half a CPU, so it runs at a lower priority than the agents. Any delay of the
+    // probe counts against them.
+    let dense = Probe::with_priority(&scene.lab.client()?.ns, VIP4.into(), DENSE_INTERVAL_NS, realtime::LOAD)?;
+    wait::until(limit, "a response to the high-frequency probe", || Ok(dense.first_response(0).is_some()))?;
     thread::sleep(scene.system.period().mul_f64(random.random_range(0.0..2.0)));
 
     let start = clock::now();
     fault.apply(scene, before).with_context(|| format!("cannot inject fault `{}`", fault.name()))?;
-    let after = scene.served_by_another(before, SERVED_NS, scene.system.patience())?;
-    let answered = dense.first_answer_by_another(start, before);
+    let after = scene.wait_for_other_owner(before, SERVED_NS, scene.system.failover_timeout())?;
+    let answered = dense.first_response_from_other(start, before);
     drop(dense);
     let name = scene.lab.nodes[after].name.clone();
-    let found = wait::until_some(TOLD, "the failover record", || {
+    let found = wait::until_some(RECORD_TIMEOUT, "the failover record", || {
         let records = records::of_all(&scene.lab);
         let newest = records.iter().filter(|r| r.epoch > epoch && r.to.as_deref() == Some(name.as_str()));
         let newest = newest.map(|r| r.epoch).max();
-        Ok(newest.and_then(|epoch| Timeline::of(&records, epoch, &name, answered)))
+        Ok(newest.and_then(|epoch| Timeline::from_records(&records, epoch, &name, answered)))
     });
-    let stall_ns = found.as_ref().map_or(0, |line| scene.stall.worst(line.decided, line.end()));
+    let stall_ns = found.as_ref().map_or(0, |timeline| scene.stall.worst(timeline.decided, timeline.end()));
     let limit_ns = system::stall_limit_ns(scene.system.as_ref());
     fault.repair(scene, before)?;
-    // In a planned move the old owner answers until the new one does: no client waits for the first answer.
-    let line = if fault == Fault::Move { found?.without_clients() } else { found? };
-    if line.since_decision(Span::Announced).is_none() {
+    // In a switchover, the old owner responds until the new one does, so no client waits for the
+    // first response.
+    let timeline = if fault == Fault::Move { found?.without_clients() } else { found? };
+    if timeline.since_decision(Span::Announced).is_none() {
         bail!("the failover record has no gratuitous ARP phase");
     }
-    Ok(Sample { line, stall_ns, calm: stall_ns <= limit_ns })
+    Ok(Sample { timeline, stall_ns, stall_free: stall_ns <= limit_ns })
 }
 
 #[cfg(test)]
@@ -184,13 +190,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn an_error_is_told_in_one_short_line() {
-        assert_eq!(beginning("move failed: note\nerror: why\nlog"), "move failed: note; error: why");
-        assert_eq!(beginning("gone"), "gone");
+    fn error_is_shortened_to_one_line() {
+        assert_eq!(first_two_lines("move failed: note\nerror: why\nlog"), "move failed: note; error: why");
+        assert_eq!(first_two_lines("gone"), "gone");
     }
 
     #[test]
-    fn many_addresses_are_all_different_and_the_observed_one_is_among_them() {
+    fn addresses_are_unique_and_include_the_probed_vip() {
         let all = addresses(4_096);
         assert_eq!((all.len(), all[0]), (4_096, IpAddr::from(VIP4)));
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 4_096);

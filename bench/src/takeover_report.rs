@@ -1,4 +1,4 @@
-//! What the takeover bench prints: a table for people on standard error, JSON for programs on standard output.
+//! The output of the `takeover` benchmark: a table on standard error and JSON on standard output.
 
 use std::{collections::BTreeMap, io::Write};
 
@@ -13,28 +13,26 @@ use crate::{
     timeline::{Span, Timeline},
 };
 
-/// The targets: the client's first answer with one VIP, a median.
-const ANSWER_TARGET_NS: Nanos = 500_000;
-/// And all announcements with a thousand.
+/// The target for the median time to the client's first response, with one VIP.
+const RESPONSE_TARGET_NS: Nanos = 500_000;
+/// The target for the median time until all of 1,000 VIPs are announced.
 const ANNOUNCED_TARGET_NS: Nanos = 20_000_000;
 
-/// What one trial gave.
+/// The result of one trial.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// The change of owner.
-    pub line: Timeline,
-    /// The machine's longest stall from the decision to the last phase.
+    pub timeline: Timeline,
+    /// The longest stall of the test machine between the decision and the last phase.
     pub stall_ns: Nanos,
-    /// Whether that was at most a quarter of the lease.
-    pub calm: bool,
+    /// Whether that stall was at most a quarter of the lease.
+    pub stall_free: bool,
 }
 
 /// The samples of a row.
 #[derive(Clone, Debug, Default)]
 pub struct Cell {
-    /// One a trial.
     pub samples: Vec<Sample>,
-    /// Trials that gave nothing.
+    /// The number of trials without a result.
     pub failed: u64,
 }
 
@@ -51,45 +49,45 @@ struct Json<'a> {
 struct JsonRow {
     fault: &'static str,
     vips: u16,
-    /// Where the span that began with the decision ends.
+    /// The phase that ends the span. Every span starts at the decision.
     until: &'static str,
     trials: usize,
     calm_trials: usize,
-    ms: Option<Figures>,
-    calm_ms: Option<Figures>,
+    ms: Option<Statistics>,
+    calm_ms: Option<Statistics>,
     target_ms: Option<f64>,
 }
 
 #[derive(Serialize)]
-struct Figures {
+struct Statistics {
     median: f64,
     p95: f64,
     max: f64,
 }
 
-/// One line about a trial.
+/// Summarizes a trial in one line.
 pub fn line(sample: &Sample) -> String {
     let spans = Span::ALL.iter().filter_map(|span| {
-        let ns = sample.line.since_decision(*span)?;
-        Some(format!("{} {}", span.sentence(), shown(ns)))
+        let ns = sample.timeline.since_decision(*span)?;
+        Some(format!("{} {}", span.label(), format_ms(ns)))
     });
-    format!("ms after the decision: {}; stall {}", spans.collect::<Vec<_>>().join(", "), shown(sample.stall_ns))
+    format!("ms after the decision: {}; stall {}", spans.collect::<Vec<_>>().join(", "), format_ms(sample.stall_ns))
 }
 
-/// One object on standard output: a row for each fault, number of VIPs and span.
+/// Prints one JSON object on standard output, with a row for each fault, number of VIPs and span.
 pub fn print_json(profile: &str, cells: &Cells) -> Result<()> {
     let mut rows = Vec::new();
     for (row, cell) in cells {
         for span in Span::ALL {
-            let (all, calm) = (spans(cell, span, false), spans(cell, span, true));
+            let (all, stall_free) = (spans(cell, span, false), spans(cell, span, true));
             rows.push(JsonRow {
                 fault: row.fault.name(),
                 vips: row.vips,
                 until: span.name(),
                 trials: all.len(),
-                calm_trials: calm.len(),
-                ms: figures(&all),
-                calm_ms: figures(&calm),
+                calm_trials: stall_free.len(),
+                ms: statistics(&all),
+                calm_ms: statistics(&stall_free),
                 target_ms: target(*row, span).map(ms),
             });
         }
@@ -98,7 +96,7 @@ pub fn print_json(profile: &str, cells: &Cells) -> Result<()> {
     Ok(())
 }
 
-/// The table.
+/// Prints the table on standard error.
 pub fn print_table(cells: &Cells) {
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -118,21 +116,21 @@ pub fn print_table(cells: &Cells) {
     ]);
     for (row, cell) in cells {
         for span in Span::ALL {
-            let (all, calm) = (spans(cell, span, false), spans(cell, span, true));
+            let (all, stall_free) = (spans(cell, span, false), spans(cell, span, true));
             if all.is_empty() {
                 continue;
             }
             table.add_row([
                 row.fault.name().to_owned(),
                 row.vips.to_string(),
-                span.sentence().to_owned(),
+                span.label().to_owned(),
                 all.len().to_string(),
-                shown(median(&all)),
-                shown(quantile(&all, 0.95)),
-                shown(quantile(&all, 1.0)),
-                calm.len().to_string(),
-                cell_of(&calm, median),
-                cell_of(&calm, |values| quantile(values, 0.95)),
+                format_ms(median(&all)),
+                format_ms(quantile(&all, 0.95)),
+                format_ms(quantile(&all, 1.0)),
+                stall_free.len().to_string(),
+                format_cell(&stall_free, median),
+                format_cell(&stall_free, |values| quantile(values, 0.95)),
                 target(*row, span).map_or_else(String::new, |ns| format!("≤ {}", ms(ns))),
                 cell.failed.to_string(),
             ]);
@@ -150,38 +148,38 @@ pub fn print_table(cells: &Cells) {
     );
 }
 
-/// The span of each trial that reached it.
-fn spans(cell: &Cell, span: Span, calm_only: bool) -> Vec<Nanos> {
-    let samples = cell.samples.iter().filter(|s| s.calm || !calm_only);
-    samples.filter_map(|s| s.line.since_decision(span)).collect()
+/// Returns the length of the span in each trial that reached it.
+fn spans(cell: &Cell, span: Span, stall_free_only: bool) -> Vec<Nanos> {
+    let samples = cell.samples.iter().filter(|s| s.stall_free || !stall_free_only);
+    samples.filter_map(|s| s.timeline.since_decision(span)).collect()
 }
 
-/// What is asked for, if anything.
+/// Returns the target for a span, if it has one.
 fn target(row: Row, span: Span) -> Option<Nanos> {
     match (span, row.vips) {
-        (Span::FirstAnswer, 1) => Some(ANSWER_TARGET_NS),
+        (Span::FirstResponse, 1) => Some(RESPONSE_TARGET_NS),
         (Span::Announced, 1_000) => Some(ANNOUNCED_TARGET_NS),
         _ => None,
     }
 }
 
-/// `None` without values, so that no figure looks like an instant takeover.
-fn figures(values: &[Nanos]) -> Option<Figures> {
-    let figure = |q| ms(quantile(values, q));
-    (!values.is_empty()).then(|| Figures { median: ms(median(values)), p95: figure(0.95), max: figure(1.0) })
+/// Returns `None` if there are no values, because zeros would look like an instant takeover.
+fn statistics(values: &[Nanos]) -> Option<Statistics> {
+    let statistic = |q| ms(quantile(values, q));
+    (!values.is_empty()).then(|| Statistics { median: ms(median(values)), p95: statistic(0.95), max: statistic(1.0) })
 }
 
-/// The figure of a table's cell; a dash without values.
-fn cell_of(values: &[Nanos], figure: impl Fn(&[Nanos]) -> Nanos) -> String {
-    if values.is_empty() { "–".to_owned() } else { shown(figure(values)) }
+/// Formats a statistic for the table, or a dash if there are no values.
+fn format_cell(values: &[Nanos], statistic: impl Fn(&[Nanos]) -> Nanos) -> String {
+    if values.is_empty() { "–".to_owned() } else { format_ms(statistic(values)) }
 }
 
-/// Milliseconds with three digits after the point.
+/// Converts to milliseconds, rounded to three decimal places.
 fn ms(ns: Nanos) -> f64 {
     (ns as f64 / 1e3).round() / 1e3
 }
 
-fn shown(ns: Nanos) -> String {
+fn format_ms(ns: Nanos) -> String {
     format!("{:.3}", ns as f64 / 1e6)
 }
 
@@ -191,18 +189,18 @@ mod tests {
     use baton_lab::trial::Fault;
 
     #[test]
-    fn targets_belong_to_the_rows_that_they_speak_of() {
+    fn targets_apply_only_to_their_rows() {
         let row = |vips| Row { vips, fault: Fault::Move };
-        assert_eq!(target(row(1), Span::FirstAnswer), Some(500_000));
+        assert_eq!(target(row(1), Span::FirstResponse), Some(500_000));
         assert_eq!(target(row(1_000), Span::Announced), Some(20_000_000));
-        assert_eq!((target(row(1_000), Span::FirstAnswer), target(row(1), Span::Announced)), (None, None));
+        assert_eq!((target(row(1_000), Span::FirstResponse), target(row(1), Span::Announced)), (None, None));
     }
 
     #[test]
-    fn figures_are_milliseconds() {
-        let three = figures(&[1_234_567, 2_000_000, 300_400]).unwrap();
+    fn statistics_are_in_milliseconds() {
+        let three = statistics(&[1_234_567, 2_000_000, 300_400]).unwrap();
         assert_eq!((three.median, three.p95, three.max), (1.235, 2.0, 2.0));
-        assert!(figures(&[]).is_none());
-        assert_eq!((cell_of(&[123_456], median), cell_of(&[], median)), ("0.123".to_owned(), "–".to_owned()));
+        assert!(statistics(&[]).is_none());
+        assert_eq!((format_cell(&[123_456], median), format_cell(&[], median)), ("0.123".to_owned(), "–".to_owned()));
     }
 }

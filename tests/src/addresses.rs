@@ -1,4 +1,4 @@
-//! The address recorder: which node held which address when, from the kernels' own events (rtnetlink(7)).
+//! The address recorder, which uses rtnetlink(7) events to track when each node held each address.
 
 use std::{
     io,
@@ -20,48 +20,47 @@ use crate::{overlap::Tenure, realtime, topology::Lab};
 
 const EVENTS_MAX: usize = 1 << 20;
 
-/// An address that came or went.
+/// The addition or removal of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When it was read, in nanoseconds.
+    /// The time at which the event was read, in nanoseconds.
     pub at: Nanos,
-    /// The node's position in the lab.
+    /// The node's index in the lab.
     pub node: usize,
-    /// The address.
     pub address: IpAddr,
-    /// Came, or went.
+    /// Whether the address was added rather than removed.
     pub added: bool,
 }
 
-/// A running recorder; it ends when dropped. Start it before the system under test.
+/// Records address events until it is dropped. Start it before the system under test.
 #[derive(Debug)]
 pub struct AddressRecorder {
-    shared: Arc<Shared>,
+    shared: Arc<RecorderState>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct RecorderState {
     stop: AtomicBool,
     events: Mutex<Vec<Event>>,
 }
 
 impl AddressRecorder {
-    /// Starts to record the address events of all nodes.
+    /// Starts recording the address events of all nodes.
     pub fn start(lab: &Lab) -> Result<Self> {
         let sockets = lab.nodes.iter().map(|node| node.ns.run(subscribe)?).collect::<Result<Vec<_>>>()?;
-        let shared = Arc::new(Shared { stop: AtomicBool::new(false), events: Mutex::default() });
-        let inside = shared.clone();
-        let thread = realtime::spawn("addresses", realtime::PROBE, move || Ok(move || inside.run(&sockets)))?;
+        let shared = Arc::new(RecorderState { stop: AtomicBool::new(false), events: Mutex::default() });
+        let thread_state = shared.clone();
+        let thread = realtime::spawn("addresses", realtime::PROBE, move || Ok(move || thread_state.run(&sockets)))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// All events so far.
+    /// Returns all events so far.
     pub fn events(&self) -> Vec<Event> {
         self.shared.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// From when to when each node held `address`; what is still held counts until `now`.
+    /// Returns the intervals in which each node held `address`. An open interval ends at `now`.
     pub fn tenures(&self, address: IpAddr, now: Nanos) -> Vec<Tenure> {
         tenures(&self.events(), address, now)
     }
@@ -82,8 +81,10 @@ fn tenures(events: &[Event], address: IpAddr, now: Nanos) -> Vec<Tenure> {
 }
 
 impl AddressRecorder {
-    /// Ends the recording; what was recorded stays. For experiments with so many addresses that telling an
-    /// observer of each, which is work of the one that adds it, would be part of what is measured.
+    /// Stops recording and keeps the recorded events.
+    ///
+    /// The process that adds an address pays for notifying each subscriber, which would distort
+    /// benchmarks with many addresses.
     pub fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -98,7 +99,7 @@ impl Drop for AddressRecorder {
     }
 }
 
-impl Shared {
+impl RecorderState {
     fn run(&self, sockets: &[OwnedFd]) {
         let mut buffer = vec![0u8; 1 << 16];
         while !self.stop.load(Ordering::Relaxed) {
@@ -109,7 +110,7 @@ impl Shared {
             }
             for (node, socket) in sockets.iter().enumerate() {
                 let (fd, data) = (socket.as_raw_fd(), buffer.as_mut_ptr().cast());
-                // SAFETY: the buffer is alive and its length is given.
+                // SAFETY: `data` points to a live buffer of the given length.
                 let length = unsafe { libc::recv(fd, data, buffer.len(), libc::MSG_DONTWAIT) };
                 let Ok(length) = usize::try_from(length) else {
                     continue;
@@ -117,16 +118,22 @@ impl Shared {
                 let at = clock::now();
                 let found = parse(&buffer[..length]);
                 let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-                let room = EVENTS_MAX - events.len().min(EVENTS_MAX);
-                events.extend(found.into_iter().take(room).map(|(address, added)| Event { at, node, address, added }));
+                let capacity = EVENTS_MAX - events.len().min(EVENTS_MAX);
+                events.extend(found.into_iter().take(capacity).map(|(address, added)| Event {
+                    at,
+                    node,
+                    address,
+                    added,
+                }));
             }
         }
     }
 }
 
-/// A netlink socket in the calling thread's namespace that hears of addresses.
+/// Subscribes to address events in the calling thread's network namespace.
 fn subscribe() -> Result<OwnedFd> {
-    // SAFETY: plain system calls; the address is zeroed plain data, and the descriptor is owned at once.
+    // SAFETY: All zeros is a valid `sockaddr_nl`, and it outlives bind(2). The new descriptor has
+    // no other owner.
     unsafe {
         let fd = libc::socket(libc::AF_NETLINK, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::NETLINK_ROUTE);
         if fd < 0 {
@@ -144,10 +151,11 @@ fn subscribe() -> Result<OwnedFd> {
     }
 }
 
-/// The addresses in a datagram of rtnetlink: nlmsghdr (16 bytes), ifaddrmsg (8), attributes.
+/// Parses the address messages in an rtnetlink datagram. Each consists of an `nlmsghdr` (16 bytes),
+/// an `ifaddrmsg` (8 bytes) and attributes.
 fn parse(mut bytes: &[u8]) -> Vec<(IpAddr, bool)> {
     let mut found = Vec::new();
-    while let Some((message, rest)) = split(bytes, 16) {
+    while let Some((message, rest)) = split_message(bytes, 16) {
         bytes = rest;
         let added = match u16::from_ne_bytes([message[4], message[5]]) {
             libc::RTM_NEWADDR => true,
@@ -164,7 +172,8 @@ fn parse(mut bytes: &[u8]) -> Vec<(IpAddr, bool)> {
                 20 => <[u8; 16]>::try_from(&attribute[4..]).ok().map(IpAddr::from),
                 _ => None,
             };
-            // IFA_LOCAL is the address itself; IFA_ADDRESS is the peer's on point-to-point links, and all that IPv6 has.
+            // Prefer IFA_LOCAL. IFA_ADDRESS is the peer's address on point-to-point links, but it
+            // is the only attribute that IPv6 sends.
             if value.is_some() && (kind == libc::IFA_LOCAL || (kind == libc::IFA_ADDRESS && address.is_none())) {
                 address = value;
             }
@@ -174,19 +183,19 @@ fn parse(mut bytes: &[u8]) -> Vec<(IpAddr, bool)> {
     found
 }
 
-/// The first message (its length is in its first four bytes, padded to four) and what follows it.
-fn split(bytes: &[u8], least: usize) -> Option<(&[u8], &[u8])> {
+/// Splits off the first message. Its first four bytes hold its length, excluding padding.
+fn split_message(bytes: &[u8], min_length: usize) -> Option<(&[u8], &[u8])> {
     let length = u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
-    cut(bytes, length, least)
+    split_padded(bytes, length, min_length)
 }
 
 fn split_attribute(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = usize::from(u16::from_ne_bytes(bytes.get(..2)?.try_into().ok()?));
-    cut(bytes, length, 4)
+    split_padded(bytes, length, 4)
 }
 
-fn cut(bytes: &[u8], length: usize, least: usize) -> Option<(&[u8], &[u8])> {
-    let head = bytes.get(..length).filter(|head| head.len() >= least)?;
+fn split_padded(bytes: &[u8], length: usize, min_length: usize) -> Option<(&[u8], &[u8])> {
+    let head = bytes.get(..length).filter(|head| head.len() >= min_length)?;
     let padded = length.div_ceil(4) * 4;
     Some((head, bytes.get(padded..).unwrap_or_default()))
 }
@@ -198,8 +207,8 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn addresses_that_come_and_go_are_recorded() {
-        let lab = Lab::new(Spec { arbiter: false, clients: 0, ..Spec::usual("addresses-test") }).unwrap();
+    fn added_and_removed_addresses_are_recorded() {
+        let lab = Lab::new(Spec { arbiter: false, clients: 0, ..Spec::standard("addresses-test") }).unwrap();
         let recorder = AddressRecorder::start(&lab).unwrap();
         lab.nodes[1].ns.ip("address add 192.0.2.77/24 dev front0\naddress add 2001:db8::77/64 dev front0").unwrap();
         lab.nodes[1].ns.ip("address del 192.0.2.77/24 dev front0").unwrap();
@@ -213,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_short_messages_are_no_events() {
+    fn truncated_messages_yield_no_events() {
         for length in 0..40u8 {
             let mut bytes = vec![length; 40];
             bytes[..4].copy_from_slice(&u32::from(length).to_ne_bytes());

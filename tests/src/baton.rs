@@ -1,7 +1,8 @@
-//! Baton as a system under test: one agent a voter, one shared configuration, private BPF file systems.
+//! Baton as a system under test. Each voter has an agent and a private BPF filesystem, and all
+//! share one cluster configuration.
 
-mod answers;
 mod configuration;
+mod control;
 mod joined;
 mod profile;
 mod system;
@@ -21,13 +22,16 @@ use rustix::mount::{MountFlags, mount};
 use serde_json::Value;
 
 use self::configuration::key_file;
-pub use self::{answers::socket, profile::Profile};
 pub(crate) use self::{
-    answers::{ANSWER_LIMIT, ASK_STATUS, agreed, ask, is_forming, newest_epoch, newest_owner, status_in},
     configuration::configuration_file,
+    control::{
+        RESPONSE_TIMEOUT, STATUS_REQUEST, is_converged, is_forming, newest_epoch, newest_owner, parse_status,
+        send_request,
+    },
 };
+pub use self::{control::socket, profile::Profile};
 use crate::{
-    freeze::Frozen,
+    freeze::FrozenThreads,
     load::proxy,
     overlap::Tenure,
     power,
@@ -41,123 +45,126 @@ pub const CLUSTER: &str = "lab";
 /// The group that holds the lab's VIPs.
 pub const GROUP: &str = "web";
 
-/// What `baton move` says of a target that will be ready soon: it said why it is not, or was given up while it still made itself ready.
-/// The last two are the wording of agents older than 0.2.0.
-const NOT_YET: [&str; 4] =
+/// The errors of `baton move` for a target that will be ready soon. Either the target has reported
+/// why it is not ready, or an earlier move was aborted while it was preparing. The last two are the
+/// wording of agents older than 0.2.0.
+const NOT_READY_MESSAGES: [&str; 4] =
     ["a resource is not ready", "is still stopping", "is not ready there", "is still being stopped"];
-const READY_LIMIT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reads the tenures that the gates of a lab's nodes recorded for the group's slot; a node that never had one has none.
+/// Reads the tenures that the nodes' gates have recorded for the lab's group.
 pub type Inspect = fn(&Lab) -> Result<Vec<Tenure>>;
 
 /// The agents of a lab.
 pub struct Baton {
     profile: Profile,
     members: Vec<Option<Proc>>,
-    frozen: Option<Frozen>,
+    frozen: Option<FrozenThreads>,
     inspect: Option<Inspect>,
-    mounted: bool,
+    prepared: bool,
     vips: Vec<IpAddr>,
-    /// Machines that the configuration does not name at first.
-    later: BTreeSet<String>,
-    /// Machines whose agent finds no BPF file system.
-    bare: BTreeSet<String>,
-    /// The nodes' agents are started by somebody else.
+    /// Machines that are missing from the initial configuration.
+    unconfigured: BTreeSet<String>,
+    /// Machines that have no BPF filesystem.
+    no_bpffs: BTreeSet<String>,
+    /// Whether systemd starts the nodes' agents.
     managed: bool,
-    /// Further lines of the group.
-    placement: String,
-    /// For so many seconds at most a planned move drains; `None`: as long as by default.
+    /// Additional lines in the `[[group]]` section.
+    group_settings: String,
+    /// The group's `drain_timeout`, or `None` for the default.
     drain_seconds: Option<u32>,
-    /// Further lines of the group's HAProxy, if it has one.
+    /// Additional lines in the group's HAProxy section, or `None` if it has no HAProxy.
     haproxy: Option<String>,
-    /// The group's `[[group.resource]]` sections, as they stand in the file.
+    /// The group's `[[group.resource]]` sections.
     resources: String,
-    /// Further `[[group]]` sections.
+    /// Additional `[[group]]` sections.
     groups: String,
-    /// Programs in the lab's folder, by name.
-    programs: Vec<(String, String)>,
-    /// Key and configuration come from `baton cluster init` and `join`.
+    /// The names and contents of executable files to create in the lab's directory.
+    scripts: Vec<(String, String)>,
+    /// Whether `baton cluster init` and `join` create the key and the configuration.
     joined: bool,
-    /// Two machines without an arbiter, whose power [`crate::power`] switches.
+    /// Whether the cluster consists of two nodes without an arbiter.
     two_nodes: bool,
-    /// Whether there are fence devices.
+    /// Whether the cluster has fence devices.
     power_switch: bool,
-    /// The sections of other devices that do so.
-    devices: Option<String>,
-    /// The program that the agents are at first, if not [`Baton::program`].
-    first: Option<PathBuf>,
+    /// The `[[fence_device]]` sections that replace the default one of [`crate::power`].
+    fence_devices: Option<String>,
+    /// The binary that the agents start with, if it is not [`Baton::binary`].
+    initial_binary: Option<PathBuf>,
 }
 
 impl Baton {
-    /// Agents with a profile, for the VIPs that every lab reserves. `inspect` reads what the gates recorded.
+    /// Creates agents that manage the lab's standard VIPs. `inspect` reads the gates' records.
     pub fn new(profile: Profile, inspect: Option<Inspect>) -> Self {
         Self {
             profile,
             members: Vec::new(),
             frozen: None,
             inspect,
-            mounted: false,
+            prepared: false,
             vips: Lab::vips().to_vec(),
-            later: BTreeSet::new(),
-            bare: BTreeSet::new(),
+            unconfigured: BTreeSet::new(),
+            no_bpffs: BTreeSet::new(),
             managed: false,
-            placement: String::new(),
+            group_settings: String::new(),
             drain_seconds: None,
             haproxy: None,
             resources: String::new(),
             groups: String::new(),
-            programs: Vec::new(),
+            scripts: Vec::new(),
             joined: false,
             two_nodes: false,
             power_switch: false,
-            devices: None,
-            first: None,
+            fence_devices: None,
+            initial_binary: None,
         }
     }
 
-    /// The same with other VIPs in the group. The lab's observers look at [`crate::topology::VIP4`], so it should be among them.
+    /// Replaces the group's VIPs. Include [`crate::topology::VIP4`], which the observers monitor.
     #[must_use]
     pub fn with_vips(mut self, vips: Vec<IpAddr>) -> Self {
         self.vips = vips;
         self
     }
 
-    /// The configuration does not name this machine, and so its agent is not started, until [`Baton::edit`] adds it.
+    /// Omits a machine from the configuration. Its agent is not started until [`Baton::edit`] adds
+    /// it.
     #[must_use]
     pub fn without(mut self, machine: &str) -> Self {
-        self.later.insert(machine.to_owned());
+        self.unconfigured.insert(machine.to_owned());
         self
     }
 
-    /// The agent on this machine will find no place for its BPF maps. On a node it is allowed to go on without.
+    /// Gives a machine no BPF filesystem. A node is configured to run with an unenforced lease.
     #[must_use]
     pub fn without_bpf(mut self, machine: &str) -> Self {
-        self.bare.insert(machine.to_owned());
+        self.no_bpffs.insert(machine.to_owned());
         self
     }
 
-    /// All is prepared for the nodes' agents, and somebody else starts them: see [`crate::managed`].
+    /// Prepares the nodes' agents, but leaves starting them to [`crate::managed`].
     #[must_use]
     pub(crate) fn managed(mut self) -> Self {
         self.managed = true;
         self
     }
 
-    /// The machines get key and configuration as an operator's do. It works with a named profile, and nothing further in the group.
+    /// Creates the key and the configuration with `baton cluster init` and `join`. This requires a
+    /// named profile, and a group that has only VIPs.
     #[must_use]
     pub fn joined(mut self) -> Self {
         self.joined = true;
         self
     }
 
-    /// The cluster is two machines without an arbiter; each can switch the other's power ([`crate::power`]).
+    /// Configures two nodes without an arbiter, which fence each other through [`crate::power`].
     #[must_use]
     pub fn two_nodes(mut self) -> Self {
         self.two_nodes = true;
         self.with_power_switch()
     }
 
-    /// Each node can switch the others' power ([`crate::power`]).
+    /// Lets each node fence the others through [`crate::power`].
     #[must_use]
     pub fn with_power_switch(mut self) -> Self {
         self.power_switch = true;
@@ -166,110 +173,115 @@ impl Baton {
 
     /// Uses the lab's fence agent with these `[[fence_device]]` sections. `{lab}` is replaced by the lab's directory.
     #[must_use]
-    pub fn with_power_switch_as(mut self, devices: &str) -> Self {
-        self.devices = Some(devices.to_owned());
+    pub fn with_fence_devices(mut self, devices: &str) -> Self {
+        self.fence_devices = Some(devices.to_owned());
         self.with_power_switch()
     }
 
-    /// The same with fence devices of one's own: sections `[[fence_device]]`.
+    /// Configures two nodes without an arbiter, with these `[[fence_device]]` sections.
     #[must_use]
     pub fn two_nodes_with(mut self, devices: String) -> Self {
-        self.devices = Some(devices);
+        self.fence_devices = Some(devices);
         self.two_nodes()
     }
 
-    /// The agents are this program, of another version perhaps, until a test puts another one behind [`Baton::link`].
+    /// Starts the agents from another binary, such as an older release. A test can upgrade them by
+    /// replacing [`Baton::binary_link`].
     #[must_use]
-    pub fn begun_with(mut self, program: PathBuf) -> Self {
-        self.first = Some(program);
+    pub fn with_initial_binary(mut self, program: PathBuf) -> Self {
+        self.initial_binary = Some(program);
         self
     }
 
-    /// Further lines of the group's configuration, such as `failback = true`.
+    /// Adds lines to the `[[group]]` section, such as `failback = true`.
     #[must_use]
-    pub fn placed_by(mut self, lines: &str) -> Self {
-        lines.clone_into(&mut self.placement);
+    pub fn with_group_settings(mut self, lines: &str) -> Self {
+        lines.clone_into(&mut self.group_settings);
         self
     }
 
-    /// A planned move drains for so many seconds at most. Else the flows of a [`crate::probe::Probe`] keep it open for half a minute.
+    /// Sets the group's drain timeout. By default, the flows of a [`crate::probe::Probe`] keep a
+    /// drain open for 30 s.
     #[must_use]
-    pub fn draining_for(mut self, seconds: u32) -> Self {
+    pub fn with_drain_timeout(mut self, seconds: u32) -> Self {
         self.drain_seconds = Some(seconds);
         self
     }
 
-    /// The group has a HAProxy, configured as [`proxy::configuration`] writes it; further lines of its table.
+    /// Adds HAProxy to the group, configured by [`proxy::configuration`]. `lines` are appended to
+    /// its section.
     #[must_use]
     pub fn with_haproxy(mut self, lines: &str) -> Self {
         self.haproxy = Some(lines.to_owned());
         self
     }
 
-    /// The group's resources: sections `[[group.resource]]` as they stand in the file. `{lab}` is replaced by the lab's folder.
+    /// Sets the group's `[[group.resource]]` sections. `{lab}` is replaced by the lab's directory.
     #[must_use]
     pub fn with_resources(mut self, sections: &str) -> Self {
         sections.clone_into(&mut self.resources);
         self
     }
 
-    /// Further groups: sections `[[group]]` as they stand in the file. `{lab}` is replaced by the lab's folder.
+    /// Adds `[[group]]` sections. `{lab}` is replaced by the lab's directory.
     #[must_use]
     pub fn with_groups(mut self, sections: &str) -> Self {
         sections.clone_into(&mut self.groups);
         self
     }
 
-    /// An executable file in the lab's folder.
+    /// Creates an executable file in the lab's directory.
     #[must_use]
-    pub fn with_program(mut self, name: &str, text: &str) -> Self {
-        self.programs.push((name.to_owned(), text.to_owned()));
+    pub fn with_script(mut self, name: &str, text: &str) -> Self {
+        self.scripts.push((name.to_owned(), text.to_owned()));
         self
     }
 
-    /// The agent's program: `BATON_BIN`, or `baton` beside the folder of the running test.
-    pub fn program() -> Result<PathBuf> {
+    /// Returns the path of the `baton` binary: `BATON_BIN` if it is set, or else the binary in the
+    /// running executable's directory or its parent.
+    pub fn binary() -> Result<PathBuf> {
         if let Some(path) = std::env::var_os("BATON_BIN") {
             let path = PathBuf::from(path);
             ensure!(path.is_file(), "BATON_BIN names {}, which is no file", path.display());
             return Ok(path);
         }
         let me = std::env::current_exe()?;
-        let folders = me.ancestors().skip(1).take(2);
-        let found = folders.map(|f| f.join("baton")).find(|f| f.is_file());
+        let dirs = me.ancestors().skip(1).take(2);
+        let found = dirs.map(|f| f.join("baton")).find(|f| f.is_file());
         found.context("there is no `baton` program; run `cargo build --package baton`, or set BATON_BIN")
     }
 
-    /// The folder of a voter's agent.
-    pub fn folder(lab: &Lab, machine: &Machine) -> PathBuf {
-        lab.home().path().join(&machine.name)
+    /// Returns the directory of a voter's agent.
+    pub fn dir(lab: &Lab, machine: &Machine) -> PathBuf {
+        lab.dir().path().join(&machine.name)
     }
 
-    /// The folder of a voter's log.
-    pub fn data(lab: &Lab, machine: &Machine) -> PathBuf {
-        Self::folder(lab, machine).join("data")
+    /// Returns the directory of a voter's Raft log.
+    pub fn data_dir(lab: &Lab, machine: &Machine) -> PathBuf {
+        Self::dir(lab, machine).join("data")
     }
 
-    /// The symbolic link by which a voter's agent is started: a test can put another program behind it.
-    pub fn link(lab: &Lab, machine: &Machine) -> PathBuf {
-        Self::folder(lab, machine).join("baton")
+    /// Returns the symbolic link through which a voter's agent starts. A test can point it to
+    /// another binary.
+    pub fn binary_link(lab: &Lab, machine: &Machine) -> PathBuf {
+        Self::dir(lab, machine).join("baton")
     }
 
-    /// The voter's private BPF file system.
+    /// Returns the mount point of a voter's private BPF filesystem.
     pub fn bpffs(lab: &Lab, machine: &Machine) -> PathBuf {
-        Self::folder(lab, machine).join("bpf")
+        Self::dir(lab, machine).join("bpf")
     }
 
-    /// A command of `baton` for the agent on a voter, to be run.
-    pub fn order(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<Command> {
-        let mut command = machine.ns.command(Self::program()?);
+    /// Builds a `baton` command for the agent on a voter, without running it.
+    pub fn build_command(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<Command> {
+        let mut command = machine.ns.command(Self::binary()?);
         command.arg("--config").arg(configuration_file(lab, machine)).args(arguments);
         Ok(command)
     }
 
-    /// Runs a command of `baton` against the agent on a voter, and returns what it printed.
+    /// Runs a `baton` command against the agent on a voter, and returns its standard output.
     pub fn command(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<String> {
-        let output = Self::order(lab, machine, arguments)?.output().context("cannot run `baton`")?;
+        let output = Self::build_command(lab, machine, arguments)?.output().context("cannot run `baton`")?;
         ensure!(
             output.status.success(),
             "`baton {}` on {} failed ({}): {}",
@@ -281,63 +293,68 @@ impl Baton {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs `baton move` with these arguments. What runs there may be late to say that it is ready; then the order is refused, and given
-    /// again, as an operator would.
+    /// Runs `baton move` with these arguments. Like an operator, it retries while the target's
+    /// resources are not ready yet.
     pub fn move_group(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<String> {
         let words = [&["move"], arguments].concat();
-        wait::until_some(READY_LIMIT, "the target to be ready", || match Self::command(lab, machine, &words) {
-            Err(refused) if NOT_YET.iter().any(|why| format!("{refused:#}").contains(why)) => Ok(None),
+        wait::until_some(READY_TIMEOUT, "the target to be ready", || match Self::command(lab, machine, &words) {
+            Err(refused) if NOT_READY_MESSAGES.iter().any(|message| format!("{refused:#}").contains(message)) => {
+                Ok(None)
+            }
             done => done.map(Some),
         })
     }
 
-    /// What the agent on a machine answers to one request on its control socket.
-    pub fn ask(lab: &Lab, machine: &Machine, request: &Value) -> Result<Value> {
-        let answer = answers::ask(&answers::socket(lab, machine), &request.to_string())?;
-        serde_json::from_str(&answer).context("the agent's answer is no JSON")
+    /// Sends one request to an agent's control socket and returns the response.
+    pub fn request(lab: &Lab, machine: &Machine, request: &Value) -> Result<Value> {
+        let response = control::send_request(&control::socket(lab, machine), &request.to_string())?;
+        serde_json::from_str(&response).context("the agent's answer is no JSON")
     }
 
-    /// The status of the agent on a voter, over its control socket; `None` while none answers or has one yet.
+    /// Queries an agent's status. Returns `None` if the agent does not respond or has no status
+    /// yet.
     pub fn status(lab: &Lab, machine: &Machine) -> Result<Option<Value>> {
-        // One that restarts meanwhile ends the connection without a word.
-        let answer =
-            ask(&socket(lab, machine), ASK_STATUS).ok().filter(|answer| !answer.is_empty() && !is_forming(answer));
-        answer.map(|answer| status_in(&answer)).transpose()
+        // An agent that restarts during the request closes the connection without a response.
+        let response = send_request(&socket(lab, machine), STATUS_REQUEST)
+            .ok()
+            .filter(|response| !response.is_empty() && !is_forming(response));
+        response.map(|response| parse_status(&response)).transpose()
     }
 
-    /// The files that the agent on a voter reads, beside what it writes itself.
+    /// Returns the input files of a voter's agent.
     pub(crate) fn files(&self, lab: &Lab, machine: &Machine) -> Vec<PathBuf> {
-        let programs = self.programs.iter().map(|(name, _)| lab.home().path().join(name));
+        let programs = self.scripts.iter().map(|(name, _)| lab.dir().path().join(name));
         [key_file(lab), configuration_file(lab, machine)].into_iter().chain(programs).collect()
     }
 
-    /// Makes what the agents need, once.
+    /// Creates the agents' files and mounts. Later calls do nothing.
     pub(crate) fn prepare(&mut self, lab: &Lab) -> Result<()> {
-        if self.mounted {
+        if self.prepared {
             return Ok(());
         }
         let key = key_file(lab);
         if !self.joined {
-            let made = Command::new(Self::program()?).arg("keygen").arg(&key).output().context("cannot run `baton`")?;
-            ensure!(made.status.success(), "`baton keygen` failed: {}", String::from_utf8_lossy(&made.stderr));
+            let output =
+                Command::new(Self::binary()?).arg("keygen").arg(&key).output().context("cannot run `baton`")?;
+            ensure!(output.status.success(), "`baton keygen` failed: {}", String::from_utf8_lossy(&output.stderr));
         }
         if self.power_switch {
-            self.programs.push((power::AGENT.to_owned(), power::agent(lab)));
+            self.scripts.push((power::AGENT.to_owned(), power::agent(lab)));
         }
-        for (name, text) in &self.programs {
-            let path = lab.home().path().join(name);
+        for (name, text) in &self.scripts {
+            let path = lab.dir().path().join(name);
             fs::create_dir_all(path.parent().context("a file in a folder")?)?;
             fs::write(&path, text)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
         }
         for machine in lab.voters() {
-            let folder = Self::folder(lab, machine);
+            let dir = Self::dir(lab, machine);
             for part in ["data", "run", "bpf"] {
-                fs::create_dir_all(folder.join(part))?;
+                fs::create_dir_all(dir.join(part))?;
             }
-            let program = self.first.clone().map_or_else(Self::program, Ok)?;
-            symlink(program, Self::link(lab, machine))?;
-            let bpf = folder.join("bpf");
+            let program = self.initial_binary.clone().map_or_else(Self::binary, Ok)?;
+            symlink(program, Self::binary_link(lab, machine))?;
+            let bpf = dir.join("bpf");
             if self.haproxy.is_some() && lab.is_node(machine) {
                 proxy::configuration(lab, machine)?;
             }
@@ -347,8 +364,8 @@ impl Baton {
             if lab.is_guest(machine) {
                 continue;
             }
-            if self.bare.contains(&machine.name) {
-                // Nothing can be mounted on a file.
+            if self.no_bpffs.contains(&machine.name) {
+                // A regular file prevents the agent from mounting its own BPF filesystem.
                 fs::remove_dir(&bpf)?;
                 fs::write(&bpf, "")?;
                 continue;
@@ -357,13 +374,13 @@ impl Baton {
                 .with_context(|| format!("cannot mount a BPF file system on {}", bpf.display()))?;
         }
         if self.joined {
-            joined::form(lab, &self.profile.name, &self.vips)?;
+            joined::form_cluster(lab, &self.profile.name, &self.vips)?;
         }
-        self.mounted = true;
+        self.prepared = true;
         Ok(())
     }
 
-    /// The statuses of all voters whose agent answers.
+    /// Returns the statuses of all agents that respond.
     pub(crate) fn statuses(&self, lab: &Lab) -> Result<Vec<Value>> {
         let all: Result<Vec<_>> = lab.voters().map(|machine| Self::status(lab, machine)).collect();
         Ok(all?.into_iter().flatten().collect())

@@ -1,4 +1,5 @@
-//! A disk that several machines of a lab can reach, one at a time: a loop device, and the reservation that storage of this kind keeps.
+//! Disks for lab machines: loop devices that can be shared under a reservation, filled, frozen and
+//! made to fail.
 
 use std::{
     fs::{self, File},
@@ -22,30 +23,30 @@ use rustix::{
 
 use crate::{baton::Baton, booted::Booted, topology::Lab};
 
-/// `EXT4_IOC_SHUTDOWN` and `XFS_IOC_GOINGDOWN` are the same: _IOR('X', 125, __u32).
+/// `EXT4_IOC_SHUTDOWN` and `XFS_IOC_GOINGDOWN`, which are both `_IOR('X', 125, __u32)`.
 const SHUTDOWN: libc::Ioctl = 0x8004_587d;
-/// `FIFREEZE` and `FITHAW` (linux/fs.h): _IOWR('X', 119, int) and 120.
+/// `FIFREEZE` and `FITHAW` from linux/fs.h: `_IOWR('X', 119, int)` and `_IOWR('X', 120, int)`.
 const FREEZE: libc::Ioctl = 0xc004_5877;
 const THAW: libc::Ioctl = 0xc004_5878;
-/// What was not yet written is lost, the journal's end included.
+/// The shutdown flag that discards all unwritten data, including the tail of the journal.
 const NOLOGFLUSH: u32 = 2;
-/// Room for a log's files, a snapshot, and little else.
+/// Enough space for the Raft log's files and a snapshot.
 const LOG_BYTES: u64 = 48 << 20;
-/// More than any disk of a log has, in bytes.
+/// A size in bytes that exceeds that of any disk for a Raft log.
 const FILL_MAX: u64 = 1 << 30;
-/// Between two looks at who has it mounted.
-const PAUSE: Duration = Duration::from_millis(5);
+/// How often a reservation checks which machine has the disk mounted.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The disk.
+/// A loop device with a filesystem.
 #[derive(Debug)]
 pub struct Disk {
     device: PathBuf,
-    /// The kernel lets go of the device, and of the file behind it, when nobody has it open any more.
+    /// Keeps the device alive. The kernel releases it and its backing file on the last close.
     _held: File,
 }
 
 impl Disk {
-    /// A disk with a filesystem on it, made by `mkfs.TYPE`.
+    /// Creates a disk and formats it with `mkfs.<fs_type>`.
     pub fn new(fs_type: &str, bytes: u64) -> Result<Self> {
         let image = tempfile::NamedTempFile::new()?;
         image.as_file().set_len(bytes)?;
@@ -54,45 +55,50 @@ impl Disk {
         let device = PathBuf::from(device.trim());
         let held = File::open(&device)?;
         run(Command::new("losetup").arg("--detach").arg(&device))?;
-        // A run that is killed leaves no file behind.
+        // Unlink the backing file now, so that a killed run does not leave it behind.
         image.close()?;
         Ok(Self { device, _held: held })
     }
 
-    /// Mounts it on `folder`, which is below /srv, where nobody else sees it, and runs a shell script.
-    pub fn fill(&self, folder: &str, script: &str) -> Result<()> {
+    /// Mounts the disk on a directory below /srv in a private mount namespace, and runs a shell
+    /// script.
+    pub fn populate(&self, dir: &str, script: &str) -> Result<()> {
         let all = format!(
-            "set -e\nmount -t tmpfs tmpfs /srv\nmkdir -p {folder}\nmount {} {folder}\n{script}\numount {folder}\n",
+            "set -e\nmount -t tmpfs tmpfs /srv\nmkdir -p {dir}\nmount {} {dir}\n{script}\numount {dir}\n",
             self.device.display()
         );
         run(Command::new("unshare").args(["--mount", "--propagation", "private", "sh", "-c", &all])).map(drop)
     }
 
-    /// A small one under the log of each voter. Keep them as long as the lab.
-    pub fn under_logs(lab: &Lab) -> Result<Vec<Self>> {
+    /// Mounts a small disk on the data directory of each voter. The disks must live as long as the
+    /// lab.
+    pub fn for_raft_logs(lab: &Lab) -> Result<Vec<Self>> {
         let one = |machine| {
             let disk = Self::new("ext4", LOG_BYTES)?;
-            disk.mount(&Baton::data(lab, machine))?;
+            disk.mount(&Baton::data_dir(lab, machine))?;
             Ok(disk)
         };
         lab.voters().map(one).collect()
     }
 
-    /// Mounts it on a folder of a lab, which is made, and unmounted with the lab.
-    pub fn mount(&self, folder: &Path) -> Result<()> {
-        fs::create_dir_all(folder)?;
-        mount(&self.device, folder)
+    /// Creates a directory in the lab and mounts the disk on it. Dropping the lab unmounts it.
+    pub fn mount(&self, dir: &Path) -> Result<()> {
+        fs::create_dir_all(dir)?;
+        mount(&self.device, dir)
     }
 
-    /// Lines for the setup of a machine, which put it in place there.
-    pub fn plugged_as(&self, path: &str) -> String {
+    /// Returns lines for a machine's setup script that create the device node at `path`.
+    pub fn device_node_script(&self, path: &str) -> String {
         let path = path.trim_start_matches('/');
-        let folder = Path::new(path).parent().unwrap_or(Path::new("dev"));
-        format!("mkdir -p {}\ncp -a {} {path}\n", folder.display(), self.device.display())
+        let dir = Path::new(path).parent().unwrap_or(Path::new("dev"));
+        format!("mkdir -p {}\ncp -a {} {path}\n", dir.display(), self.device.display())
     }
 
-    /// From now on the nodes of a lab see it at `path` one at a time: all of them while nobody has it mounted, then the one that has.
-    /// One kernel carries all these machines, and lets none mount what another has; on real ones nothing but storage like this does.
+    /// Simulates a storage reservation. The device is visible at `path` on all nodes while it is
+    /// unmounted, and otherwise only on the node that has mounted it.
+    ///
+    /// All lab machines share one kernel, which prevents one from mounting what another has
+    /// mounted. On separate machines, only the storage can enforce that.
     pub fn reserve(&self, lab: &Lab, path: &str) -> Result<Reservation> {
         let number = fs::metadata(&self.device)?.rdev();
         let (device, number) = (self.device.clone(), format!("{}:{}", major(number), minor(number)));
@@ -100,69 +106,71 @@ impl Disk {
         let roots = lab.nodes.iter().map(|machine| Ok(Booted::of(lab, machine)?.root()));
         let roots = roots.collect::<Result<Vec<PathBuf>>>()?;
         let stop = Arc::<AtomicBool>::default();
-        let ends = Arc::clone(&stop);
+        let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
             let mut holder = None;
-            while !ends.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 let mounted = roots.iter().position(|root| has_mounted(root, &number));
-                // Who has unmounted it keeps it until the kernel has let go as well.
+                // After an unmount, the holder keeps the reservation until the kernel releases the
+                // device.
                 holder = mounted.or(holder.filter(|_| is_claimed(&device)));
                 for (node, root) in roots.iter().enumerate() {
-                    // Nothing is there once a machine is dead.
-                    drop(show(&root.join(&path), holder.is_none_or(|holder| holder == node)));
+                    // This fails for a machine that is down.
+                    drop(set_visible(&root.join(&path), holder.is_none_or(|holder| holder == node)));
                 }
-                thread::sleep(PAUSE);
+                thread::sleep(POLL_INTERVAL);
             }
         });
         Ok(Reservation { stop, thread: Some(thread) })
     }
 
-    /// The disk takes no more writes from those who have it mounted on `folder`, not even what their kernel holds back: a power cut.
-    pub fn cut(folder: &Path) -> Result<()> {
-        let file = File::open(folder).with_context(|| format!("cannot open {}", folder.display()))?;
-        // SAFETY: the kernel reads one number of 32 bits, which lives as long as the call.
+    /// Simulates a power failure of the filesystem that is mounted on a directory. It rejects all
+    /// further writes and loses those in the page cache.
+    pub fn cut_power(dir: &Path) -> Result<()> {
+        let file = File::open(dir).with_context(|| format!("cannot open {}", dir.display()))?;
+        // SAFETY: The kernel reads one `u32`, which outlives the call.
         let done = unsafe { libc::ioctl(file.as_raw_fd(), SHUTDOWN, std::ptr::from_ref(&NOLOGFLUSH)) };
-        ensure!(done == 0, "{} cannot be shut down: {}", folder.display(), io::Error::last_os_error());
+        ensure!(done == 0, "{} cannot be shut down: {}", dir.display(), io::Error::last_os_error());
         Ok(())
     }
 }
 
-/// As Debian mounts disks: one with an error becomes read-only.
-fn mount(device: &Path, folder: &Path) -> Result<()> {
-    rustix::mount::mount(device, folder, "ext4", MountFlags::empty(), Some(c"errors=remount-ro"))
-        .with_context(|| format!("cannot mount {} on {}", device.display(), folder.display()))
+/// Mounts with Debian's default of becoming read-only after an error.
+fn mount(device: &Path, dir: &Path) -> Result<()> {
+    rustix::mount::mount(device, dir, "ext4", MountFlags::empty(), Some(c"errors=remount-ro"))
+        .with_context(|| format!("cannot mount {} on {}", device.display(), dir.display()))
 }
 
-/// The filesystem on `folder` finds an error in itself, and takes no more writes (ext4's `trigger_fs_error`).
-pub fn fail(folder: &Path) -> Result<()> {
-    let trigger = Path::new("/sys/fs/ext4").join(device_under(folder)?).join("trigger_fs_error");
+/// Triggers an ext4 error, which makes the filesystem read-only.
+pub fn fail(dir: &Path) -> Result<()> {
+    let trigger = Path::new("/sys/fs/ext4").join(backing_device(dir)?).join("trigger_fs_error");
     fs::write(&trigger, "1").with_context(|| format!("cannot write {}", trigger.display()))
 }
 
-/// Mounts what is mounted on `folder` again, for writing. Nobody may have a file open there.
-pub fn mount_again(folder: &Path) -> Result<()> {
-    let device = Path::new("/dev").join(device_under(folder)?);
+/// Unmounts a filesystem and mounts it read-write again. No file on it may be open.
+pub fn remount(dir: &Path) -> Result<()> {
+    let device = Path::new("/dev").join(backing_device(dir)?);
     crate::wait::until(Duration::from_secs(20), "the disk to be free", || {
-        match rustix::mount::unmount(folder, rustix::mount::UnmountFlags::empty()) {
+        match rustix::mount::unmount(dir, rustix::mount::UnmountFlags::empty()) {
             Err(rustix::io::Errno::BUSY) => Ok(false),
             done => Ok(done.map(|()| true)?),
         }
     })?;
-    mount(&device, folder)
+    mount(&device, dir)
 }
 
-/// The name of the device whose filesystem `folder` is on.
-fn device_under(folder: &Path) -> Result<PathBuf> {
-    let number = fs::metadata(folder)?.dev();
+/// Returns the name of the block device that holds a directory.
+fn backing_device(dir: &Path) -> Result<PathBuf> {
+    let number = fs::metadata(dir)?.dev();
     let entry = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
     entry.file_name().map(PathBuf::from).context("a device has a name")
 }
 
-/// Uses up all room of the small disk under a folder; gives it back when the file is removed.
-pub fn fill(folder: &Path) -> Result<PathBuf> {
-    let path = folder.join("somebody-elses");
+/// Fills the small disk that holds a directory. Returns the file to delete to free the space.
+pub fn fill(dir: &Path) -> Result<PathBuf> {
+    let path = dir.join("somebody-elses");
     let mut file = File::create(&path)?;
-    // Smaller pieces fill what is left.
+    // Use smaller and smaller writes to fill the remaining space.
     for size in [1 << 16, 1 << 12, 1] {
         let block = vec![1; size];
         while file.write_all(&block).is_ok() {
@@ -172,20 +180,20 @@ pub fn fill(folder: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// A mounted disk that answers no write until this is dropped.
+/// A filesystem on which all writes block until this guard is dropped.
 #[derive(Debug)]
-pub struct Halted(PathBuf);
+pub struct FrozenFilesystem(PathBuf);
 
-impl Halted {
-    /// Whoever writes to what is mounted on `folder` waits from now on.
-    pub fn new(folder: &Path) -> Result<Self> {
-        let done = freeze(folder, FREEZE);
-        done.with_context(|| format!("cannot freeze what is mounted on {}", folder.display()))?;
-        Ok(Self(folder.to_owned()))
+impl FrozenFilesystem {
+    /// Freezes the filesystem that is mounted on a directory.
+    pub fn new(dir: &Path) -> Result<Self> {
+        let done = freeze(dir, FREEZE);
+        done.with_context(|| format!("cannot freeze what is mounted on {}", dir.display()))?;
+        Ok(Self(dir.to_owned()))
     }
 }
 
-impl Drop for Halted {
+impl Drop for FrozenFilesystem {
     fn drop(&mut self) {
         if let Err(error) = freeze(&self.0, THAW) {
             eprintln!("baton-lab: cannot thaw {}: {error}", self.0.display());
@@ -193,22 +201,22 @@ impl Drop for Halted {
     }
 }
 
-/// Lets what is mounted on `folder` take writes again, if it was halted by somebody who cannot do so any more.
-pub(crate) fn thaw(folder: &Path) {
-    // That it was not frozen is the ordinary case.
-    freeze(folder, THAW).ok();
+/// Thaws a filesystem that a killed process has left frozen.
+pub(crate) fn thaw(dir: &Path) {
+    // This normally fails because the filesystem is not frozen.
+    freeze(dir, THAW).ok();
 }
 
-fn freeze(folder: &Path, request: libc::Ioctl) -> io::Result<()> {
-    let file = File::open(folder)?;
-    // SAFETY: neither request reads or writes memory of ours.
+fn freeze(dir: &Path, request: libc::Ioctl) -> io::Result<()> {
+    let file = File::open(dir)?;
+    // SAFETY: Neither request accesses this process's memory.
     match unsafe { libc::ioctl(file.as_raw_fd(), request, 0) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// A reservation that is kept; it ends when dropped.
+/// A storage reservation that is enforced until it is dropped.
 #[derive(Debug)]
 pub struct Reservation {
     stop: Arc<AtomicBool>,
@@ -224,7 +232,7 @@ impl Drop for Reservation {
     }
 }
 
-/// Whether the machine with this root (a path in /proc of its first process) has a device mounted.
+/// Returns whether a machine has mounted a device. `root` is `/proc/PID/root` of its init process.
 fn has_mounted(root: &Path, number: &str) -> bool {
     let mounts = fs::read_to_string(root.with_file_name("mountinfo")).unwrap_or_default();
     mounts.lines().any(|line| line.split(' ').nth(2) == Some(number))
@@ -234,16 +242,16 @@ fn is_claimed(device: &Path) -> bool {
     open(device, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty()).is_err()
 }
 
-fn show(place: &Path, there: bool) -> io::Result<()> {
-    let aside = place.with_extension("aside");
-    match there {
-        true if !place.exists() => fs::rename(aside, place),
-        false if place.exists() => fs::rename(place, aside),
+fn set_visible(path: &Path, visible: bool) -> io::Result<()> {
+    let aside = path.with_extension("aside");
+    match visible {
+        true if !path.exists() => fs::rename(aside, path),
+        false if path.exists() => fs::rename(path, aside),
         _ => Ok(()),
     }
 }
 
-/// Runs a program that must do well, and returns what it printed.
+/// Runs a command that must succeed, and returns its standard output.
 fn run(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -256,21 +264,21 @@ mod tests {
 
     use super::*;
 
-    /// A folder on which the disk is mounted until this is dropped.
+    /// A mount that is unmounted on drop.
     struct Mounted<'a>(&'a Path);
 
     impl<'a> Mounted<'a> {
-        /// The journal is not written by itself while the test runs.
-        fn new(disk: &Disk, folder: &'a Path) -> Self {
-            let mounted = || mount(&disk.device, folder, "ext4", MountFlags::empty(), Some(c"commit=300"));
-            // A mount namespace that another test makes just now has a copy of the mount before, for a moment.
-            free(mounted).unwrap();
-            Self(folder)
+        /// Mounts with a long commit interval, so that the journal is not flushed during the test.
+        fn new(disk: &Disk, dir: &'a Path) -> Self {
+            let mounted = || mount(&disk.device, dir, "ext4", MountFlags::empty(), Some(c"commit=300"));
+            // A mount namespace that another test has just created may briefly hold the previous
+            // mount.
+            retry_while_busy(mounted).unwrap();
+            Self(dir)
         }
     }
 
-    /// Tries as long as somebody else is in the way.
-    fn free(done: impl Fn() -> rustix::io::Result<()>) -> Result<()> {
+    fn retry_while_busy(done: impl Fn() -> rustix::io::Result<()>) -> Result<()> {
         crate::wait::until(std::time::Duration::from_secs(20), "the disk to be free", || match done() {
             Err(rustix::io::Errno::BUSY) => Ok(false),
             done => Ok(done.map(|()| true)?),
@@ -279,26 +287,26 @@ mod tests {
 
     impl Drop for Mounted<'_> {
         fn drop(&mut self) {
-            // A program that another test starts just now has the files that are open here, until it is that program.
-            free(|| unmount(self.0, UnmountFlags::empty())).ok();
+            // A child that another test has just forked holds our open files until it calls exec.
+            retry_while_busy(|| unmount(self.0, UnmountFlags::empty())).ok();
         }
     }
 
     #[test]
-    fn what_was_not_synced_is_lost_with_the_power() {
+    fn power_cut_loses_unsynced_writes() {
         let disk = Disk::new("ext4", 32 << 20).unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         assert!(!is_claimed(&disk.device));
-        let mounted = Mounted::new(&disk, folder.path());
+        let mounted = Mounted::new(&disk, dir.path());
         assert!(is_claimed(&disk.device));
-        fs::write(folder.path().join("synced"), "1").unwrap();
-        File::open(folder.path().join("synced")).unwrap().sync_all().unwrap();
-        fs::write(folder.path().join("late"), "2").unwrap();
-        Disk::cut(folder.path()).unwrap();
-        assert!(fs::write(folder.path().join("after"), "3").is_err());
+        fs::write(dir.path().join("synced"), "1").unwrap();
+        File::open(dir.path().join("synced")).unwrap().sync_all().unwrap();
+        fs::write(dir.path().join("late"), "2").unwrap();
+        Disk::cut_power(dir.path()).unwrap();
+        assert!(fs::write(dir.path().join("after"), "3").is_err());
         drop(mounted);
-        let _mounted = Mounted::new(&disk, folder.path());
-        let there = |name: &str| folder.path().join(name).exists();
-        assert_eq!([there("synced"), there("late"), there("after")], [true, false, false]);
+        let _mounted = Mounted::new(&disk, dir.path());
+        let visible = |name: &str| dir.path().join(name).exists();
+        assert_eq!([visible("synced"), visible("late"), visible("after")], [true, false, false]);
     }
 }

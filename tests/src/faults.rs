@@ -1,7 +1,8 @@
-//! Faults of the networks: cut cables and switches, one-way loss, partitions, links that go down.
+//! Network faults: failed cables and switches, one-way loss, partitions, and links that go down.
 //!
-//! Loss is a rule of nftables on the bridges, by the direction in which a frame crosses them; all rules of a lab change
-//! in one transaction. The machines' own links stay up, unless the fault says otherwise.
+//! Packet loss is implemented by nftables rules on the bridges, which match the direction of a
+//! frame. All rules of a lab change in one transaction. A machine's links stay up unless the fault
+//! specifies otherwise.
 
 use std::{
     collections::BTreeSet,
@@ -13,24 +14,25 @@ use anyhow::{Context, Result};
 
 use crate::{
     netns::NetNs,
-    topology::{Machine, wire_end},
+    topology::{Machine, bridge_port},
 };
 
-/// Frames that a network loses: from one machine, to one machine, or between two. At least one end is named.
+/// A rule that drops frames from one machine, to one machine, or between two. At least one of
+/// `from` and `to` is set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Loss {
     network: String,
     from: Option<String>,
     to: Option<String>,
-    /// So many of a hundred, at random.
+    /// The share of frames to drop at random.
     percent: u8,
-    /// Whether TCP and all else but UDP still passes.
+    /// Whether only UDP is dropped.
     udp_only: bool,
 }
 
-/// The faults in force on a lab's networks.
+/// The active faults on a lab's networks.
 #[derive(Debug)]
-pub struct Wires {
+pub struct NetworkFaults {
     ns: NetNs,
     faults: Mutex<Faults>,
 }
@@ -41,7 +43,7 @@ struct Faults {
     down: BTreeSet<String>,
 }
 
-impl Wires {
+impl NetworkFaults {
     pub(crate) fn new(ns: NetNs) -> Self {
         Self { ns, faults: Mutex::default() }
     }
@@ -50,55 +52,59 @@ impl Wires {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Cuts a machine off the networks, both ways. Its links stay up: the switch behind them is dead.
+    /// Cuts a machine off from the networks in both directions. Its links stay up, as with a dead
+    /// switch.
     pub fn cut_off(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
-        self.lose(networks.iter().flat_map(|n| [loss(n, Some(machine), None), loss(n, None, Some(machine))]))
+        self.add_losses(networks.iter().flat_map(|n| [loss(n, Some(machine), None), loss(n, None, Some(machine))]))
     }
 
-    /// Cuts two machines off each other, both ways; each still reaches all others.
+    /// Drops all frames between two machines. Each can still reach all others.
     pub fn cut_between(&self, one: &str, other: &str, networks: &[impl AsRef<str>]) -> Result<()> {
-        self.lose(networks.iter().flat_map(|n| [loss(n, Some(one), Some(other)), loss(n, Some(other), Some(one))]))
+        self.add_losses(
+            networks.iter().flat_map(|n| [loss(n, Some(one), Some(other)), loss(n, Some(other), Some(one))]),
+        )
     }
 
-    /// Loses what a machine sends: nobody hears it, but it hears everybody.
-    pub fn mute(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
-        self.lose(networks.iter().map(|n| loss(n, Some(machine), None)))
+    /// Drops all frames that a machine sends.
+    pub fn drop_outbound(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
+        self.add_losses(networks.iter().map(|n| loss(n, Some(machine), None)))
     }
 
-    /// Loses what a machine should receive: it hears nobody, but everybody hears it.
-    pub fn deafen(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
-        self.lose(networks.iter().map(|n| loss(n, None, Some(machine))))
+    /// Drops all frames that are sent to a machine.
+    pub fn drop_inbound(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
+        self.add_losses(networks.iter().map(|n| loss(n, None, Some(machine))))
     }
 
-    /// Loses the UDP that a machine sends, as a firewall does that was opened for TCP alone.
+    /// Drops the UDP datagrams that a machine sends, like a firewall that allows only TCP.
     pub fn block_udp(&self, machine: &str, networks: &[impl AsRef<str>]) -> Result<()> {
-        self.lose(networks.iter().map(|n| Loss { udp_only: true, ..loss(n, Some(machine), None) }))
+        self.add_losses(networks.iter().map(|n| Loss { udp_only: true, ..loss(n, Some(machine), None) }))
     }
 
-    /// Loses some of what a machine sends and receives, in percent: a bad cable, or a port that is overloaded.
-    pub fn lose_some(&self, machine: &str, network: &str, percent: u8) -> Result<()> {
-        self.lose_some_sent(machine, network, percent)?;
-        self.lose([Loss { percent, ..loss(&network, None, Some(machine)) }].into_iter())
+    /// Drops a share of the frames to and from a machine, like a bad cable or an overloaded port.
+    pub fn add_packet_loss(&self, machine: &str, network: &str, percent: u8) -> Result<()> {
+        self.add_outbound_packet_loss(machine, network, percent)?;
+        self.add_losses([Loss { percent, ..loss(&network, None, Some(machine)) }].into_iter())
     }
 
-    /// Loses some of what a machine sends, in percent.
-    pub fn lose_some_sent(&self, machine: &str, network: &str, percent: u8) -> Result<()> {
-        self.lose([Loss { percent, ..loss(&network, Some(machine), None) }].into_iter())
+    /// Drops a share of the frames that a machine sends.
+    pub fn add_outbound_packet_loss(&self, machine: &str, network: &str, percent: u8) -> Result<()> {
+        self.add_losses([Loss { percent, ..loss(&network, Some(machine), None) }].into_iter())
     }
 
-    /// Takes a machine's link down: its device loses the carrier.
+    /// Takes a machine's link down, so that its interface loses the carrier.
     pub fn link_down(&self, machine: &str, network: &str) -> Result<()> {
         let mut faults = self.faults();
-        let end = wire_end(machine, network);
+        let end = bridge_port(machine, network);
         self.ns.ip(&format!("link set {end} down"))?;
         faults.down.insert(end);
         Ok(())
     }
 
-    /// Takes a voter's device of a backplane away and makes it anew, as when a driver is loaded again or a VLAN is set up again.
-    pub fn replug(&self, machine: &Machine, backplane: usize) -> Result<()> {
+    /// Deletes and re-creates a voter's backplane interface, as reloading a driver or reconfiguring
+    /// a VLAN does.
+    pub fn recreate_interface(&self, machine: &Machine, backplane: usize) -> Result<()> {
         let network = format!("bp{backplane}");
-        let (end, ns) = (wire_end(&machine.name, &network), machine.ns.path().display());
+        let (end, ns) = (bridge_port(&machine.name, &network), machine.ns.path().display());
         let address = machine.backplane.get(backplane).context("the machine has no such link")?;
         self.ns.ip(&format!(
             "link del {end}\nlink add name {end} type veth peer name {network} netns {ns}\nlink set {end} master {network}\nlink set {end} up"
@@ -106,7 +112,7 @@ impl Wires {
         machine.ns.ip(&format!("link set {network} up\naddress add {address}/24 dev {network}"))
     }
 
-    /// Ends all faults of the networks.
+    /// Removes all network faults.
     pub fn heal(&self) -> Result<()> {
         let mut faults = self.faults();
         let ups: String = faults.down.iter().map(|end| format!("link set {end} up\n")).collect();
@@ -121,14 +127,14 @@ impl Wires {
         Ok(())
     }
 
-    fn lose(&self, losses: impl Iterator<Item = Loss>) -> Result<()> {
+    fn add_losses(&self, losses: impl Iterator<Item = Loss>) -> Result<()> {
         let mut faults = self.faults();
         faults.losses.extend(losses);
         self.apply(&faults.losses)
     }
 
     fn apply(&self, losses: &BTreeSet<Loss>) -> Result<()> {
-        self.ns.feed("nft", &["-f", "-"], &rules(losses))
+        self.ns.run_with_input("nft", &["-f", "-"], &rules(losses))
     }
 }
 
@@ -137,7 +143,8 @@ fn loss(network: &impl AsRef<str>, from: Option<&str>, to: Option<&str>) -> Loss
     Loss { network, from: from.map(str::to_owned), to: to.map(str::to_owned), percent: 100, udp_only: false }
 }
 
-/// The whole rule set; naming the table before deleting it makes the first use and every later one alike.
+/// Returns the complete rule set. It declares the table before deleting it, so that it also works
+/// the first time.
 fn rules(losses: &BTreeSet<Loss>) -> String {
     let mut text = String::from(
         "table bridge lab\ndelete table bridge lab\ntable bridge lab {\n chain forward {\n  \
@@ -145,10 +152,10 @@ fn rules(losses: &BTreeSet<Loss>) -> String {
     );
     for Loss { network, from, to, percent, udp_only } in losses {
         text.push_str("  ");
-        for (word, machine) in [("iifname", from), ("oifname", to)] {
+        for (keyword, machine) in [("iifname", from), ("oifname", to)] {
             if let Some(machine) = machine {
                 // Writing to a string cannot fail.
-                write!(text, "{word} \"{}\" ", wire_end(machine, network)).unwrap_or_default();
+                write!(text, "{keyword} \"{}\" ", bridge_port(machine, network)).unwrap_or_default();
             }
         }
         if *udp_only {

@@ -1,5 +1,5 @@
-//! Forces a node's gate open behind its agent's back, through the pinned tables: for the proof that the observers see two
-//! owners. Nothing but a test does this; the agent must stand still meanwhile, for it writes the same words.
+//! Forces a node's gate open through its pinned maps, to prove that the observers detect two
+//! owners. The agent must be paused meanwhile, because it writes the same fields.
 
 use std::{mem::offset_of, path::Path};
 
@@ -15,18 +15,18 @@ use crate::{
 
 const CONTROL_WORDS: usize = size_of::<Control>() / 8;
 const GATE_WORDS: usize = size_of::<GateGroup>() / 8;
-/// The place of the lease's end among the words of the control row.
+/// The index of `lease_end` among the 64-bit words of the control row.
 const LEASE_END: usize = offset_of!(Control, lease_end) / 8;
 
-/// Names the node the owner of the group in `slot` at `epoch`, with a lease until `lease_end`.
+/// Makes a node the owner of the group in `slot` at `epoch`, with a lease until `lease_end`.
 pub fn open_gate(lab: &Lab, node: &Machine, slot: u32, epoch: Epoch, lease_end: Nanos) -> Result<()> {
-    let folder = Baton::bpffs(lab, node).join("baton").join(format!("{CLUSTER}-{}", node.name));
-    let folder = folder.join(format!("v{LAYOUT_VERSION}"));
-    let mut control = pinned::<CONTROL_WORDS>(&folder.join("CONTROL"))?;
+    let dir = Baton::bpffs(lab, node).join("baton").join(format!("{CLUSTER}-{}", node.name));
+    let dir = dir.join(format!("v{LAYOUT_VERSION}"));
+    let mut control = pinned::<CONTROL_WORDS>(&dir.join("CONTROL"))?;
     let mut row = control.get(&0, 0)?;
     row[LEASE_END] = lease_end;
     control.set(0, row, 0)?;
-    let mut gate = pinned::<GATE_WORDS>(&folder.join("GATE"))?;
+    let mut gate = pinned::<GATE_WORDS>(&dir.join("GATE"))?;
     let mut row = gate.get(&slot, 0)?;
     row[offset_of!(GateGroup, word) / 8] = gate_word(epoch, ROLE_OWNER, 0);
     gate.set(slot, row, 0)?;

@@ -1,4 +1,5 @@
-//! Freezing some threads of a process while others go on: ptrace(2) stops one thread at a time, unlike SIGSTOP.
+//! Freezes some threads of a process while the others keep running. Unlike SIGSTOP, ptrace(2) stops
+//! individual threads.
 
 use std::{
     fs, io,
@@ -8,38 +9,40 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// Frozen threads; they go on when this is dropped.
+/// A set of frozen threads, which resume when this guard is dropped.
 #[derive(Debug)]
-pub struct Frozen {
-    /// Its end wakes the tracer, which lets go by ending.
+pub struct FrozenThreads {
+    /// Dropping this sender makes the tracer thread exit, which detaches it.
     end: Option<Sender<()>>,
     tracer: Option<JoinHandle<()>>,
 }
 
-impl Frozen {
-    /// Freezes all threads of `pid` but those whose name holds `but`. At least one thread must be left running.
-    pub fn all_but(pid: u32, but: &str) -> Result<Self> {
+impl FrozenThreads {
+    /// Freezes all threads of `pid` except those whose name contains `pattern`. Fails if no name
+    /// matches.
+    pub fn all_except(pid: u32, pattern: &str) -> Result<Self> {
         let mut threads = Vec::new();
         let mut spared = 0;
         for entry in fs::read_dir(format!("/proc/{pid}/task"))? {
             let path = entry?.path();
             let name = fs::read_to_string(path.join("comm"))?;
-            if name.contains(but) {
+            if name.contains(pattern) {
                 spared += 1;
             } else if let Some(Ok(tid)) = path.file_name().and_then(|n| n.to_str()).map(str::parse::<i32>) {
                 threads.push(tid);
             }
         }
-        ensure!(spared > 0, "no thread of process {pid} has `{but}` in its name, so there is nothing to spare");
+        ensure!(spared > 0, "no thread of process {pid} has `{pattern}` in its name, so there is nothing to spare");
         let (end, ended) = mpsc::channel::<()>();
         let (ready, result) = mpsc::sync_channel(1);
-        // The kernel knows the tracing *thread*: it freezes, waits for the end, and lets go by ending itself.
+        // The kernel ties a tracee to the tracing thread, so a dedicated thread can detach by
+        // exiting.
         let tracer = std::thread::Builder::new().name("tracer".to_owned()).spawn(move || {
             let frozen = threads.iter().try_for_each(|tid| freeze(*tid));
             let failed = frozen.is_err();
             drop(ready.send(frozen));
             if !failed {
-                // Nothing is ever sent: the channel's end is the message.
+                // Nothing is ever sent, so this blocks until the sender is dropped.
                 ended.recv().ok();
             }
         })?;
@@ -48,7 +51,7 @@ impl Frozen {
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenThreads {
     fn drop(&mut self) {
         self.end = None;
         if let Some(tracer) = self.tracer.take() {
@@ -61,13 +64,13 @@ impl Drop for Frozen {
 fn freeze(tid: i32) -> io::Result<()> {
     let nothing = std::ptr::null_mut::<libc::c_void>();
     for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
-        // SAFETY: neither request reads or writes memory of ours.
+        // SAFETY: Neither request accesses this process's memory.
         if unsafe { libc::ptrace(request, tid, nothing, nothing) } != 0 {
             return Err(io::Error::last_os_error());
         }
     }
     let mut status = 0;
-    // SAFETY: the status outlives the call.
+    // SAFETY: `status` outlives the call.
     if unsafe { libc::waitpid(tid, &raw mut status, libc::__WALL) } != tid {
         return Err(io::Error::last_os_error());
     }
@@ -77,30 +80,30 @@ fn freeze(tid: i32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{home::Home, netns::NetNs, process::Proc, wait};
+    use crate::{lab_dir::LabDir, netns::NetNs, process::Proc, wait};
     use std::{process::Command, time::Duration};
 
     #[test]
-    fn a_frozen_process_does_nothing_until_let_go() {
-        let home = Home::new("freeze-test").unwrap();
-        let ns = NetNs::new(home.path().join("a.net")).unwrap();
+    fn frozen_thread_resumes_when_its_tracer_exits() {
+        let lab_dir = LabDir::new("freeze-test").unwrap();
+        let ns = NetNs::new(lab_dir.path().join("a.net")).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "while :; do :; done"]);
-        let process = Proc::spawn(&home, &ns, "loop", command).unwrap();
+        let process = Proc::spawn(&lab_dir, &ns, "loop", command).unwrap();
         let state = || {
             let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid())).unwrap();
             stat.rsplit(')').next().unwrap().trim_start().chars().next()
         };
         wait::until(Duration::from_secs(5), "the loop to run", || Ok(state() == Some('R'))).unwrap();
-        assert!(Frozen::all_but(process.pid(), "no such name").is_err());
+        assert!(FrozenThreads::all_except(process.pid(), "no such name").is_err());
         let comm = fs::read_to_string(format!("/proc/{}/comm", process.pid())).unwrap();
-        assert!(Frozen::all_but(process.pid(), comm.trim()).is_ok(), "everything spared is nothing frozen");
+        assert!(FrozenThreads::all_except(process.pid(), comm.trim()).is_ok(), "everything spared is nothing frozen");
         let tracer = std::thread::spawn({
             let pid = i32::try_from(process.pid()).unwrap();
             move || freeze(pid)
         });
         tracer.join().unwrap().unwrap();
-        // Its tracer has ended, so it goes on.
+        // The tracer has exited, so the process resumes.
         wait::until(Duration::from_secs(5), "the loop to run", || Ok(state() == Some('R'))).unwrap();
     }
 }

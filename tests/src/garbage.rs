@@ -1,4 +1,5 @@
-//! Garbage for the ports of a running agent: empty, truncated, oversized and random bytes, over UDP, TCP and Unix sockets.
+//! Malformed input for a running agent: empty, truncated, oversized and random data over UDP, TCP
+//! and Unix sockets.
 
 use std::{
     io::{self, Read, Write},
@@ -14,26 +15,28 @@ use socket2::{Domain, Socket, Type};
 
 use crate::netns::NetNs;
 
-/// How long an answer, or the end of a connection, is waited for.
-const LIMIT: Duration = Duration::from_millis(500);
-/// Lengths around that of a heartbeat (72), around the Ethernet MTU, and in several IP fragments.
+/// How long to wait for a response or for the connection to close.
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// Lengths near that of a heartbeat (72 bytes), near the Ethernet MTU, and one that needs several
+/// IP fragments.
 const LENGTHS: [usize; 12] = [0, 1, 8, 63, 64, 71, 72, 73, 144, 1_472, 1_473, 9_000];
 
-/// Sends datagrams of every awkward length to a heartbeat port, from `source` inside `ns`. Returns how many.
+/// Sends [`edge_case_datagrams`] from `source` in `ns`. Returns the number that were sent.
 pub fn datagrams(ns: &NetNs, source: Ipv4Addr, target: Ipv4Addr, port: u16, random: &mut SmallRng) -> Result<u64> {
-    send(ns, source, target, port, awkward(random))
+    send(ns, source, target, port, edge_case_datagrams(random))
 }
 
-/// Sends datagrams as they are, from `source` inside `ns`. Returns how many the kernel took.
+/// Sends the given datagrams from `source` in `ns`. Returns the number that the kernel accepted.
 pub fn send(ns: &NetNs, source: Ipv4Addr, target: Ipv4Addr, port: u16, payloads: Vec<Vec<u8>>) -> Result<u64> {
     ns.run(move || {
         let socket = UdpSocket::bind((source, 0)).with_context(|| format!("cannot send from {source}"))?;
-        // A refusal (ICMP, a full queue) only costs that datagram.
+        // An ICMP error or a full queue affects only one datagram.
         Ok(payloads.iter().filter(|p| socket.send_to(p, (target, port)).is_ok()).count() as u64)
     })?
 }
 
-/// Sends datagrams over and over, as fast as it goes, until an instant. Returns how many the kernel took.
+/// Sends the datagrams repeatedly at full speed until a deadline. Returns the number that the
+/// kernel accepted.
 pub fn flood(
     ns: &NetNs,
     source: Ipv4Addr,
@@ -53,60 +56,59 @@ pub fn flood(
     })?
 }
 
-/// Datagrams of every awkward length.
-pub fn awkward(random: &mut SmallRng) -> Vec<Vec<u8>> {
+/// Returns one random datagram for each of [`LENGTHS`].
+pub fn edge_case_datagrams(random: &mut SmallRng) -> Vec<Vec<u8>> {
     LENGTHS.iter().map(|length| bytes(*length, random)).collect()
 }
 
-/// Opens connections to a TCP port, from `source` inside `ns`, and sends each another kind of nonsense.
+/// Opens one TCP connection from `source` in `ns` for each of the [`malformed_streams`].
 pub fn connections(ns: &NetNs, source: Ipv4Addr, target: SocketAddr, random: &mut SmallRng) -> Result<()> {
-    let payloads = nonsense(random);
+    let payloads = malformed_streams(random);
     ns.run(move || {
         for payload in payloads {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
             socket.bind(&SocketAddr::from(SocketAddrV4::new(source, 0)).into())?;
-            socket.set_write_timeout(Some(LIMIT))?;
-            socket.set_read_timeout(Some(LIMIT))?;
-            // The agent may refuse, or have hung up already: either is its right.
-            if socket.connect_timeout(&target.into(), LIMIT).is_ok() {
+            socket.set_write_timeout(Some(TIMEOUT))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
+            // The agent is allowed to refuse the connection or to close it early.
+            if socket.connect_timeout(&target.into(), TIMEOUT).is_ok() {
                 let mut stream: TcpStream = socket.into();
                 drop(stream.write_all(&payload));
                 drop(stream.shutdown(Shutdown::Write));
-                drop(read_off(&mut stream));
+                drop(read_until_closed(&mut stream));
             }
         }
         Ok(())
     })?
 }
 
-/// The same over a Unix socket.
+/// Opens one Unix socket connection for each of the [`malformed_streams`].
 pub fn unix(path: &Path, random: &mut SmallRng) -> Result<()> {
-    for payload in nonsense(random) {
+    for payload in malformed_streams(random) {
         let mut stream = UnixStream::connect(path).context("the control socket takes nobody")?;
-        stream.set_write_timeout(Some(LIMIT))?;
-        stream.set_read_timeout(Some(LIMIT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         drop(stream.write_all(&payload));
         drop(stream.shutdown(Shutdown::Write));
-        drop(read_off(&mut stream));
+        drop(read_until_closed(&mut stream));
     }
     Ok(())
 }
 
-/// The loopback address as a source.
 pub const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
-/// A socket address from its parts.
 pub fn at(address: Ipv4Addr, port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(address), port)
 }
 
-/// Waits for the other side to hang up; a limited number of bytes is looked at.
-fn read_off(stream: &mut impl Read) -> io::Result<usize> {
+/// Reads until the peer closes the connection, up to 1 MiB.
+fn read_until_closed(stream: &mut impl Read) -> io::Result<usize> {
     stream.take(1 << 20).read_to_end(&mut Vec::new())
 }
 
-/// What a stranger may say: nothing, noise, lengths that lie, halves of requests, lines that never end.
-fn nonsense(random: &mut SmallRng) -> Vec<Vec<u8>> {
+/// Returns invalid input: nothing, random bytes, wrong length prefixes, partial requests and
+/// unterminated lines.
+fn malformed_streams(random: &mut SmallRng) -> Vec<Vec<u8>> {
     let mut huge = vec![0xff, 0xff];
     huge.extend(bytes(1 << 17, random));
     let mut short = vec![0x00, 0x30];

@@ -1,4 +1,4 @@
-//! What the gates of a lab's nodes recorded: read from their pinned tables, which outlive their agents.
+//! Reads the records of the nodes' gates from their pinned maps, which outlive the agents.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::{
     topology::Lab,
 };
 
-/// The row of the lab's only group in the gate's table.
+/// The slot of the lab's main group in the gate map.
 pub const SLOT: u32 = 0;
 
 /// Reads the tenures of the lab's group from all nodes.
 pub const INSPECT: Option<Inspect> = Some(tenures);
 
-/// What the gate of a node counted for the lab's group.
+/// Returns a node's gate counters for the lab's group.
 pub fn counters(lab: &Lab, node: usize) -> Result<GateCounters> {
     let inspector = inspector(lab, node)?;
     Ok(inspector.gate(SLOT).context("the gate has no row for the group")?.counters)
@@ -25,7 +25,7 @@ pub fn counters(lab: &Lab, node: usize) -> Result<GateCounters> {
 
 fn inspector(lab: &Lab, node: usize) -> Result<Inspector> {
     let machine = &lab.nodes[node];
-    Inspector::of_node(&Baton::bpffs(lab, machine), CLUSTER, &machine.name)
+    Inspector::for_node(&Baton::bpffs(lab, machine), CLUSTER, &machine.name)
         .with_context(|| format!("the gate of {} cannot be read", machine.name))
 }
 
@@ -33,8 +33,9 @@ fn tenures(lab: &Lab) -> Result<Vec<Tenure>> {
     Ok(by_slot(lab)?.remove(&SLOT).unwrap_or_default())
 }
 
-/// One tenure for each node and epoch, by the group's row in the gate's table, which is the same on all nodes: from the first answer or
-/// new flow that the gate passed to the last.
+/// Returns one tenure per node and epoch, keyed by the group's slot, which is the same on all
+/// nodes. A tenure runs from the first to the last ARP or NDP reply or new flow that the gate
+/// passed.
 pub fn by_slot(lab: &Lab) -> Result<BTreeMap<u32, Vec<Tenure>>> {
     let mut found: BTreeMap<u32, Vec<Tenure>> = BTreeMap::new();
     for holder in 0..lab.nodes.len() {

@@ -1,4 +1,5 @@
-//! Debian's HAProxy on every node of a lab, bound to the VIP before the node has it, in front of back ends.
+//! Debian's HAProxy on every node, in front of the lab's backends. It binds the VIP even if the
+//! node does not have it.
 
 use std::{fmt::Write, fs, process::Command};
 
@@ -10,18 +11,18 @@ use crate::{
     topology::{Lab, VIP4},
 };
 
-/// Running proxies; they end when dropped.
+/// HAProxy processes that run until they are dropped.
 #[derive(Debug)]
 pub struct Proxies {
     _processes: Vec<Proc>,
 }
 
 impl Proxies {
-    /// Starts one proxy a node, in front of the lab's back ends.
+    /// Starts one proxy per node.
     pub fn start(lab: &Lab) -> Result<Self> {
         let mut servers = String::new();
-        for machine in &lab.back_ends {
-            let (address, _) = machine.front.context("a back end stands on the front")?;
+        for machine in &lab.backends {
+            let (address, _) = machine.client_addresses.context("a back end stands on the front")?;
             writeln!(servers, "  server {} {address}:{}", machine.name, http::PORT)?;
         }
         let text = format!(
@@ -29,14 +30,14 @@ impl Proxies {
              frontend vip\n  bind {VIP4}:80\n  default_backend web\nbackend web\n  balance roundrobin\n{servers}"
         );
         let start = |machine: &crate::topology::Machine| {
-            // A standby binds the VIP that it does not have.
+            // A standby has to bind a VIP that it does not have.
             machine.ns.sysctl("net/ipv4/ip_nonlocal_bind", "1")?;
             let name = format!("haproxy-{}", machine.name);
-            let file = lab.home().path().join(format!("{name}.conf"));
+            let file = lab.dir().path().join(format!("{name}.conf"));
             fs::write(&file, &text)?;
             let mut command = Command::new("haproxy");
             command.arg("-db").arg("-f").arg(&file);
-            Proc::spawn(lab.home(), &machine.ns, &name, command)
+            Proc::spawn(lab.dir(), &machine.ns, &name, command)
         };
         Ok(Self { _processes: lab.nodes.iter().map(start).collect::<Result<_>>()? })
     }

@@ -1,4 +1,4 @@
-//! A small HTTP back end for the demonstration, and a client that asks over new connections.
+//! A minimal HTTP backend for the demo, and a client that opens a new connection for each request.
 
 use std::{
     io::{Read, Write},
@@ -17,15 +17,15 @@ use baton_host::clock;
 
 use crate::netns::NetNs;
 
-/// The port of a back end.
+/// The port on which backends listen.
 pub const PORT: u16 = 8080;
-const REQUEST_LIMIT: Duration = Duration::from_secs(1);
-/// A connection that is not made by then is given up: without this, a lost SYN costs a whole second.
-const CONNECT_LIMIT: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Without this timeout, a lost SYN would block the client for a whole second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_millis(10);
 const RESULTS_MAX: usize = 1 << 20;
 
-/// A running back end or client; it ends when dropped.
+/// A thread that is stopped and joined on drop.
 #[derive(Debug)]
 struct Worker {
     stop: Arc<AtomicBool>,
@@ -41,25 +41,25 @@ impl Drop for Worker {
     }
 }
 
-/// A back end that answers every request with its name.
+/// A backend that responds to every request with its name.
 #[derive(Debug)]
-pub struct BackEnd {
+pub struct Backend {
     _worker: Worker,
 }
 
-impl BackEnd {
+impl Backend {
     /// Serves on [`PORT`] in `ns`.
     pub fn start(ns: &NetNs, name: &str) -> Result<Self> {
         let listener = ns.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))?.context("cannot serve HTTP")?;
         listener.set_nonblocking(true)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let inside = stop.clone();
-        let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{name}", name.len());
+        let stopped = stop.clone();
+        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{name}", name.len());
         let thread = thread::spawn(move || {
-            while !inside.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 match listener.accept() {
-                    // A client that hangs up early is its own affair.
-                    Ok((stream, _)) => drop(serve(stream, &answer)),
+                    // Ignore the error if a client disconnects early.
+                    Ok((stream, _)) => drop(serve(stream, &response)),
                     Err(_) => thread::sleep(Duration::from_millis(1)),
                 }
             }
@@ -68,48 +68,48 @@ impl BackEnd {
     }
 }
 
-fn serve(mut stream: TcpStream, answer: &str) -> std::io::Result<()> {
+fn serve(mut stream: TcpStream, response: &str) -> std::io::Result<()> {
     stream.set_nonblocking(false)?;
-    stream.set_read_timeout(Some(REQUEST_LIMIT))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let mut request = [0; 1024];
     if stream.read(&mut request)? > 0 {
-        stream.write_all(answer.as_bytes())?;
+        stream.write_all(response.as_bytes())?;
     }
     Ok(())
 }
 
-/// A client that asks the VIP again and again, each time over a new connection.
+/// A client that sends requests to the VIP in a loop, each on a new connection.
 #[derive(Debug)]
-pub struct Asker {
+pub struct HttpClient {
     _worker: Worker,
     results: Arc<Mutex<Vec<(Nanos, bool)>>>,
 }
 
-/// What an [`Asker`] saw in a window.
+/// The results of an [`HttpClient`] in a time window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
-    /// Requests answered with 200.
+pub struct RequestCounts {
+    /// The number of responses with status 200.
     pub answered: u64,
-    /// Requests that failed.
     pub failed: u64,
 }
 
-impl Asker {
-    /// Asks `vip` on port 80 from within `ns`.
+impl HttpClient {
+    /// Starts sending requests to port 80 of `vip` from `ns`.
     pub fn start(ns: &NetNs, vip: IpAddr) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let results = Arc::new(Mutex::new(Vec::new()));
-        let (inside, ns, sink) = (stop.clone(), ns.clone(), results.clone());
+        let (stopped, ns, sink) = (stop.clone(), ns.clone(), results.clone());
         let thread = thread::spawn(move || {
             if ns.enter().is_err() {
                 return;
             }
-            while !inside.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 let began = clock::now();
-                let good = ask(SocketAddr::new(vip, 80)).is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"));
+                let succeeded =
+                    send_request(SocketAddr::new(vip, 80)).is_ok_and(|response| response.starts_with("HTTP/1.1 200"));
                 let mut results = sink.lock().unwrap_or_else(PoisonError::into_inner);
                 if results.len() < RESULTS_MAX {
-                    results.push((began, good));
+                    results.push((began, succeeded));
                 }
                 drop(results);
                 thread::sleep(PAUSE);
@@ -118,26 +118,26 @@ impl Asker {
         Ok(Self { _worker: Worker { stop, thread: Some(thread) }, results })
     }
 
-    /// The requests that began in a window.
-    pub fn report(&self, from: Nanos, to: Nanos) -> Asked {
+    /// Counts the requests that began in a time window.
+    pub fn report(&self, from: Nanos, to: Nanos) -> RequestCounts {
         let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut asked = Asked::default();
-        for (_, good) in results.iter().filter(|(began, _)| (from..=to).contains(began)) {
-            if *good {
-                asked.answered += 1;
+        let mut counts = RequestCounts::default();
+        for (_, succeeded) in results.iter().filter(|(began, _)| (from..=to).contains(began)) {
+            if *succeeded {
+                counts.answered += 1;
             } else {
-                asked.failed += 1;
+                counts.failed += 1;
             }
         }
-        asked
+        counts
     }
 }
 
-fn ask(target: SocketAddr) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&target, CONNECT_LIMIT)?;
-    stream.set_read_timeout(Some(REQUEST_LIMIT))?;
+fn send_request(target: SocketAddr) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: vip\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.take(4096).read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.take(4096).read_to_string(&mut response)?;
+    Ok(response)
 }

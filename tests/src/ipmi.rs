@@ -1,4 +1,5 @@
-//! The management controllers (BMC) of a lab's machines: OpenIPMI's simulator, one a machine, which fence agents talk to as to a real one.
+//! Baseboard management controllers (BMCs) for lab machines. Each is an instance of OpenIPMI's
+//! simulator, which real fence agents can talk to.
 
 use std::{
     fs,
@@ -12,18 +13,21 @@ use std::{
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
-use crate::{home::Home, process::Proc, topology::Machine, wait};
+use crate::{lab_dir::LabDir, process::Proc, topology::Machine, wait};
 
-/// Who may switch the machine.
+/// The IPMI user that may control the power.
 pub const USER: &str = "baton";
-/// The user's password.
 pub const PASSWORD: &str = "s3cret-of-ipmi";
-/// The first port; each controller at an address has its own.
+/// The first port. Controllers that share an address use consecutive ports.
 const PORT: u16 = 9_001;
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What the simulator calls to look at the power, and to switch it. `late` has the seconds before it obeys; `deaf` is there when it says
-/// yes and does nothing; `switched` is a program that is called with the new state, before the controller says that it is so.
+/// The script through which the simulator gets and sets the power state. Files in its directory
+/// change its behavior:
+///
+/// - `late` holds the delay in seconds before a command takes effect.
+/// - `deaf` makes it acknowledge commands without executing them.
+/// - `switched` is run with the new state before that state is reported.
 const CHASSIS: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 1
 while [ $# -gt 0 ]; do
@@ -41,26 +45,27 @@ while [ $# -gt 0 ]; do
 done
 "#;
 
-/// A running controller; it ends when dropped.
+/// A simulated BMC that runs until it is dropped.
 #[derive(Debug)]
 pub struct Bmc {
     process: Proc,
-    folder: PathBuf,
+    dir: PathBuf,
     address: SocketAddr,
 }
 
 impl Bmc {
-    /// Starts one at a machine's address on the front, for the machine with this name, which has power. `number` tells those at one
-    /// address apart.
-    pub fn start(home: &Home, at: &Machine, name: &str, number: u16) -> Result<Self> {
-        let (address, _) = at.front.context("a machine without a front has no address for a controller")?;
+    /// Starts a BMC for the machine `name`, which is initially powered on. The BMC listens on the
+    /// client network address of `host`, and `number` selects its port.
+    pub fn start(lab_dir: &LabDir, host: &Machine, name: &str, number: u16) -> Result<Self> {
+        let (address, _) =
+            host.client_addresses.context("a machine without a front has no address for a controller")?;
         let address = SocketAddr::new(IpAddr::from(address), PORT + number);
-        let folder = home.path().join(format!("bmc-{name}"));
-        fs::create_dir_all(folder.join("state"))?;
-        let chassis = folder.join("chassis");
+        let dir = lab_dir.path().join(format!("bmc-{name}"));
+        fs::create_dir_all(dir.join("state"))?;
+        let chassis = dir.join("chassis");
         fs::write(&chassis, CHASSIS)?;
         fs::set_permissions(&chassis, fs::Permissions::from_mode(0o755))?;
-        fs::write(folder.join("power"), "1\n")?;
+        fs::write(dir.join("power"), "1\n")?;
         let allowed =
             ["callback", "user", "operator", "admin"].map(|who| format!("  allowed_auths_{who} md5\n")).concat();
         let lan = format!(
@@ -71,22 +76,22 @@ impl Bmc {
             0xba70_0000_u128 + u128::from(number),
             chassis.display()
         );
-        fs::write(folder.join("lan.conf"), lan)?;
+        fs::write(dir.join("lan.conf"), lan)?;
         let commands = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n";
-        fs::write(folder.join("commands"), commands)?;
+        fs::write(dir.join("commands"), commands)?;
         let mut command = Command::new("ipmi_sim");
-        command.arg("-n").arg("-c").arg(folder.join("lan.conf"));
-        command.arg("-f").arg(folder.join("commands")).arg("-s").arg(folder.join("state"));
-        let process = Proc::spawn(home, &at.ns, &format!("ipmi-{name}"), command)?;
-        // To try the port would take it from the simulator, should that come in the same moment.
+        command.arg("-n").arg("-c").arg(dir.join("lan.conf"));
+        command.arg("-f").arg(dir.join("commands")).arg("-s").arg(dir.join("state"));
+        let process = Proc::spawn(lab_dir, &host.ns, &format!("ipmi-{name}"), command)?;
+        // Do not probe the port by binding it, because that could make the simulator's bind fail.
         let (sockets, port) = (format!("/proc/{}/net/udp", process.pid()), format!(":{:04X} ", address.port()));
-        wait::until(LIMIT, "the controller to listen", || Ok(fs::read_to_string(&sockets)?.contains(&port)))?;
-        Ok(Self { process, folder, address })
+        wait::until(TIMEOUT, "the controller to listen", || Ok(fs::read_to_string(&sockets)?.contains(&port)))?;
+        Ok(Self { process, dir, address })
     }
 
-    /// What a fence agent has to know to reach it, as lines of a `[[fence_device]]`. `password` is a file.
-    pub fn device(&self, password: &Path) -> String {
-        // The simulator knows no newer ciphers, and Baton itself waits until the power is off.
+    /// Returns the `[[fence_device]]` settings for this BMC. `password` is the path of a file.
+    pub fn fence_device_config(&self, password: &Path) -> String {
+        // The simulator supports no newer cipher suite. Baton itself waits until the power is off.
         format!(
             "agent = \"fence_ipmilan\"\nparameters = {{ ip = \"{}\", ipport = {}, username = \"{USER}\", lanplus = true, cipher = 3, \
              power_wait = 0 }}\nsecrets = {{ password = \"{}\" }}\n",
@@ -96,31 +101,29 @@ impl Bmc {
         )
     }
 
-    /// Where it listens.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Whether the machine has power.
     pub fn has_power(&self) -> Result<bool> {
-        Ok(fs::read_to_string(self.folder.join("power"))?.trim() == "1")
+        Ok(fs::read_to_string(self.dir.join("power"))?.trim() == "1")
     }
 
-    /// How often it was told to cut the power.
-    pub fn cuts(&self) -> usize {
-        let orders = fs::read_to_string(self.folder.join("orders")).unwrap_or_default();
-        orders.lines().filter(|order| *order == "0").count()
+    /// Returns the number of power-off commands received.
+    pub fn power_off_count(&self) -> usize {
+        let commands = fs::read_to_string(self.dir.join("orders")).unwrap_or_default();
+        commands.lines().filter(|command| *command == "0").count()
     }
 
-    /// From now on it obeys so much later than it says.
-    pub fn obey_late(&self, by: Duration) -> Result<()> {
-        Ok(fs::write(self.folder.join("late"), by.as_secs().to_string())?)
+    /// Delays the effect of later commands, but still acknowledges them immediately.
+    pub fn set_delay(&self, delay: Duration) -> Result<()> {
+        Ok(fs::write(self.dir.join("late"), delay.as_secs().to_string())?)
     }
 
-    /// From now on it says yes, and does nothing; or it obeys again.
-    pub fn set_deaf(&self, deaf: bool) -> Result<()> {
-        let file = self.folder.join("deaf");
-        if deaf {
+    /// Sets whether the BMC acknowledges commands without executing them.
+    pub fn set_ignore_commands(&self, ignore: bool) -> Result<()> {
+        let file = self.dir.join("deaf");
+        if ignore {
             fs::write(file, "")?
         } else {
             fs::remove_file(file)?
@@ -128,20 +131,21 @@ impl Bmc {
         Ok(())
     }
 
-    /// Has a shell script run whenever the power is switched, with the new state (0 or 1) as its argument.
-    pub fn when_switched(&self, script: &str) -> Result<()> {
-        let file = self.folder.join("switched");
+    /// Installs a shell script that runs on every power change, with the new state (0 or 1) as its
+    /// argument.
+    pub fn on_power_change(&self, script: &str) -> Result<()> {
+        let file = self.dir.join("switched");
         fs::write(&file, format!("#!/bin/sh\n{script}\n"))?;
         Ok(fs::set_permissions(file, fs::Permissions::from_mode(0o755))?)
     }
 
-    /// It stops answering.
-    pub fn fall_silent(&self) -> Result<()> {
+    /// Makes the BMC stop responding.
+    pub fn pause(&self) -> Result<()> {
         self.process.signal(Signal::STOP)
     }
 
-    /// It answers again.
-    pub fn speak(&self) -> Result<()> {
+    /// Makes the BMC respond again.
+    pub fn resume(&self) -> Result<()> {
         self.process.signal(Signal::CONT)
     }
 }

@@ -1,4 +1,5 @@
-//! keepalived (VRRP) as a system under test: one instance a node, over the first backplane, its VIPs on the front.
+//! keepalived as a system under test. Each node runs one VRRP instance over the first backplane
+//! link, with the VIPs on the client-facing interface.
 
 use std::{fmt::Write, fs, path::PathBuf, process::Command, time::Duration};
 
@@ -11,7 +12,7 @@ use crate::{
     topology::{Lab, VIP4, VIP6},
 };
 
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// keepalived on all nodes of a lab.
 #[derive(Debug)]
@@ -20,28 +21,28 @@ pub struct Keepalived {
     profile: &'static str,
     period: Duration,
     realtime: bool,
-    /// A planned move lowers the owner's priority instead of stopping its daemon.
+    /// Whether a switchover lowers the owner's priority instead of stopping its daemon.
     by_priority: bool,
     members: Vec<Option<Proc>>,
-    /// A member that was told to stop and starts anew at the next repair.
+    /// The node that the last switchover moved away from, which the next repair restores.
     leaving: Option<usize>,
-    /// Lengths of the logs of earlier processes are part of the same files: a count never falls.
+    /// The log files. A restarted daemon appends to the same file, so counts never decrease.
     logs: Vec<PathBuf>,
 }
 
 impl Keepalived {
-    /// Its default: one advertisement a second.
+    /// Uses keepalived's default of one advertisement per second.
     pub fn default_setting() -> Self {
         Self::new("1", "1s", Duration::from_secs(1), false)
     }
 
-    /// Its floor: an advertisement every 10 ms, with realtime priority.
-    pub fn floor_realtime() -> Self {
+    /// Uses keepalived's shortest advertisement interval, 10 ms, with real-time priority.
+    pub fn fastest_realtime() -> Self {
         Self::new("0.01", "0.01s-rt", Duration::from_millis(10), true)
     }
 
-    /// Its floor with ordinary priority.
-    pub fn floor() -> Self {
+    /// Uses keepalived's shortest advertisement interval, 10 ms, with normal priority.
+    pub fn fastest() -> Self {
         Self::new("0.01", "0.01s", Duration::from_millis(10), false)
     }
 
@@ -50,17 +51,17 @@ impl Keepalived {
         Self { advert, profile, period, realtime, by_priority, members, leaving: None, logs }
     }
 
-    /// The same with preemption: a planned move lowers the first member's priority by a file that the daemon watches. The
-    /// repair gives it back, and the VIPs return.
+    /// Enables preemption, and makes a switchover lower the first member's priority through a
+    /// tracked file. The repair restores the priority, and the VIPs move back.
     #[must_use]
     pub fn moved_by_priority(mut self) -> Self {
         self.by_priority = true;
         self
     }
 
-    /// The file whose number, times -100, is added to a member's priority.
+    /// Returns the tracked file. Its value, multiplied by -100, is added to the member's priority.
     fn priority_file(lab: &Lab, node: usize) -> PathBuf {
-        lab.home().path().join(format!("keepalived-{}.lower", lab.nodes[node].name))
+        lab.dir().path().join(format!("keepalived-{}.lower", lab.nodes[node].name))
     }
 
     fn configuration(&self, lab: &Lab, node: usize) -> String {
@@ -90,14 +91,14 @@ impl Keepalived {
 
     fn spawn(&self, lab: &Lab, node: usize) -> Result<Proc> {
         let machine = &lab.nodes[node];
-        let path = |suffix: &str| lab.home().path().join(format!("keepalived-{}.{suffix}", machine.name));
+        let path = |suffix: &str| lab.dir().path().join(format!("keepalived-{}.{suffix}", machine.name));
         let configuration = path("conf");
         fs::write(&configuration, self.configuration(lab, node))?;
         if self.by_priority {
             fs::write(Self::priority_file(lab, node), "0\n")?;
         }
-        // What a killed daemon left on the front is taken away, as an administrator would before the next start.
-        machine.ns.feed("ip", &["-force", "-batch", "-"], &leftovers()).ok();
+        // Remove the VIPs that a killed daemon has left behind, as an administrator would.
+        machine.ns.run_with_input("ip", &["-force", "-batch", "-"], &cleanup_commands()).ok();
         for stale in ["pid", "vrrp.pid"] {
             fs::remove_file(path(stale)).ok();
         }
@@ -107,10 +108,10 @@ impl Keepalived {
             .arg(format!("--use-file={}", configuration.display()))
             .arg(format!("--pid={}", path("pid").display()))
             .arg(format!("--vrrp_pid={}", path("vrrp.pid").display()));
-        Proc::spawn(lab.home(), &machine.ns, &format!("keepalived-{}", machine.name), command)
+        Proc::spawn(lab.dir(), &machine.ns, &format!("keepalived-{}", machine.name), command)
     }
 
-    /// The state that a member entered last, by its log.
+    /// Returns a member's latest VRRP state according to its log.
     fn state(&self, node: usize) -> Option<String> {
         let log = fs::read_to_string(self.logs.get(node)?).ok()?;
         let (_, after) = log.rsplit_once("Entering ")?;
@@ -118,7 +119,7 @@ impl Keepalived {
     }
 }
 
-fn leftovers() -> String {
+fn cleanup_commands() -> String {
     format!("address del {VIP4}/24 dev front0\naddress del {VIP6}/64 dev front0\n")
 }
 
@@ -139,7 +140,7 @@ impl System for Keepalived {
         None
     }
 
-    fn patience(&self) -> Duration {
+    fn failover_timeout(&self) -> Duration {
         Duration::from_secs(10)
     }
 
@@ -149,7 +150,7 @@ impl System for Keepalived {
             Some(node) if self.by_priority => fs::write(Self::priority_file(lab, node), "0\n")?,
             Some(node) => {
                 if let Some(member) = self.members[node].as_mut() {
-                    member.terminate(STOP_LIMIT)?;
+                    member.terminate(STOP_TIMEOUT)?;
                 }
             }
             None => {}
@@ -185,7 +186,8 @@ impl System for Keepalived {
         self.members.get_mut(node)?.as_mut()
     }
 
-    /// An orderly stop of the owner's daemon, which tells the other at once (priority 0); or a lower priority of the owner.
+    /// Lowers the owner's priority, or stops its daemon gracefully, which notifies the other node
+    /// immediately with priority 0.
     fn planned_move(&mut self, lab: &Lab, from: usize, _to: usize) -> Result<()> {
         if self.by_priority {
             fs::write(Self::priority_file(lab, from), "1\n")?;
@@ -198,11 +200,11 @@ impl System for Keepalived {
         Ok(())
     }
 
-    fn wedge(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
+    fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
         bail!("keepalived has no part that beats while another hangs")
     }
 
-    fn takeovers(&mut self, _lab: &Lab) -> Result<u64> {
+    fn failover_count(&mut self, _lab: &Lab) -> Result<u64> {
         let mut count = 0;
         for log in &self.logs {
             let text = fs::read(log)?;
@@ -222,7 +224,7 @@ impl System for Keepalived {
     fn stop(&mut self) -> Result<()> {
         for member in self.members.iter_mut().flatten() {
             member.resume().ok();
-            member.terminate(STOP_LIMIT)?;
+            member.terminate(STOP_TIMEOUT)?;
         }
         self.members.clear();
         Ok(())

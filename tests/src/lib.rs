@@ -1,10 +1,11 @@
-//! The lab: clusters of network namespaces for tests, demo and benches.
+//! The lab: clusters of network namespaces for tests, the demo and benchmarks.
 //!
-//! One call ([`topology::Lab::new`]) makes the networks, the machines and the clients of a cluster; dropping it removes
-//! them. Faults ([`topology::Lab::wires`], [`process::Proc`]), observers ([`probe`], [`wire`], [`addresses`], [`stall`])
-//! and the systems under test ([`system::System`]) all work on such a lab, so that Baton and its peers meet the same
-//! faults and the same eyes.
+//! [`topology::Lab::new`] creates the networks, machines and clients of a cluster, and dropping the
+//! lab removes them. Faults ([`topology::Lab::network_faults`], [`process::Proc`]) and observers
+//! ([`probe`], [`wire`], [`addresses`], [`stall`]) work with any [`system::System`], so Baton,
+//! keepalived and Pacemaker get the same faults and the same measurements.
 
+pub mod address_conflict;
 pub mod addresses;
 pub mod baton;
 pub mod booted;
@@ -18,10 +19,10 @@ pub mod freeze;
 pub mod garbage;
 pub mod gates;
 pub mod haproxy;
-pub mod home;
 pub mod http;
 pub mod ipmi;
 pub mod keepalived;
+pub mod lab_dir;
 pub mod load;
 pub mod lock;
 pub mod managed;
@@ -48,11 +49,10 @@ pub mod scene;
 pub mod soak;
 pub mod spread;
 pub mod stall;
-pub mod stranger;
 pub mod system;
 pub mod terminal;
 pub mod topology;
-pub mod torn;
+pub mod torn_write;
 pub mod trial;
 pub mod vm;
 pub mod wait;

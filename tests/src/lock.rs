@@ -1,7 +1,8 @@
-//! Who may use a lab now: timing and two CPUs leave little room for others.
+//! The lock that limits concurrent labs, because timing tests need most of a two-CPU machine.
 //!
-//! The demo, the benchmarks and a test under `cargo test` have the machine to themselves. Tests under
-//! cargo-nextest share it, because nextest limits how many run concurrently (`.config/nextest.toml`).
+//! The demo, the benchmarks and a test under `cargo test` have the machine to themselves. Tests
+//! under cargo-nextest share it, because nextest limits how many run concurrently
+//! (`.config/nextest.toml`).
 
 use std::{
     fs::{File, TryLockError},
@@ -11,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// Held while a lab is in use; given back when dropped, or by the kernel when the process dies.
+/// Held while a lab is in use. The lock is released on drop, or when the process dies.
 #[derive(Debug)]
 pub struct Exclusive {
     _file: File,

@@ -1,5 +1,5 @@
-//! Baton as its documentation installs it (docs/getting-started/install.md): every node has booted, and its systemd runs the shipped unit. The
-//! arbiter's agent is the lab's own.
+//! Baton installed as docs/getting-started/install.md describes. Every node boots systemd and runs
+//! the shipped unit. The lab starts the arbiter's agent directly.
 
 use std::{
     fs,
@@ -19,28 +19,27 @@ use crate::{
     topology::{Lab, Machine},
 };
 
-/// The unit, as the repository ships it.
+/// The shipped systemd unit.
 pub const UNIT: &str = include_str!("../../config/baton.service");
 
 /// A package that installs the agent.
 #[derive(Clone, Debug)]
 pub struct Package {
-    /// The .deb or .rpm.
+    /// The .deb or .rpm file.
     pub file: PathBuf,
-    /// The root of a machine that has nothing of Baton's.
+    /// A root filesystem on which Baton is not installed.
     pub root: PathBuf,
 }
 
-/// Installs a .deb or .rpm on a machine, in place of an earlier version that it has, and hands back what was said.
+/// Installs or upgrades a .deb or .rpm on a machine, and returns the installer's output.
 pub fn install(booted: &Booted, package: &Path) -> Result<String> {
     let bytes = fs::read(package).with_context(|| format!("cannot read {}", package.display()))?;
     booted.write("/root/package", 0o644, bytes)?;
-    // The roots are Debian's, where rpm finds none of what a package needs.
+    // The root filesystems are Debian's, so rpm cannot find the package's dependencies.
     let installer: &[&str] = if is_rpm(package) { &["rpm", "--upgrade", "--nodeps"] } else { &["dpkg", "--install"] };
     booted.run(&[installer, &["/root/package"]].concat())
 }
 
-/// Whether a package is one of Red Hat's kind.
 pub fn is_rpm(package: &Path) -> bool {
     package.extension().is_some_and(|extension| extension == "rpm")
 }
@@ -49,7 +48,7 @@ pub fn is_rpm(package: &Path) -> bool {
 pub struct Managed {
     baton: Baton,
     files: Vec<(String, String)>,
-    /// What is started before the agent, as if it were enabled.
+    /// The units to start before the agent, as if they were enabled.
     enabled: Vec<String>,
     additions: String,
     package: Option<Package>,
@@ -57,8 +56,10 @@ pub struct Managed {
 }
 
 impl Managed {
-    /// The same agents, but under systemd. What `baton` says of HAProxy and of programs is for agents of the lab's own: say it by
-    /// [`Baton::with_resources`] and [`Managed::with_file`].
+    /// Runs the agents of `baton` under systemd.
+    ///
+    /// [`Baton::with_haproxy`] and [`Baton::with_script`] apply only to agents that the lab starts
+    /// directly. Use [`Baton::with_resources`] and [`Managed::with_file`] instead.
     pub fn new(baton: Baton) -> Self {
         Self {
             baton: baton.managed(),
@@ -70,42 +71,42 @@ impl Managed {
         }
     }
 
-    /// A file on every node.
+    /// Creates a file on every node.
     #[must_use]
     pub fn with_file(mut self, path: &str, text: &str) -> Self {
         self.files.push((path.to_owned(), text.to_owned()));
         self
     }
 
-    /// A unit that runs on every node from its boot on.
+    /// Starts a unit on every node after it boots.
     #[must_use]
     pub fn with_enabled(mut self, unit: &str) -> Self {
         self.enabled.push(unit.to_owned());
         self
     }
 
-    /// Further lines of the script of [`Booted::boot`].
+    /// Adds lines to the setup script of [`Booted::boot`].
     #[must_use]
     pub fn with_additions(mut self, lines: &str) -> Self {
         lines.clone_into(&mut self.additions);
         self
     }
 
-    /// The nodes have what this package installs.
+    /// Installs Baton on the nodes from a package.
     #[must_use]
     pub fn installed_by(mut self, package: Package) -> Self {
         self.package = Some(package);
         self
     }
 
-    /// Puts program and unit in place; neither starts by that.
+    /// Installs the binary and the unit without starting the agent.
     fn install(&self, booted: &Booted) -> Result<()> {
         let Some(package) = &self.package else {
-            booted.write("/usr/bin/baton", 0o755, fs::read(Baton::program()?)?)?;
+            booted.write("/usr/bin/baton", 0o755, fs::read(Baton::binary()?)?)?;
             return booted.write("/etc/systemd/system/baton.service", 0o644, UNIT);
         };
-        let said = install(booted, &package.file)?;
-        ensure!(said.contains("baton cluster init"), "it does not say what comes next:\n{said}");
+        let output = install(booted, &package.file)?;
+        ensure!(output.contains("baton cluster init"), "it does not say what comes next:\n{output}");
         ensure!(
             booted.property("baton", "ActiveState")? == "inactive",
             "a machine without a configuration runs an agent"
@@ -114,22 +115,22 @@ impl Managed {
     }
 
     fn boot(&self, lab: &Lab, machine: &Machine) -> Result<(Proc, Booted)> {
-        let folder = Baton::folder(lab, machine);
-        // The lab reads the tables of the gates there.
-        let additions = format!("mount --bind {}/bpf sys/fs/bpf\n{}", folder.display(), self.additions);
+        let dir = Baton::dir(lab, machine);
+        // The lab reads the gate's maps from this BPF filesystem.
+        let additions = format!("mount --bind {}/bpf sys/fs/bpf\n{}", dir.display(), self.additions);
         let base = self.package.as_ref().map_or(Path::new("/"), |package| &package.root);
         let (process, booted) = Booted::boot(lab, machine, base, &additions)?;
 
         self.install(&booted)?;
-        booted.write("/etc/baton/cluster.key", 0o600, fs::read(lab.home().path().join("cluster.key"))?)?;
-        booted.write("/etc/baton/baton.toml", 0o644, documented(lab, machine)?)?;
+        booted.write("/etc/baton/cluster.key", 0o600, fs::read(lab.dir().path().join("cluster.key"))?)?;
+        booted.write("/etc/baton/baton.toml", 0o644, documented_configuration(lab, machine)?)?;
         for (path, text) in &self.files {
             booted.write(path, 0o644, text)?;
         }
         booted.run(&["systemctl", "daemon-reload"])?;
 
-        // The lab talks to the agent where one of its own would be.
-        let run = folder.join("run");
+        // Link the control socket to the path at which the lab expects it.
+        let run = dir.join("run");
         fs::remove_dir(&run)?;
         symlink(booted.root().join("run/baton"), run)?;
         for unit in &self.enabled {
@@ -138,27 +139,27 @@ impl Managed {
         Ok((process, booted))
     }
 
-    /// Sends a signal to the agent itself.
+    /// Sends a signal to the agent's main process only.
     fn signal(&self, node: usize, signal: &str) -> Result<()> {
         let (_, machine) = self.machines.get(node).context("that machine has not booted")?;
         machine.run(&["systemctl", "kill", "--kill-whom=main", "--signal", signal, "baton"]).map(drop)
     }
 }
 
-/// The configuration with the places that the documentation has.
-fn documented(lab: &Lab, machine: &Machine) -> Result<String> {
+/// Returns the machine's configuration with the default paths from the documentation.
+fn documented_configuration(lab: &Lab, machine: &Machine) -> Result<String> {
     let mut text = fs::read_to_string(configuration_file(lab, machine))?;
-    let folder = Baton::folder(lab, machine);
-    let places = [
-        (folder.join("data"), "/var/lib/baton"),
-        (folder.join("run"), "/run/baton"),
-        (folder.join("bpf"), "/sys/fs/bpf"),
-        (lab.home().path().join("cluster.key"), "/etc/baton/cluster.key"),
+    let dir = Baton::dir(lab, machine);
+    let paths = [
+        (dir.join("data"), "/var/lib/baton"),
+        (dir.join("run"), "/run/baton"),
+        (dir.join("bpf"), "/sys/fs/bpf"),
+        (lab.dir().path().join("cluster.key"), "/etc/baton/cluster.key"),
     ];
-    for (place, documented) in places {
-        let place = place.to_string_lossy().into_owned();
-        ensure!(text.contains(&place), "the configuration does not name {place}");
-        text = text.replace(&place, documented);
+    for (path, documented_configuration) in paths {
+        let path = path.to_string_lossy().into_owned();
+        ensure!(text.contains(&path), "the configuration does not name {path}");
+        text = text.replace(&path, documented_configuration);
     }
     Ok(text)
 }
@@ -180,8 +181,8 @@ impl System for Managed {
         self.baton.lease()
     }
 
-    fn patience(&self) -> Duration {
-        self.baton.patience()
+    fn failover_timeout(&self) -> Duration {
+        self.baton.failover_timeout()
     }
 
     fn start(&mut self, lab: &Lab) -> Result<()> {
@@ -208,7 +209,7 @@ impl System for Managed {
         self.baton.owner(lab)
     }
 
-    /// The whole machine.
+    /// Returns the process that represents the whole machine.
     fn process(&mut self, node: usize) -> Option<&mut Proc> {
         self.machines.get_mut(node).map(|(process, _)| process)
     }
@@ -221,12 +222,12 @@ impl System for Managed {
         self.baton.planned_move(lab, from, to)
     }
 
-    fn wedge(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
+    fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
         bail!("agents under systemd are not frozen in part")
     }
 
-    fn takeovers(&mut self, lab: &Lab) -> Result<u64> {
-        self.baton.takeovers(lab)
+    fn failover_count(&mut self, lab: &Lab) -> Result<u64> {
+        self.baton.failover_count(lab)
     }
 
     fn tenures(&mut self, lab: &Lab) -> Result<Option<Vec<Tenure>>> {
@@ -242,7 +243,7 @@ impl System for Managed {
 
     fn stop(&mut self) -> Result<()> {
         for (process, machine) in &mut self.machines {
-            // One whose power was cut has nothing to stop.
+            // Skip machines whose power has been cut.
             if process.is_running() {
                 machine.run(&["systemctl", "stop", "baton"])?;
             }

@@ -27,15 +27,15 @@ pub fn configure(baton: Baton, groups: usize, vips: usize) -> Baton {
     baton.with_groups(&text)
 }
 
-/// Waits until a node has all the added VIPs on its front interface.
-pub fn wait_for_all(node: &Machine, vips: usize, limit: Duration) -> Result<()> {
+/// Waits until a node has all the added VIPs on its client-facing interface.
+pub fn wait_for_all(node: &Machine, vips: usize, timeout: Duration) -> Result<()> {
     node.ns.run(move || {
         let mut socket = RequestSocket::open()?;
-        let front = baton_netlink::link::by_name(&mut socket, "front0")?.index;
-        wait::until(limit, "all VIPs to be on one node", || {
+        let ifindex = baton_netlink::link::by_name(&mut socket, "front0")?.index;
+        wait::until(timeout, "all VIPs to be on one node", || {
             let is_added =
-                |found: &&address::Present| matches!(found.ip, std::net::IpAddr::V4(ip) if ip.octets()[0] == 172);
-            let all = address::list(&mut socket, front)?.iter().filter(is_added).count() + Lab::vips().len() >= vips;
+                |found: &&address::AssignedAddress| matches!(found.ip, std::net::IpAddr::V4(ip) if ip.octets()[0] == 172);
+            let all = address::list(&mut socket, ifindex)?.iter().filter(is_added).count() + Lab::vips().len() >= vips;
             thread::sleep(if all { Duration::ZERO } else { PAUSE });
             Ok(all)
         })

@@ -1,4 +1,4 @@
-//! A scrape of an agent's `/metrics`, and the numbers in it.
+//! Scrapes an agent's `/metrics` and extracts values.
 
 use std::{
     io::{Read, Write},
@@ -12,13 +12,13 @@ use crate::topology::Machine;
 
 /// The address of the agents' HTTP port, inside their namespaces.
 pub const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9420);
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the agent on a machine answers by HTTP, head lines included.
+/// Fetches a path from an agent's HTTP server, and returns the response including its headers.
 pub fn get(machine: &Machine, path: &'static str) -> Result<String> {
     machine.ns.run(move || {
-        let mut stream = TcpStream::connect_timeout(&ADDRESS, LIMIT).context("no agent answers by HTTP")?;
-        stream.set_read_timeout(Some(LIMIT))?;
+        let mut stream = TcpStream::connect_timeout(&ADDRESS, TIMEOUT).context("no agent answers by HTTP")?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: agent\r\nConnection: close\r\n\r\n")?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
@@ -32,12 +32,13 @@ pub fn get(machine: &Machine, path: &'static str) -> Result<String> {
 pub struct Scrape(String);
 
 impl Scrape {
-    /// Asks the agent on a machine.
+    /// Scrapes the agent on a machine.
     pub fn of(machine: &Machine) -> Result<Self> {
         get(machine, "/metrics").map(Self)
     }
 
-    /// The sum of all samples of a family whose labels hold `label` (`reason="forged"`; empty for any).
+    /// Returns the sum of the samples in `family` whose labels contain `label`, such as
+    /// `reason="forged"`. An empty `label` matches all samples.
     pub fn sum(&self, family: &str, label: &str) -> f64 {
         sum(&self.0, family, label)
     }
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_of_a_family_are_added_up() {
+    fn samples_of_a_family_are_summed() {
         let text = "HTTP/1.1 200 OK\n# TYPE a counter\na_total{x=\"1\",y=\"2\"} 3\na_total{x=\"2\"} 4\nb 5\na 6\n";
         assert_eq!(sum(text, "a_total", ""), 7.0);
         assert_eq!(sum(text, "a_total", "x=\"2\""), 4.0);

@@ -1,6 +1,7 @@
-//! A network namespace with a name in the file system, and ways to run code and programs inside it.
+//! A network namespace that is bound to a file, and helpers that run code and commands in it.
 //!
-//! Entered by setns(2) alone: `ip netns exec` would also make a mount namespace, which hides the BPF file system.
+//! The helpers use only setns(2). `ip netns exec` would also create a mount namespace, which hides
+//! the BPF filesystem.
 
 use std::{
     fs::{self, File},
@@ -21,7 +22,7 @@ use rustix::{
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
 
-/// A handle on a network namespace; it lives at least as long as its last handle.
+/// A handle that keeps a network namespace alive.
 #[derive(Clone, Debug)]
 pub struct NetNs {
     file: Arc<File>,
@@ -29,12 +30,13 @@ pub struct NetNs {
 }
 
 impl NetNs {
-    /// Makes a namespace and binds it to `path`, where `nsenter --net=PATH` finds it. Its loopback is up.
+    /// Creates a namespace with loopback up, and binds it to `path` for `nsenter --net=PATH`.
     pub fn new(path: PathBuf) -> Result<Self> {
         File::create(&path).with_context(|| format!("cannot make {}", path.display()))?;
         let target = path.clone();
         in_thread(move || {
-            // SAFETY: unshare(2) of the network namespace touches no memory; only this short-lived thread moves.
+            // SAFETY: Unsharing the network namespace accesses no memory, and affects only this
+            // short-lived thread.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
                 return Err(anyhow!(io::Error::last_os_error()).context("cannot make a network namespace; run as root"));
             }
@@ -47,17 +49,18 @@ impl NetNs {
         Ok(ns)
     }
 
-    /// The file that the namespace is bound to.
+    /// Returns the file that the namespace is bound to.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Moves the calling thread into the namespace, for good.
+    /// Moves the calling thread into the namespace permanently.
     pub fn enter(&self) -> io::Result<()> {
         Ok(move_into_link_name_space(self.file.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 
-    /// Runs `work` in a thread inside the namespace and returns its result. Sockets made there stay in the namespace.
+    /// Runs `work` on a thread inside the namespace and returns its result. Sockets that it creates
+    /// stay in the namespace.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
         let ns = self.clone();
         in_thread(move || {
@@ -66,7 +69,7 @@ impl NetNs {
         })?
     }
 
-    /// The processes whose main thread is inside.
+    /// Returns the PIDs of the processes whose main thread is in the namespace.
     pub fn processes(&self) -> Result<Vec<u32>> {
         let id = |meta: fs::Metadata| (meta.dev(), meta.ino());
         let this = id(self.file.metadata()?);
@@ -75,7 +78,7 @@ impl NetNs {
         Ok(numbers.filter(inside).collect())
     }
 
-    /// A command that will run inside the namespace.
+    /// Creates a command that runs inside the namespace.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
         self.enter_before_exec(&mut command);
@@ -85,7 +88,7 @@ impl NetNs {
     /// Makes `command` start inside the namespace.
     pub fn enter_before_exec(&self, command: &mut Command) {
         let file = self.file.clone();
-        // SAFETY: between fork and exec only setns(2) is called; it neither allocates nor locks.
+        // SAFETY: The closure calls only setns(2), which neither allocates nor locks.
         unsafe {
             command.pre_exec(move || {
                 if libc::setns(file.as_raw_fd(), libc::CLONE_NEWNET) != 0 {
@@ -96,13 +99,13 @@ impl NetNs {
         }
     }
 
-    /// Runs a batch of `ip` commands, one a line, without the leading `ip`.
+    /// Runs a batch of `ip` commands, one per line and without the leading `ip`.
     pub fn ip(&self, batch: &str) -> Result<()> {
-        self.feed("ip", &["-batch", "-"], batch)
+        self.run_with_input("ip", &["-batch", "-"], batch)
     }
 
-    /// Runs a program with `input` on its standard input; an error carries what it printed.
-    pub fn feed(&self, program: &str, arguments: &[&str], input: &str) -> Result<()> {
+    /// Runs a command with `input` on its standard input. An error includes its standard error.
+    pub fn run_with_input(&self, program: &str, arguments: &[&str], input: &str) -> Result<()> {
         use io::Write;
         let mut child = self
             .command(program)
@@ -136,20 +139,20 @@ fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::home::Home;
+    use crate::lab_dir::LabDir;
 
     #[test]
-    fn a_namespace_is_its_own_network_and_goes_away() {
-        let home = Home::new("netns-test").unwrap();
-        let path = home.path().join("a.net");
+    fn namespace_is_isolated_and_removed_on_drop() {
+        let lab_dir = LabDir::new("netns-test").unwrap();
+        let path = lab_dir.path().join("a.net");
         let ns = NetNs::new(path.clone()).unwrap();
         ns.ip("link add name x0 type veth peer name x1\nlink set x0 up").unwrap();
         let links = ns.run(|| fs::read_to_string("/proc/thread-self/net/dev")).unwrap().unwrap();
         assert!(links.contains("x0:") && links.contains("lo:"));
         assert!(!fs::read_to_string("/proc/self/net/dev").unwrap().contains("x0:"));
-        let folder = home.path().to_owned();
-        drop(home);
-        assert!(!folder.exists());
-        assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(folder.to_str().unwrap()));
+        let dir = lab_dir.path().to_owned();
+        drop(lab_dir);
+        assert!(!dir.exists());
+        assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(dir.to_str().unwrap()));
     }
 }

@@ -1,23 +1,24 @@
-//! Overlap: for how long two holders held the same thing. Pure arithmetic over closed intervals of one clock.
+//! Computes how long two holders held the same thing, from closed intervals on one clock.
 
 use baton_cluster::ids::Nanos;
 
-/// An interval in which somebody held something; both ends are instants at which the holding was seen.
+/// A closed interval in which a holder was observed to hold something, such as a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tenure {
-    /// Who: a node's position in the lab, or any other number that tells holders apart.
+    /// The node's index in the lab, or any other number that identifies the holder.
     pub holder: usize,
-    /// The first instant, in nanoseconds.
+    /// The first observation, in nanoseconds.
     pub first: Nanos,
-    /// The last instant, in nanoseconds; not before `first`.
+    /// The last observation, in nanoseconds. It is not before `first`.
     pub last: Nanos,
 }
 
-/// For how long at least two different holders held at once, in nanoseconds.
+/// Returns the total time during which at least two different holders overlapped.
 ///
-/// Instants alone have no length: [`conflicts`] tells of those too.
+/// An overlap at a single instant has no length. Use [`conflicts`] to detect those as well.
 pub fn overlap_ns(tenures: &[Tenure]) -> Nanos {
-    // Sweep over the ends; openings come before closings of the same instant (closed intervals).
+    // Sweep over the endpoints. The intervals are closed, so starts sort before ends at the same
+    // time.
     let mut ends: Vec<(Nanos, bool, usize)> =
         tenures.iter().flat_map(|t| [(t.first, false, t.holder), (t.last, true, t.holder)]).collect();
     ends.sort_unstable();
@@ -41,7 +42,7 @@ pub fn overlap_ns(tenures: &[Tenure]) -> Nanos {
     total
 }
 
-/// The pairs of tenures of different holders that share an instant: there must be none.
+/// Returns the pairs of tenures that have different holders and share at least one instant.
 pub fn conflicts(tenures: &[Tenure]) -> Vec<(Tenure, Tenure)> {
     let mut sorted = tenures.to_vec();
     sorted.sort_unstable_by_key(|t| t.first);
@@ -53,9 +54,10 @@ pub fn conflicts(tenures: &[Tenure]) -> Vec<(Tenure, Tenure)> {
     found
 }
 
-/// Joins sightings `(holder, instant)` into tenures: two of a holder that are at most `join_ns` apart belong together.
-pub fn tenures_of(sightings: impl IntoIterator<Item = (usize, Nanos)>, join_ns: Nanos) -> Vec<Tenure> {
-    let mut sorted: Vec<_> = sightings.into_iter().collect();
+/// Merges `(holder, instant)` observations into tenures. Observations of one holder that are at
+/// most `join_ns` apart belong to the same tenure.
+pub fn tenures_of(observations: impl IntoIterator<Item = (usize, Nanos)>, join_ns: Nanos) -> Vec<Tenure> {
+    let mut sorted: Vec<_> = observations.into_iter().collect();
     sorted.sort_unstable();
     let mut tenures: Vec<Tenure> = Vec::new();
     for (holder, instant) in sorted {
@@ -67,7 +69,7 @@ pub fn tenures_of(sightings: impl IntoIterator<Item = (usize, Nanos)>, join_ns: 
     tenures
 }
 
-/// The parts of tenures that lie within a window.
+/// Clips tenures to a time window.
 pub fn within(tenures: &[Tenure], from: Nanos, to: Nanos) -> Vec<Tenure> {
     let inside = tenures.iter().filter(|t| t.first <= to && t.last >= from);
     inside.map(|t| Tenure { holder: t.holder, first: t.first.max(from), last: t.last.min(to) }).collect()
@@ -82,29 +84,29 @@ mod tests {
     }
 
     #[test]
-    fn nothing_shared_is_no_overlap() {
+    fn disjoint_tenures_do_not_overlap() {
         let tenures = [t(1, 0, 10), t(2, 11, 20), t(1, 21, 30)];
         assert_eq!(overlap_ns(&tenures), 0);
         assert!(conflicts(&tenures).is_empty());
     }
 
     #[test]
-    fn two_and_three_holders_count_once() {
+    fn overlap_of_several_holders_counts_once() {
         assert_eq!(overlap_ns(&[t(1, 0, 10), t(2, 5, 20)]), 5);
         assert_eq!(overlap_ns(&[t(1, 0, 10), t(2, 5, 20), t(3, 6, 12)]), 7);
         assert_eq!(overlap_ns(&[t(1, 0, 100), t(2, 5, 20), t(2, 30, 40)]), 25);
     }
 
     #[test]
-    fn the_same_holder_twice_is_no_overlap() {
+    fn tenures_of_one_holder_do_not_overlap() {
         assert_eq!(overlap_ns(&[t(1, 0, 10), t(1, 5, 20)]), 0);
         assert!(conflicts(&[t(1, 0, 10), t(1, 5, 20)]).is_empty());
-        // The holder still holds when one of its two tenures has ended.
+        // Holder 1 still counts after the first of its two tenures has ended.
         assert_eq!(overlap_ns(&[t(1, 0, 10), t(1, 5, 20), t(2, 15, 30)]), 5);
     }
 
     #[test]
-    fn a_single_instant_is_a_conflict_without_length() {
+    fn shared_instant_is_a_conflict_of_zero_length() {
         let tenures = [t(1, 0, 10), t(2, 7, 7)];
         assert_eq!(overlap_ns(&tenures), 0);
         assert_eq!(conflicts(&tenures), vec![(t(1, 0, 10), t(2, 7, 7))]);
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn sightings_join_into_tenures() {
+    fn nearby_observations_merge_into_tenures() {
         let tenures = tenures_of([(1, 0), (2, 12), (1, 5), (1, 30), (2, 14)], 10);
         assert_eq!(tenures, vec![t(1, 0, 5), t(1, 30, 30), t(2, 12, 14)]);
         assert_eq!(within(&tenures, 3, 13), vec![t(1, 3, 5), t(2, 12, 13)]);

@@ -1,6 +1,7 @@
-//! Pacemaker on corosync as a system under test: two members over the first backplane, IPaddr2 for the VIPs, fencing by IPMI or none.
+//! Pacemaker on corosync as a system under test: two members that communicate over the first
+//! backplane link, IPaddr2 resources for the VIPs, and optional IPMI fencing.
 //!
-//! Its daemons know one place each in a host's file system, so every member has namespaces of its own besides the network.
+//! The daemons use fixed paths, so each member also has its own mount, UTS, IPC and PID namespaces.
 
 use std::{
     fmt::Write,
@@ -23,15 +24,15 @@ use crate::{
 const MEMBER: &str = include_str!("pacemaker/member.sh");
 /// The resource group that holds the VIPs.
 const GROUP: &str = "web";
-/// corosync's default.
+/// corosync's default token timeout.
 const TOKEN: Duration = Duration::from_secs(3);
 
-/// How a planned move is asked for.
+/// How a switchover is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// `crm_resource --move`, and afterwards `--clear`.
+    /// Runs `crm_resource --move`, and `--clear` in the repair.
     Move,
-    /// The owner becomes a standby, and afterwards is none any more.
+    /// Puts the owner in standby mode until the repair.
     Standby,
 }
 
@@ -40,63 +41,63 @@ pub enum Method {
 pub struct Pacemaker {
     method: Method,
     members: Vec<Option<Proc>>,
-    /// A node that was moved away from: the repair undoes what the move left.
-    left: Option<usize>,
+    /// The node that the last switchover moved away from, which the next repair restores.
+    moved_from: Option<usize>,
     logs: Vec<PathBuf>,
-    /// The fence devices, as resources of the CIB.
+    /// The fence devices, as CIB resources.
     devices: String,
 }
 
 impl Pacemaker {
-    /// A cluster with corosync's default timers.
+    /// Creates a cluster with corosync's default timers.
     pub fn new(method: Method) -> Self {
-        Self { method, members: Vec::new(), left: None, logs: Vec::new(), devices: String::new() }
+        Self { method, members: Vec::new(), moved_from: None, logs: Vec::new(), devices: String::new() }
     }
 
-    /// Each node is switched off by its controller, with the parameters of [`Bmc::device`].
+    /// Fences each node through its BMC, with the parameters of [`Bmc::fence_device_config`].
     #[must_use]
     pub fn fenced_by(mut self, lab: &Lab, bmcs: &[Bmc]) -> Self {
         self.devices = lab.nodes.iter().zip(bmcs).map(|(node, bmc)| device(&node.name, bmc)).collect();
         self
     }
 
-    fn folder(lab: &Lab, node: usize) -> PathBuf {
-        lab.home().path().join(format!("pacemaker-{}", lab.nodes[node].name))
+    fn dir(lab: &Lab, node: usize) -> PathBuf {
+        lab.dir().path().join(format!("pacemaker-{}", lab.nodes[node].name))
     }
 
     fn spawn(&self, lab: &Lab, node: usize) -> Result<Proc> {
-        let (machine, folder) = (&lab.nodes[node], Self::folder(lab, node));
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join("corosync.conf"), corosync(lab)?)?;
-        fs::write(folder.join("cib.xml"), cib(&self.devices))?;
+        let (machine, dir) = (&lab.nodes[node], Self::dir(lab, node));
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join("corosync.conf"), corosync(lab)?)?;
+        fs::write(dir.join("cib.xml"), cib(&self.devices))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        command.args(["sh", "-c", MEMBER, "member", &machine.name]).arg(&folder);
-        Proc::spawn(lab.home(), &machine.ns, &format!("pacemaker-{}", machine.name), command)
+        command.args(["sh", "-c", MEMBER, "member", &machine.name]).arg(&dir);
+        Proc::spawn(lab.dir(), &machine.ns, &format!("pacemaker-{}", machine.name), command)
     }
 
-    /// Runs one of Pacemaker's programs inside of a member.
-    fn tool(&self, node: usize, words: &[&str]) -> Result<Output> {
+    /// Runs a Pacemaker command inside a member's namespaces.
+    fn run_tool(&self, node: usize, args: &[&str]) -> Result<Output> {
         let member = self.members.get(node).and_then(Option::as_ref).context("no member runs there")?;
         let pid = member.pid();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
         let inside = children.split_whitespace().next().context("the member has not started yet")?;
         let mut command = Command::new("nsenter");
-        command.args(["--target", inside, "--mount", "--uts", "--ipc", "--net", "--pid"]).args(words);
+        command.args(["--target", inside, "--mount", "--uts", "--ipc", "--net", "--pid"]).args(args);
         command.output().context("cannot run nsenter")
     }
 
-    /// The same; that the program fails is an error.
-    fn order(&self, node: usize, words: &[&str]) -> Result<()> {
-        let output = self.tool(node, words)?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "`{}` failed ({}): {}", words.join(" "), output.status, said.trim_end());
+    /// Runs a Pacemaker command that must succeed.
+    fn run_checked(&self, node: usize, args: &[&str]) -> Result<()> {
+        let output = self.run_tool(node, args)?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "`{}` failed ({}): {}", args.join(" "), output.status, stderr.trim_end());
         Ok(())
     }
 
-    /// The node on which both VIPs are started, with all members online.
+    /// Returns the node on which both VIPs are started, if all members are online.
     fn started_on(&self, lab: &Lab) -> Result<Option<usize>> {
-        let Ok(output) = self.tool(0, &["crm_mon", "--one-shot", "--inactive"]) else { return Ok(None) };
+        let Ok(output) = self.run_tool(0, &["crm_mon", "--one-shot", "--inactive"]) else { return Ok(None) };
         let text = String::from_utf8_lossy(&output.stdout);
         let names: Vec<_> = lab.nodes.iter().map(|n| n.name.as_str()).collect();
         let online = text.contains(&format!("Online: [ {} ]", names.join(" ")));
@@ -108,7 +109,7 @@ impl Pacemaker {
     }
 }
 
-/// The same file for every member.
+/// Returns `corosync.conf`, which is the same for every member.
 fn corosync(lab: &Lab) -> Result<String> {
     let mut nodes = String::new();
     for machine in &lab.nodes {
@@ -125,7 +126,7 @@ fn corosync(lab: &Lab) -> Result<String> {
     ))
 }
 
-fn pair(id: &str, name: &str, value: &str) -> String {
+fn nvpair(id: &str, name: &str, value: &str) -> String {
     format!("<nvpair id=\"{id}\" name=\"{name}\" value=\"{value}\"/>")
 }
 
@@ -144,7 +145,7 @@ fn device(node: &str, bmc: &Bmc) -> String {
     format!(
         "<primitive id=\"ipmi-{node}\" class=\"stonith\" type=\"fence_ipmilan\"><instance_attributes id=\"ipmi-{node}-a\">{}\
          </instance_attributes></primitive>",
-        parameters.map(|(name, value)| pair(&format!("ipmi-{node}-{name}"), name, value)).concat()
+        parameters.map(|(name, value)| nvpair(&format!("ipmi-{node}-{name}"), name, value)).concat()
     )
 }
 
@@ -155,9 +156,9 @@ fn cib(devices: &str) -> String {
             "<primitive id=\"{id}\" class=\"ocf\" provider=\"heartbeat\" type=\"IPaddr2\"><instance_attributes \
              id=\"{id}-a\">{}{}{}</instance_attributes><operations><op id=\"{id}-m\" name=\"monitor\" interval=\"10s\"/>\
              </operations></primitive>",
-            pair(&ip, "ip", &address),
-            pair(&mask, "cidr_netmask", bits),
-            pair(&nic, "nic", "front0")
+            nvpair(&ip, "ip", &address),
+            nvpair(&mask, "cidr_netmask", bits),
+            nvpair(&nic, "nic", "front0")
         )
     };
     format!(
@@ -165,17 +166,18 @@ fn cib(devices: &str) -> String {
          <cluster_property_set id=\"options\">{}{}{}{}{}</cluster_property_set></crm_config><nodes/><resources>{devices}\
          <group id=\"{GROUP}\">{}{}</group></resources><constraints/><rsc_defaults><meta_attributes id=\"defaults\">{}\
          </meta_attributes></rsc_defaults></configuration></cib>\n",
-        pair("options-f", "stonith-enabled", &(!devices.is_empty()).to_string()),
-        // As with Baton, nobody waits until the machine is on again.
-        pair("options-a", "stonith-action", "off"),
+        nvpair("options-f", "stonith-enabled", &(!devices.is_empty()).to_string()),
+        // Power off instead of rebooting, as Baton does, so that neither waits for the power to
+        // return.
+        nvpair("options-a", "stonith-action", "off"),
         // The members start one after the other.
-        pair("options-s", "startup-fencing", "false"),
-        pair("options-q", "no-quorum-policy", "ignore"),
-        // How long members wait for one that decides already, at their start only.
-        pair("options-d", "dc-deadtime", "2s"),
+        nvpair("options-s", "startup-fencing", "false"),
+        nvpair("options-q", "no-quorum-policy", "ignore"),
+        // This is how long a starting member waits for an existing designated controller.
+        nvpair("options-d", "dc-deadtime", "2s"),
         vip("vip4", VIP4.to_string(), "24"),
         vip("vip6", VIP6.to_string(), "64"),
-        pair("defaults-s", "resource-stickiness", "100")
+        nvpair("defaults-s", "resource-stickiness", "100")
     )
 }
 
@@ -196,11 +198,12 @@ impl System for Pacemaker {
         None
     }
 
-    fn patience(&self) -> Duration {
+    fn failover_timeout(&self) -> Duration {
         Duration::from_secs(30)
     }
 
-    /// Starts what does not run, and undoes what the last move left: a constraint, or a standby.
+    /// Starts the members that are not running, and clears the constraint or standby mode of the
+    /// last switchover.
     fn start(&mut self, lab: &Lab) -> Result<()> {
         self.members.resize_with(lab.nodes.len(), || None);
         for node in 0..lab.nodes.len() {
@@ -209,13 +212,13 @@ impl System for Pacemaker {
                 self.members[node] = Some(self.spawn(lab, node)?);
             }
         }
-        self.logs = (0..lab.nodes.len()).map(|node| Self::folder(lab, node).join("pacemaker.log")).collect();
-        if let Some(from) = self.left.take() {
+        self.logs = (0..lab.nodes.len()).map(|node| Self::dir(lab, node).join("pacemaker.log")).collect();
+        if let Some(from) = self.moved_from.take() {
             let name = lab.nodes[from].name.as_str();
             match self.method {
-                Method::Move => self.order(from, &["crm_resource", "--clear", "--resource", GROUP])?,
+                Method::Move => self.run_checked(from, &["crm_resource", "--clear", "--resource", GROUP])?,
                 Method::Standby => {
-                    self.order(from, &["crm_attribute", "--node", name, "--name", "standby", "--delete"])?;
+                    self.run_checked(from, &["crm_attribute", "--node", name, "--name", "standby", "--delete"])?;
                 }
             }
         }
@@ -240,22 +243,23 @@ impl System for Pacemaker {
     }
 
     fn planned_move(&mut self, lab: &Lab, from: usize, to: usize) -> Result<()> {
-        let (here, there) = (lab.nodes[from].name.as_str(), lab.nodes[to].name.as_str());
-        self.left = Some(from);
+        let (source, target) = (lab.nodes[from].name.as_str(), lab.nodes[to].name.as_str());
+        self.moved_from = Some(from);
         match self.method {
-            Method::Move => self.order(from, &["crm_resource", "--move", "--resource", GROUP, "--node", there]),
+            Method::Move => self.run_checked(from, &["crm_resource", "--move", "--resource", GROUP, "--node", target]),
             Method::Standby => {
-                self.order(from, &["crm_attribute", "--node", here, "--name", "standby", "--update", "on"])
+                self.run_checked(from, &["crm_attribute", "--node", source, "--name", "standby", "--update", "on"])
             }
         }
     }
 
-    fn wedge(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
+    fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
         bail!("nothing is known of a part of Pacemaker that beats while another hangs")
     }
 
-    /// By the log of whichever member decides.
-    fn takeovers(&mut self, _lab: &Lab) -> Result<u64> {
+    /// Counts the starts of the IPv4 VIP in the log of whichever member was the designated
+    /// controller.
+    fn failover_count(&mut self, _lab: &Lab) -> Result<u64> {
         let mut count = 0;
         for log in &self.logs {
             let text = fs::read(log).with_context(|| format!("cannot read {}", log.display()))?;
@@ -278,7 +282,7 @@ impl System for Pacemaker {
         outputs.chain(logs).collect()
     }
 
-    /// The members' process namespaces end as a whole.
+    /// Kills each member's whole PID namespace.
     fn stop(&mut self) -> Result<()> {
         for member in self.members.iter_mut().flatten() {
             member.resume().ok();

@@ -1,4 +1,5 @@
-//! The few frames that the wire observer speaks: ARP (RFC 826) and neighbour discovery (RFC 4861), built and read by hand.
+//! Builds and parses the frames that the wire observer needs: ARP (RFC 826) and neighbor discovery
+//! (RFC 4861).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -9,24 +10,23 @@ const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 const ICMPV6: u8 = 58;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
-/// The override flag of an advertisement; unsolicited ones carry it without the solicited flag (RFC 4861, 4.4).
+/// The solicited flag of a neighbor advertisement (RFC 4861, section 4.4).
 const SOLICITED: u8 = 0x40;
 
-/// What a frame says about who has an address.
+/// A frame's claim that a MAC address has an IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The address that is claimed.
     pub address: IpAddr,
-    /// By whom.
+    /// The MAC address of the claimant.
     pub mac: Mac,
-    /// True for an answer to a question, false for an announcement that nobody asked for.
-    pub answer: bool,
-    /// To whom it was sent.
+    /// Whether the frame is a reply, rather than a gratuitous ARP or unsolicited advertisement.
+    pub solicited: bool,
+    /// The destination MAC address.
     pub to: Mac,
 }
 
-/// The question "who has `target`?" for either family, to the whole link or the solicited-node group.
-pub fn question(mac: Mac, source: (Ipv4Addr, Ipv6Addr), target: IpAddr) -> Vec<u8> {
+/// Builds a broadcast ARP request or a multicast neighbor solicitation for `target`.
+pub fn build_request(mac: Mac, source: (Ipv4Addr, Ipv6Addr), target: IpAddr) -> Vec<u8> {
     match target {
         IpAddr::V4(target) => arp_request(mac, source.0, target),
         IpAddr::V6(target) => solicitation(mac, source.1, target),
@@ -66,7 +66,7 @@ fn solicitation(mac: Mac, source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
     frame
 }
 
-/// The internet checksum over the IPv6 pseudo header and `body` (RFC 8200, 8.1).
+/// Computes the Internet checksum over the IPv6 pseudo-header and `body` (RFC 8200, section 8.1).
 fn checksum(source: &[u8; 16], target: &[u8; 16], body: &[u8]) -> u16 {
     let words = |bytes: &[u8]| -> u32 {
         bytes.chunks(2).map(|c| u32::from(c[0]) << 8 | u32::from(c.get(1).copied().unwrap_or(0))).sum()
@@ -78,8 +78,8 @@ fn checksum(source: &[u8; 16], target: &[u8; 16], body: &[u8]) -> u16 {
     !(sum as u16)
 }
 
-/// What a frame claims, if it is an ARP or neighbour advertisement frame that claims anything.
-pub fn claim(frame: &[u8]) -> Option<Claim> {
+/// Returns the claim in an ARP reply, a gratuitous ARP or a neighbor advertisement.
+pub fn parse_claim(frame: &[u8]) -> Option<Claim> {
     match frame.get(12..14)?.try_into().ok()? {
         ETHERTYPE_ARP => arp_claim(frame),
         ETHERTYPE_IPV6 => nd_claim(frame),
@@ -101,7 +101,7 @@ fn arp_claim(frame: &[u8]) -> Option<Claim> {
         [0, 2] => {}
         _ => return None,
     }
-    Some(Claim { address: Ipv4Addr::from(sender).into(), mac, answer: !gratuitous, to: receiver(frame)? })
+    Some(Claim { address: Ipv4Addr::from(sender).into(), mac, solicited: !gratuitous, to: receiver(frame)? })
 }
 
 fn nd_claim(frame: &[u8]) -> Option<Claim> {
@@ -111,12 +111,17 @@ fn nd_claim(frame: &[u8]) -> Option<Claim> {
         return None;
     }
     let target: [u8; 16] = body.get(8..24)?.try_into().ok()?;
-    // The target link-layer address option if it is there, else the frame's sender.
+    // Use the target link-layer address option if present, and otherwise the frame's source.
     let mac = match body.get(24..32) {
         Some([2, 1, mac @ ..]) => mac.try_into().ok()?,
         _ => frame[6..12].try_into().ok()?,
     };
-    Some(Claim { address: Ipv6Addr::from(target).into(), mac, answer: body[4] & SOLICITED != 0, to: receiver(frame)? })
+    Some(Claim {
+        address: Ipv6Addr::from(target).into(),
+        mac,
+        solicited: body[4] & SOLICITED != 0,
+        to: receiver(frame)?,
+    })
 }
 
 fn receiver(frame: &[u8]) -> Option<Mac> {
@@ -128,17 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_arp_answer_is_read() {
-        let asker = ([2; 6], (Ipv4Addr::new(192, 0, 2, 9), Ipv6Addr::LOCALHOST));
-        let mut frame = question(asker.0, asker.1, Ipv4Addr::new(192, 0, 2, 100).into());
-        assert_eq!(claim(&frame), None, "a question claims nothing");
+    fn arp_reply_is_parsed_as_a_claim() {
+        let sender = ([2; 6], (Ipv4Addr::new(192, 0, 2, 9), Ipv6Addr::LOCALHOST));
+        let mut frame = build_request(sender.0, sender.1, Ipv4Addr::new(192, 0, 2, 100).into());
+        assert_eq!(parse_claim(&frame), None, "a question claims nothing");
         frame[21] = 2;
-        let read = claim(&frame).unwrap();
-        assert_eq!(read, Claim { address: asker.1.0.into(), mac: [2; 6], answer: true, to: [0xff; 6] });
+        let read = parse_claim(&frame).unwrap();
+        assert_eq!(read, Claim { address: sender.1.0.into(), mac: [2; 6], solicited: true, to: [0xff; 6] });
     }
 
     #[test]
-    fn the_solicitation_is_what_etherparse_expects() {
+    fn solicitation_is_valid_according_to_etherparse() {
         use etherparse::{NetSlice, SlicedPacket, TransportSlice};
         let (source, target) = ("2001:db8::9".parse().unwrap(), "2001:db8::100".parse().unwrap());
         let frame = solicitation([2; 6], source, target);
@@ -151,14 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn short_frames_are_no_claims() {
+    fn truncated_frames_yield_no_claim() {
         for length in 0..60 {
-            assert_eq!(claim(&vec![0xff; length]), None);
+            assert_eq!(parse_claim(&vec![0xff; length]), None);
             let mut arp = vec![0; length];
             if length > 13 {
                 arp[12..14].copy_from_slice(&ETHERTYPE_ARP);
             }
-            assert_eq!(claim(&arp), None);
+            assert_eq!(parse_claim(&arp), None);
         }
     }
 }

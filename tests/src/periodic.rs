@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::disk::Halted;
+use crate::disk::FrozenFilesystem;
 
 /// A fault that occurs once in every period.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Periodic {
 
     /// Blocks all writes to a mounted filesystem for `length` in every `period`.
     pub fn slow_disk(mount: PathBuf, length: Duration, period: Duration) -> Self {
-        Self::start(period.saturating_sub(length), move || match Halted::new(&mount) {
+        Self::start(period.saturating_sub(length), move || match FrozenFilesystem::new(&mount) {
             Ok(_halted) => thread::sleep(length),
             Err(error) => eprintln!("baton-lab: {error:#}"),
         })

@@ -1,4 +1,5 @@
-//! The power of a lab's machines, for clusters of two: a fence agent that does to a namespace what a cut does to a machine.
+//! Simulated power control for lab machines: a fence agent that has the effect of a power cut on a
+//! network namespace.
 
 use std::fs;
 
@@ -9,12 +10,14 @@ use crate::{
     topology::{Lab, Machine, VIP4, VIP6},
 };
 
-/// The agent's file in the lab's folder.
+/// The file name of the fence agent in the lab's directory.
 pub(crate) const AGENT: &str = "fence_lab";
 
-/// Its text. What runs there ends, its addresses and all that lies in memory go; gates and maps in the kernel serve nothing without them.
+/// Returns the fence agent's script. A power-off kills the machine's processes, and removes its
+/// VIPs and its volatile state. The gates and maps stay in the kernel, but serve nothing without
+/// them.
 pub(crate) fn agent(lab: &Lab) -> String {
-    let home = lab.home().path().display();
+    let home = lab.dir().path().display();
     format!(
         r#"#!/bin/sh
 [ "$2" != metadata ] || action=metadata
@@ -50,36 +53,36 @@ esac
     )
 }
 
-/// Breaks the devices, or mends them.
+/// Sets whether all requests to the fence device fail.
 ///
 /// # Errors
-/// The lab's folder cannot be written to.
+/// The lab's directory is not writable.
 pub fn set_broken(lab: &Lab, broken: bool) -> Result<()> {
-    let file = lab.home().path().join("broken");
+    let file = lab.dir().path().join("broken");
     if broken { Ok(fs::write(file, "")?) } else { Ok(fs::remove_file(file)?) }
 }
 
-/// Whose power was cut so far, in order.
+/// Returns the names of the nodes that have been powered off, in order.
 ///
 /// # Errors
 /// The list cannot be read.
-pub fn cuts(lab: &Lab) -> Result<Vec<String>> {
-    let file = lab.home().path().join("fences");
+pub fn fenced_nodes(lab: &Lab) -> Result<Vec<String>> {
+    let file = lab.dir().path().join("fences");
     let text = if file.exists() { fs::read_to_string(file)? } else { String::new() };
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-/// Whether a machine has power.
+/// Returns whether a machine has power.
 pub fn is_on(lab: &Lab, machine: &Machine) -> bool {
-    !Baton::folder(lab, machine).join("off").exists()
+    !Baton::dir(lab, machine).join("off").exists()
 }
 
 /// Records a power failure of a machine whose agent the caller has killed.
 ///
 /// # Errors
 /// The lab's directory is not writable.
-pub fn lose(lab: &Lab, machine: &Machine) -> Result<()> {
-    let dir = Baton::folder(lab, machine);
+pub fn record_power_failure(lab: &Lab, machine: &Machine) -> Result<()> {
+    let dir = Baton::dir(lab, machine);
     // Only a node of a pair has this file.
     fs::remove_file(dir.join("run/may-fence")).ok();
     Ok(fs::write(dir.join("off"), "")?)
@@ -90,19 +93,19 @@ pub fn lose(lab: &Lab, machine: &Machine) -> Result<()> {
 /// # Errors
 /// The lab's directory is not writable.
 pub fn set_delay(lab: &Lab, delay: std::time::Duration) -> Result<()> {
-    Ok(fs::write(lab.home().path().join("delay"), delay.as_secs_f64().to_string())?)
+    Ok(fs::write(lab.dir().path().join("delay"), delay.as_secs_f64().to_string())?)
 }
 
-/// Gives a machine its power back, before its agent starts.
-pub(crate) fn switch_on(lab: &Lab, machine: &Machine) -> Result<()> {
-    let file = Baton::folder(lab, machine).join("off");
+/// Restores a machine's power before its agent starts.
+pub(crate) fn power_on(lab: &Lab, machine: &Machine) -> Result<()> {
+    let file = Baton::dir(lab, machine).join("off");
     if file.exists() { Ok(fs::remove_file(file)?) } else { Ok(()) }
 }
 
-/// The section of the configuration.
+/// Returns the `[[fence_device]]` section for this fence agent.
 pub(crate) fn devices(lab: &Lab) -> String {
     let plugs: Vec<String> = lab.nodes.iter().map(|node| format!("{0} = \"{0}\"", node.name)).collect();
-    let agent = lab.home().path().join(AGENT);
+    let agent = lab.dir().path().join(AGENT);
     format!(
         "\n[[fence_device]]\nname = \"power\"\nagent = \"{}\"\ntimeout = \"5s\"\nretries = 0\nplugs = {{ {} }}\n",
         agent.display(),

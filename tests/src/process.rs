@@ -1,4 +1,4 @@
-//! Programs that the lab runs, held by handle: started in a namespace, signalled by pid, ended when dropped.
+//! Child processes of the lab, which run in a namespace and are killed on drop.
 
 use std::{
     fs::File,
@@ -13,11 +13,11 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::{home::Home, netns::NetNs, wait};
+use crate::{lab_dir::LabDir, netns::NetNs, wait};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A running program and its children: it leads its own session, so signals reach all of them at once.
+/// A running process. It leads its own session, so a signal also reaches its children.
 #[derive(Debug)]
 pub struct Proc {
     name: String,
@@ -26,15 +26,16 @@ pub struct Proc {
 }
 
 impl Proc {
-    /// Starts `command` inside `ns`, its output appended to `<home>/<name>.log`.
+    /// Starts `command` in `ns`, and appends its output to `<name>.log` in the lab's directory.
     ///
-    /// Should the lab's process die, the kernel ends the program (PR_SET_PDEATHSIG).
-    pub fn spawn(home: &Home, ns: &NetNs, name: &str, mut command: Command) -> Result<Self> {
-        let log = home.path().join(format!("{name}.log"));
+    /// The kernel kills the child if the lab's process dies (`PR_SET_PDEATHSIG`).
+    pub fn spawn(lab_dir: &LabDir, ns: &NetNs, name: &str, mut command: Command) -> Result<Self> {
+        let log = lab_dir.path().join(format!("{name}.log"));
         let out = File::options().create(true).append(true).open(&log)?;
         command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
         ns.enter_before_exec(&mut command);
-        // SAFETY: setsid(2) and prctl(2) are async-signal-safe and touch no memory of ours.
+        // SAFETY: setsid(2) and prctl(2) are async-signal-safe and access no memory of this
+        // process.
         unsafe {
             command.pre_exec(|| {
                 if libc::setsid() < 0 || libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
@@ -44,45 +45,44 @@ impl Proc {
             });
         }
         let program = command.get_program().to_string_lossy().into_owned();
-        let child = on_the_spawner(move || command.spawn())?
+        let child = run_on_spawner_thread(move || command.spawn())?
             .with_context(|| format!("cannot start `{program}`; build it, or let `cargo xtask setup` install it"))?;
         let process = Self { name: name.to_owned(), child, log };
-        home.note_child(process.pid())?;
+        lab_dir.register_child(process.pid())?;
         Ok(process)
     }
 
-    /// The name that its log file carries.
+    /// Returns the name of the process, which is also the stem of its log file.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The process id of the program.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// The file with its output.
+    /// Returns the path of the log file.
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// Its output so far.
+    /// Returns the output so far.
     pub fn output(&self) -> String {
         std::fs::read(&self.log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    /// Whether it still runs (a stopped process counts).
+    /// Returns whether the process has not exited. A paused process counts as running.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Sends a signal to the program and its children.
+    /// Sends a signal to the process group.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).context("a pid that is no pid")?;
         kill_process_group(pid, signal).with_context(|| format!("cannot signal {}", self.name))
     }
 
-    /// SIGKILL, and waits for the end. No error if it is gone already.
+    /// Sends SIGKILL and waits for the exit. Succeeds if the process has already exited.
     pub fn kill(&mut self) -> Result<()> {
         if self.is_running() {
             self.signal(Signal::KILL)?;
@@ -91,11 +91,11 @@ impl Proc {
         Ok(())
     }
 
-    /// SIGTERM, and waits up to `limit` for an orderly end, then SIGKILL.
-    pub fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
+    /// Sends SIGTERM and waits for the exit, then sends SIGKILL if the timeout expires.
+    pub fn terminate(&mut self, timeout: Duration) -> Result<ExitStatus> {
         if self.is_running() {
             self.signal(Signal::TERM)?;
-            let ended = wait::until(limit, "an orderly end", || Ok(!self.is_running()));
+            let ended = wait::until(timeout, "an orderly end", || Ok(!self.is_running()));
             if ended.is_err() {
                 self.kill()?;
                 return Ok(ExitStatus::from_raw(libc::SIGKILL));
@@ -104,17 +104,17 @@ impl Proc {
         self.child.wait().with_context(|| format!("cannot wait for {}", self.name))
     }
 
-    /// SIGSTOP: nothing of the program runs any more.
+    /// Sends SIGSTOP.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT)
     }
 
-    /// CPU time that it has used, in nanoseconds, and its resident memory in bytes (proc(5)).
+    /// Returns the CPU time in nanoseconds and the resident memory in bytes, from proc(5).
     pub fn usage(&self) -> Result<(u64, u64)> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()))?;
         let rest = stat.rsplit(')').next().unwrap_or_default();
@@ -140,8 +140,9 @@ fn system_constant(name: libc::c_int) -> Result<u64> {
     u64::try_from(value).ok().filter(|v| *v > 0).context("sysconf(3) knows no clock tick or page size")
 }
 
-/// Runs `work` on a thread that lives as long as the process: PR_SET_PDEATHSIG goes by the *thread* that forked.
-fn on_the_spawner<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+/// Runs `work` on a thread that lives as long as the process, because `PR_SET_PDEATHSIG` fires when
+/// the forking *thread* exits.
+fn run_on_spawner_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     static SPAWNER: OnceLock<mpsc::Sender<Job>> = OnceLock::new();
     let jobs = SPAWNER.get_or_init(|| {
         let (jobs, queue) = mpsc::channel::<Job>();

@@ -1,4 +1,5 @@
-//! What observers need in order to see the cluster and not their own delays: SCHED_FIFO, locked memory, punctual ticks.
+//! Real-time scheduling, locked memory and precise sleeps, so that observers measure the cluster
+//! and not their own delays.
 
 use std::{io, sync::OnceLock, thread};
 
@@ -9,14 +10,14 @@ use rustix::{
     time::{ClockId, Timespec},
 };
 
-/// Priority of the probe and the responders.
+/// The priority of the probe and the responders.
 pub const PROBE: i32 = 60;
-/// Priority of clients and servers of a load: below all agents, above whatever else the machine has to do.
+/// The priority of a load's clients and servers: below the agents, and above all normal tasks.
 pub const LOAD: i32 = 1;
 /// Priority of the UDP client and server of a load. The TCP load can occupy every CPU for a second,
 /// and a socket that is not read for that long drops datagrams.
 pub const DATAGRAMS: i32 = LOAD + 1;
-/// Priority of the stall meter: above everything that it judges.
+/// The priority of the stall meter, which is above that of every thread that it accompanies.
 pub const METER: i32 = 70;
 
 /// Gives the calling thread SCHED_FIFO with `priority` and locks the process's memory.
@@ -40,32 +41,38 @@ pub fn enter(priority: i32) -> Result<()> {
     Ok(())
 }
 
-/// Gives all threads of another process SCHED_RR with the priority of a load; what it starts inherits that.
-pub fn favour(pid: u32) -> io::Result<()> {
+/// Gives all threads of another process `SCHED_RR` at the [`LOAD`] priority. Its children inherit
+/// this.
+pub fn raise_priority(pid: u32) -> io::Result<()> {
     let parameter = libc::sched_param { sched_priority: LOAD };
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let Some(tid) = task?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // SAFETY: the parameter outlives the call. A thread that has ended meanwhile is an error that nobody need know.
+        // SAFETY: `parameter` outlives the call. The call fails harmlessly if the thread has
+        // exited.
         unsafe { libc::sched_setscheduler(tid, libc::SCHED_RR, &raw const parameter) };
     }
     Ok(())
 }
 
-/// Takes that back. For a process that is to be killed: it closes its sockets for milliseconds, and with a realtime policy it would
-/// keep the kernel's own workers off its CPU meanwhile, by which every write to a disk ends.
-pub fn unfavour(pid: Pid) -> io::Result<()> {
+/// Returns a process to normal scheduling before it is killed.
+///
+/// A dying process spends milliseconds closing its sockets. At real-time priority, it would starve
+/// the kernel workers on its CPU, which complete all disk writes.
+pub fn reset_priority(pid: Pid) -> io::Result<()> {
     for task in std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid()))? {
         let Some(tid) = task?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         let parameter = libc::sched_param { sched_priority: 0 };
-        // SAFETY: as above.
+        // SAFETY: `parameter` outlives the call. The call fails harmlessly if the thread has
+        // exited.
         unsafe { libc::sched_setscheduler(tid, libc::SCHED_OTHER, &raw const parameter) };
     }
     Ok(())
 }
 
-/// Starts a named thread with realtime priority: `prepare` runs in it and returns the thread's work.
+/// Starts a named thread with real-time priority. `prepare` runs on that thread and returns its
+/// main function.
 ///
-/// An error on the way there is returned, not lost in the thread.
+/// Errors from setting the priority or from `prepare` are returned to the caller.
 pub fn spawn<F: FnOnce()>(
     name: &str,
     priority: i32,
@@ -87,6 +94,6 @@ pub fn spawn<F: FnOnce()>(
 /// Sleeps until `instant` (CLOCK_BOOTTIME, nanoseconds).
 pub fn sleep_until(instant: u64) {
     let when = Timespec { tv_sec: (instant / 1_000_000_000) as i64, tv_nsec: (instant % 1_000_000_000) as i64 };
-    // Interrupted: sleep on.
+    // Sleep again after an interruption.
     while rustix::thread::clock_nanosleep_absolute(ClockId::Boottime, &when).is_err() && clock::now() < instant {}
 }

@@ -1,4 +1,4 @@
-//! The flight records that the agents of a lab tell over their control sockets.
+//! Reads the agents' flight records from their control sockets.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -7,44 +7,44 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use baton_api::protocol::{RESPONSE_BYTES_MAX, Response};
-use baton_telemetry::record::Record;
+use baton_telemetry::record::FailoverRecord;
 
 use crate::{
-    baton::{self as agents, ANSWER_LIMIT},
+    baton::{self as agents, RESPONSE_TIMEOUT},
     topology::{Lab, Machine},
 };
 
 /// More events than an agent keeps.
 const RECORDS_MAX: usize = 4_096;
 
-/// All records that the agent on a voter still keeps, oldest first.
+/// Returns all records that a voter's agent still has, oldest first.
 ///
 /// # Errors
-/// No agent answers there, or its answer is none of the protocol.
-pub fn of(lab: &Lab, machine: &Machine) -> Result<Vec<Record>> {
-    ask(lab, machine).with_context(|| format!("the records of {} cannot be read", machine.name))
+/// The agent does not respond, or its response violates the protocol.
+pub fn of(lab: &Lab, machine: &Machine) -> Result<Vec<FailoverRecord>> {
+    request_records(lab, machine).with_context(|| format!("the records of {} cannot be read", machine.name))
 }
 
-/// The records of all voters whose agent answers.
-pub fn of_all(lab: &Lab) -> Vec<Record> {
+/// Returns the records of all agents that respond.
+pub fn of_all(lab: &Lab) -> Vec<FailoverRecord> {
     lab.voters().filter_map(|machine| of(lab, machine).ok()).flatten().collect()
 }
 
-fn ask(lab: &Lab, machine: &Machine) -> Result<Vec<Record>> {
+fn request_records(lab: &Lab, machine: &Machine) -> Result<Vec<FailoverRecord>> {
     let mut stream = UnixStream::connect(agents::socket(lab, machine))?;
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-    stream.set_write_timeout(Some(ANSWER_LIMIT))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     writeln!(stream, r#"{{"request":"events","follow":false,"since":0}}"#)?;
     read(BufReader::new(stream))
 }
 
-/// Reads answers up to the one that says that there are no more.
-fn read(mut answers: impl BufRead) -> Result<Vec<Record>> {
+/// Reads responses up to the end marker.
+fn read(mut responses: impl BufRead) -> Result<Vec<FailoverRecord>> {
     let mut records = Vec::new();
     let mut line = String::new();
     for _ in 0..RECORDS_MAX {
         line.clear();
-        if answers.read_line(&mut line)? == 0 {
+        if responses.read_line(&mut line)? == 0 {
             bail!("the agent closed the connection before the last record");
         }
         if line.len() > RESPONSE_BYTES_MAX {
@@ -69,7 +69,7 @@ mod tests {
         "phases":[{"phase":"committed","at_ns":10,"took_ns":0}]}}"#;
 
     #[test]
-    fn records_are_read_up_to_the_end() {
+    fn records_are_read_until_the_end_marker() {
         let text = format!("{}\n{{\"response\":\"skipped\",\"records\":2}}\n{{\"response\":\"end\"}}\nrest", {
             EVENT.replace('\n', "")
         });
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_without_notice_or_a_refusal_is_an_error() {
+    fn truncated_or_refused_response_is_an_error() {
         assert!(read("".as_bytes()).is_err());
         assert!(read(EVENT.replace('\n', "").as_bytes()).is_err());
         assert!(read("nonsense\n".as_bytes()).is_err());

@@ -1,4 +1,5 @@
-//! A management controller that speaks Redfish (DSP0266): the resources of a machine's power as the published mock-ups have them, over HTTPS.
+//! A simulated BMC that serves the power resources of the published Redfish mockups (DSP0266) over
+//! HTTPS.
 
 use std::{
     fs,
@@ -11,17 +12,18 @@ use std::{
 use anyhow::{Context, Result, ensure};
 
 use crate::{
-    home::Home,
     ipmi::{PASSWORD, USER},
+    lab_dir::LabDir,
     process::Proc,
     topology::Machine,
     wait,
 };
 
 const PORT: u16 = 8_443;
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The controller's program. It needs what the fence agents need, and keeps the power in a file.
+/// The server script. It needs only the Python that the fence agents need, and keeps the power
+/// state in a file.
 const SERVER: &str = r##"
 import base64, http.server, json, ssl, sys
 folder, address, port, user, password = sys.argv[1:]
@@ -62,42 +64,43 @@ server.socket = context.wrap_socket(server.socket, server_side=True)
 server.serve_forever()
 "##;
 
-/// A running controller; it ends when dropped.
+/// A simulated BMC that runs until it is dropped.
 #[derive(Debug)]
 pub struct Controller {
-    folder: PathBuf,
+    dir: PathBuf,
     address: SocketAddr,
     _process: Proc,
 }
 
 impl Controller {
-    /// Starts one at a machine's address on the front, for a machine that has power.
-    pub fn start(home: &Home, at: &Machine) -> Result<Self> {
-        let (address, _) = at.front.context("a machine without a front has no address for a controller")?;
+    /// Starts a BMC on the client network address of `host`. Its machine is initially powered on.
+    pub fn start(lab_dir: &LabDir, host: &Machine) -> Result<Self> {
+        let (address, _) =
+            host.client_addresses.context("a machine without a front has no address for a controller")?;
         let address = SocketAddr::new(IpAddr::from(address), PORT);
-        let folder = home.path().join("redfish");
-        fs::create_dir(&folder)?;
-        fs::write(folder.join("power"), "On")?;
-        let made = Command::new("openssl")
+        let dir = lab_dir.path().join("redfish");
+        fs::create_dir(&dir)?;
+        fs::write(dir.join("power"), "On")?;
+        let output = Command::new("openssl")
             .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=bmc", "-keyout"])
-            .arg(folder.join("key.pem"))
+            .arg(dir.join("key.pem"))
             .arg("-out")
-            .arg(folder.join("cert.pem"))
+            .arg(dir.join("cert.pem"))
             .output()
             .context("cannot run openssl")?;
-        ensure!(made.status.success(), "no certificate: {}", String::from_utf8_lossy(&made.stderr));
+        ensure!(output.status.success(), "no certificate: {}", String::from_utf8_lossy(&output.stderr));
         let mut command = Command::new("/usr/bin/python3");
-        command.args(["-c", SERVER]).arg(&folder).args([address.ip().to_string(), PORT.to_string()]);
+        command.args(["-c", SERVER]).arg(&dir).args([address.ip().to_string(), PORT.to_string()]);
         command.args([USER, PASSWORD]);
-        let process = Proc::spawn(home, &at.ns, "redfish", command)?;
-        wait::until(LIMIT, "the controller to listen", || {
-            at.ns.run(move || Ok(TcpStream::connect(address).is_ok()))?
+        let process = Proc::spawn(lab_dir, &host.ns, "redfish", command)?;
+        wait::until(TIMEOUT, "the controller to listen", || {
+            host.ns.run(move || Ok(TcpStream::connect(address).is_ok()))?
         })?;
-        Ok(Self { folder, address, _process: process })
+        Ok(Self { dir, address, _process: process })
     }
 
-    /// What a fence agent has to know to reach it, as lines of a `[[fence_device]]`. `password` is a file.
-    pub fn device(&self, password: &Path) -> String {
+    /// Returns the `[[fence_device]]` settings for this BMC. `password` is the path of a file.
+    pub fn fence_device_config(&self, password: &Path) -> String {
         format!(
             "agent = \"fence_redfish\"\nparameters = {{ ip = \"{}\", ipport = {PORT}, username = \"{USER}\", ssl_insecure = true, \
              power_wait = 0 }}\nsecrets = {{ password = \"{}\" }}\n",
@@ -106,8 +109,7 @@ impl Controller {
         )
     }
 
-    /// Whether the machine has power.
     pub fn has_power(&self) -> Result<bool> {
-        Ok(fs::read_to_string(self.folder.join("power"))? == "On")
+        Ok(fs::read_to_string(self.dir.join("power"))? == "On")
     }
 }

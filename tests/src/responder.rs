@@ -1,6 +1,7 @@
-//! The service that the probe asks: in each node's namespace, it answers with the node's number.
+//! The service that answers probes with the index of its node.
 //!
-//! Bound to the VIP before the node has it (IP_FREEBIND), so that no part of a gap is the service's own start.
+//! It binds the VIP before the node has it (`IP_FREEBIND`), so that a measured gap never includes
+//! the service's startup.
 
 use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
@@ -17,12 +18,12 @@ use socket2::{Domain, Socket, Type};
 
 use crate::{netns::NetNs, realtime};
 
-/// The UDP port that probes ask.
+/// The UDP port to which probes are sent.
 pub const PORT: u16 = 7007;
-/// A probe is its number; an answer is the number and the node's byte.
+/// A probe consists of its sequence number. The response appends one byte for the node.
 pub const PROBE_BYTES: usize = 8;
 
-/// A running responder; it ends when dropped.
+/// A responder that runs until it is dropped.
 #[derive(Debug)]
 pub struct Responder {
     stop: Arc<AtomicBool>,
@@ -32,22 +33,22 @@ pub struct Responder {
 impl Responder {
     /// Answers probes to `vip` in `ns` with `node`.
     pub fn start(ns: &NetNs, vip: IpAddr, node: u8) -> Result<Self> {
-        Self::serve(ns.run(move || bind_early(SocketAddr::new(vip, PORT)))??, node)
+        Self::serve(ns.run(move || bind_nonlocal(SocketAddr::new(vip, PORT)))??, node)
     }
 
-    /// Answers the probes that come to a socket.
+    /// Answers the probes that arrive on a socket.
     fn serve(socket: UdpSocket, node: u8) -> Result<Self> {
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let stop = Arc::new(AtomicBool::new(false));
-        let inside = stop.clone();
+        let stopped = stop.clone();
         let thread = realtime::spawn("responder", realtime::PROBE, move || {
             Ok(move || {
                 let mut buffer = [0; PROBE_BYTES + 1];
-                while !inside.load(Ordering::Relaxed) {
-                    if let Ok((PROBE_BYTES, asker)) = socket.recv_from(&mut buffer) {
+                while !stopped.load(Ordering::Relaxed) {
+                    if let Ok((PROBE_BYTES, client)) = socket.recv_from(&mut buffer) {
                         buffer[PROBE_BYTES] = node;
-                        // An answer that cannot be sent is a probe that is never answered: the client counts it.
-                        socket.send_to(&buffer, asker).ok();
+                        // If the send fails, the client counts the probe as lost.
+                        socket.send_to(&buffer, client).ok();
                     }
                 }
             })
@@ -56,9 +57,9 @@ impl Responder {
     }
 }
 
-/// Answers probes to these VIPs with `node` on this machine, for as long as the process lives: for guests.
-pub fn answer(vips: &[IpAddr], node: u8) -> Result<()> {
-    let serve = |vip: &IpAddr| Responder::serve(bind_early(SocketAddr::new(*vip, PORT))?, node);
+/// Answers probes to `vips` with `node` until the process exits. Guests use this.
+pub fn serve_forever(vips: &[IpAddr], node: u8) -> Result<()> {
+    let serve = |vip: &IpAddr| Responder::serve(bind_nonlocal(SocketAddr::new(*vip, PORT))?, node);
     let _responders = vips.iter().map(serve).collect::<Result<Vec<_>>>()?;
     loop {
         std::thread::park();
@@ -74,8 +75,8 @@ impl Drop for Responder {
     }
 }
 
-/// A UDP socket bound to an address that this machine need not have yet.
-pub fn bind_early(address: SocketAddr) -> Result<UdpSocket> {
+/// Binds a UDP socket to an address that this machine does not need to have yet.
+pub fn bind_nonlocal(address: SocketAddr) -> Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
     if address.is_ipv6() {
         socket.set_freebind_v6(true)?

@@ -47,7 +47,7 @@ macro_rules! ensure_safe {
 }
 
 /// Checks that no two holders overlap.
-pub fn one_holder(what: impl Display, tenures: &[Tenure]) -> Result<()> {
+pub fn ensure_one_holder(what: impl Display, tenures: &[Tenure]) -> Result<()> {
     let conflicts = overlap::conflicts(tenures);
     ensure_safe!(conflicts.is_empty(), "two owners {what}: {:?}", &conflicts[..conflicts.len().min(5)]);
     Ok(())
@@ -60,30 +60,30 @@ pub enum Claimants {
     #[default]
     One,
     /// The test lets a machine outside the cluster claim a VIP.
-    OneAndStrangers,
+    OneAndOutsiders,
     /// The test produces two owners on purpose.
     Any,
 }
 
 /// Checks that each VIP has had one owner at a time since `from`, on the wire and by the gates' records.
-pub(crate) fn one_owner(
+pub(crate) fn ensure_one_owner(
     system: &mut dyn System,
     lab: &Lab,
     wire: &WireObserver,
     claimants: Claimants,
     from: Nanos,
 ) -> Result<()> {
-    // Only a system with a lease promises this. Its peers are measured, not judged.
+    // Only a system with a lease guarantees this. keepalived and Pacemaker are just measured.
     if claimants == Claimants::Any || system.lease().is_none() {
         return Ok(());
     }
     for vip in Lab::vips() {
         let mut tenures = wire.tenures(vip, from, Nanos::MAX);
         tenures.retain(|tenure| claimants == Claimants::One || tenure.holder < lab.nodes.len());
-        one_holder(format_args!("answered for {vip}"), &tenures)?;
+        ensure_one_holder(format_args!("answered for {vip}"), &tenures)?;
     }
     let recorded = system.tenures(lab)?.unwrap_or_default();
-    one_holder("had an open gate", &overlap::within(&recorded, from, Nanos::MAX))
+    ensure_one_holder("had an open gate", &overlap::within(&recorded, from, Nanos::MAX))
 }
 
 /// The teardown of every fixture: stops the system, then checks the invariants.
@@ -96,7 +96,7 @@ pub(crate) fn teardown(system: &mut dyn System, lab: &Lab, wire: &WireObserver, 
         eprintln!("baton-lab: {error:#}");
     }
     // A check that could not be completed has not passed.
-    if let Err(error) = one_owner(system, lab, wire, claimants, from)
+    if let Err(error) = ensure_one_owner(system, lab, wire, claimants, from)
         && !std::thread::panicking()
     {
         panic!("{error:#}");

@@ -1,4 +1,5 @@
-//! A backplane that is full of storage traffic: narrow links, with more sent over each than it takes.
+//! Simulates a backplane that is saturated with storage traffic, by throttling and overloading its
+//! links.
 
 use std::{
     io,
@@ -15,28 +16,28 @@ use anyhow::{Result, ensure};
 
 use crate::topology::{Lab, Machine};
 
-/// `discard` of RFC 863: nobody listens.
+/// The discard port (RFC 863), on which nothing listens.
 const PORT: u16 = 9;
-/// Datagrams of all these sockets wait in front of a link: at 10 Mbit/s for most of a second.
+/// The send buffers of this many sockets queue almost a second of traffic at 10 Mbit/s.
 const SOCKETS: usize = 8;
 
-/// Links of 10 Mbit/s between all voters, and traffic that fills their queues until it is dropped. Ends when dropped.
+/// Limits all backplane links to 10 Mbit/s and keeps their queues full until it is dropped.
 #[derive(Debug)]
 pub struct Saturated {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
-    narrow: Vec<(Machine, String)>,
+    throttled: Vec<(Machine, String)>,
 }
 
 impl Saturated {
-    /// From every voter to the next one, on all backplane links.
+    /// Starts sending from every voter to the next one, on all backplane links.
     pub fn start(lab: &Lab) -> Result<Self> {
         let machines: Vec<Machine> = lab.voters().cloned().collect();
-        let mut all = Self { stop: Arc::default(), threads: Vec::new(), narrow: Vec::new() };
+        let mut all = Self { stop: Arc::default(), threads: Vec::new(), throttled: Vec::new() };
         for machine in &machines {
-            for device in lab.backplanes() {
-                narrow(machine, &device)?;
-                all.narrow.push((machine.clone(), device));
+            for interface in lab.backplanes() {
+                narrow(machine, &interface)?;
+                all.throttled.push((machine.clone(), interface));
             }
         }
         for (from, to) in machines.iter().zip(machines.iter().cycle().skip(1)) {
@@ -57,20 +58,20 @@ impl Drop for Saturated {
         for thread in self.threads.drain(..) {
             drop(thread.join());
         }
-        for (machine, device) in &self.narrow {
-            // The link goes with its machine if it stays narrow.
-            drop(machine.ns.command("tc").args(["qdisc", "del", "dev", device, "root"]).output());
+        for (machine, interface) in &self.throttled {
+            // Ignore errors, because the link is removed with the lab anyway.
+            drop(machine.ns.command("tc").args(["qdisc", "del", "dev", interface, "root"]).output());
         }
     }
 }
 
-/// A link of 10 Mbit/s with the kernel's usual queue in front of it.
-fn narrow(machine: &Machine, device: &str) -> Result<()> {
+/// Limits an interface to 10 Mbit/s, with the kernel's default queue in front of it.
+fn narrow(machine: &Machine, interface: &str) -> Result<()> {
     for arguments in [
         &["root", "handle", "1:", "tbf", "rate", "10mbit", "burst", "16kb", "latency", "1s"][..],
         &["parent", "1:1", "handle", "2:", "pfifo_fast"],
     ] {
-        let done = machine.ns.command("tc").args(["qdisc", "add", "dev", device]).args(arguments).output()?;
+        let done = machine.ns.command("tc").args(["qdisc", "add", "dev", interface]).args(arguments).output()?;
         ensure!(done.status.success(), "tc: {}", String::from_utf8_lossy(&done.stderr));
     }
     Ok(())
@@ -85,7 +86,7 @@ fn sockets(address: Ipv4Addr) -> io::Result<Vec<UdpSocket>> {
     (0..SOCKETS).map(|_| open()).collect()
 }
 
-/// Sends whatever the sockets take.
+/// Sends as much as the sockets accept.
 fn fill(sockets: &[UdpSocket], target: Ipv4Addr, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
         let sent = sockets.iter().filter(|socket| socket.send_to(&[0; 1_400], (target, PORT)).is_ok()).count();

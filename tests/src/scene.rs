@@ -1,4 +1,4 @@
-//! A scene: a lab, a system under test in it, and all observers around it.
+//! The main test fixture: a lab, a system under test, and all observers.
 
 use std::{net::IpAddr, thread, time::Duration};
 
@@ -19,65 +19,64 @@ use crate::{
     wire::WireObserver,
 };
 
-/// For so long one node alone must have answered everything before a cluster counts as steady.
+/// How long one node must be the only one to respond before the cluster counts as steady.
 const STEADY_NS: Nanos = 60_000_000;
-/// Between two questions whether a cluster is ready.
-const ASK_PAUSE: Duration = Duration::from_millis(20);
+/// The pause between two checks of whether the cluster is ready.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// All parts of an experiment. Dropping it ends everything.
+/// A cluster with its observers. Dropping it checks the safety invariants and removes the lab.
 pub struct Scene {
-    // Dropped in this order: the system first, the lab last.
-    /// The system under test.
+    // The fields are dropped in this order: the system first, the lab last.
     pub system: Box<dyn System>,
     /// The client's probe of the IPv4 VIP.
     pub probe: Probe,
-    /// The client's probe of the IPv6 VIP, where a test asked for it.
+    /// The client's probe of the IPv6 VIP, if the test has started one.
     pub probe6: Option<Probe>,
-    /// Who answers ARP and neighbour discovery.
+    /// Records which nodes answer ARP and neighbor discovery.
     pub wire: WireObserver,
-    /// Who holds the addresses.
+    /// Records which nodes have the addresses.
     pub addresses: AddressRecorder,
-    /// How long the machine stood still.
+    /// Records the stalls of the test machine.
     pub stall: StallMeter,
     _responders: Vec<Responder>,
-    /// The networks and machines.
     pub lab: Lab,
     /// Who may answer for a VIP at the same time. The teardown checks this, however the test ends.
     pub claimants: Claimants,
     began: Nanos,
 }
 
-/// The time in which two nodes both served, by each observer, in nanoseconds.
+/// The time during which two nodes served concurrently, according to each observer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overlap {
-    /// By the gates themselves, if the system records it.
+    /// The overlap according to the gates, if the system records tenures.
     pub kernel_ns: Option<Nanos>,
-    /// By who answered on the wire.
+    /// The overlap according to the wire observer.
     pub wire_ns: Nanos,
-    /// Pairs of tenures that share an instant: of the answers on the wire, and of the gates if recorded.
+    /// The pairs of tenures that share an instant, from the wire observer and the gates.
     pub conflicts: Vec<(Tenure, Tenure)>,
 }
 
 impl Overlap {
-    /// By the gates where recorded, else by the wire.
+    /// Returns the overlap according to the gates if available, and otherwise the wire observer.
     pub fn ns(&self) -> Nanos {
         self.kernel_ns.unwrap_or(self.wire_ns)
     }
 }
 
 impl Scene {
-    /// Makes the lab, starts the observers, then the system. It need not serve yet: see [`Scene::steady`].
+    /// Creates the lab, and starts the observers and then the system. Call
+    /// [`Scene::wait_until_steady`] to wait until the system serves.
     pub fn new(spec: Spec, system: Box<dyn System>, probe_interval_ns: Nanos) -> Result<Self> {
-        Self::around(Lab::new(spec)?, system, probe_interval_ns)
+        Self::in_lab(Lab::new(spec)?, system, probe_interval_ns)
     }
 
-    /// The same in a lab that is there already.
-    pub fn around(lab: Lab, mut system: Box<dyn System>, probe_interval_ns: Nanos) -> Result<Self> {
+    /// Starts the observers and then the system in an existing lab.
+    pub fn in_lab(lab: Lab, mut system: Box<dyn System>, probe_interval_ns: Nanos) -> Result<Self> {
         let began = clock::now();
         let stall = StallMeter::start()?;
         let addresses = AddressRecorder::start(&lab)?;
         let mut responders = Vec::new();
-        // A guest has a responder of its own.
+        // A guest runs its own responder.
         for (node, machine) in lab.nodes.iter().enumerate().filter(|_| !lab.spec.guests) {
             for vip in Lab::vips() {
                 responders.push(Responder::start(&machine.ns, vip, u8::try_from(node)?)?);
@@ -100,39 +99,41 @@ impl Scene {
         })
     }
 
-    /// Waits until one node alone serves, and the system says that it is ready for a fault. Returns that node.
-    pub fn steady(&mut self, limit: Duration) -> Result<usize> {
-        let found = self.one_serves(limit);
+    /// Waits until exactly one node serves and the system is ready for a fault. Returns that node.
+    /// An error includes the members' logs.
+    pub fn wait_until_steady(&mut self, timeout: Duration) -> Result<usize> {
+        let found = self.wait_for_single_owner(timeout);
         found.with_context(|| format!("the members' logs:\n{}", self.system.logs()))
     }
 
-    /// The same, for callers that show the logs themselves.
-    pub fn one_serves(&mut self, limit: Duration) -> Result<usize> {
+    /// Like [`Scene::wait_until_steady`], but does not add the logs to an error.
+    pub fn wait_for_single_owner(&mut self, timeout: Duration) -> Result<usize> {
         let Self { system, probe, probe6, wire, lab, .. } = self;
-        wait::until_some(limit, "a cluster that serves from one node and is ready", || {
+        wait::until_some(timeout, "a cluster that serves from one node and is ready", || {
             let Some(owner) = probe.steady_owner(STEADY_NS) else {
                 return Ok(None);
             };
-            let alone = wire.answering(VIP4.into(), STEADY_NS) == [usize::from(owner)];
-            let six = probe6.as_ref().is_none_or(|p| p.steady_owner(STEADY_NS) == Some(owner));
-            let found = (alone && six && system.ready(lab)?).then_some(usize::from(owner));
+            let single_claimant = wire.answering(VIP4.into(), STEADY_NS) == [usize::from(owner)];
+            let ipv6_agrees = probe6.as_ref().is_none_or(|p| p.steady_owner(STEADY_NS) == Some(owner));
+            let found = (single_claimant && ipv6_agrees && system.ready(lab)?).then_some(usize::from(owner));
             if found.is_none() {
-                // What the members need to become ready are the CPUs that asking them takes.
-                thread::sleep(ASK_PAUSE);
+                // Querying the members uses the CPU time that they need to become ready.
+                thread::sleep(POLL_INTERVAL);
             }
             Ok(found)
         })
     }
 
-    /// Waits until the client is served by a node other than `than`; returns which.
-    pub fn served_by_another(&self, than: usize, span_ns: Nanos, limit: Duration) -> Result<usize> {
-        wait::until_some(limit, "another node to serve the client", || {
+    /// Waits until a node other than `excluded` has served the client for `span_ns`, and returns
+    /// it.
+    pub fn wait_for_other_owner(&self, excluded: usize, span_ns: Nanos, timeout: Duration) -> Result<usize> {
+        wait::until_some(timeout, "another node to serve the client", || {
             let owner = self.probe.steady_owner(span_ns).map(usize::from);
-            Ok(owner.filter(|o| *o != than))
+            Ok(owner.filter(|o| *o != excluded))
         })
     }
 
-    /// For how long two nodes served at once since the window's start.
+    /// Returns how long two nodes served concurrently in a time window.
     pub fn overlap(&mut self, from: Nanos, to: Nanos) -> Result<Overlap> {
         let mut found = Overlap::default();
         for vip in Lab::vips() {
@@ -150,10 +151,10 @@ impl Scene {
 
     /// Checks the safety invariants now. Only a run that discards old observations needs to call this.
     pub fn check_safety(&mut self) -> Result<()> {
-        safety::one_owner(self.system.as_mut(), &self.lab, &self.wire, self.claimants, self.began)
+        safety::ensure_one_owner(self.system.as_mut(), &self.lab, &self.wire, self.claimants, self.began)
     }
 
-    /// When the observers began.
+    /// Returns the time at which the observers started.
     pub fn began(&self) -> Nanos {
         self.began
     }

@@ -1,19 +1,17 @@
-//! What is said of times that were measured often: their median, and the worst.
+//! The median and the maximum of a set of measured times.
 
 use baton_cluster::ids::Nanos;
 use serde::Serialize;
 
-/// In milliseconds.
+/// The median and the maximum, in milliseconds.
 #[derive(Debug, PartialEq, Serialize)]
 pub struct Spread {
-    /// Half of them are no longer.
     pub median: f64,
-    /// The longest.
     pub worst: f64,
 }
 
 impl Spread {
-    /// That of some times; none without any.
+    /// Summarizes times in nanoseconds. Returns `None` if there are none.
     pub fn of(mut values: Vec<Nanos>) -> Option<Self> {
         values.sort_unstable();
         let (median, worst) = (values.get(values.len() / 2)?, values.last()?);
@@ -21,7 +19,7 @@ impl Spread {
     }
 }
 
-/// In milliseconds, to a tenth.
+/// Converts to milliseconds, rounded to one decimal place.
 pub fn ms(ns: Nanos) -> f64 {
     (ns as f64 / 1e5).round() / 10.0
 }

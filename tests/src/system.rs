@@ -1,4 +1,5 @@
-//! What stands under test: Baton, or a peer, behind one trait, so that both meet the same faults and the same observers.
+//! The trait for a system under test, which lets Baton, keepalived and Pacemaker run with the same
+//! faults and observers.
 
 use std::time::Duration;
 
@@ -7,85 +8,90 @@ use baton_cluster::ids::Nanos;
 
 use crate::{overlap::Tenure, process::Proc, topology::Lab, vm::cluster::Cluster};
 
-/// A system that keeps a lab's VIPs alive. Nodes are named by their position in [`Lab::nodes`].
+/// A system that keeps a lab's VIPs available. Nodes are identified by their index in
+/// [`Lab::nodes`].
 pub trait System {
-    /// `baton`, `keepalived`.
+    /// Returns the system's name, such as `baton` or `keepalived`.
     fn name(&self) -> &str;
 
-    /// The setting that it runs with, such as `quick` or `0.01s-rt`.
+    /// Returns the name of the timing profile, such as `quick` or `0.01s-rt`.
     fn profile(&self) -> &str;
 
-    /// The period of its timers: a fault comes at a random phase of it.
+    /// Returns the period of the system's timers. Faults are injected at a random phase of it.
     fn period(&self) -> Duration;
 
-    /// Its lease, for systems that have one: what a stall of the machine is compared with.
+    /// Returns the lease duration, if the system has one. Stalls of the test machine are compared
+    /// with it.
     fn lease(&self) -> Option<Duration>;
 
-    /// How long a takeover may last before a trial counts it as none.
-    fn patience(&self) -> Duration;
+    /// Returns how long a trial waits for a failover.
+    fn failover_timeout(&self) -> Duration;
 
-    /// Starts every member that does not run.
+    /// Starts every member that is not running.
     fn start(&mut self, lab: &Lab) -> Result<()>;
 
-    /// Whether all members run and the standby is ready to take over, as far as the system itself can tell.
+    /// Returns whether the system reports that all members are running and a standby is ready.
     fn ready(&mut self, lab: &Lab) -> Result<bool>;
 
-    /// The same, and nothing of an earlier planned move goes on any more.
+    /// Returns whether the system is ready and no earlier switchover is still draining.
     fn settled(&mut self, lab: &Lab) -> Result<bool> {
         self.ready(lab)
     }
 
-    /// The node that owns the VIP, as the system itself tells it.
+    /// Returns the node that the system reports as the owner of the VIP.
     fn owner(&mut self, lab: &Lab) -> Result<Option<usize>>;
 
-    /// The process on a node.
+    /// Returns the process on a node.
     fn process(&mut self, node: usize) -> Option<&mut Proc>;
 
-    /// The process on the arbiter; peers have none.
+    /// Returns the process on the arbiter. Only Baton has one.
     fn arbiter_process(&mut self) -> Option<&mut Proc> {
         None
     }
 
-    /// The guests, where the members on the nodes run in some.
+    /// Returns the guests, if the nodes are virtual machines.
     fn guests(&mut self) -> Option<&mut Cluster> {
         None
     }
 
-    /// Asks for a planned move of the VIP, the way an operator does.
+    /// Requests a switchover of the VIP, as an operator would.
     fn planned_move(&mut self, lab: &Lab, from: usize, to: usize) -> Result<()>;
 
-    /// Stops the asynchronous part of the member on `node`, its heartbeats go on. Peers have no such part.
-    fn wedge(&mut self, lab: &Lab, node: usize) -> Result<()>;
+    /// Freezes the member on `node`, except for its heartbeat thread. Only Baton supports this.
+    fn hang(&mut self, lab: &Lab, node: usize) -> Result<()>;
 
-    /// How often an owner was named since the first start: what grew without a fault is a false failover.
-    fn takeovers(&mut self, lab: &Lab) -> Result<u64>;
+    /// Returns the number of times that an owner has been assigned since the first start. An
+    /// increase without a fault is a false failover.
+    fn failover_count(&mut self, lab: &Lab) -> Result<u64>;
 
-    /// From when to when each node's kernel side let answers or new flows for the VIP pass, if the system records it.
+    /// Returns the intervals in which each node's gate passed ARP or NDP replies or new flows for
+    /// the VIP, if the system records them.
     fn tenures(&mut self, lab: &Lab) -> Result<Option<Vec<Tenure>>>;
 
-    /// What the members wrote, for the message of a failed test.
+    /// Returns the members' logs, for the message of a failed test.
     fn logs(&mut self) -> String;
 
-    /// Ends all members, orderly where they can.
+    /// Stops all members, gracefully if possible.
     fn stop(&mut self) -> Result<()>;
 
-    /// SIGKILL for the member on `node`.
+    /// Sends SIGKILL to the member on `node`.
     fn kill(&mut self, node: usize) -> Result<()> {
         self.process(node).context("no process there to kill")?.kill()
     }
 
-    /// SIGSTOP for the member on `node`.
+    /// Sends SIGSTOP to the member on `node`.
     fn pause(&mut self, node: usize) -> Result<()> {
         self.process(node).context("no process there to stop")?.pause()
     }
 
-    /// SIGCONT for the member on `node`, if it still runs.
+    /// Sends SIGCONT to the member on `node`.
     fn resume(&mut self, node: usize) -> Result<()> {
         self.process(node).context("no process there to continue")?.resume()
     }
 }
 
-/// The sum of the lease's end, in nanoseconds, for comparisons with stalls: a quarter of it, or of the period.
+/// Returns the longest stall of the test machine that leaves a trial valid: a quarter of the lease,
+/// or one timer period for a system without a lease.
 pub fn stall_limit_ns(system: &dyn System) -> Nanos {
     let span = system.lease().unwrap_or_else(|| 4 * system.period());
     u64::try_from(span.as_nanos()).unwrap_or(Nanos::MAX) / 4

@@ -1,4 +1,5 @@
-//! One trial: a steady cluster, a fault at a random phase, what the client and the wire saw, and the repair.
+//! One trial: injects a fault into a steady cluster at a random phase, measures what the client and
+//! the wire observer see, and repairs the fault.
 
 use std::{str::FromStr, thread, time::Duration};
 
@@ -9,46 +10,46 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use crate::{
     scene::{Overlap, Scene},
-    topology::FRONT,
+    topology::CLIENT_NETWORK,
 };
 
-/// How a trial harms the owner, or the cluster around it.
+/// A fault of the owner or of the cluster around it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// The owner is cut off all networks; its own links stay up.
+    /// The owner is cut off from all networks, but its links stay up.
     CutOff,
     /// The owner's agent is killed.
     Kill,
-    /// The owner's agent is stopped, and continued in the repair.
+    /// The owner's agent is paused with SIGSTOP until the repair.
     Stop,
-    /// The owner's front link goes down.
-    FrontDown,
-    /// The owner's whole backplane is cut off, its front stays.
+    /// The owner's client-facing link goes down.
+    ClientLinkDown,
+    /// The owner is cut off from the backplane, but not from the client network.
     Backplane,
-    /// The two nodes no longer hear each other over the backplane; both hear the arbiter.
+    /// The two nodes cannot reach each other on the backplane, but both reach the arbiter.
     Partition,
     /// One of the owner's backplane links is cut off.
     OneLink,
-    /// The owner hears nobody on the backplane.
-    Deaf,
-    /// Nobody hears the owner on the backplane.
-    Mute,
-    /// The agent's asynchronous part hangs, its heartbeats go on.
-    Wedge,
+    /// All backplane packets to the owner are dropped.
+    DropInbound,
+    /// All backplane packets from the owner are dropped.
+    DropOutbound,
+    /// The owner's agent hangs, except for its heartbeat thread.
+    Hang,
     /// The arbiter's agent is killed.
     ArbiterDead,
-    /// An operator asks for a move.
+    /// An operator requests a switchover.
     Move,
 }
 
-/// What a fault should lead to.
+/// The expected outcome of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expectation {
     /// Another node serves.
     Moves,
-    /// The owner goes on.
+    /// The owner keeps serving.
     Stays,
-    /// Either is right, as long as one serves.
+    /// Either node may serve, as long as one does.
     Serves,
 }
 
@@ -56,68 +57,70 @@ const NAMES: [(Fault, &str); 12] = [
     (Fault::CutOff, "cut-off"),
     (Fault::Kill, "sigkill"),
     (Fault::Stop, "sigstop"),
-    (Fault::FrontDown, "front-down"),
+    (Fault::ClientLinkDown, "front-down"),
     (Fault::Backplane, "backplane"),
     (Fault::Partition, "partition"),
     (Fault::OneLink, "one-link"),
-    (Fault::Deaf, "deaf"),
-    (Fault::Mute, "mute"),
-    (Fault::Wedge, "wedge"),
+    (Fault::DropInbound, "deaf"),
+    (Fault::DropOutbound, "mute"),
+    (Fault::Hang, "wedge"),
     (Fault::ArbiterDead, "arbiter"),
     (Fault::Move, "move"),
 ];
 
 impl Fault {
-    /// The fault's name on command lines and in tables.
+    /// Returns the name used on command lines and in tables.
     pub fn name(self) -> &'static str {
         NAMES.iter().find(|(f, _)| *f == self).map_or("?", |(_, name)| name)
     }
 
-    /// What it should lead to in a cluster with an arbiter.
+    /// Returns the expected outcome in a cluster with an arbiter.
     pub fn expectation(self) -> Expectation {
         match self {
             Self::OneLink | Self::ArbiterDead => Expectation::Stays,
-            // Both still reach a majority: the lease is leaderless, so the owner may rightly go on.
+            // Both nodes still reach a majority. The lease needs no leader, so the owner may keep
+            // serving.
             Self::Partition => Expectation::Serves,
             _ => Expectation::Moves,
         }
     }
 
-    /// Does the harm.
+    /// Injects the fault.
     pub fn apply(self, scene: &mut Scene, owner: usize) -> Result<()> {
         let (lab, system) = (&scene.lab, &mut scene.system);
         let other = (owner + 1) % lab.nodes.len();
-        let (name, wires, backplanes) = (lab.nodes[owner].name.as_str(), lab.wires(), lab.backplanes());
+        let (name, wires, backplanes) = (lab.nodes[owner].name.as_str(), lab.network_faults(), lab.backplanes());
         match self {
             Self::CutOff => wires.cut_off(name, &lab.networks()),
             Self::Kill => system.kill(owner),
             Self::Stop => {
                 system.pause(owner)?;
                 if lab.spec.guests {
-                    // It was the whole machine: what it had answered already is still in its devices.
-                    scene.wire.ask_anew();
+                    // The whole guest is paused, so replies that it has already sent may still be
+                    // queued in its devices.
+                    scene.wire.discard_pending_replies();
                 }
                 Ok(())
             }
-            Self::FrontDown => wires.link_down(name, FRONT),
+            Self::ClientLinkDown => wires.link_down(name, CLIENT_NETWORK),
             Self::Backplane => wires.cut_off(name, &backplanes),
             Self::Partition => wires.cut_between(name, &lab.nodes[other].name, &backplanes),
             Self::OneLink => wires.cut_off(name, &backplanes[..1]),
-            Self::Deaf => wires.deafen(name, &backplanes),
-            Self::Mute => wires.mute(name, &backplanes),
-            Self::Wedge => system.wedge(lab, owner),
+            Self::DropInbound => wires.drop_inbound(name, &backplanes),
+            Self::DropOutbound => wires.drop_outbound(name, &backplanes),
+            Self::Hang => system.hang(lab, owner),
             Self::ArbiterDead => system.arbiter_process().context("no arbiter runs")?.kill(),
             Self::Move => system.planned_move(lab, owner, other),
         }
     }
 
-    /// Repairs the networks and starts what does not run.
+    /// Repairs the networks and starts the members that are not running.
     pub fn repair(self, scene: &mut Scene, owner: usize) -> Result<()> {
-        scene.lab.wires().heal()?;
+        scene.lab.network_faults().heal()?;
         match self {
             Self::Stop => scene.system.resume(owner)?,
-            // A wedged agent does not come back by itself: whoever supervises it starts it anew.
-            Self::Wedge => scene.system.kill(owner)?,
+            // A hung agent does not recover, so restart it as its supervisor would.
+            Self::Hang => scene.system.kill(owner)?,
             _ => {}
         }
         scene.system.start(&scene.lab)
@@ -134,71 +137,75 @@ impl FromStr for Fault {
     }
 }
 
-/// What came of a trial.
+/// The measurements of a trial.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The node that served before.
+    /// The node that served before the fault.
     pub before: usize,
-    /// The node that served afterwards, or none within the system's patience.
+    /// The node that served after the fault, or `None` if the failover timeout expired.
     pub after: Option<usize>,
-    /// The client's longest time without an answer, in nanoseconds.
+    /// The client's longest time without a response.
     pub gap_ns: Nanos,
-    /// Probes never answered.
+    /// The number of unanswered probes.
     pub lost: u64,
-    /// Two owners at once, from the fault to the end of the repair.
+    /// The time with two owners, from the fault to the end of the repair.
     pub overlap: Overlap,
-    /// The machine's longest stall from the fault to the takeover, in nanoseconds.
+    /// The longest stall of the test machine between the fault and the failover.
     pub stall_ns: Nanos,
-    /// When the fault was begun, on the project's clock: changing the networks takes up to 20 ms to take effect.
-    pub harmed: Nanos,
+    /// The `CLOCK_BOOTTIME` time at which injection began. A network fault takes up to 20 ms to
+    /// take effect.
+    pub injected_at: Nanos,
 }
 
-/// How a trial is watched.
+/// The timing of a trial.
 #[derive(Clone, Copy, Debug)]
-pub struct Watch {
+pub struct TrialOptions {
     /// How long the cluster may take to become steady, before the fault and after the repair.
-    pub steady_limit: Duration,
-    /// How long the fault goes on after the takeover, so that a second owner would be seen.
+    pub steady_timeout: Duration,
+    /// How long the fault lasts after the failover, so that a second owner would be observed.
     pub linger: Duration,
 }
 
-impl Default for Watch {
+impl Default for TrialOptions {
     fn default() -> Self {
-        Self { steady_limit: Duration::from_secs(60), linger: Duration::from_millis(300) }
+        Self { steady_timeout: Duration::from_secs(60), linger: Duration::from_millis(300) }
     }
 }
 
-/// The node must have served alone for so long to count as the new owner.
+/// How long a node must be the only one to respond before it counts as the new owner.
 const SERVED_NS: Nanos = 20_000_000;
-/// The window of a report begins so long before the fault.
+/// How long before the fault the measurement window begins.
 const LEAD_NS: Nanos = 10_000_000;
 
-/// Runs a trial: waits for a steady cluster, harms, watches, repairs, and waits for a steady cluster again.
-pub fn run(scene: &mut Scene, fault: Fault, watch: Watch) -> Result<Outcome> {
-    let before = scene.steady(watch.steady_limit)?;
+/// Waits for a steady cluster, injects the fault, measures its effect, repairs it, and waits for a
+/// steady cluster again.
+pub fn run(scene: &mut Scene, fault: Fault, options: TrialOptions) -> Result<Outcome> {
+    let before = scene.wait_until_steady(options.steady_timeout)?;
     let period = scene.system.period();
     thread::sleep(period.mul_f64(SmallRng::from_os_rng().random_range(0.0..2.0)));
 
     let start = clock::now();
     fault.apply(scene, before).with_context(|| format!("cannot bring about `{}`", fault.name()))?;
-    let patience = scene.system.patience();
+    let timeout = scene.system.failover_timeout();
     let after = match fault.expectation() {
-        Expectation::Moves => scene.served_by_another(before, SERVED_NS, patience).ok(),
+        Expectation::Moves => scene.wait_for_other_owner(before, SERVED_NS, timeout).ok(),
         Expectation::Stays | Expectation::Serves => {
-            thread::sleep(watch.linger);
-            crate::wait::until_some(patience, "a node to serve", || Ok(scene.probe.steady_owner(SERVED_NS)))
+            thread::sleep(options.linger);
+            crate::wait::until_some(timeout, "a node to serve", || Ok(scene.probe.steady_owner(SERVED_NS)))
                 .ok()
                 .map(usize::from)
         }
     };
-    let taken = clock::now();
-    thread::sleep(watch.linger);
+    let served_at = clock::now();
+    thread::sleep(options.linger);
 
-    // The window of the client's report ends at the takeover: what the repair costs is another matter.
-    let seen = scene.probe.report(start - LEAD_NS, taken);
-    let stall_ns = scene.stall.worst(start, taken);
+    // End the window at the failover, so that it excludes any gap that the repair causes.
+    let report = scene.probe.report(start - LEAD_NS, served_at);
+    let stall_ns = scene.stall.worst(start, served_at);
     fault.repair(scene, before)?;
-    scene.steady(watch.steady_limit).with_context(|| format!("after the repair of `{}`", fault.name()))?;
+    scene
+        .wait_until_steady(options.steady_timeout)
+        .with_context(|| format!("after the repair of `{}`", fault.name()))?;
     let overlap = scene.overlap(start, clock::now())?;
-    Ok(Outcome { before, after, gap_ns: seen.gap_ns, lost: seen.lost, overlap, stall_ns, harmed: start })
+    Ok(Outcome { before, after, gap_ns: report.gap_ns, lost: report.lost, overlap, stall_ns, injected_at: start })
 }

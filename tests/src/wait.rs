@@ -1,4 +1,4 @@
-//! Waiting for a condition with a limit: the lab never sleeps for a guessed time.
+//! Waits for a condition with a timeout, so that tests never sleep for a guessed time.
 
 use std::{
     thread,
@@ -7,24 +7,23 @@ use std::{
 
 use anyhow::{Result, bail};
 
-/// How often a condition is looked at.
-const PAUSE: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Waits until `condition` holds; after `limit` the error names `what`.
-pub fn until(limit: Duration, what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    until_some(limit, what, || Ok(condition()?.then_some(())))
+/// Polls until `condition` is true. The error for a timeout includes `what`.
+pub fn until(timeout: Duration, what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    until_some(timeout, what, || Ok(condition()?.then_some(())))
 }
 
-/// Waits until `look` finds something; after `limit` the error names `what`.
-pub fn until_some<T>(limit: Duration, what: &str, mut look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+/// Polls until `poll` returns a value. The error for a timeout includes `what`.
+pub fn until_some<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let start = Instant::now();
     loop {
-        if let Some(found) = look()? {
+        if let Some(found) = poll()? {
             return Ok(found);
         }
-        if start.elapsed() > limit {
-            bail!("waited {limit:?} in vain for {what}");
+        if start.elapsed() > timeout {
+            bail!("waited {timeout:?} in vain for {what}");
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,6 +1,7 @@
-//! The wire observer: asks the whole front who has each VIP, every few milliseconds, and notes who claims it.
+//! The wire observer, which sends ARP requests and neighbor solicitations for each VIP every few
+//! milliseconds and records which machines reply.
 //!
-//! It stands in a namespace of its own: answers to its questions don't touch the neighbour caches of the clients.
+//! It runs in its own namespace, so the replies do not affect the clients' neighbor caches.
 
 use std::{
     io,
@@ -25,82 +26,86 @@ use crate::{
     topology::{Lab, Mac},
 };
 
-/// Between two questions for the same address.
-const ASK_EVERY_NS: Nanos = 2_000_000;
-/// The same where guests answer: a question costs them much more.
-const ASK_GUESTS_EVERY_NS: Nanos = 20_000_000;
-/// Answers that are closer than so many questions belong to one tenure: a few may get lost.
-const JOINED: Nanos = 5;
+/// The time between two requests for the same address.
+const REQUEST_INTERVAL_NS: Nanos = 2_000_000;
+/// The interval for guests, for which a request is much more expensive.
+const GUEST_REQUEST_INTERVAL_NS: Nanos = 20_000_000;
+/// Replies that are at most this many intervals apart belong to one tenure, which tolerates a few
+/// lost replies.
+const MAX_GAP_INTERVALS: Nanos = 5;
 const CLAIMS_MAX: usize = 1 << 21;
 
-/// A running observer; it ends when dropped.
+/// An observer that runs until it is dropped.
 #[derive(Debug)]
 pub struct WireObserver {
-    shared: Arc<Shared>,
+    shared: Arc<ObserverState>,
     thread: Option<JoinHandle<()>>,
     macs: Vec<Mac>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    every_ns: Nanos,
-    /// What is asked, on whose behalf, and from which hardware address at first.
+struct ObserverState {
+    interval_ns: Nanos,
+    /// The addresses to query. `source` and `mac` are the observer's IP addresses and initial MAC
+    /// address.
     vips: Vec<IpAddr>,
     source: (Ipv4Addr, Ipv6Addr),
     mac: Mac,
-    /// How often it was [asked anew](WireObserver::ask_anew).
+    /// The number of calls to [`WireObserver::discard_pending_replies`].
     round: AtomicU8,
     stop: AtomicBool,
     claims: Mutex<Vec<(Nanos, Claim)>>,
 }
 
 impl WireObserver {
-    /// Starts to ask for `vips` on the lab's front.
+    /// Starts querying `vips` on the lab's client network.
     pub fn start(lab: &Lab, vips: &[IpAddr]) -> Result<Self> {
         let machine = &lab.observer;
-        let source = machine.front.context("the observer stands on the front")?;
+        let source = machine.client_addresses.context("the observer stands on the front")?;
         let asked = vips.to_vec();
-        let socket = machine.ns.run(move || open_front(&asked))??;
-        let every_ns = if lab.spec.guests { ASK_GUESTS_EVERY_NS } else { ASK_EVERY_NS };
+        let socket = machine.ns.run(move || open_packet_socket(&asked))??;
+        let interval_ns = if lab.spec.guests { GUEST_REQUEST_INTERVAL_NS } else { REQUEST_INTERVAL_NS };
         let claims = Mutex::new(Vec::with_capacity(1 << 16));
-        let (vips, mac, round) = (vips.to_vec(), machine.front_mac, AtomicU8::new(0));
-        let shared = Arc::new(Shared { every_ns, vips, source, mac, round, stop: AtomicBool::new(false), claims });
-        let inside = shared.clone();
-        let thread = realtime::spawn("wire-observer", realtime::PROBE, move || Ok(move || inside.run(&socket)))?;
-        Ok(Self { shared, thread: Some(thread), macs: lab.nodes.iter().map(|n| n.front_mac).collect() })
+        let (vips, mac, round) = (vips.to_vec(), machine.client_mac, AtomicU8::new(0));
+        let shared =
+            Arc::new(ObserverState { interval_ns, vips, source, mac, round, stop: AtomicBool::new(false), claims });
+        let thread_state = shared.clone();
+        let thread = realtime::spawn("wire-observer", realtime::PROBE, move || Ok(move || thread_state.run(&socket)))?;
+        Ok(Self { shared, thread: Some(thread), macs: lab.nodes.iter().map(|n| n.client_mac).collect() })
     }
 
-    /// From now on only answers to new questions count; who asks has another hardware address then, by which they are told apart.
+    /// Ignores all later replies to requests that have already been sent. New requests use a
+    /// different source MAC address, which identifies their replies.
     ///
-    /// For machines that are stopped: an answer that is on its way out of one leaves when the machine goes on, and says nothing of
-    /// whether it still answers then.
-    pub fn ask_anew(&self) {
+    /// Call this after pausing a guest. A reply that is queued in the guest is sent when it
+    /// resumes, and does not show that the guest still claims the address.
+    pub fn discard_pending_replies(&self) {
         self.shared.round.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// All claims of a window, oldest first.
+    /// Returns the claims in a time window, oldest first.
     pub fn claims(&self, from: Nanos, to: Nanos) -> Vec<(Nanos, Claim)> {
         let claims = self.shared.claims.lock().unwrap_or_else(PoisonError::into_inner);
         let start = claims.partition_point(|(at, _)| *at < from);
         claims[start..].iter().take_while(|(at, _)| *at <= to).copied().collect()
     }
 
-    /// Forgets what was claimed before an instant: a long run would reach the bound otherwise, and see nothing more.
+    /// Discards the claims before an instant. Otherwise, a long run would reach [`CLAIMS_MAX`] and
+    /// stop recording.
     pub fn forget(&self, before: Nanos) {
         let mut claims = self.shared.claims.lock().unwrap_or_else(PoisonError::into_inner);
         let old = claims.partition_point(|(at, _)| *at < before);
         claims.drain(..old);
     }
 
-    /// From when to when each node answered for `vip`; the holder is the node's position in the lab.
-    ///
-    /// Holders beyond the lab's nodes are strangers.
+    /// Returns the intervals in which each machine replied for `vip`. The holder is the node's
+    /// index in the lab, or the number of nodes for any other machine.
     pub fn tenures(&self, vip: IpAddr, from: Nanos, to: Nanos) -> Vec<Tenure> {
-        let answers = self.claims(from, to).into_iter().filter(|(_, c)| c.answer && c.address == vip);
-        tenures_of(answers.map(|(at, c)| (self.holder(c.mac), at)), JOINED * self.shared.every_ns)
+        let answers = self.claims(from, to).into_iter().filter(|(_, c)| c.solicited && c.address == vip);
+        tenures_of(answers.map(|(at, c)| (self.holder(c.mac), at)), MAX_GAP_INTERVALS * self.shared.interval_ns)
     }
 
-    /// The nodes that answered for `vip` within the last `span_ns`, by their position in the lab.
+    /// Returns the indexes of the nodes that replied for `vip` within the last `span_ns`.
     pub fn answering(&self, vip: IpAddr, span_ns: Nanos) -> Vec<usize> {
         let now = clock::now();
         let mut nodes: Vec<_> = self.tenures(vip, now.saturating_sub(span_ns), now).iter().map(|t| t.holder).collect();
@@ -123,9 +128,10 @@ impl Drop for WireObserver {
     }
 }
 
-impl Shared {
-    /// Who asks in a round: a locally administered address whose second byte is the round.
-    fn asker(&self, round: u8) -> Mac {
+impl ObserverState {
+    /// Returns the source MAC address for a round: a locally administered address whose second byte
+    /// is the round.
+    fn source_mac(&self, round: u8) -> Mac {
         let mut mac = self.mac;
         mac[1] = mac[1].wrapping_add(round);
         mac
@@ -136,13 +142,14 @@ impl Shared {
         while !self.stop.load(Ordering::Relaxed) {
             let now = clock::now();
             if now >= due {
-                let asker = self.asker(self.round.load(Ordering::Relaxed));
+                let source_mac = self.source_mac(self.round.load(Ordering::Relaxed));
                 for vip in &self.vips {
-                    let question = packet::question(asker, self.source, *vip);
-                    // SAFETY: the buffer is alive and its length is given. A refusal only costs this question.
-                    unsafe { libc::send(socket.as_raw_fd(), question.as_ptr().cast(), question.len(), 0) };
+                    let request = packet::build_request(source_mac, self.source, *vip);
+                    // SAFETY: The pointer and length describe a live buffer. A failure loses only
+                    // this request.
+                    unsafe { libc::send(socket.as_raw_fd(), request.as_ptr().cast(), request.len(), 0) };
                 }
-                due = (due + self.every_ns).max(now);
+                due = (due + self.interval_ns).max(now);
             }
             let timeout = Timespec { tv_sec: 0, tv_nsec: due.saturating_sub(clock::now()).min(999_999_999) as i64 };
             let mut fds = [PollFd::new(socket, PollFlags::IN)];
@@ -156,20 +163,20 @@ impl Shared {
         let mut frame = [0u8; 256];
         for _ in 0..256 {
             let (fd, flags) = (socket.as_raw_fd(), libc::MSG_DONTWAIT | libc::MSG_TRUNC);
-            // SAFETY: the buffer is alive and its length is given.
+            // SAFETY: The pointer and length describe a live buffer.
             let length = unsafe { libc::recv(fd, frame.as_mut_ptr().cast(), frame.len(), flags) };
             let Ok(length) = usize::try_from(length) else {
                 return;
             };
-            self.note(&frame[..length.min(frame.len())]);
+            self.record(&frame[..length.min(frame.len())]);
         }
     }
 
-    /// Notes what a frame claims, unless it answers a question of an earlier round.
-    fn note(&self, frame: &[u8]) {
+    /// Records the claim in a frame, unless it is a reply to a request from an earlier round.
+    fn record(&self, frame: &[u8]) {
         let round = self.round.load(Ordering::Relaxed);
-        let late = |claim: &Claim| claim.answer && (0..round).any(|earlier| claim.to == self.asker(earlier));
-        if let Some(claim) = packet::claim(frame).filter(|claim| !late(claim)) {
+        let late = |claim: &Claim| claim.solicited && (0..round).any(|earlier| claim.to == self.source_mac(earlier));
+        if let Some(claim) = packet::parse_claim(frame).filter(|claim| !late(claim)) {
             let mut claims = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
             if claims.len() < CLAIMS_MAX {
                 claims.push((clock::now(), claim));
@@ -178,10 +185,9 @@ impl Shared {
     }
 }
 
-/// A packet socket on front0 of the calling thread's namespace.
-/// Passes all but ARP of other addresses (classic BPF, linux/filter.h): being woken by the announcement of each of a thousand addresses
-/// would be work of the one that announces them.
-fn of_interest(vips: &[IpAddr]) -> Vec<libc::sock_filter> {
+/// Builds a classic BPF filter (linux/filter.h) that drops ARP frames for other addresses. Without
+/// it, a node that announces a thousand addresses would pay for waking the observer each time.
+fn arp_filter(vips: &[IpAddr]) -> Vec<libc::sock_filter> {
     const LOAD_HALF: u16 = 0x28;
     const LOAD_WORD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
@@ -189,12 +195,13 @@ fn of_interest(vips: &[IpAddr]) -> Vec<libc::sock_filter> {
     let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
     let known: Vec<u32> =
         vips.iter().filter_map(|ip| if let IpAddr::V4(v4) = ip { Some((*v4).into()) } else { None }).collect();
-    // A jump says how many steps it leaves out; the last two drop and pass.
+    // A jump offset is the number of instructions to skip. The last two instructions drop and
+    // accept.
     let left = known.len() as u8;
     let mut program = vec![
         step(LOAD_HALF, 0, 0, 12),
         step(JUMP_IF_EQUAL, 0, left + 2, libc::ETH_P_ARP as u32),
-        // Whose address it is that the sender claims.
+        // Load the sender's IP address.
         step(LOAD_WORD, 0, 0, 28),
     ];
     program.extend(known.iter().zip((1..=left).rev()).map(|(vip, left)| step(JUMP_IF_EQUAL, left, 0, *vip)));
@@ -202,11 +209,12 @@ fn of_interest(vips: &[IpAddr]) -> Vec<libc::sock_filter> {
     program
 }
 
-fn open_front(vips: &[IpAddr]) -> Result<OwnedFd> {
+fn open_packet_socket(vips: &[IpAddr]) -> Result<OwnedFd> {
     let protocol = (libc::ETH_P_ALL as u16).to_be();
-    let mut steps = of_interest(vips);
+    let mut steps = arp_filter(vips);
     let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
-    // SAFETY: plain system calls; the address is zeroed plain data, and the descriptor is owned at once.
+    // SAFETY: All zeros is a valid `sockaddr_ll`. The address and the filter outlive the calls, and
+    // the new descriptor has no other owner.
     unsafe {
         let fd = libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, i32::from(protocol));
         if fd < 0 {
@@ -234,10 +242,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_a_stopped_machine_still_had_is_not_taken_for_a_new_one() {
+    fn reply_to_an_earlier_round_is_ignored() {
         let (vip, node) = (Ipv4Addr::new(192, 0, 2, 100), [2, 0, 0, 0, 0, 1]);
-        let shared = Shared {
-            every_ns: ASK_EVERY_NS,
+        let shared = ObserverState {
+            interval_ns: REQUEST_INTERVAL_NS,
             vips: vec![vip.into()],
             source: (Ipv4Addr::new(192, 0, 2, 9), Ipv6Addr::LOCALHOST),
             mac: [2, 0, 0, 0, 0, 9],
@@ -246,22 +254,22 @@ mod tests {
             claims: Mutex::new(Vec::new()),
         };
         let answer = |to: Mac| {
-            // An ARP answer is a question with another operation, sent to who asked.
-            let mut frame = packet::question(node, (vip, Ipv6Addr::LOCALHOST), shared.source.0.into());
+            // An ARP reply is a request with a different opcode, addressed to the requester.
+            let mut frame = packet::build_request(node, (vip, Ipv6Addr::LOCALHOST), shared.source.0.into());
             frame[..6].copy_from_slice(&to);
             frame[21] = 2;
             frame
         };
         let noted = || shared.claims.lock().unwrap().len();
-        shared.note(&answer(shared.asker(0)));
+        shared.record(&answer(shared.source_mac(0)));
         assert_eq!(noted(), 1);
 
         shared.round.store(1, Ordering::Relaxed);
-        shared.note(&answer(shared.asker(0)));
+        shared.record(&answer(shared.source_mac(0)));
         assert_eq!(noted(), 1, "it was asked before the machine was stopped");
-        shared.note(&answer(shared.asker(1)));
+        shared.record(&answer(shared.source_mac(1)));
         assert_eq!(noted(), 2);
-        shared.note(&answer([2, 0, 0, 0, 0, 7]));
+        shared.record(&answer([2, 0, 0, 0, 0, 7]));
         assert_eq!(noted(), 3, "what others are told counts as ever");
     }
 }

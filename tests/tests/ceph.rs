@@ -1,4 +1,5 @@
-//! The fence of Ceph's images against a real Ceph. The client that is shut out is a program of librbd, so no kernel's driver is needed.
+//! Tests the RBD fence against a real Ceph cluster. The fenced client uses librbd, so no kernel
+//! driver is needed.
 
 use std::{
     fs,
@@ -20,15 +21,15 @@ use baton_lab::{
     topology::{Lab, Machine, Spec},
     wait,
 };
-use baton_resources::fencing::{self, Target, device::PowerSwitch, fence_all, watchdog::Watchdog};
+use baton_resources::fencing::{self, Target, device::PowerControl, fence_all, watchdog::Watchdog};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE: &str = "rbd/db";
 
-/// A configuration whose group has the image, and the fence for it.
+/// Builds a configuration whose group uses the image and the RBD fence.
 fn configuration(lab: &Lab, monitor: &Machine, ceph: &Ceph) -> Result<config::Config> {
-    let folder = lab.home().path();
-    let (keyring, key) = (folder.join("baton.keyring"), folder.join("cluster.key"));
+    let dir = lab.dir().path();
+    let (keyring, key) = (dir.join("baton.keyring"), dir.join("cluster.key"));
     fs::write(&keyring, ceph.keyring()?)?;
     ClusterKey::generate(&key)?;
     let mut text = format!("[cluster]\nname = \"c\"\nkey_file = \"{}\"\n[this]\nname = \"b\"\n", key.display());
@@ -38,39 +39,39 @@ fn configuration(lab: &Lab, monitor: &Machine, ceph: &Ceph) -> Result<config::Co
             "[[voter]]\nid = {id}\nname = \"{name}\"\nrole = \"{role}\"\nbackplane = [\"10.0.0.{id}\"]\n{front}"
         ));
     }
-    let (address, _) = monitor.front.context("the monitor stands on the front")?;
+    let (address, _) = monitor.client_addresses.context("the monitor stands on the front")?;
     text.push_str(&format!(
         "[[group]]\nname = \"g\"\nfence = [\"rbd\"]\n[[group.resource]]\nname = \"disk\"\nkind = \"rbd\"\nimage = \"db\"\n\
          monitors = [\"{address}\"]\nuser = \"{USER}\"\nkeyring = \"{}\"\n",
         keyring.display()
     ));
-    let file = folder.join("baton.toml");
+    let file = dir.join("baton.toml");
     fs::write(&file, text)?;
     Ok(config::load(&file, None).map_err(|error| anyhow::anyhow!("{error}"))?.config)
 }
 
-/// Who holds the image's lock: the address, in the tool's words.
-fn holder(ceph: &Ceph) -> Result<Option<String>> {
+/// Returns the address of the client that holds the image's lock, as `rbd` prints it.
+fn lock_holder(ceph: &Ceph) -> Result<Option<String>> {
     let list = ceph.run("rbd", &["lock", "list", IMAGE, "--format", "json"])?;
     let list: serde_json::Value = serde_json::from_str(&list)?;
     Ok(list[0]["address"].as_str().map(str::to_owned))
 }
 
 #[test]
-fn a_client_that_hangs_is_shut_out_before_its_lock_is_free() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec { back_ends: 1, ..Spec::usual("ceph") })?;
-    let (server, node) = (&lab.back_ends[0], &lab.nodes[1]);
-    let mut ceph = Ceph::start(lab.home(), server, "")?;
+fn hung_client_is_blocklisted_before_its_lock_is_released() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec { backends: 1, ..Spec::standard("ceph") })?;
+    let (server, node) = (&lab.backends[0], &lab.nodes[1]);
+    let mut ceph = Ceph::start(lab.dir(), server, "")?;
     ceph.run("rbd", &["create", "--size", "256", IMAGE])?;
     let config = configuration(&lab, server, &ceph)?;
     let group = &config.shared.groups[&GroupId::new("g")];
 
     let mut writer = Command::new("rbd");
-    writer.arg("-c").arg(lab.home().path().join("ceph/ceph.conf"));
+    writer.arg("-c").arg(lab.dir().path().join("ceph/ceph.conf"));
     writer.args(["bench", "--io-type", "write", "--io-size", "4K", "--io-threads", "1", "--io-total", "1T", IMAGE]);
-    let mut writer = Proc::spawn(lab.home(), &lab.nodes[0].ns, "writer", writer)?;
-    let address = wait::until_some(LIMIT, "the writer to have the lock", || holder(&ceph))?;
+    let mut writer = Proc::spawn(lab.dir(), &lab.nodes[0].ns, "writer", writer)?;
+    let address = wait::until_some(TIMEOUT, "the writer to have the lock", || lock_holder(&ceph))?;
     writer.pause()?;
 
     let target = Target {
@@ -80,13 +81,13 @@ fn a_client_that_hangs_is_shut_out_before_its_lock_is_free() -> Result<()> {
         name: "a".into(),
         claims: [("disk".to_owned(), format!("{IMAGE} {address}"))].into(),
     };
-    let switch = PowerSwitch::new(&config, Arc::new(|_| true), Arc::new(|_| None));
+    let switch = PowerControl::new(&config, Arc::new(|_| true), Arc::new(|_| None));
     let watchdog = Watchdog::new(&config, || false, |_| true);
     let fence = |target: &Target| {
         let (group, target, switch, watchdog) = (group.clone(), target.clone(), switch.clone(), watchdog.clone());
         let done = node.ns.run(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            // What it starts must run in this thread's network, too.
+            // The commands that the fence starts must inherit this thread's network namespace.
             let done =
                 runtime.block_on(fence_all(&mut fencing::build(&group, Vec::new(), &switch, &watchdog), &target));
             Ok::<_, std::io::Error>(done)
@@ -97,13 +98,13 @@ fn a_client_that_hangs_is_shut_out_before_its_lock_is_free() -> Result<()> {
     let done = fence(&target)?;
     ensure!(done.as_deref() == Ok("rbd"), "{done:?}");
     println!("shut out, and the lock free, after {} ms", begin.elapsed().as_millis());
-    ensure!(ceph.shut_out()?.contains(&address), "{:?}", ceph.shut_out()?);
-    ensure!(holder(&ceph)?.is_none(), "the lock is still held");
+    ensure!(ceph.blocklist()?.contains(&address), "{:?}", ceph.blocklist()?);
+    ensure!(lock_holder(&ceph)?.is_none(), "the lock is still held");
     let again = fence(&target)?;
     ensure!(again.is_ok(), "a second owner cannot fence once more: {again:?}");
 
     writer.resume()?;
-    wait::until(LIMIT, "the writer to fail", || Ok(!writer.is_running()))?;
+    wait::until(TIMEOUT, "the writer to fail", || Ok(!writer.is_running()))?;
     ensure!(writer.output().contains("transport endpoint shutdown"), "{}", writer.output());
 
     ceph.monitor().pause()?;

@@ -1,4 +1,4 @@
-//! A short run of chaos with a fixed seed: every kind of fault once, against a real cluster.
+//! A short chaos run with a fixed seed, which injects every kind of fault once into a real cluster.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use baton_lab::chaos::{
 
 #[test]
 fn every_kind_of_fault_once() -> Result<()> {
-    // The steps end it: a slow machine gets the time that it needs.
+    // The number of steps ends the run, so that a slow machine has enough time.
     let plan = Plan { seed: 1, from: 1, steps: kinds().len(), time: Duration::from_secs(3_600) };
     let run = run(plan, |outcome| eprintln!("{}", report::line(outcome)))?;
     if let Some(failure) = &run.failure {

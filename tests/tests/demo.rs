@@ -1,4 +1,4 @@
-//! README's first command, `cargo xtask demo`, from where that has built the programs.
+//! Runs the binary behind `cargo xtask demo`, the first command in the README.
 
 use std::process::Command;
 
@@ -6,12 +6,12 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 #[test]
-fn the_demo_runs_to_its_end() -> Result<()> {
-    // It waits for the lab by itself, and fails where two nodes served at once.
+fn demo_runs_to_completion() -> Result<()> {
+    // The demo takes the lab lock itself, and fails if two nodes serve at the same time.
     let output = Command::new(env!("CARGO_BIN_EXE_baton-demo")).arg("--json").output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "the demo failed: {said}");
-    ensure!(serde_json::from_slice::<Value>(&output.stdout)?.is_object(), "the demo printed no JSON object: {said}");
-    ensure!(said.contains("Switchovers complete."), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "the demo failed: {stderr}");
+    ensure!(serde_json::from_slice::<Value>(&output.stdout)?.is_object(), "the demo printed no JSON object: {stderr}");
+    ensure!(stderr.contains("Switchovers complete."), "{stderr}");
     Ok(())
 }

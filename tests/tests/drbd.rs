@@ -1,4 +1,5 @@
-//! The kind `drbd` on the real driver, in guests on Debian's kernel. Needs Debian's archive, from which the kernel is fetched once.
+//! Tests the `drbd` resource kind with the real driver, in guests that run Debian's kernel. The
+//! kernel is downloaded once from Debian's archive.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use baton_lab::{
     vm::{
         drbd::{
             self,
-            service::{On, Service},
+            service::{Service, StorageLayout},
         },
         kernel::Kernel,
     },
@@ -22,26 +23,26 @@ fn kernel() -> Result<Kernel> {
 
 #[test]
 #[ignore = "a device in use is not always named in time: run it by cargo xtask vm drbd"]
-fn roles_change_and_what_is_outdated_split_or_dead_is_told_apart() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn roles_change_and_outdated_split_brain_and_dead_peers_are_distinguished() -> Result<()> {
+    let _lock = Exclusive::take()?;
     drbd::run(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))
 }
 
 #[test]
-fn every_acknowledged_write_outlives_its_owner() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut service = Service::start(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")), On::Disk)?;
+fn acknowledged_writes_survive_the_loss_of_the_owner() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut service = Service::start(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")), StorageLayout::Disk)?;
     service.replication_cut()?;
     service.survive(Fault::Kill)?;
     service.standby_without_its_disk()?;
-    service.cut_off_while_written_to()?;
+    service.cut_off_during_local_writes()?;
     service.survive(Fault::Move)?;
-    service.owner_lost_for_good()
+    service.owner_lost_permanently()
 }
 
 #[test]
 fn two_machines_that_replicate_a_disk_lose_no_acknowledged_write() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut service = Service::start_pair(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))?;
     service.standby_dies()?;
     service.survive(Fault::Kill)?;
@@ -49,9 +50,9 @@ fn two_machines_that_replicate_a_disk_lose_no_acknowledged_write() -> Result<()>
 }
 
 #[test]
-fn volumes_on_a_replicated_disk_go_with_it() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut service = Service::start(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")), On::Volume)?;
+fn lvm_volumes_move_with_their_replicated_disk() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut service = Service::start(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")), StorageLayout::Volume)?;
     service.survive(Fault::Kill)?;
     service.survive(Fault::CutOff)?;
     service.survive(Fault::Move).map(drop)
@@ -59,7 +60,7 @@ fn volumes_on_a_replicated_disk_go_with_it() -> Result<()> {
 
 #[test]
 #[ignore = "QEMU within QEMU takes minutes: run it by cargo xtask vm guests"]
-fn a_guest_of_libvirt_goes_with_its_replicated_volume() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn libvirt_guest_moves_with_its_replicated_volume() -> Result<()> {
+    let _lock = Exclusive::take()?;
     drbd::guests::run(&kernel()?, Path::new(env!("CARGO_BIN_EXE_baton-guest")))
 }

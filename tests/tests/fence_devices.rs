@@ -1,4 +1,5 @@
-//! Fence devices by a real fence agent (`fence_ipmilan`) and a simulated management controller: what counts as off, and what does not.
+//! Tests when a node counts as powered off, using real fence agents such as `fence_ipmilan` and
+//! simulated management controllers.
 
 use std::{
     collections::BTreeMap,
@@ -24,14 +25,14 @@ use baton_lab::{
 };
 use baton_resources::fencing::{
     self, Target,
-    device::{DeviceError, Devices, Fenced, Power, PowerSwitch},
+    device::{DeviceError, Devices, Fenced, Power, PowerControl},
     fence_all,
     watchdog::Watchdog,
 };
 
 const LB1: VoterId = VoterId(1);
 
-/// A lab with a machine that has the controllers, and one that talks to them.
+/// A lab with one machine that runs the controllers and another that calls them.
 struct Site {
     lab: Lab,
     bmcs: Vec<Bmc>,
@@ -39,39 +40,40 @@ struct Site {
 
 impl Site {
     fn new(name: &str, controllers: u16) -> Result<Self> {
-        let lab = Lab::new(Spec { back_ends: 1, ..Spec::usual(name) })?;
-        let bmc = |n| Bmc::start(lab.home(), &lab.back_ends[0], &format!("lb1-{n}"), n);
+        let lab = Lab::new(Spec { backends: 1, ..Spec::standard(name) })?;
+        let bmc = |n| Bmc::start(lab.dir(), &lab.backends[0], &format!("lb1-{n}"), n);
         let bmcs = (0..controllers).map(bmc).collect::<Result<_>>()?;
-        fs::write(lab.home().path().join("password"), format!("{PASSWORD}\n"))?;
+        fs::write(lab.dir().path().join("password"), format!("{PASSWORD}\n"))?;
         Ok(Self { lab, bmcs })
     }
 
-    /// The devices of [`Self::configuration`].
+    /// Returns the devices of [`Self::configuration`].
     fn devices(&self, keys: &[&str]) -> Result<Devices> {
         Ok(Devices::new(&self.configuration(keys)?))
     }
 
-    /// A configuration with a device for each controller; `keys` are further keys of each, and what stands below them.
+    /// Builds a configuration with one device per controller. Each entry of `keys` is appended to
+    /// its device's section.
     fn configuration(&self, keys: &[&str]) -> Result<Config> {
-        let password = self.lab.home().path().join("password");
+        let password = self.lab.dir().path().join("password");
         let sections = self.bmcs.iter().zip(keys).enumerate().map(|(number, (bmc, keys))| {
-            let device = bmc.device(&password);
+            let device = bmc.fence_device_config(&password);
             format!("[[fence_device]]\nname = \"ipmi-{number}\"\nnodes = [\"lb1\"]\n{device}{keys}\n")
         });
-        self.with(&sections.collect::<String>())
+        self.config_with(&sections.collect::<String>())
     }
 
-    /// A configuration with these sections.
-    fn with(&self, sections: &str) -> Result<Config> {
-        let folder = self.lab.home().path();
-        let key = folder.join("cluster.key");
+    /// Builds a configuration with these additional sections.
+    fn config_with(&self, sections: &str) -> Result<Config> {
+        let dir = self.lab.dir().path();
+        let key = dir.join("cluster.key");
         if !key.exists() {
             ClusterKey::generate(&key)?;
         }
         let mut text = format!(
             "[cluster]\nname = \"c\"\nkey_file = \"{}\"\n[this]\nname = \"lb2\"\ndata_dir = \"{}\"\n",
             key.display(),
-            folder.display()
+            dir.display()
         );
         for (id, name, rest) in [
             (1, "lb1", "role = \"node\"\nfront = [\"front0\"]"),
@@ -81,12 +83,12 @@ impl Site {
             text.push_str(&format!("[[voter]]\nid = {id}\nname = \"{name}\"\nbackplane = [\"10.0.0.{id}\"]\n{rest}\n"));
         }
         text.push_str(sections);
-        let file = folder.join("baton.toml");
+        let file = dir.join("baton.toml");
         fs::write(&file, text)?;
         Ok(config::load(&file, None).map_err(|error| anyhow::anyhow!("{error:#}"))?.config)
     }
 
-    /// Does something with devices on the other node.
+    /// Runs a device operation in the network namespace of lb2.
     fn on_lb2<T: Send + 'static>(
         &self,
         devices: &Devices,
@@ -105,12 +107,12 @@ impl Site {
 }
 
 #[test]
-fn a_node_is_off_when_all_its_devices_say_so_and_on_again_afterwards() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn node_is_powered_off_and_on_through_all_its_devices() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let site = Site::new("fence-off", 2)?;
     let devices = site.devices(&["", ""])?;
     let fenced = site.off(&devices)?.context("it is switched off")?;
-    ensure!(fenced.devices == ["ipmi-0", "ipmi-1"] && fenced.took < devices.longest(LB1), "{fenced:?}");
+    ensure!(fenced.devices == ["ipmi-0", "ipmi-1"] && fenced.took < devices.max_duration(LB1), "{fenced:?}");
     eprintln!("both off after {:?}", fenced.took);
     ensure!(site.bmcs.iter().all(|bmc| !bmc.has_power().unwrap()));
     let again = site.off(&devices)?.context("who is off stays so")?;
@@ -123,11 +125,11 @@ fn a_node_is_off_when_all_its_devices_say_so_and_on_again_afterwards() -> Result
 }
 
 #[test]
-fn a_controller_that_only_says_so_is_no_fence_and_the_next_level_is_taken() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn controller_that_ignores_power_off_falls_back_to_the_next_level() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let site = Site::new("fence-deaf", 2)?;
     let first = "timeout = \"4s\"\nretries = 0";
-    site.bmcs[0].set_deaf(true)?;
+    site.bmcs[0].set_ignore_commands(true)?;
     let alone = site.devices(&[first])?;
     let error = site.off(&alone)?.unwrap_err().to_string();
     ensure!(site.bmcs[0].has_power()? && error.contains("lb1 could not be powered off: ipmi-0: "), "{error}");
@@ -138,21 +140,21 @@ fn a_controller_that_only_says_so_is_no_fence_and_the_next_level_is_taken() -> R
 }
 
 #[test]
-fn a_controller_that_is_silent_late_or_refuses_is_waited_for_and_no_longer() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn unresponsive_slow_or_refusing_controller_is_bounded_by_the_timeout() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let site = Site::new("fence-late", 1)?;
     let bmc = &site.bmcs[0];
     let devices = site.devices(&["timeout = \"3s\"\nretries = 1"])?;
-    bmc.fall_silent()?;
+    bmc.pause()?;
     let began = Instant::now();
     let error = site.off(&devices)?.unwrap_err().to_string();
     ensure!(error.contains("no response within 3s"), "{error}");
-    // The machine may be busy; ten seconds more are another time-out somewhere.
-    ensure!(began.elapsed() < devices.longest(LB1) + Duration::from_secs(10), "{:?}", began.elapsed());
-    bmc.speak()?;
+    // Allow for a busy machine. A delay of ten more seconds would indicate another timeout.
+    ensure!(began.elapsed() < devices.max_duration(LB1) + Duration::from_secs(10), "{:?}", began.elapsed());
+    bmc.resume()?;
     ensure!(bmc.has_power()?);
 
-    let password = site.lab.home().path().join("password");
+    let password = site.lab.dir().path().join("password");
     fs::write(&password, "wr0ng-one\n")?;
     let error = site.off(&devices)?.unwrap_err().to_string();
     ensure!(error.contains("fence_ipmilan off exited with 1") && !error.contains("wr0ng-one"), "{error}");
@@ -161,7 +163,7 @@ fn a_controller_that_is_silent_late_or_refuses_is_waited_for_and_no_longer() -> 
     ensure!(error.contains("cannot read `password` from"), "{error}");
     fs::write(&password, PASSWORD)?;
 
-    bmc.obey_late(Duration::from_secs(4))?;
+    bmc.set_delay(Duration::from_secs(4))?;
     let devices = site.devices(&["timeout = \"30s\""])?;
     let fenced = site.off(&devices)?.context("it is off at last")?;
     ensure!(!bmc.has_power()? && fenced.took >= Duration::from_secs(4), "{fenced:?}");
@@ -169,8 +171,8 @@ fn a_controller_that_is_silent_late_or_refuses_is_waited_for_and_no_longer() -> 
 }
 
 #[test]
-fn a_node_that_is_heard_gets_the_time_that_its_resources_may_take_to_stop() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn reachable_node_gets_its_stop_timeout_before_power_off() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let site = Site::new("fence-heard", 1)?;
     let group = "[[group]]\nname = \"g\"\nnodes = [\"lb1\"]\nfence = [\"device\"]\n[[group.resource]]\nname = \"r\"\n\
         kind = \"script\"\ncommand = \"/bin/true\"\nstop_timeout = \"5s\"";
@@ -183,7 +185,7 @@ fn a_node_that_is_heard_gets_the_time_that_its_resources_may_take_to_stop() -> R
         claims: BTreeMap::new(),
     };
     let is_silent = Arc::new(AtomicBool::new(false));
-    let switch = PowerSwitch::new(
+    let switch = PowerControl::new(
         &config,
         {
             let is_silent = Arc::clone(&is_silent);
@@ -191,34 +193,35 @@ fn a_node_that_is_heard_gets_the_time_that_its_resources_may_take_to_stop() -> R
         },
         Arc::new(|_| None),
     );
-    let due = switch.due.clone();
+    let due = switch.pending_power_on.clone();
     let watchdog = Watchdog::new(&config, || false, |_| true);
     let group = config.shared.groups[&target.group].clone();
     let fence = site.lab.nodes[1].ns.run(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut fences = fencing::build(&group, Vec::new(), &switch, &watchdog);
         runtime.block_on(async {
-            // It says in time that it has stopped: the call is dropped.
-            let called_off = tokio::time::timeout(Duration::from_secs(2), fence_all(&mut fences, &target)).await;
+            // Drop the future, as happens when the node reports in time that it has stopped.
+            let canceled = tokio::time::timeout(Duration::from_secs(2), fence_all(&mut fences, &target)).await;
             let began = Instant::now();
             let done = fence_all(&mut fences, &target).await;
-            Ok::<_, std::io::Error>((called_off.is_err(), began.elapsed(), done))
+            Ok::<_, std::io::Error>((canceled.is_err(), began.elapsed(), done))
         })
     });
-    let (called_off, took, done) = fence??;
-    ensure!(called_off && done == Ok("device".to_owned()) && took >= Duration::from_secs(5), "{took:?} {done:?}");
+    let (canceled, took, done) = fence??;
+    ensure!(canceled && done == Ok("device".to_owned()) && took >= Duration::from_secs(5), "{took:?} {done:?}");
     ensure!(!site.bmcs[0].has_power()? && due.list() == [LB1]);
     Ok(())
 }
 
 #[test]
-fn a_controller_that_speaks_redfish_switches_its_machine() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn redfish_controller_powers_its_machine_off_and_on() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let site = Site::new("fence-redfish", 0)?;
-    let controller = Controller::start(site.lab.home(), &site.lab.back_ends[0])?;
-    let password = site.lab.home().path().join("password");
-    let device = controller.device(&password);
-    let devices = Devices::new(&site.with(&format!("[[fence_device]]\nname = \"bmc\"\nnodes = [\"lb1\"]\n{device}"))?);
+    let controller = Controller::start(site.lab.dir(), &site.lab.backends[0])?;
+    let password = site.lab.dir().path().join("password");
+    let device = controller.fence_device_config(&password);
+    let devices =
+        Devices::new(&site.config_with(&format!("[[fence_device]]\nname = \"bmc\"\nnodes = [\"lb1\"]\n{device}"))?);
     let fenced = site.off(&devices)?.context("it is switched off")?;
     ensure!(fenced.devices == ["bmc"] && !controller.has_power()?, "{fenced:?}");
     site.on_lb2(&devices, async |devices: &Devices| devices.on(LB1).await)?.context("it has power again")?;
@@ -234,8 +237,8 @@ fn a_controller_that_speaks_redfish_switches_its_machine() -> Result<()> {
 fn with_watchdog(site: &Site) -> Result<Config> {
     let group = "[[group]]\nname = \"g\"\nfence = [\"watchdog\"]\n[[group.resource]]\nname = \"r\"\n\
         kind = \"script\"\ncommand = \"/bin/true\"";
-    let mut config = site.with(group)?;
-    config.this.run_dir = site.lab.home().path().to_owned();
+    let mut config = site.config_with(group)?;
+    config.this.run_dir = site.lab.dir().path().to_owned();
     (config.this.watchdog, config.this.watchdog_timeout_ns) = (config.this.run_dir.join("watchdog"), 100_000_000);
     fs::write(&config.this.watchdog, "")?;
     Ok(config)
@@ -262,7 +265,7 @@ fn an_owner_that_died_before_its_watchdog_claim_is_fenced_if_it_had_the_same_con
     let config = with_watchdog(&site)?;
     let (group, writer) = (GroupId::new("g"), Writer { node: LB1, epoch: 1 });
     let target = Target { group: group.clone(), epoch: 2, writer, name: "lb1".into(), claims: BTreeMap::new() };
-    let switch = PowerSwitch::new(&config, Arc::new(|_| true), Arc::new(|_| None));
+    let switch = PowerControl::new(&config, Arc::new(|_| true), Arc::new(|_| None));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for same in [true, false] {
         let watchdog = Watchdog::new(&config, || false, move |_| same);

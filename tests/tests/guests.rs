@@ -1,6 +1,7 @@
-//! What needs Debian's kernels, in guests. The whole agent: its BPF programs load and attach there, and machines that fail are
-//! replaced. A network filesystem, whose client not every kernel has.
-//! Needs Debian's archive, from which the kernels are fetched once.
+//! Tests that need Debian's kernels and run in guests: loading the BPF programs and failing over on
+//! each kernel, and features such as the NFS client that the host kernel may lack.
+//!
+//! The kernels are downloaded once from Debian's archive.
 
 use std::path::Path;
 
@@ -19,39 +20,39 @@ fn kernel(series: &str) -> Result<Kernel> {
 }
 
 fn survive(series: &str, faults: &[Fault]) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     failover::run(&kernel(series)?, Path::new(GUEST), faults)
 }
 
 #[test]
-fn an_export_of_nfs_is_mounted_and_let_go_though_its_server_is_silent() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn nfs_export_is_mounted_and_unmounted_despite_an_unreachable_server() -> Result<()> {
+    let _lock = Exclusive::take()?;
     nfs::run(&kernel("6.1")?, Path::new(GUEST))
 }
 
 #[test]
-fn on_linux_5_10_where_agents_answer_heartbeats_the_owners_power_is_cut() -> Result<()> {
+fn linux_5_10_with_userspace_acks_fails_over_after_power_loss() -> Result<()> {
     survive("5.10", &[Fault::Kill])
 }
 
 #[test]
-fn on_linux_6_1_the_owners_power_is_cut() -> Result<()> {
+fn linux_6_1_fails_over_after_power_loss() -> Result<()> {
     survive("6.1", &[Fault::Kill])
 }
 
 #[test]
-fn on_linux_6_12_the_owners_machine_stands_still() -> Result<()> {
+fn linux_6_12_fails_over_when_the_owner_is_paused() -> Result<()> {
     survive("6.12", &[Fault::Stop])
 }
 
 #[test]
-fn a_node_whose_agent_stands_still_is_reset_by_its_watchdog() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn watchdog_resets_a_node_whose_agent_is_paused() -> Result<()> {
+    let _lock = Exclusive::take()?;
     watchdog::run(&kernel("6.1")?, Path::new(GUEST))
 }
 
 #[test]
-fn bonds_teams_bridges_and_vlans_change_under_the_agents() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn agents_tolerate_changes_to_bonds_teams_bridges_and_vlans() -> Result<()> {
+    let _lock = Exclusive::take()?;
     devices::run(&kernel("6.1")?, Path::new(GUEST))
 }

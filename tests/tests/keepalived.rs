@@ -1,4 +1,5 @@
-//! The lab against a known system: keepalived serves, fails over, and has two owners where it is known to have them.
+//! Validates the lab against keepalived, which serves, fails over, and has two owners in known
+//! cases.
 
 use std::time::Duration;
 
@@ -8,23 +9,23 @@ use baton_lab::{
     lock::Exclusive,
     scene::Scene,
     topology::Spec,
-    trial::{self, Fault, Watch},
+    trial::{self, Fault, TrialOptions},
 };
 
 const MILLISECOND: u64 = 1_000_000;
 
 fn scene() -> Result<Scene> {
-    let spec = Spec { arbiter: false, ..Spec::usual("keepalived") };
-    Scene::new(spec, Box::new(Keepalived::floor_realtime()), MILLISECOND)
+    let spec = Spec { arbiter: false, ..Spec::standard("keepalived") };
+    Scene::new(spec, Box::new(Keepalived::fastest_realtime()), MILLISECOND)
 }
 
 #[test]
 fn a_killed_daemon_leaves_two_owners_and_the_observers_see_it() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut scene = scene()?;
-    let outcome = trial::run(&mut scene, Fault::Kill, Watch::default())?;
+    let outcome = trial::run(&mut scene, Fault::Kill, TrialOptions::default())?;
     ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nobody took over: {outcome:?}");
-    // Nobody takes the address off the dead daemon's node, so both answer while the trial lingers.
+    // The address stays on the dead daemon's node, so both nodes respond until the trial ends.
     ensure!(outcome.overlap.wire_ns > 50 * MILLISECOND, "the wire observer missed two owners: {outcome:?}");
     ensure!(!outcome.overlap.conflicts.is_empty());
     let held = scene.addresses.tenures(baton_lab::topology::VIP4.into(), baton_host::clock::now());
@@ -33,16 +34,18 @@ fn a_killed_daemon_leaves_two_owners_and_the_observers_see_it() -> Result<()> {
 }
 
 #[test]
-fn an_owner_that_is_cut_off_is_replaced_and_answers_alone() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn isolated_owner_fails_over_with_a_measurable_gap() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = scene()?;
-    // Cut off from everything, the observers included: nobody sees a second owner until the repair.
-    let watch = Watch { steady_limit: Duration::from_secs(60), ..Watch::default() };
+    // The owner is also cut off from the observers, so no second owner is visible before the
+    // repair.
+    let watch = TrialOptions { steady_timeout: Duration::from_secs(60), ..TrialOptions::default() };
     let mut gaps = 0;
     for _ in 0..5 {
         let outcome = trial::run(&mut scene, Fault::CutOff, watch)?;
         ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nobody took over: {outcome:?}");
-        // Three advertisements of 10 ms must have been missed first: by the fault, or by a stall of the machine just before it.
+        // keepalived must first miss three 10 ms advertisements. A stall just before the fault can
+        // shorten the gap.
         gaps += usize::from(outcome.lost > 5 && outcome.gap_ns > 5 * MILLISECOND);
         if gaps == 3 {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The observers themselves: two owners that a test forces must be seen by each of them.
+//! Tests the lab's observers: each of them must detect two owners that a test forces.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -16,13 +16,13 @@ use baton_lab::{
     wire::WireObserver,
 };
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const MILLISECOND: u64 = 1_000_000;
 
 #[test]
 fn two_nodes_that_are_forced_to_answer_are_seen() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::usual("two-owners") })?;
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("two-owners") })?;
     let recorder = AddressRecorder::start(&lab)?;
     let wire = WireObserver::start(&lab, &Lab::vips())?;
     let start = clock::now();
@@ -30,43 +30,43 @@ fn two_nodes_that_are_forced_to_answer_are_seen() -> Result<()> {
 
     lab.nodes[0].ns.ip(&add)?;
     for vip in Lab::vips() {
-        wait::until(LIMIT, "the first node to answer", || Ok(wire.answering(vip, 50 * MILLISECOND) == [0]))?;
+        wait::until(TIMEOUT, "the first node to answer", || Ok(wire.answering(vip, 50 * MILLISECOND) == [0]))?;
         ensure!(conflicts(&wire.tenures(vip, start, clock::now())).is_empty(), "one owner is no conflict");
     }
     lab.nodes[1].ns.ip(&add)?;
     for vip in Lab::vips() {
-        wait::until(LIMIT, "both nodes to answer", || Ok(wire.answering(vip, 50 * MILLISECOND) == [0, 1]))?;
-        wait::until(LIMIT, "an overlap on the wire", || {
+        wait::until(TIMEOUT, "both nodes to answer", || Ok(wire.answering(vip, 50 * MILLISECOND) == [0, 1]))?;
+        wait::until(TIMEOUT, "an overlap on the wire", || {
             Ok(overlap_ns(&wire.tenures(vip, start, clock::now())) > 20 * MILLISECOND)
         })?;
         ensure!(!conflicts(&wire.tenures(vip, start, clock::now())).is_empty());
-        wait::until(LIMIT, "two holders of an address", || {
+        wait::until(TIMEOUT, "two holders of an address", || {
             Ok(overlap_ns(&recorder.tenures(vip, clock::now())) > 20 * MILLISECOND)
         })?;
     }
     lab.nodes[0].ns.ip(&add.replace("add ", "del ").replace(" nodad", ""))?;
     for vip in Lab::vips() {
-        wait::until(LIMIT, "the second node alone", || Ok(wire.answering(vip, 50 * MILLISECOND) == [1]))?;
+        wait::until(TIMEOUT, "the second node alone", || Ok(wire.answering(vip, 50 * MILLISECOND) == [1]))?;
     }
     Ok(())
 }
 
 #[test]
-fn the_probe_counts_what_is_lost_and_tells_who_answers() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::usual("probe") })?;
+fn probe_counts_losses_and_identifies_the_responder() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("probe") })?;
     let vip = IpAddr::V4(VIP4);
     let _responders = [Responder::start(&lab.nodes[0].ns, vip, 0)?, Responder::start(&lab.nodes[1].ns, vip, 1)?];
     let meter = StallMeter::start()?;
     lab.nodes[0].ns.ip(&format!("address add {VIP4}/24 dev front0"))?;
     let probe = Probe::start(&lab.client()?.ns, vip, MILLISECOND)?;
-    wait::until(LIMIT, "the first node to serve", || Ok(probe.steady_owner(50 * MILLISECOND) == Some(0)))?;
+    wait::until(TIMEOUT, "the first node to serve", || Ok(probe.steady_owner(50 * MILLISECOND) == Some(0)))?;
 
     let cut = clock::now();
-    lab.wires().cut_off("lb1", &["front"])?;
-    wait::until(LIMIT, "lost probes", || Ok(probe.report(cut, clock::now()).lost > 50))?;
-    lab.wires().heal()?;
-    wait::until(LIMIT, "the first node to serve again", || Ok(probe.steady_owner(50 * MILLISECOND) == Some(0)))?;
+    lab.network_faults().cut_off("lb1", &["front"])?;
+    wait::until(TIMEOUT, "lost probes", || Ok(probe.report(cut, clock::now()).lost > 50))?;
+    lab.network_faults().heal()?;
+    wait::until(TIMEOUT, "the first node to serve again", || Ok(probe.steady_owner(50 * MILLISECOND) == Some(0)))?;
     let report = probe.report(cut, clock::now());
     ensure!(report.lost > 50 && report.gap_ns > 40 * MILLISECOND, "the cut was not seen: {report:?}");
     ensure!(report.lost < report.sent && report.owners == [0], "the recovery was not seen: {report:?}");
@@ -76,14 +76,14 @@ fn the_probe_counts_what_is_lost_and_tells_who_answers() -> Result<()> {
 
 #[test]
 fn an_answer_that_the_probe_has_not_collected_yet_is_not_lost() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::usual("probe-slow") })?;
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("probe-slow") })?;
     let vip = IpAddr::V4(VIP4);
     let _responder = Responder::start(&lab.nodes[0].ns, vip, 0)?;
     lab.nodes[0].ns.ip(&format!("address add {VIP4}/24 dev front0"))?;
-    // Between two questions it stands as still as one whose processor is taken away.
+    // Between two requests, the probe is as inactive as if it had been descheduled.
     let probe = Probe::start(&lab.client()?.ns, vip, 500 * MILLISECOND)?;
-    let first = wait::until_some(LIMIT, "an answer", || Ok(probe.first_answer(0)))?;
+    let first = wait::until_some(TIMEOUT, "an answer", || Ok(probe.first_response(0)))?;
     for _ in 0..3 {
         let report = probe.report(first.at, clock::now());
         ensure!(report.lost == 0, "nothing was lost: {report:?}");

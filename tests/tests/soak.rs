@@ -9,7 +9,7 @@ use baton_lab::{
 };
 
 fn short_run(topology: Topology) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let (time, longest_fault) = (Duration::from_secs(60), Duration::from_secs(20));
     let summary = soak::run(Plan { topology, seed: 1, from: 1, time, longest_fault })?;
     ensure!(summary.episodes > 0 && summary.operations > 0, "{summary:?}");
@@ -17,16 +17,16 @@ fn short_run(topology: Topology) -> Result<()> {
 }
 
 #[test]
-fn three_voters_serve_and_report_honestly() -> Result<()> {
+fn three_members_serve_and_report_accurately() -> Result<()> {
     short_run(Topology::Three)
 }
 
 #[test]
-fn five_voters_serve_and_report_honestly() -> Result<()> {
+fn five_members_serve_and_report_accurately() -> Result<()> {
     short_run(Topology::Five)
 }
 
 #[test]
-fn a_pair_serves_and_reports_honestly() -> Result<()> {
+fn pair_serves_and_reports_accurately() -> Result<()> {
     short_run(Topology::Pair)
 }

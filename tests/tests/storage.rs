@@ -1,4 +1,5 @@
-//! Storage that two nodes reach, with the kernel's own drivers, in guests. Needs Debian's archive, from which the kernel is fetched once.
+//! Tests shared storage with the kernel's own drivers, in guests. The kernel is downloaded once
+//! from Debian's archive.
 
 use std::path::Path;
 
@@ -16,13 +17,13 @@ fn kernel() -> Result<Kernel> {
 }
 
 #[test]
-fn thin_volumes_on_an_image_of_ceph_survive_their_owner() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn thin_volumes_on_rbd_survive_the_loss_of_the_owner() -> Result<()> {
+    let _lock = Exclusive::take()?;
     storage::run(&kernel()?, Path::new(GUEST))
 }
 
 #[test]
-fn a_container_goes_with_its_image_of_ceph() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn container_moves_with_its_rbd_image() -> Result<()> {
+    let _lock = Exclusive::take()?;
     containers::run(&kernel()?, Path::new(GUEST))
 }

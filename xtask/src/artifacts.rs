@@ -1,4 +1,5 @@
-//! What cargo has built, by its messages (cargo's reference, "external tools").
+//! Finds the executables that cargo has built, from its JSON messages (see "External tools" in the
+//! Cargo reference).
 
 use std::{path::PathBuf, process::Stdio};
 
@@ -6,19 +7,19 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::cargo;
 
-/// A program that cargo has built.
+/// An executable that cargo has built.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
-    /// The target's name: that of a test's file, for a test.
+pub struct Executable {
+    /// The name of the target. For a test, this is the name of its file.
     pub name: String,
-    /// Its source file.
+    /// The root source file of the target.
     pub source: PathBuf,
-    /// The program.
+    /// The path of the executable.
     pub file: PathBuf,
 }
 
-/// Builds by cargo, and hands back the programs.
-pub fn built(arguments: &[&str]) -> Result<Vec<Program>> {
+/// Runs cargo and returns the executables that it built.
+pub fn build(arguments: &[&str]) -> Result<Vec<Executable>> {
     eprintln!("+ cargo {}", arguments.join(" "));
     let output = cargo()
         .args(arguments)
@@ -30,14 +31,14 @@ pub fn built(arguments: &[&str]) -> Result<Vec<Program>> {
         bail!("cargo {} failed ({})", arguments.join(" "), output.status);
     }
     let messages = String::from_utf8_lossy(&output.stdout).into_owned();
-    Ok(messages.lines().filter_map(program).collect())
+    Ok(messages.lines().filter_map(parse_artifact).collect())
 }
 
-/// The program that one of cargo's messages tells of.
-fn program(message: &str) -> Option<Program> {
+/// Returns the executable that a cargo message describes, if any.
+fn parse_artifact(message: &str) -> Option<Executable> {
     let message: serde_json::Value = serde_json::from_str(message).ok()?;
     let target = message.get("target")?;
-    Some(Program {
+    Some(Executable {
         name: target.get("name")?.as_str()?.to_owned(),
         source: target.get("src_path")?.as_str()?.into(),
         file: message.get("executable")?.as_str()?.into(),
@@ -49,15 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_found_among_cargos_messages() {
+    fn executables_are_found_in_cargo_messages() {
         let messages = [
             r#"{"reason":"compiler-artifact","target":{"name":"heartbeats","src_path":"/s.rs"},"executable":"/t/heartbeats-1"}"#,
             r#"{"reason":"compiler-artifact","target":{"name":"serde","src_path":"/s.rs"},"executable":null}"#,
             r#"{"reason":"build-finished","success":true}"#,
             "no message",
         ];
-        let found: Vec<_> = messages.into_iter().filter_map(program).collect();
-        let expected = Program { name: "heartbeats".into(), source: "/s.rs".into(), file: "/t/heartbeats-1".into() };
+        let found: Vec<_> = messages.into_iter().filter_map(parse_artifact).collect();
+        let expected = Executable { name: "heartbeats".into(), source: "/s.rs".into(), file: "/t/heartbeats-1".into() };
         assert_eq!(found, [expected]);
     }
 }

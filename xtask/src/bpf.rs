@@ -1,7 +1,7 @@
 //! `bpf`: compiles the BPF programs of `agent-ebpf` into the object that the agent embeds.
 //!
-//! The object is kept in the repository, so that building the agent takes stable Rust alone. Whoever changes the programs compiles them
-//! anew; `--check` sees to it that nobody forgets.
+//! The object is committed, so that building the agent needs only stable Rust. It must be
+//! recompiled after every change to the programs, which `--check` verifies.
 
 use std::{
     collections::BTreeMap,
@@ -18,15 +18,15 @@ use object::{
 };
 
 use crate::{
-    run::{first_line, root, run, target_folder},
+    run::{first_line, root, run, target_dir},
     setup,
     toolchain::{self, Compiler, TARGET},
 };
 
-/// Where the object is, and beside it what it was made from.
-const FOLDER: &str = "agent/kernel/programs";
+/// The directory of the object and of the file that records its sources and toolchain.
+const OBJECT_DIR: &str = "agent/kernel/programs";
 const OBJECT: &str = "baton-programs";
-const MADE_FROM: &str = "made-from";
+const PROVENANCE_FILE: &str = "made-from";
 
 /// Options of `bpf`.
 #[derive(clap::Args)]
@@ -36,82 +36,81 @@ pub struct Arguments {
     check: bool,
 }
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure_toolchain()?;
     if arguments.check { check() } else { write() }
 }
 
 fn write() -> Result<()> {
-    let folder = root().join(FOLDER);
-    fs::create_dir_all(&folder)?;
+    let dir = root().join(OBJECT_DIR);
+    fs::create_dir_all(&dir)?;
     let object = compile("programs")?;
-    fs::write(folder.join(OBJECT), &object)?;
-    fs::write(folder.join(MADE_FROM), made_from()?)?;
-    eprintln!("bpf: {FOLDER}/{OBJECT}, {} KiB", object.len() / 1_024);
+    fs::write(dir.join(OBJECT), &object)?;
+    fs::write(dir.join(PROVENANCE_FILE), provenance()?)?;
+    eprintln!("bpf: {OBJECT_DIR}/{OBJECT}, {} KiB", object.len() / 1_024);
     Ok(())
 }
 
-/// The same sources and toolchain give the same programs. With another toolchain only the sources are compared: its code differs, and does the
-/// same.
+/// Checks that the object is up to date. The same sources and toolchain produce the same code.
+/// Another toolchain produces different code, so only the source digest is compared then.
 pub fn check() -> Result<()> {
-    let folder = root().join(FOLDER);
+    let dir = root().join(OBJECT_DIR);
     let kept =
-        fs::read_to_string(folder.join(MADE_FROM)).context("the BPF object is missing; run `cargo xtask bpf`")?;
-    let now = made_from()?;
+        fs::read_to_string(dir.join(PROVENANCE_FILE)).context("the BPF object is missing; run `cargo xtask bpf`")?;
+    let current = provenance()?;
     let sources = |text: &str| text.lines().next().unwrap_or_default().to_owned();
     ensure!(
-        sources(&kept) == sources(&now),
+        sources(&kept) == sources(&current),
         "agent-ebpf has changed since its object was compiled; run `cargo xtask bpf`"
     );
     let compiled = compile("programs")?;
-    if kept != now {
+    if kept != current {
         println!("NOT RUN: the byte comparison of the BPF object, because a different toolchain compiled it:\n{kept}");
         return Ok(());
     }
     ensure!(
-        without_types(&fs::read(folder.join(OBJECT))?)? == without_types(&compiled)?,
-        "{FOLDER}/{OBJECT} does not match its sources; run `cargo xtask bpf`"
+        sections_without_btf(&fs::read(dir.join(OBJECT))?)? == sections_without_btf(&compiled)?,
+        "{OBJECT_DIR}/{OBJECT} does not match its sources; run `cargo xtask bpf`"
     );
     eprintln!("bpf: the object is up to date");
     Ok(())
 }
 
-/// The digest of the sources, then the toolchain.
-fn made_from() -> Result<String> {
+/// Returns the digest of the sources and the versions of the toolchain.
+fn provenance() -> Result<String> {
     let tree = root().join("agent-ebpf");
     let mut files = vec![tree.join("Cargo.toml")];
-    collect(&tree.join("src"), &mut files)?;
+    collect_files(&tree.join("src"), &mut files)?;
     files.sort();
     let mut digest = Command::new("git");
     digest.current_dir(root()).arg("hash-object").arg("--").args(&files);
     let hashes = digest.output().context("cannot run git")?;
     ensure!(hashes.status.success(), "git hash-object failed: {}", String::from_utf8_lossy(&hashes.stderr));
-    // One number for all: FNV-1a, which need not withstand anybody.
+    // Combine the hashes with FNV-1a. The digest does not have to be collision-resistant.
     let sum = hashes
         .stdout
         .iter()
         .fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
     let found = toolchain::find().map_err(|error| anyhow!(error))?;
     let compiler = match &found.compiler {
-        Compiler::Ready(rustc) => first_line(Command::new(rustc).arg("--version")),
+        Compiler::Prebuilt(rustc) => first_line(Command::new(rustc).arg("--version")),
         Compiler::Nightly => first_line(Command::new("rustup").args(["run", "nightly", "rustc", "--version"])),
     };
     let linker = first_line(Command::new(&found.linker).arg("--version"));
     Ok(format!("sources {sum:016x}\n{}\n{}\n", compiler.unwrap_or_default(), linker.unwrap_or_default()))
 }
 
-fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.is_dir() { collect(&path, files)? } else { files.push(path) }
+        if path.is_dir() { collect_files(&path, files)? } else { files.push(path) }
     }
     Ok(())
 }
 
 /// Writes a copy of an agent in which the embedded BPF object is replaced by one without the gate.
 pub fn without_gate(agent: &std::path::Path, copy: &std::path::Path) -> Result<()> {
-    let shipped = fs::read(root().join(FOLDER).join(OBJECT))?;
+    let shipped = fs::read(root().join(OBJECT_DIR).join(OBJECT))?;
     let mut disabled = compile("programs,disable-gate")?;
     ensure!(disabled.len() <= shipped.len(), "the object without the gate does not fit into the agent");
     // An ELF file may end in padding.
@@ -125,18 +124,18 @@ pub fn without_gate(agent: &std::path::Path, copy: &std::path::Path) -> Result<(
         .with_context(|| format!("cannot write {}", copy.display()))
 }
 
-/// Compiles the programs, and takes out of the object what only a debugger reads.
+/// Compiles the programs and strips the DWARF sections.
 fn compile(features: &str) -> Result<Vec<u8>> {
     let found = toolchain::find().map_err(|error| anyhow!(error))?;
-    let target = target_folder().join("bpf");
+    let target = target_dir().join("bpf");
     let mut cargo = match &found.compiler {
-        Compiler::Ready(rustc) => {
-            let mut cargo = inner(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        Compiler::Prebuilt(rustc) => {
+            let mut cargo = nested_cargo(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
             cargo.env("RUSTC", rustc).arg("build");
             cargo
         }
         Compiler::Nightly => {
-            let mut cargo = inner("rustup".into());
+            let mut cargo = nested_cargo("rustup".into());
             cargo.args(["run", "nightly", "cargo", "build", "-Z", "build-std=core"]);
             cargo
         }
@@ -144,7 +143,8 @@ fn compile(features: &str) -> Result<Vec<u8>> {
     cargo
         .current_dir(root().join("agent-ebpf"))
         .args(["--release", "--bin", OBJECT, "--features", features, "--target", TARGET])
-        // However the agent is optimised: bpf-linker does that for the programs, and old verifiers were tried with what it makes.
+        // Do not depend on the agent's release profile. bpf-linker optimizes the programs, and
+        // older verifiers were tested with these settings.
         .args(["--config", "profile.release.opt-level=3"])
         .args(["--config", "profile.release.lto=false", "--config", "profile.release.codegen-units=16"])
         .arg("--target-dir")
@@ -155,10 +155,11 @@ fn compile(features: &str) -> Result<Vec<u8>> {
     run(&mut cargo).context("cannot compile the BPF programs; see the compiler output above")?;
     let object = target.join(TARGET).join("release").join(OBJECT);
     let bytes = fs::read(&object).with_context(|| format!("cannot read {}", object.display()))?;
-    without_dwarf(&bytes)
+    strip_dwarf(&bytes)
 }
 
-/// The flags, in cargo's encoding. BTF comes from the full debug information; it names source files, which are the same on every machine.
+/// Returns the value of `CARGO_ENCODED_RUSTFLAGS`. BTF is generated from full debug information and
+/// contains source paths, so these are remapped to be the same on every machine.
 fn flags(linker: &Path) -> Result<String> {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".cargo"))).context("HOME is not set")?;
@@ -174,21 +175,21 @@ fn flags(linker: &Path) -> Result<String> {
     Ok(flags.join("\u{1f}"))
 }
 
-/// An object without DWARF. The kernel reads BTF.
-fn without_dwarf(bytes: &[u8]) -> Result<Vec<u8>> {
+/// Removes the DWARF sections, since the kernel reads only BTF.
+fn strip_dwarf(bytes: &[u8]) -> Result<Vec<u8>> {
     let mut builder = Builder::read(bytes).context("cannot parse the compiled BPF object")?;
-    let mut gone = Vec::new();
+    let mut removed = Vec::new();
     for section in builder.sections.iter_mut() {
         let name = section.name.to_vec();
         if name.starts_with(b".debug") || name.starts_with(b".rel.debug") {
             section.delete = true;
-            gone.push(name);
+            removed.push(name);
         }
     }
-    if gone.is_empty() {
+    if removed.is_empty() {
         bail!("the compiled BPF object has no debug information, so no BTF was generated");
     }
-    // LLVM keeps the names of sections among those of symbols; the writer wants them apart.
+    // LLVM stores section names in the symbol string table, but the writer needs a separate table.
     let names = builder.sections.add();
     names.name = b".shstrtab"[..].into();
     names.sh_type = elf::SHT_STRTAB;
@@ -199,9 +200,9 @@ fn without_dwarf(bytes: &[u8]) -> Result<Vec<u8>> {
     Ok(stripped)
 }
 
-/// The programs, maps and relocations of an object, by section. Its BTF is left out: bpf-linker numbers some types in another order from one
-/// run to the next.
-fn without_types(object: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+/// Returns the programs, maps and relocations of an object, by section. BTF is omitted, because
+/// bpf-linker does not number types deterministically.
+fn sections_without_btf(object: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     let object = File::parse(object).context("cannot parse the compiled BPF object")?;
     let mut sections = BTreeMap::new();
     for section in object.sections() {
@@ -213,8 +214,9 @@ fn without_types(object: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     Ok(sections)
 }
 
-/// A command without the outer cargo's wishes, which are about another target (and, under clippy, another compiler).
-fn inner(program: std::ffi::OsString) -> Command {
+/// Creates a command without the outer cargo's environment, which is meant for another target and,
+/// under clippy, another compiler.
+fn nested_cargo(program: std::ffi::OsString) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();

@@ -1,5 +1,4 @@
-//! `build-times`: how long a small change takes until its tests have run, and until the program is there; and how much a reader has to
-//! take in.
+//! `build-times`: measures how long it takes to test and build after a one-line change.
 
 use std::{
     collections::BTreeSet,
@@ -15,8 +14,8 @@ use crate::{
     setup,
 };
 
-/// The file that a line is added to: one of a crate that most others depend on.
-const CHANGED: &str = "agent/netlink/src/route.rs";
+/// The file that is edited. Most other crates depend on its crate.
+const EDITED_FILE: &str = "agent/netlink/src/route.rs";
 
 /// The longest structs of the driver and of a group's task.
 const STRUCTS: [(&str, &str); 2] = [("agent/src/driver.rs", "Driver"), ("agent/src/executor/group.rs", "Group")];
@@ -24,22 +23,22 @@ const STRUCTS: [(&str, &str); 2] = [("agent/src/driver.rs", "Driver"), ("agent/s
 const PATHS: [&str; 2] =
     ["From a missed heartbeat to the failover", "From `baton move` to the end of the last connection"];
 
-/// Adds a line to a file, and takes it back when dropped.
-struct Changed {
+/// Appends a line to a file, and restores the file when dropped.
+struct TemporaryEdit {
     file: PathBuf,
     before: String,
 }
 
-impl Changed {
+impl TemporaryEdit {
     fn new(file: &Path) -> Result<Self> {
         let before = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let changed = Self { file: file.to_owned(), before };
-        fs::write(file, format!("{}\n/// A line more.\nconst _: () = ();\n", changed.before))?;
-        Ok(changed)
+        let edit = Self { file: file.to_owned(), before };
+        fs::write(file, format!("{}\n/// A line more.\nconst _: () = ();\n", edit.before))?;
+        Ok(edit)
     }
 }
 
-impl Drop for Changed {
+impl Drop for TemporaryEdit {
     fn drop(&mut self) {
         if let Err(error) = fs::write(&self.file, &self.before) {
             eprintln!("cannot restore {}; remove the added lines manually ({error})", self.file.display());
@@ -47,18 +46,17 @@ impl Drop for Changed {
     }
 }
 
-/// The verb.
-pub fn verb() -> Result<()> {
+pub fn execute() -> Result<()> {
     setup::ensure()?;
     let tests = ["test", "--package", "baton-netlink", "--lib"];
-    let program = ["build", "--package", "baton"];
+    let build = ["build", "--package", "baton"];
     run(cargo().args(tests))?;
-    run(cargo().args(program))?;
-    let changed = Changed::new(&root().join(CHANGED))?;
+    run(cargo().args(build))?;
+    let edit = TemporaryEdit::new(&root().join(EDITED_FILE))?;
     let until_tested = timed(&tests)?;
-    let until_built = timed(&program)?;
-    drop(changed);
-    println!("one line changed in {CHANGED}");
+    let until_built = timed(&build)?;
+    drop(edit);
+    println!("one line changed in {EDITED_FILE}");
     println!("  run the crate's unit tests: {:5.1} s", until_tested.as_secs_f64());
     println!("  build the binary:           {:5.1} s", until_built.as_secs_f64());
     for (file, name) in STRUCTS {
@@ -88,8 +86,8 @@ fn files_of_path(page: &str, sentence: &str) -> usize {
     table.flat_map(|row| row.split('`')).filter(|word| word.ends_with(".rs")).collect::<BTreeSet<_>>().len()
 }
 
-fn timed(words: &[&str]) -> Result<Duration> {
+fn timed(arguments: &[&str]) -> Result<Duration> {
     let begin = Instant::now();
-    run(cargo().args(words))?;
+    run(cargo().args(arguments))?;
     Ok(begin.elapsed())
 }

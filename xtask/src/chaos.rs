@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::{
-    run::{become_it, cargo, release_folder, run},
+    run::{cargo, exec, release_dir, run},
     setup,
 };
 
@@ -17,11 +17,11 @@ pub struct Arguments {
     arguments: Vec<String>,
 }
 
-/// The verb.
-pub fn verb(program: &str, arguments: &Arguments) -> Result<()> {
+/// Builds and runs `program`.
+pub fn execute(program: &str, arguments: &Arguments) -> Result<()> {
     setup::ensure_for_demo()?;
     run(cargo().args(["build", "--release", "--package", "baton", "--package", "baton-lab", "--bins"]))?;
-    let mut command = Command::new(release_folder().join(program));
-    command.env("BATON_BIN", release_folder().join("baton")).args(&arguments.arguments);
-    become_it(&mut command)
+    let mut command = Command::new(release_dir().join(program));
+    command.env("BATON_BIN", release_dir().join("baton")).args(&arguments.arguments);
+    exec(&mut command)
 }

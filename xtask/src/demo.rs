@@ -1,10 +1,10 @@
-//! `demo`: builds what it needs, and runs the lab's demonstration.
+//! `demo`: builds and runs the lab's demonstration.
 
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::{artifacts::built, run::become_it, setup};
+use crate::{artifacts::build, run::exec, setup};
 
 /// Options of `demo`.
 #[derive(clap::Args)]
@@ -17,16 +17,15 @@ pub struct Arguments {
     profile: Option<String>,
 }
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure_for_demo()?;
-    let mut build =
+    let mut build_arguments =
         vec!["build", "--package", "baton", "--package", "baton-lab", "--bin", "baton", "--bin", "baton-demo"];
-    // A release takes several times as long to compile, which the usual timing does not need.
+    // A release build takes several times as long, and the default timing does not need it.
     if arguments.profile.as_deref().is_some_and(|profile| profile != "default") {
-        build.push("--release");
+        build_arguments.push("--release");
     }
-    let programs = built(&build)?;
+    let programs = build(&build_arguments)?;
     let file = |name: &str| {
         let found = programs.iter().find(|program| program.name == name).map(|program| &program.file);
         found.with_context(|| format!("cargo did not build {name}"))
@@ -39,5 +38,5 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     if let Some(profile) = &arguments.profile {
         command.args(["--profile", profile]);
     }
-    become_it(&mut command)
+    exec(&mut command)
 }

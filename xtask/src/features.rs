@@ -1,10 +1,10 @@
-//! The test of `agent/features`: a crate that is built alone compiles no dependency anew.
+//! Tests `agent/features`: building a single crate must not recompile any dependency.
 
 use std::collections::BTreeSet;
 
 use crate::run::cargo;
 
-/// Each package that is built, with its features.
+/// Returns each package that is built, with its features.
 fn packages(which: &[&str]) -> BTreeSet<String> {
     let output = cargo().args(["tree", "--prefix", "none", "--format", "{p} {f}"]).args(which).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,4 @@
-//! `fuzz`: the parsers of what comes from outside, driven by libFuzzer (cargo-fuzz) from the corpus in `tests/fuzz/corpus`.
+//! `fuzz`: runs cargo-fuzz on the parsers of external input, starting from `tests/fuzz/corpus`.
 
 use std::{fs, process::Command};
 
@@ -9,9 +9,8 @@ use crate::{
     setup,
 };
 
-/// No input is longer, in bytes.
 const INPUT_BYTES_MAX: u32 = 16 << 10;
-/// One input may take this many seconds; an endless loop counts as a crash.
+/// An input that takes longer counts as a crash, which catches endless loops.
 const INPUT_SECONDS_MAX: u32 = 10;
 
 /// Options of `fuzz`.
@@ -27,8 +26,9 @@ pub struct Arguments {
     minimize: bool,
 }
 
-/// The verb. An input that makes a parser panic is in `tests/fuzz/artifacts`, and the program that found it names it.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+/// Fuzzes the parsers. An input that causes a panic is saved in `tests/fuzz/artifacts`, and its
+/// path is printed.
+pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure()?;
     if find("c++").is_none() {
         bail!("libFuzzer needs a C++ compiler, but `c++` was not found; install g++ or clang");
@@ -36,12 +36,12 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     if find("cargo-fuzz").is_none() {
         run(cargo().args(["install", "cargo-fuzz", "--locked"]))?;
     }
-    let all = all()?;
+    let all = parser_names()?;
     if let Some(unknown) = arguments.parsers.iter().find(|name| !all.contains(name)) {
         bail!("unknown parser \"{unknown}\"; expected one of: {}", all.join(", "));
     }
     for parser in if arguments.parsers.is_empty() { &all } else { &arguments.parsers } {
-        // New inputs go to a folder of their own: the corpus changes only on request.
+        // New inputs go to a separate directory, so that the corpus changes only with `--minimize`.
         let found = root().join("tests/fuzz/target/found").join(parser);
         fs::create_dir_all(&found).with_context(|| format!("cannot create {}", found.display()))?;
         let corpus = root().join("tests/fuzz/corpus").join(parser);
@@ -63,16 +63,17 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// cargo-fuzz for one parser. Without a sanitizer stable Rust will do; the parsers have no unsafe code that one would watch.
-fn fuzz(verb: &str, parser: &str) -> Command {
+/// Creates a cargo-fuzz command for one parser. The parsers have no unsafe code, so no sanitizer is
+/// used and stable Rust is enough.
+fn fuzz(subcommand: &str, parser: &str) -> Command {
     let mut command = cargo();
-    command.args(["fuzz", verb, "--fuzz-dir", "tests/fuzz", "--sanitizer", "none", parser]);
+    command.args(["fuzz", subcommand, "--fuzz-dir", "tests/fuzz", "--sanitizer", "none", parser]);
     command
 }
 
-fn all() -> Result<Vec<String>> {
-    let folder = root().join("tests/fuzz/corpus");
-    let entries = fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
+fn parser_names() -> Result<Vec<String>> {
+    let dir = root().join("tests/fuzz/corpus");
+    let entries = fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let mut names = Vec::new();
     for entry in entries {
         names.push(entry?.file_name().to_string_lossy().into_owned());

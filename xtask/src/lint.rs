@@ -4,12 +4,11 @@ use anyhow::Result;
 
 use crate::{
     bpf,
-    run::{cargo, cargo_aside, run, start_aside, target_folder},
+    run::{cargo, cargo_low_priority, run, spawn_background, target_dir},
     setup,
 };
 
-/// The verb.
-pub fn verb() -> Result<()> {
+pub fn execute() -> Result<()> {
     setup::ensure_for_tests()?;
     format()?;
     clippy()?;
@@ -23,8 +22,8 @@ pub fn format() -> Result<()> {
 
 /// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the tests.
 pub fn clippy() -> Result<()> {
-    let mut clippy = cargo_aside();
-    clippy.args(["clippy", "--workspace", "--all-targets", "--target-dir"]).arg(target_folder().join("clippy"));
+    let mut clippy = cargo_low_priority();
+    clippy.args(["clippy", "--workspace", "--all-targets", "--target-dir"]).arg(target_dir().join("clippy"));
     clippy.args(["--", "--deny", "warnings"]);
-    start_aside(&mut clippy, target_folder().join("clippy.log"))?.end()
+    spawn_background(&mut clippy, target_dir().join("clippy.log"))?.wait()
 }

@@ -1,6 +1,7 @@
-//! The project's own tasks: `cargo xtask setup | demo | test | bench | bpf | build-times | simulate | chaos | soak | versions | fuzz | vm | package`.
+//! Development tasks, which `cargo xtask --help` lists.
 //!
-//! It depends on none of the project's crates, so that `setup` can run before they can be built.
+//! This crate depends on none of the project's crates, so that `setup` can run before they can be
+//! built.
 
 mod artifacts;
 mod bench;
@@ -29,11 +30,11 @@ use clap::{Parser, Subcommand};
 #[command(name = "cargo xtask", about = "Build, test and benchmark Baton")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Task,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Task {
     /// Check and install the build and test dependencies.
     Setup(setup::Arguments),
     /// Run a cluster on this machine and demonstrate failovers.
@@ -75,21 +76,21 @@ fn main() -> ExitCode {
     )
 }
 
-fn run(verb: Verb) -> anyhow::Result<()> {
-    match verb {
-        Verb::Setup(arguments) => setup::verb(&arguments),
-        Verb::Demo(arguments) => demo::verb(&arguments),
-        Verb::Test(arguments) => test::verb(&arguments),
-        Verb::Lint => lint::verb(),
-        Verb::Bench(arguments) => bench::verb(&arguments),
-        Verb::Bpf(arguments) => bpf::verb(&arguments),
-        Verb::BuildTimes => build_times::verb(),
-        Verb::Simulate(arguments) => simulate::verb(&arguments),
-        Verb::Chaos(arguments) => chaos::verb("baton-chaos", &arguments),
-        Verb::Soak(arguments) => chaos::verb("baton-soak", &arguments),
-        Verb::Versions(arguments) => versions::verb(&arguments),
-        Verb::Fuzz(arguments) => fuzz::verb(&arguments),
-        Verb::Vm(arguments) => vm::verb(&arguments),
-        Verb::Package(arguments) => package::verb(&arguments),
+fn run(task: Task) -> anyhow::Result<()> {
+    match task {
+        Task::Setup(arguments) => setup::execute(&arguments),
+        Task::Demo(arguments) => demo::execute(&arguments),
+        Task::Test(arguments) => test::execute(&arguments),
+        Task::Lint => lint::execute(),
+        Task::Bench(arguments) => bench::execute(&arguments),
+        Task::Bpf(arguments) => bpf::execute(&arguments),
+        Task::BuildTimes => build_times::execute(),
+        Task::Simulate(arguments) => simulate::execute(&arguments),
+        Task::Chaos(arguments) => chaos::execute("baton-chaos", &arguments),
+        Task::Soak(arguments) => chaos::execute("baton-soak", &arguments),
+        Task::Versions(arguments) => versions::execute(&arguments),
+        Task::Fuzz(arguments) => fuzz::execute(&arguments),
+        Task::Vm(arguments) => vm::execute(&arguments),
+        Task::Package(arguments) => package::execute(&arguments),
     }
 }

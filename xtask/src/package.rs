@@ -1,6 +1,7 @@
-//! `package`: a .deb and an .rpm of the agent, for every distribution whose C library is not older than RHEL 8's.
+//! `package`: builds a .deb and an .rpm for distributions whose glibc is at least as new as that of
+//! RHEL 8.
 //!
-//! What they hold is in `agent/Cargo.toml`, and what they do on a machine in `config/package/`.
+//! `agent/Cargo.toml` lists their contents, and `config/package/` has their scripts.
 
 use std::{
     fs,
@@ -12,21 +13,22 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 
 use crate::{
-    run::{cargo, find, first_line, run, target_folder},
+    run::{cargo, find, first_line, run, target_dir},
     setup,
 };
 
 /// The version that all crates of the workspace share.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The C library that the program is linked for (RHEL 8's; Debian 11 has 2.31). The packages depend on it.
+/// The glibc version that the binary is linked against and the packages depend on. This is the
+/// version of RHEL 8; Debian 11 has 2.31.
 const GLIBC: (u32, u32) = (2, 28);
-/// What `cargo install` takes for any release of these.
+/// The names and version requirements of the packaging tools, for `cargo install`.
 const CARGO_DEB: [&str; 2] = ["cargo-deb", "~3.8"];
 const CARGO_GENERATE_RPM: [&str; 2] = ["cargo-generate-rpm", "~0.21"];
-/// Zig links against any version of the C library. Both come from PyPI as programs.
+/// Zig can link against any glibc version. Both tools are installed from PyPI.
 const ZIG: [&str; 2] = ["cargo-zigbuild~=0.24", "ziglang~=0.17"];
-/// The releases of Debian in which the packages are tested.
-const DEBIANS: [&str; 3] = ["bullseye", "bookworm", "trixie"];
+/// The Debian releases on which the packages are tested.
+const DEBIAN_RELEASES: [&str; 3] = ["bullseye", "bookworm", "trixie"];
 
 /// Options of `package`.
 #[derive(clap::Args)]
@@ -77,7 +79,7 @@ impl Arch {
 }
 
 /// Builds the packages, and tests them on request.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     let (arch, target) = (arguments.arch, arguments.arch.target());
     ensure!(
         !arguments.test || arguments.arch == Arch::default(),
@@ -88,26 +90,26 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     } else {
         setup::ensure_for_packages()?;
     }
-    let built = target_folder().join(target).join("release");
+    let built = target_dir().join(target).join("release");
     build(target)?;
-    require(&built.join("baton"))?;
+    check_glibc_version(&built.join("baton"))?;
     let mut reference = cargo();
     reference.args(["run", "--package", "baton-cli", "--example", "reference"]).arg(built.join("reference"));
     run(&mut reference)?;
 
-    fs::create_dir_all(folder()).with_context(|| format!("cannot create {}", folder().display()))?;
+    fs::create_dir_all(package_dir()).with_context(|| format!("cannot create {}", package_dir().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
     println!("{}\n{}", first[0].display(), first[1].display());
     if arguments.test { test(&first, &[deb(arch, "2")?, rpm(arch, "2")?]) } else { Ok(()) }
 }
 
-fn folder() -> PathBuf {
-    target_folder().join("package")
+fn package_dir() -> PathBuf {
+    target_dir().join("package")
 }
 
-/// Builds the program for [`GLIBC`].
+/// Builds the binary for [`GLIBC`].
 fn build(target: &str) -> Result<()> {
-    let tools = folder().join("zig");
+    let tools = package_dir().join("zig");
     if !tools.join("ziglang/zig").exists() {
         let mut pip = Command::new("python3");
         pip.args(["-m", "pip", "install", "--quiet", "--root-user-action=ignore", "--target"]).arg(&tools).args(ZIG);
@@ -119,7 +121,7 @@ fn build(target: &str) -> Result<()> {
     }
     let (major, minor) = GLIBC;
     let mut build = cargo();
-    // The program wants to be called as cargo calls it.
+    // cargo-zigbuild must be invoked as a cargo subcommand, so add it to `PATH`.
     let path = std::env::join_paths(
         [tools.join("bin")].into_iter().chain(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())),
     )?;
@@ -128,8 +130,8 @@ fn build(target: &str) -> Result<()> {
     run(build.args(["--target", &format!("{target}.{major}.{minor}")]))
 }
 
-/// Fails if a program needs a later C library than [`GLIBC`].
-fn require(program: &Path) -> Result<()> {
+/// Fails if a binary needs a newer glibc than [`GLIBC`].
+fn check_glibc_version(program: &Path) -> Result<()> {
     let bytes = fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
     let newest =
         newest_glibc(&bytes).with_context(|| format!("{} does not reference any glibc version", program.display()))?;
@@ -139,7 +141,7 @@ fn require(program: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The newest version of glibc's symbols that a program names.
+/// Returns the newest glibc symbol version that a binary references.
 fn newest_glibc(program: &[u8]) -> Option<(u32, u32)> {
     const NAME: &[u8] = b"GLIBC_";
     let version = |at: usize| {
@@ -148,36 +150,36 @@ fn newest_glibc(program: &[u8]) -> Option<(u32, u32)> {
         let mut numbers = text.split('.').map(|part| part.parse().ok());
         Some((numbers.next()??, numbers.next()??))
     };
-    let places = program.windows(NAME.len()).enumerate().filter(|(_, window)| *window == NAME);
-    places.filter_map(|(at, _)| version(at)).max()
+    let offsets = program.windows(NAME.len()).enumerate().filter(|(_, window)| *window == NAME);
+    offsets.filter_map(|(at, _)| version(at)).max()
 }
 
-/// Makes the .deb; `revision` tells packages of one version apart.
+/// Builds the .deb. `revision` distinguishes packages of the same version.
 fn deb(arch: Arch, revision: &str) -> Result<PathBuf> {
     let target = arch.target();
     install(CARGO_DEB)?;
-    let file = folder().join(arch.deb_name(revision));
+    let file = package_dir().join(arch.deb_name(revision));
     let mut deb = cargo();
-    // Cargo has stripped what a debugger needs; the names of functions stay, for backtraces.
+    // Cargo has already stripped the debug information. Keep the symbols for backtraces.
     deb.args(["deb", "--no-build", "--no-strip", "--package", "baton", "--target", target, "--deb-revision", revision]);
     run(deb.arg("--output").arg(&file))?;
     Ok(file)
 }
 
-/// Makes the .rpm in the same way.
+/// Builds the .rpm. `revision` distinguishes packages of the same version.
 fn rpm(arch: Arch, revision: &str) -> Result<PathBuf> {
     let target = arch.target();
     install(CARGO_GENERATE_RPM)?;
-    let file = folder().join(arch.rpm_name(revision));
+    let file = package_dir().join(arch.rpm_name(revision));
     let mut rpm = cargo();
-    // RHEL 8's rpm reads what gzip has compressed, whatever its age.
+    // Every version of rpm in RHEL 8 can read gzip.
     rpm.args(["generate-rpm", "--package", "agent", "--target", target, "--payload-compress", "gzip"]);
-    rpm.args(["--set-metadata", &format!("release = \"{revision}\"")]).arg("--target-dir").arg(target_folder());
+    rpm.args(["--set-metadata", &format!("release = \"{revision}\"")]).arg("--target-dir").arg(target_dir());
     run(rpm.arg("--output").arg(&file))?;
     Ok(file)
 }
 
-/// Builds a subcommand of cargo's, if it is not there.
+/// Installs a cargo subcommand if it is missing.
 fn install([program, version]: [&str; 2]) -> Result<()> {
     if find(program).is_some() {
         return Ok(());
@@ -185,12 +187,13 @@ fn install([program, version]: [&str; 2]) -> Result<()> {
     run(cargo().args(["install", "--locked", program, "--version", version]))
 }
 
-/// Installs packages in clean roots, one of each release of Debian's, and then those that come next.
+/// Installs `first` and upgrades to `next` in a clean root of each Debian release.
 fn test(first: &[PathBuf], next: &[PathBuf]) -> Result<()> {
     run(cargo().args(["build", "--package", "baton"]))?;
-    for debian in DEBIANS {
-        let base = folder().join("roots").join(debian);
-        // debootstrap removes its own folder last: a root that has it was not finished.
+    for debian in DEBIAN_RELEASES {
+        let base = package_dir().join("roots").join(debian);
+        // debootstrap removes its working directory last, so a root that still has it is
+        // incomplete.
         if !base.join("etc/debian_version").exists() || base.join("debootstrap").exists() {
             fs::create_dir_all(&base)?;
             let packages = "--include=systemd,dbus,iproute2,rpm";
@@ -219,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_version_counts_by_its_numbers() {
+    fn glibc_versions_are_compared_numerically() {
         assert_eq!(newest_glibc(b"\0GLIBC_2.4\0GLIBC_2.28\0GLIBC_2.3.4\0GLIBC_PRIVATE\0"), Some((2, 28)));
         assert_eq!(newest_glibc(b"no version"), None);
     }

@@ -1,7 +1,7 @@
-//! `setup`: finds or installs what building and testing need, and says what it did.
+//! `setup`: checks and installs the build and test dependencies.
 //!
-//! The BPF programs are compiled by one of two toolchains: Debian's `rustc-web` with a ready `core` for BPF, or rustup's
-//! nightly, which builds `core` from source. Either will do.
+//! Either of two toolchains can compile the BPF programs: Debian's `rustc-web` with a prebuilt
+//! `core` for BPF, or rustup's nightly, which builds `core` from source.
 
 use std::{path::Path, process::Command};
 
@@ -10,7 +10,7 @@ use clap::ValueEnum;
 
 use crate::run::{cargo, find, first_line, run, succeeds};
 
-/// Debian packages for the BPF toolchain, with what bpf-linker needs to be built.
+/// The Debian packages of the BPF toolchain, and the build dependencies of bpf-linker.
 const DEBIAN_TOOLCHAIN: [&str; 8] = [
     "rustc-web",
     "libstd-rust-web-dev-bpf",
@@ -22,33 +22,34 @@ const DEBIAN_TOOLCHAIN: [&str; 8] = [
     "libxml2-dev",
 ];
 const LLVM: &str = "/usr/lib/llvm-22";
-/// What `cargo install` takes for any release of 0.13: it wants a whole version, or a requirement.
+/// `cargo install` needs a full version or a requirement. This one accepts any 0.13 release.
 const BPF_LINKER: &str = "~0.13";
-/// A program, or a path where a package has none, and the Debian package that it comes from.
-type Need = (&'static str, &'static str);
+/// A command, or a path if the package has no command, and the Debian package that provides it.
+type Dependency = (&'static str, &'static str);
 
-/// What building the agent needs beside Rust.
-const FOR_BUILDING: &[Need] = &[("cc", "gcc")];
-/// What the demo runs.
-const FOR_DEMO: &[Need] = &[("ip", "iproute2"), ("nft", "nftables"), ("ping", "iputils-ping"), ("haproxy", "haproxy")];
-/// Those that Baton is measured against.
-const KEEPALIVED: &[Need] = &[("keepalived", "keepalived")];
-const PACEMAKER: &[Need] =
+/// The dependencies for building the agent, apart from Rust.
+const FOR_BUILDING: &[Dependency] = &[("cc", "gcc")];
+const FOR_DEMO: &[Dependency] =
+    &[("ip", "iproute2"), ("nft", "nftables"), ("ping", "iputils-ping"), ("haproxy", "haproxy")];
+/// The systems that Baton is benchmarked against.
+const KEEPALIVED: &[Dependency] = &[("keepalived", "keepalived")];
+const PACEMAKER: &[Dependency] =
     &[("corosync", "corosync"), ("pacemakerd", "pacemaker"), ("crm_resource", "pacemaker-cli-utils")];
-/// A fence device, and its agent.
-const IPMI: &[Need] = &[
+/// A simulated fence device and its fence agent.
+const IPMI: &[Dependency] = &[
     ("fence_ipmilan", "fence-agents"),
-    // It calls this one, and Debian's package does not say so.
+    // `fence_ipmilan` calls this command, but its Debian package does not depend on it.
     ("ipmitool", "ipmitool"),
     ("ipmi_sim", "openipmi"),
 ];
-/// What packages are made with, beside cargo's tools.
-const FOR_PACKAGES: &[Need] = &[("python3", "python3"), ("pip3", "python3-pip")];
-/// What their tests need beside what all tests do.
-const FOR_PACKAGE_TESTS: &[Need] = &[("debootstrap", "debootstrap")];
+/// The dependencies for building packages, apart from the cargo subcommands.
+const FOR_PACKAGES: &[Dependency] = &[("python3", "python3"), ("pip3", "python3-pip")];
+/// The additional dependencies of the package tests.
+const FOR_PACKAGE_TESTS: &[Dependency] = &[("debootstrap", "debootstrap")];
 
-/// What tests need beside all of these: services, storage, and guests. Debian's own keys verify the guests' kernels.
-const FOR_TESTS: &[Need] = &[
+/// The additional dependencies of the tests: services, storage and guests. Debian's keyring
+/// verifies the guests' kernels.
+const FOR_TESTS: &[Dependency] = &[
     ("ocf-tester", "resource-agents"),
     ("busybox", "busybox-static"),
     ("lxc-start", "lxc"),
@@ -110,20 +111,22 @@ pub struct Arguments {
     vm: bool,
 }
 
-/// What a task needs beyond a build.
+/// The dependencies of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Needs {
-    /// The toolchain of the BPF programs.
+struct Requirements {
+    /// Whether the BPF toolchain is needed.
     bpf: bool,
-    programs: &'static [&'static [Need]],
+    programs: &'static [&'static [Dependency]],
 }
 
-const BUILDING: Needs = Needs { bpf: false, programs: &[FOR_BUILDING] };
-const DEMO: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
-const TESTS: Needs = Needs { bpf: true, programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, FOR_TESTS] };
-const PACKAGES: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
-const PACKAGE_TESTS: Needs = Needs { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES, FOR_DEMO, FOR_PACKAGE_TESTS] };
-const PROGRAMS_OF_BPF: Needs = Needs { bpf: true, programs: &[FOR_BUILDING] };
+const BUILDING: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING] };
+const DEMO: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_DEMO] };
+const TESTS: Requirements =
+    Requirements { bpf: true, programs: &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER, IPMI, FOR_TESTS] };
+const PACKAGES: Requirements = Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES] };
+const PACKAGE_TESTS: Requirements =
+    Requirements { bpf: false, programs: &[FOR_BUILDING, FOR_PACKAGES, FOR_DEMO, FOR_PACKAGE_TESTS] };
+const BPF_PROGRAMS: Requirements = Requirements { bpf: true, programs: &[FOR_BUILDING] };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Toolchain {
@@ -136,44 +139,44 @@ enum Toolchain {
     Nightly,
 }
 
-/// Finds what is missing and, unless asked only to check, installs it.
-fn set_up(check: bool, toolchain: Toolchain, needs: Needs) -> Result<()> {
+/// Finds the missing dependencies, and installs them unless `check` is set.
+fn set_up(check: bool, toolchain: Toolchain, requirements: Requirements) -> Result<()> {
     let mut packages: Vec<&str> = Vec::new();
     let mut missing = Vec::new();
 
-    let toolchain = if needs.bpf { choose(toolchain) } else { Toolchain::Auto };
+    let toolchain = if requirements.bpf { choose(toolchain) } else { Toolchain::Auto };
     let (mut compiler, mut linker) = (true, true);
-    if needs.bpf {
+    if requirements.bpf {
         compiler = match toolchain {
             Toolchain::Nightly => has_nightly(),
             _ => debian_rustc().is_some(),
         };
-        say(compiler, "compiler for BPF", &description(toolchain));
+        report(compiler, "compiler for BPF", &description(toolchain));
         let found = find("bpf-linker");
         linker = found.is_some();
-        say(linker, "bpf-linker", &found.map_or_else(String::new, |file| file.display().to_string()));
+        report(linker, "bpf-linker", &found.map_or_else(String::new, |file| file.display().to_string()));
         missing.extend((!compiler).then(|| description(toolchain)));
         missing.extend((!linker).then(|| "bpf-linker".to_owned()));
         if toolchain == Toolchain::Debian && (!compiler || !linker && !Path::new(LLVM).exists()) {
             packages.extend(DEBIAN_TOOLCHAIN);
         }
     }
-    for &(program, package) in needs.programs.iter().copied().flatten() {
+    for &(program, package) in requirements.programs.iter().copied().flatten() {
         let found = find(program);
-        say(found.is_some(), program, &found.as_ref().map_or_else(String::new, |f| f.display().to_string()));
+        report(found.is_some(), program, &found.as_ref().map_or_else(String::new, |f| f.display().to_string()));
         if found.is_none() {
             missing.push(program.to_owned());
             packages.push(package);
         }
     }
-    let unfit = report_host();
+    let missing_features = report_host();
 
     if check {
         if !missing.is_empty() {
-            let option = if needs == TESTS { " --vm" } else { "" };
+            let option = if requirements == TESTS { " --vm" } else { "" };
             bail!("missing {}; run `cargo xtask setup{option}` to install", missing.join(", "));
         }
-        return refuse(&unfit);
+        return warn_about_missing_features(&missing_features);
     }
     packages.sort_unstable();
     packages.dedup();
@@ -192,28 +195,27 @@ fn set_up(check: bool, toolchain: Toolchain, needs: Needs) -> Result<()> {
     } else {
         eprintln!("setup: installed {}", missing.join(", "));
     }
-    refuse(&unfit)
+    warn_about_missing_features(&missing_features)
 }
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     set_up(arguments.check, arguments.toolchain, if arguments.vm { TESTS } else { DEMO })?;
     if arguments.vm && !arguments.check { ensure_nextest() } else { Ok(()) }
 }
 
-/// What tasks call that build: quick when everything is there.
+/// Installs the build dependencies. This is fast if nothing is missing.
 pub fn ensure() -> Result<()> {
     set_up(false, Toolchain::Auto, BUILDING)
 }
 
-/// The same for the demo.
+/// Installs the dependencies of the demo.
 pub fn ensure_for_demo() -> Result<()> {
     set_up(false, Toolchain::Auto, DEMO)
 }
 
-/// The same for the bench of this name, and those that it measures Baton against.
+/// Installs the dependencies of a benchmark, including the systems that it compares Baton with.
 pub fn ensure_for_bench(name: &str) -> Result<()> {
-    let programs: &[&[Need]] = match name {
+    let programs: &[&[Dependency]] = match name {
         "failover" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED],
         "move" => &[FOR_BUILDING, FOR_DEMO, KEEPALIVED, PACEMAKER],
         "pair" => &[FOR_BUILDING, FOR_DEMO, PACEMAKER, IPMI],
@@ -221,10 +223,10 @@ pub fn ensure_for_bench(name: &str) -> Result<()> {
         "page" => &[FOR_BUILDING, FOR_DEMO, &[("chromium", "chromium")]],
         _ => DEMO.programs,
     };
-    set_up(false, Toolchain::Auto, Needs { bpf: false, programs })
+    set_up(false, Toolchain::Auto, Requirements { bpf: false, programs })
 }
 
-/// The same for tests and guests.
+/// Installs the dependencies of the tests and guests.
 pub fn ensure_for_tests() -> Result<()> {
     set_up(false, Toolchain::Auto, TESTS)?;
     ensure_nextest()
@@ -238,19 +240,19 @@ fn ensure_nextest() -> Result<()> {
     run(cargo().args(["install", "cargo-nextest", "--locked", "--debug"])).context("cannot build cargo-nextest")
 }
 
-/// The same for making packages.
+/// Installs the dependencies for building packages.
 pub fn ensure_for_packages() -> Result<()> {
     set_up(false, Toolchain::Auto, PACKAGES)
 }
 
-/// The same for testing them.
+/// Installs the dependencies for testing packages.
 pub fn ensure_for_package_tests() -> Result<()> {
     set_up(false, Toolchain::Auto, PACKAGE_TESTS)
 }
 
-/// The same for compiling the BPF programs.
+/// Installs the BPF toolchain.
 pub fn ensure_toolchain() -> Result<()> {
-    set_up(false, Toolchain::Auto, PROGRAMS_OF_BPF)
+    set_up(false, Toolchain::Auto, BPF_PROGRAMS)
 }
 
 fn choose(wanted: Toolchain) -> Toolchain {
@@ -273,7 +275,7 @@ fn description(toolchain: Toolchain) -> String {
     }
 }
 
-/// The version of Debian's compiler, if its `core` for BPF is there too.
+/// Returns the version of Debian's compiler, if its `core` for BPF is also installed.
 fn debian_rustc() -> Option<String> {
     let sysroot = first_line(Command::new("/usr/bin/rustc").args(["--print", "sysroot"]))?;
     let core = Path::new(&sysroot).join("lib/rustlib/bpfel-unknown-none");
@@ -287,13 +289,13 @@ fn has_nightly() -> bool {
     Path::new(&sysroot).join("lib/rustlib/src/rust/library/core").exists()
 }
 
-/// Whether this Debian knows the package (it is in the security suite from 12 on).
+/// Returns whether apt offers `rustc-web`, which is in the security suite since Debian 12.
 fn has_debian_package() -> bool {
     first_line(Command::new("apt-cache").args(["--names-only", "search", "^rustc-web$"])).is_some_and(|l| !l.is_empty())
 }
 
 fn install_packages(packages: &[&str]) -> Result<()> {
-    let by_hand = format!("apt-get install {}", packages.join(" "));
+    let manual_command = format!("apt-get install {}", packages.join(" "));
     if find("apt-get").is_none() {
         bail!(
             "apt-get not found; install the equivalents of these Debian packages and run setup again: {}",
@@ -301,25 +303,26 @@ fn install_packages(packages: &[&str]) -> Result<()> {
         );
     }
     if !rustix::process::geteuid().is_root() {
-        bail!("installing packages requires root; run: sudo {by_hand}");
+        bail!("installing packages requires root; run: sudo {manual_command}");
     }
     eprintln!("setup: installing Debian packages: {}", packages.join(" "));
     let mut update = apt();
     if run(update.args(["update", "-q"])).is_err() {
         eprintln!("setup: cannot update the package lists; using the existing ones");
     }
-    let before = enabled();
+    let before = enabled_units();
     run(apt().args(["install", "-y", "-q", "--no-install-recommends"]).args(packages))
-        .with_context(|| format!("cannot install the packages; see the output above, or run: {by_hand}"))?;
-    // Nor does any start at the next boot. Without a list of before nobody knows which are new.
+        .with_context(|| format!("cannot install the packages; see the output above, or run: {manual_command}"))?;
+    // Keep the new services from starting at the next boot. They can only be identified if the
+    // earlier list is available.
     let new: Vec<String> = before.map_or_else(Vec::new, |before| {
-        enabled().into_iter().flatten().filter(|unit| !before.contains(unit)).collect()
+        enabled_units().into_iter().flatten().filter(|unit| !before.contains(unit)).collect()
     });
     if new.is_empty() { Ok(()) } else { run(systemctl().arg("disable").args(new)) }
 }
 
-/// The units that start at a boot; `None` where there is no systemd.
-fn enabled() -> Option<Vec<String>> {
+/// Returns the units that start at boot, or `None` without systemd.
+fn enabled_units() -> Option<Vec<String>> {
     let output = systemctl().args(["list-unit-files", "--state=enabled", "--no-legend"]).output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     output
@@ -328,15 +331,15 @@ fn enabled() -> Option<Vec<String>> {
         .then(|| text.lines().filter_map(|line| Some(line.split_whitespace().next()?.to_owned())).collect())
 }
 
-/// systemctl on this machine's files, whether systemd runs or not.
+/// Creates a systemctl command that works on the unit files, even if systemd is not running.
 fn systemctl() -> Command {
     let mut command = Command::new("systemctl");
     command.arg("--root=/");
     command
 }
 
-/// apt-get that asks nothing, keeps standard output clean, and starts no service that it installs: `SYSTEMD_OFFLINE` sees to that
-/// where systemd runs, `RUNLEVEL` elsewhere.
+/// Creates a non-interactive apt-get command that writes to standard error and starts no services.
+/// `SYSTEMD_OFFLINE` ensures that under systemd, and `RUNLEVEL` elsewhere.
 fn apt() -> Command {
     let mut command = Command::new("apt-get");
     command.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1").env("SYSTEMD_OFFLINE", "1");
@@ -355,7 +358,8 @@ fn install_linker(toolchain: Toolchain) -> Result<()> {
     run(&mut command).context("cannot build bpf-linker; see the output above")
 }
 
-/// Says what this host offers; returns what tests, demo and benches cannot do without.
+/// Reports the host's features, and returns the missing ones that the tests, the demo and the
+/// benchmarks need.
 fn report_host() -> Vec<&'static str> {
     let bpffs = std::fs::read_to_string("/proc/filesystems").is_ok_and(|f| f.lines().any(|l| l.ends_with("\tbpf")));
     let facts = [
@@ -368,23 +372,26 @@ fn report_host() -> Vec<&'static str> {
             "required by the demo, tests and benchmarks",
         ),
     ];
-    for (there, what, why) in facts {
-        say(there, what, why);
+    for (is_present, name, purpose) in facts {
+        report(is_present, name, purpose);
     }
-    facts.into_iter().filter(|(there, ..)| !there).map(|(_, what, _)| what).collect()
+    facts.into_iter().filter(|(is_present, ..)| !is_present).map(|(_, name, _)| name).collect()
 }
 
-fn refuse(unfit: &[&str]) -> Result<()> {
-    if !unfit.is_empty() {
-        eprintln!("setup: you can build Baton, but the demo, tests and benchmarks also require: {}", unfit.join(", "));
+fn warn_about_missing_features(missing_features: &[&str]) -> Result<()> {
+    if !missing_features.is_empty() {
+        eprintln!(
+            "setup: you can build Baton, but the demo, tests and benchmarks also require: {}",
+            missing_features.join(", ")
+        );
     }
     Ok(())
 }
 
-fn say(there: bool, what: &str, detail: &str) {
+fn report(is_present: bool, name: &str, detail: &str) {
     eprintln!(
-        "setup: {} {what}{}{detail}",
-        if there { "found  " } else { "missing" },
+        "setup: {} {name}{}{detail}",
+        if is_present { "found  " } else { "missing" },
         if detail.is_empty() { "" } else { ": " }
     );
 }

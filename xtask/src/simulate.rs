@@ -1,11 +1,12 @@
-//! `simulate`: the seeded simulation of the cluster core; a seed that fails is printed with its trace, and replayed by its number.
+//! `simulate`: runs the seeded simulation of the cluster core. A failing seed is printed with its
+//! trace, and can be replayed.
 
 use std::process::Command;
 
 use anyhow::Result;
 
 use crate::{
-    run::{become_it, cargo, release_folder, run},
+    run::{cargo, exec, release_dir, run},
     setup,
 };
 
@@ -29,11 +30,10 @@ pub struct Arguments {
     lasting: bool,
 }
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure()?;
     run(cargo().args(["build", "--release", "--package", "baton-simulation"]))?;
-    let mut command = Command::new(release_folder().join("baton-simulate"));
+    let mut command = Command::new(release_dir().join("baton-simulate"));
     for (name, value) in
         [("--seeds", arguments.seeds), ("--from", arguments.from), ("--voters", arguments.voters.into())]
     {
@@ -42,5 +42,5 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     if let Some(without) = &arguments.without {
         command.args(["--without", without]);
     }
-    become_it(command.args(arguments.lasting.then_some("--lasting")))
+    exec(command.args(arguments.lasting.then_some("--lasting")))
 }

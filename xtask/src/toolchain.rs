@@ -1,4 +1,4 @@
-//! Finds what builds BPF programs: a compiler with a core library for the BPF target, and bpf-linker.
+//! Finds the BPF toolchain: a compiler with `core` for the BPF target, and bpf-linker.
 //!
 //! `cargo xtask setup` installs what is missing.
 
@@ -8,28 +8,27 @@ use std::{
     process::Command,
 };
 
-/// The target of the programs.
+/// The target triple of the BPF programs.
 pub const TARGET: &str = "bpfel-unknown-none";
 
-/// A way to compile for the BPF target.
+/// A compiler for the BPF target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Compiler {
-    /// A compiler that ships a ready `core` for the target: Debian's rustc-web with libstd-rust-web-dev-bpf.
-    Ready(PathBuf),
+    /// A compiler with a prebuilt `core` for the target: Debian's rustc-web with
+    /// libstd-rust-web-dev-bpf.
+    Prebuilt(PathBuf),
     /// A rustup nightly with rust-src, which builds `core` itself.
     Nightly,
 }
 
-/// Everything that is needed.
 #[derive(Clone, Debug)]
 pub struct Toolchain {
-    /// The compiler.
     pub compiler: Compiler,
-    /// bpf-linker.
+    /// The path of bpf-linker.
     pub linker: PathBuf,
 }
 
-/// Finds both parts; the error is one sentence that names what is missing.
+/// Finds the compiler and the linker. The error names the missing one.
 pub fn find() -> Result<Toolchain, String> {
     let compiler = compiler().ok_or(
         "no Rust compiler for BPF was found (Debian's rustc-web and libstd-rust-web-dev-bpf, or a rustup nightly \
@@ -39,17 +38,17 @@ pub fn find() -> Result<Toolchain, String> {
     Ok(Toolchain { compiler, linker })
 }
 
-/// The compiler, if there is one. `BATON_BPF_TOOLCHAIN` = `debian` or `nightly` limits the choice.
+/// Finds the compiler. `BATON_BPF_TOOLCHAIN` can restrict the choice to `debian` or `nightly`.
 pub fn compiler() -> Option<Compiler> {
-    let wish = env::var("BATON_BPF_TOOLCHAIN").unwrap_or_default();
+    let preference = env::var("BATON_BPF_TOOLCHAIN").unwrap_or_default();
     let debian = PathBuf::from("/usr/bin/rustc");
-    if wish != "nightly" && has_core(&debian) {
-        return Some(Compiler::Ready(debian));
+    if preference != "nightly" && has_core(&debian) {
+        return Some(Compiler::Prebuilt(debian));
     }
-    (wish != "debian" && nightly_has_source()).then_some(Compiler::Nightly)
+    (preference != "debian" && nightly_has_source()).then_some(Compiler::Nightly)
 }
 
-/// bpf-linker, if it is installed.
+/// Finds bpf-linker.
 pub fn linker() -> Option<PathBuf> {
     let cargo_home = env::var_os("CARGO_HOME")
         .map(PathBuf::from)
@@ -57,25 +56,25 @@ pub fn linker() -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
         .chain(cargo_home.map(|home| home.join("bin")))
-        .map(|folder| folder.join("bpf-linker"))
+        .map(|dir| dir.join("bpf-linker"))
         .find(|file| file.is_file())
 }
 
 fn has_core(rustc: &Path) -> bool {
-    let Some(folder) = printed(Command::new(rustc).args(["--print", "target-libdir", "--target", TARGET])) else {
+    let Some(dir) = stdout_of(Command::new(rustc).args(["--print", "target-libdir", "--target", TARGET])) else {
         return false;
     };
-    std::fs::read_dir(folder)
+    std::fs::read_dir(dir)
         .is_ok_and(|files| files.flatten().any(|file| file.file_name().to_string_lossy().starts_with("libcore-")))
 }
 
 fn nightly_has_source() -> bool {
-    printed(Command::new("rustup").args(["run", "nightly", "rustc", "--print", "sysroot"]))
+    stdout_of(Command::new("rustup").args(["run", "nightly", "rustc", "--print", "sysroot"]))
         .is_some_and(|sysroot| Path::new(&sysroot).join("lib/rustlib/src/rust/library/core").is_dir())
 }
 
-fn printed(command: &mut Command) -> Option<String> {
-    // A compiler named by an outer cargo must not answer for the one that is asked.
+fn stdout_of(command: &mut Command) -> Option<String> {
+    // The outer cargo's toolchain must not override the compiler that is being queried.
     command.env_remove("RUSTUP_TOOLCHAIN");
     let output = command.output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -1,15 +1,15 @@
-//! `versions`: an earlier version's agents beside those of this one, in one cluster that is upgraded under failovers.
+//! `versions`: tests rolling upgrades from earlier versions, with failovers at every step.
 
 use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result};
 
 use crate::{
-    run::{cargo, root, run, succeeds, target_folder},
+    run::{cargo, root, run, succeeds, target_dir},
     setup,
 };
 
-/// The released versions, whose agents must work beside those of this one.
+/// The released revisions, whose agents must interoperate with the current one.
 pub const RELEASED: [&str; 2] = ["3be3170", "26f9da7f"];
 
 /// Options of `versions`.
@@ -20,8 +20,7 @@ pub struct Arguments {
     revisions: Vec<String>,
 }
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     setup::ensure_for_tests()?;
     let mut results = crate::test::Results::default();
     for revision in &arguments.revisions {
@@ -30,25 +29,26 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
     results.finish()
 }
 
-/// Whether this clone has a revision: one of the last commits alone, as continuous integration may make it, has not.
-pub fn is_here(revision: &str) -> bool {
+/// Returns whether this clone contains a revision. A shallow clone, as used in CI, may not.
+pub fn has_revision(revision: &str) -> bool {
     succeeds(git().args(["cat-file", "-e", &format!("{revision}^{{commit}}")]))
 }
 
 /// Builds the agent of an earlier version at low priority, and returns its path.
 pub fn build(revision: &str) -> Result<PathBuf> {
-    let mut build = crate::run::cargo_aside();
+    let mut build = crate::run::cargo_low_priority();
     build.args(BUILD).arg(check_out(revision)?.join("Cargo.toml"));
-    // One folder for all revisions: what two of them have in common is built once.
-    build.arg("--target-dir").arg(folder().join("built")).env("CARGO_INCREMENTAL", "0");
-    // Nobody debugs it. It is optimised as little as this version's tests are, with which it is compared.
+    // All revisions share one target directory, so that common dependencies are built once.
+    build.arg("--target-dir").arg(work_dir().join("built")).env("CARGO_INCREMENTAL", "0");
+    // Omit debug information, and use the same low optimization level as the current agent's test
+    // build.
     for quick in ["opt-level=1", "lto=\"off\"", "debug=false"] {
         build.args(["--config", &format!("profile.dev.{quick}")]);
     }
-    crate::run::start_aside(&mut build, folder().join(format!("{}.log", file_name(revision))))?.end()?;
+    crate::run::spawn_background(&mut build, work_dir().join(format!("{}.log", file_name(revision))))?.wait()?;
     // The next revision overwrites the binary in the shared directory.
-    let agent = folder().join(format!("baton-{}", file_name(revision)));
-    std::fs::copy(folder().join("built/debug/baton"), &agent).context("cannot copy the earlier agent")?;
+    let agent = work_dir().join(format!("baton-{}", file_name(revision)));
+    std::fs::copy(work_dir().join("built/debug/baton"), &agent).context("cannot copy the earlier agent")?;
     Ok(agent)
 }
 
@@ -56,9 +56,9 @@ fn file_name(revision: &str) -> String {
     revision.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }
 
-/// Builds the agent of an earlier version as it would be shipped, and returns it.
-pub fn build_optimised(revision: &str) -> Result<PathBuf> {
-    let built = folder().join("built");
+/// Builds the agent of an earlier version with the release profile, and returns its path.
+pub fn build_optimized(revision: &str) -> Result<PathBuf> {
+    let built = work_dir().join("built");
     let mut build = cargo();
     build.args(BUILD).arg(check_out(revision)?.join("Cargo.toml"));
     run(build.arg("--release").arg("--target-dir").arg(&built))?;
@@ -67,16 +67,17 @@ pub fn build_optimised(revision: &str) -> Result<PathBuf> {
 
 const BUILD: [&str; 6] = ["build", "--package", "baton", "--bin", "baton", "--manifest-path"];
 
-/// The sources of a revision, in a folder of their own.
+/// Checks out a revision in a separate worktree.
 fn check_out(revision: &str) -> Result<PathBuf> {
-    let tree = folder().join("tree");
+    let tree = work_dir().join("tree");
     let commit = format!("{revision}^{{commit}}");
-    if !is_here(revision) {
+    if !has_revision(revision) {
         run(git().args(["fetch", "--quiet", "--unshallow"]))
             .with_context(|| format!("revision {revision} is not in this clone; fetch the history that contains it"))?;
     }
     if !tree.join(".git").exists() {
-        // By force: git may still know a tree there that was removed with the target folder.
+        // `--force` is needed if git still lists a worktree that was deleted with the target
+        // directory.
         run(git().args(["worktree", "add", "--force", "--detach"]).arg(&tree).arg(&commit))?;
     }
     run(Command::new("git").arg("-C").arg(&tree).args(["checkout", "--quiet", "--detach", &commit]))?;
@@ -89,6 +90,6 @@ fn git() -> Command {
     git
 }
 
-fn folder() -> PathBuf {
-    target_folder().join("earlier")
+fn work_dir() -> PathBuf {
+    target_dir().join("earlier")
 }

@@ -1,4 +1,5 @@
-//! The backplane's programs: ingress (tc and XDP) checks, records and answers heartbeats; egress stamps and signs them.
+//! The heartbeat programs. At ingress (tc or XDP), they verify, record and acknowledge heartbeats.
+//! At egress, they timestamp and sign them.
 
 use core::mem::MaybeUninit;
 
@@ -11,7 +12,7 @@ use baton_ebpf::{
     layout::{Control, Counters},
     receive::{Verdict, receive},
     steering::mac_number,
-    wire::{BYTES, KIND_BEAT, LINKS_MAX, MAGIC, Words, tag},
+    wire::{BYTES, KIND_HEARTBEAT, LINKS_MAX, MAGIC, Words, tag},
 };
 
 use super::{
@@ -23,7 +24,7 @@ use super::{
     vip::{Address, NO_VIP, mapped, vip},
 };
 
-/// A UDP header with a heartbeat behind it: written back in one piece.
+/// A UDP header followed by a heartbeat, so that both can be written back in one call.
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct Datagram {
@@ -36,7 +37,7 @@ struct Datagram {
 /// The length field of a heartbeat's UDP header.
 const UDP_LENGTH: [u8; 2] = ((BYTES + 8) as u16).to_be_bytes();
 
-/// Where an unfragmented UDP packet has its headers.
+/// The headers of an unfragmented UDP packet, and their offsets.
 struct Udp {
     network: u32,
     transport: u32,
@@ -46,7 +47,7 @@ struct Udp {
     header: [[u8; 2]; 4],
 }
 
-/// Finds the UDP header. `None`: the packet is something else, a fragment included.
+/// Finds the UDP header. Returns `None` for other protocols and for fragments.
 #[inline(always)]
 fn udp<F: Frame>(frame: &F) -> Option<Udp> {
     let (network, head) = head(frame)?;
@@ -65,7 +66,7 @@ fn udp<F: Frame>(frame: &F) -> Option<Udp> {
     Some(Udp { network, transport, ipv6, head, header })
 }
 
-/// The link that an interface is; 0 when user space named none.
+/// Returns the link number of an interface, or 0 if user space has not listed it.
 #[inline(always)]
 fn link(control: &Control, ifindex: u32) -> usize {
     let mut found = 0;
@@ -77,8 +78,9 @@ fn link(control: &Control, ifindex: u32) -> usize {
     found & (LINKS_MAX - 1)
 }
 
-/// Whether the packet surely is no heartbeat, told without a copy. `port_at` is 0 for the source port, 2 for the
-/// destination's. What takes more than a look (VLAN tags, IP options, packets in pieces) is left to [`udp`].
+/// Whether the packet is certainly not a heartbeat, decided without copying it. `port_at` is 0 for
+/// the source port and 2 for the destination port. Packets with VLAN tags, IP options or nonlinear
+/// headers are left to [`udp`].
 #[inline(always)]
 fn foreign<F: Frame>(frame: &F, control: &Control, port_at: usize) -> bool {
     let Some(packet) = frame.linear::<38>() else {
@@ -126,35 +128,37 @@ fn ingress<F: Frame>(frame: &F) -> F::Action {
     let Some(counters) = COUNTERS.get(arrival as u32) else {
         return frame.pass();
     };
-    // Not zeroed before: that would be a call, for which the kernels before 6.6 have no stack left.
+    // Zeroing the buffer would need a function call, for which kernels before 6.6 leave no stack
+    // space.
     let mut datagram = MaybeUninit::<Datagram>::uninit();
     if udp.header[2] != UDP_LENGTH || !frame.fill(udp.transport, &mut datagram) {
         counters.malformed.add(1);
         return frame.drop();
     }
-    // SAFETY: it was filled as a whole, and any bytes will do.
+    // SAFETY: the whole value was filled, and any bit pattern is valid.
     let datagram = unsafe { datagram.assume_init_mut() };
-    // Answering a broadcast would make a multicast address our source.
+    // Replying to a broadcast would make a multicast address our source.
     if udp.head.macs[0][0] & 1 != 0 {
         counters.stray.add(1);
         return frame.drop();
     }
     let source = mac_number(udp.head.macs[1]);
     let changed = [datagram.words[1], datagram.words[8]];
-    // SAFETY: no arguments.
+    // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     let verdict = receive(control, counters, arrival, source, |node| PEER.get(node as u32), &mut datagram.words, now);
     match verdict {
         Verdict::Pass => frame.pass(),
         Verdict::Consumed => frame.drop(),
-        Verdict::Answer => match answer(frame, &udp, datagram, changed) {
+        Verdict::Acknowledge => match answer(frame, &udp, datagram, changed) {
             Some(()) => frame.bounce(),
             None => frame.drop(),
         },
     }
 }
 
-/// Whether the datagram is for a VIP: a client's, which the peer of a move sent on.
+/// Whether the datagram is addressed to a VIP. Such a datagram comes from a client, and was steered
+/// here during a move.
 #[inline(always)]
 fn to_vip<F: Frame>(frame: &F, control: &Control, udp: &Udp) -> bool {
     let address = if udp.ipv6 {
@@ -169,8 +173,9 @@ fn to_vip<F: Frame>(frame: &F, control: &Control, udp: &Udp) -> bool {
     }
 }
 
-/// Turns the packet around in place: addresses and ports change sides, so the IP checksum stands and the UDP checksum
-/// changes by the payload alone, of which `changed` were the two words that are others now.
+/// Turns the packet into its reply in place. Swapping the addresses and ports changes neither
+/// checksum, so only the payload affects the UDP checksum. `changed` holds the old values of the
+/// two payload words that differ now.
 #[inline(always)]
 fn answer<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u64; 2]) -> Option<()> {
     let done = if udp.ipv6 {
@@ -189,7 +194,8 @@ fn answer<F: Frame>(frame: &F, udp: &Udp, datagram: &mut Datagram, changed: [u64
     fix(frame, udp, datagram.check, changed, now)
 }
 
-/// Fixes the UDP checksum after the payload changed; a packet without one stays without.
+/// Updates the UDP checksum after the payload has changed. A packet without a checksum stays
+/// without one.
 #[inline(always)]
 fn fix<F: Frame>(frame: &F, udp: &Udp, check: u16, mut from: [u64; 2], mut to: [u64; 2]) -> Option<()> {
     if check == 0 || frame.fix_checksum(udp.transport + 6, check, difference(&mut from, &mut to)) {
@@ -210,8 +216,9 @@ fn egress(frame: &TcContext) -> i32 {
     }
 }
 
-/// Stamps and signs a beat of ours that has no stamp yet. `None`: there was nothing to do, or the packet is too short.
-/// What only passes through (a client's packet that is steered to the peer) is never signed, whatever it looks like.
+/// Timestamps and signs a local heartbeat that has no timestamp yet. Returns `None` if there was
+/// nothing to do or the packet is too short. A forwarded packet, such as a client's packet that is
+/// steered to the peer, is never signed, whatever it contains.
 #[inline(always)]
 fn sign(frame: &TcContext) -> Option<&'static Counters> {
     let control = CONTROL.get(0)?;
@@ -227,13 +234,13 @@ fn sign(frame: &TcContext) -> Option<&'static Counters> {
     if !frame.fill(udp.transport + 8, &mut words) {
         return None;
     }
-    // SAFETY: it was filled as a whole, and any bytes will do.
+    // SAFETY: the whole value was filled, and any bit pattern is valid.
     let words = unsafe { words.assume_init_mut() };
-    if words[0] as u32 != MAGIC || words[1] as u8 != KIND_BEAT || words[3] != 0 {
+    if words[0] as u32 != MAGIC || words[1] as u8 != KIND_HEARTBEAT || words[3] != 0 {
         return None;
     }
     let old_tag = words[8];
-    // SAFETY: no arguments.
+    // SAFETY: the helper takes no arguments.
     words[3] = unsafe { bpf_ktime_get_boot_ns() };
     let key = [control.key[0].load(), control.key[1].load()];
     words[8] = tag(key, words);
@@ -250,7 +257,7 @@ pub fn beat_ingress(ctx: TcContext) -> i32 {
     ingress(&ctx)
 }
 
-/// XDP on a backplane link: the same at the driver.
+/// The XDP variant of `beat_ingress`, which runs in the driver.
 #[xdp]
 pub fn beat_xdp(ctx: XdpContext) -> u32 {
     ingress(&ctx)

@@ -1,12 +1,15 @@
-//! The way of most packets: those of a flow that had another one a moment ago, by the same front. What was found out then counts still
-//! (`recent`); the group's role and the lease are looked at for each packet, as always. All else goes through `gate` and `policy`.
+//! The fast path for a packet whose flow had another packet on the same client-facing interface a
+//! moment ago.
+//!
+//! The earlier result comes from the cache in `recent`. The group's role and the lease are still
+//! checked for every packet. All other packets go through `gate` and `policy`.
 
 use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, programs::TcContext};
 use baton_ebpf::{
     layout::{Control, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, gate_peer, gate_role},
-    packet::{word, words},
-    recent::Place,
-    steering::{HOME_LOCAL, HOME_PEER, HOME_REFERRED, HOME_SOCKET, HOME_UNKNOWN, is_ours},
+    packet::{read_ipv6_address, word},
+    recent::FlowId,
+    steering::{FLOW_LOCAL, FLOW_PEER, FLOW_REFERRED, FLOW_SOCKET, FLOW_UNKNOWN, is_steering_mark},
 };
 
 use super::{
@@ -18,12 +21,12 @@ use super::{
     vip::{Address, is_none, mapped},
 };
 
-/// Nothing was decided, and the packet is as it was.
+/// The fast path made no decision, and has not changed the packet.
 pub const UNDECIDED: i32 = i32::MIN;
 
 const SYN: u8 = 0x02;
 
-/// A packet's flow, read in place.
+/// The addresses, ports and protocol of a packet.
 struct Seen {
     source: Address,
     destination: Address,
@@ -31,12 +34,13 @@ struct Seen {
     protocol: u8,
 }
 
-/// What [`read`] says.
+/// The results of [`read`].
 const FOREIGN: u32 = 0;
 const SIMPLE: u32 = 1;
 const OTHER: u32 = 2;
 
-/// Reads the flow of a whole packet of TCP or UDP without tags and options that opens none.
+/// Reads the flow of an unfragmented TCP or UDP packet that has no VLAN tags, IP options or SYN
+/// flag.
 #[inline(always)]
 fn read(frame: &TcContext, control: &Control, seen: &mut Seen) -> u32 {
     let Some(packet) = frame.linear::<38>() else {
@@ -48,7 +52,7 @@ fn read(frame: &TcContext, control: &Control, seen: &mut Seen) -> u32 {
         if is_none(control, &seen.destination) {
             return FOREIGN;
         }
-        // A fragment has either an offset or the flag that more follow.
+        // A fragment has an offset or the "more fragments" flag.
         if packet[14] != 0x45 || packet[20] & 0x3f != 0 || packet[21] != 0 {
             return OTHER;
         }
@@ -71,7 +75,7 @@ fn read(frame: &TcContext, control: &Control, seen: &mut Seen) -> u32 {
         return OTHER;
     };
     seen.protocol = packet[20];
-    (seen.source, seen.destination) = (words::<22, _>(packet), words::<38, _>(packet));
+    (seen.source, seen.destination) = (read_ipv6_address::<22, _>(packet), read_ipv6_address::<38, _>(packet));
     seen.ports = word::<54, _>(packet);
     if packet[20] == UDP {
         return SIMPLE;
@@ -82,7 +86,8 @@ fn read(frame: &TcContext, control: &Control, seen: &mut Seen) -> u32 {
     }
 }
 
-/// Decides about a packet at a front's ingress, or [`UNDECIDED`].
+/// Returns the tc action for a packet at the ingress of a client-facing interface, or
+/// [`UNDECIDED`].
 #[inline(always)]
 pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     let changed = control.flows_changed.load();
@@ -95,12 +100,12 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
         SIMPLE => {}
         _ => return UNDECIDED,
     }
-    let flow = Place::of(seen.source, seen.destination, seen.ports, seen.protocol, frame.ifindex());
+    let flow = FlowId::of(seen.source, seen.destination, seen.ports, seen.protocol, frame.ifindex());
     let Some(row) = RECENT.get(flow.row()) else {
         return UNDECIDED;
     };
     let told = row.look(&flow);
-    if told.home() == HOME_UNKNOWN || is_ours(mark(frame)) || !is_plain(frame) {
+    if told.home() == FLOW_UNKNOWN || is_steering_mark(mark(frame)) || !is_plain(frame) {
         return UNDECIDED;
     }
     let Some(group) = GATE.get(told.slot()) else {
@@ -108,13 +113,13 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     };
     let word = group.word.load();
     let (role, peer) = (gate_role(word), gate_peer(word));
-    // SAFETY: no arguments.
+    // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     let closed = role == ROLE_CLOSED || now >= control.lease_end.load();
     if closed || peer == 0 || !told.counts(changed, now) {
         return UNDECIDED;
     }
-    if told.home() == HOME_PEER || told.home() == HOME_REFERRED {
+    if told.home() == FLOW_PEER || told.home() == FLOW_REFERRED {
         return match send(frame, control, peer, false, now) {
             Some(action) => {
                 group.steered.add(1);
@@ -124,10 +129,10 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
         };
     }
     match told.home() {
-        HOME_SOCKET => {}
-        HOME_LOCAL if role == ROLE_OWNER && seen.protocol == TCP => {}
-        HOME_LOCAL if role == ROLE_OWNER => record(told.slot(), word, false, now),
-        HOME_LOCAL if seen.protocol == UDP => group.drained_at.store(now),
+        FLOW_SOCKET => {}
+        FLOW_LOCAL if role == ROLE_OWNER && seen.protocol == TCP => {}
+        FLOW_LOCAL if role == ROLE_OWNER => record(told.slot(), word, false, now),
+        FLOW_LOCAL if seen.protocol == UDP => group.drained_at.store(now),
         _ => return UNDECIDED,
     }
     if role == ROLE_DRAIN {
@@ -136,11 +141,11 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     frame.pass()
 }
 
-/// Remembers whose the flow of a packet is that came by a front.
+/// Caches the flow owner of a packet that arrived on a client-facing interface.
 #[inline(always)]
 pub fn remember(frame: &TcContext, flow: &Ends, slot: u32, home: u32, now: u64) {
     let ports = u32::from(flow.key.source_port) | u32::from(flow.key.destination_port) << 16;
-    let flow = Place::of(flow.key.source, flow.destination, ports, flow.key.protocol, frame.ifindex());
+    let flow = FlowId::of(flow.key.source, flow.destination, ports, flow.key.protocol, frame.ifindex());
     if let Some(row) = RECENT.get(flow.row()) {
         row.tell(&flow, slot, home, now);
     }

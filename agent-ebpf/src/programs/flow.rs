@@ -1,10 +1,10 @@
-//! Which flow a packet belongs to, and what is recorded of flows and of fragments.
+//! Identifies the flow of a packet, and maintains the records of flows and fragments.
 
 use aya_ebpf::programs::TcContext;
 use baton_ebpf::{
     layout::GateGroup,
-    packet::{half, word, words},
-    steering::{FLOW_AGE_NS, FRAGMENT_AGE_NS, FlowKey, FlowState, FragmentKey, HOME_LOCAL, HOME_UNKNOWN, vip_number},
+    packet::{read_ipv6_address, read_u16, word},
+    steering::{FLOW_AGE_NS, FLOW_LOCAL, FLOW_UNKNOWN, FRAGMENT_AGE_NS, FlowKey, FlowState, FragmentKey, vip_number},
 };
 
 use super::{
@@ -14,41 +14,44 @@ use super::{
     vip::{Address, Found, LATER, WHOLE, mapped, walk},
 };
 
-/// What a packet is to its flow. Numbers rather than an enumeration, so that they can be blurred.
+/// The kinds of packet within a flow. These are integers so that their value can be hidden from the
+/// verifier.
 pub mod kind {
-    /// A TCP SYN without ACK: it opens a flow.
+    /// A TCP SYN without ACK, which opens a flow.
     pub const SYN: u32 = 0;
     /// Any other TCP segment.
     pub const SEGMENT: u32 = 1;
-    /// A packet of a protocol without connections.
+    /// A packet of a connectionless protocol.
     pub const DATAGRAM: u32 = 2;
-    /// An echo request, a DNS query and the like: every owner can answer it.
+    /// A request that any owner can respond to, such as an echo request or a DNS query.
     pub const QUERY: u32 = 3;
     /// An ICMP error about a TCP segment.
     pub const SEGMENT_ERROR: u32 = 4;
     /// An ICMP error about a datagram.
     pub const DATAGRAM_ERROR: u32 = 5;
-    /// A later fragment: its ports are elsewhere.
+    /// A fragment other than the first, which has no ports.
     pub const LATER: u32 = 6;
 }
 
-/// Both ends of a packet's flow.
+/// The two endpoints of a packet's flow.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct Ends {
-    /// As the table has it.
+    /// The key in the flow table.
     pub key: FlowKey,
     /// The VIP.
     pub destination: Address,
 }
 
-/// The protocols that begin with a source and a destination port, beside TCP and UDP: DCCP, SCTP, UDP-Lite (IANA).
+/// The protocols besides TCP and UDP whose header begins with a source and a destination port:
+/// DCCP, SCTP and UDP-Lite.
 const WITH_PORTS: [u8; 3] = [33, 132, 136];
 
 /// The UDP ports of DNS and NTP. Any node can answer any request, so a move need not keep these flows.
 const STATELESS_PORTS: [u16; 2] = [53, 123];
 
-/// Reads the flow's ends in place where nothing stands between them, as [`super::vip::quick`] found it; false where it takes more.
+/// Reads the endpoints in place. Returns false unless the headers are linear and have no VLAN tags,
+/// IP options or extension headers.
 #[inline(always)]
 pub fn ends(frame: &TcContext, found: &Found, flow: &mut Ends) -> bool {
     if found.network != 14 {
@@ -58,8 +61,8 @@ pub fn ends(frame: &TcContext, found: &Found, flow: &mut Ends) -> bool {
         let Some(packet) = frame.linear::<58>().filter(|_| found.transport == 54) else {
             return false;
         };
-        (flow.key.source, flow.destination) = (words::<22, _>(packet), words::<38, _>(packet));
-        (flow.key.source_port, flow.key.destination_port) = (half::<54, _>(packet), half::<56, _>(packet));
+        (flow.key.source, flow.destination) = (read_ipv6_address::<22, _>(packet), read_ipv6_address::<38, _>(packet));
+        (flow.key.source_port, flow.key.destination_port) = (read_u16::<54, _>(packet), read_u16::<56, _>(packet));
         return true;
     }
     let Some(packet) = frame.linear::<38>().filter(|_| found.transport == 34) else {
@@ -68,11 +71,11 @@ pub fn ends(frame: &TcContext, found: &Found, flow: &mut Ends) -> bool {
     let prefix = mapped([0; 4]);
     (flow.key.source, flow.destination) = (prefix, prefix);
     (flow.key.source[3], flow.destination[3]) = (word::<26, _>(packet), word::<30, _>(packet));
-    (flow.key.source_port, flow.key.destination_port) = (half::<34, _>(packet), half::<36, _>(packet));
+    (flow.key.source_port, flow.key.destination_port) = (read_u16::<34, _>(packet), read_u16::<36, _>(packet));
     true
 }
 
-/// What the packet is, and in `flow` its flow.
+/// Returns the [`kind`] of the packet, and stores its endpoints in `flow`.
 #[inline(always)]
 pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
     flow.key.vip = vip_number(found.vip);
@@ -81,7 +84,7 @@ pub fn classify(frame: &TcContext, found: &Found, flow: &mut Ends) -> u32 {
         return by_ports(found, flow);
     }
     if found.ipv6 != 0 {
-        // SAFETY: plain words.
+        // SAFETY: the addresses consist of plain words.
         let mut addresses: [Address; 2] = unsafe { blank() };
         if !frame.fill(found.network + 8, &mut addresses) {
             return kind::QUERY;
@@ -136,7 +139,8 @@ fn has_ports(protocol: u8) -> bool {
     protocol == UDP || WITH_PORTS.contains(&protocol)
 }
 
-/// The flow of the packet that an ICMP error quotes: it left from the VIP, so its ends change places.
+/// Classifies an ICMP error by the IPv4 packet that it quotes. That packet was sent from the VIP,
+/// so its endpoints are swapped.
 #[inline(always)]
 fn quoted4(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
     let Some(ip) = frame.get::<[u8; 20]>(at) else {
@@ -151,13 +155,13 @@ fn quoted4(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
     quoted(frame, ip[9], at + u32::from(ip[0] & 0x0f) * 4, flow)
 }
 
-/// The same of IPv6, whose quoted packet may have extension headers.
+/// Like [`quoted4`] for IPv6, where the quoted packet may have extension headers.
 #[inline(always)]
 fn quoted6(frame: &TcContext, at: u32, flow: &mut Ends) -> u32 {
     let Some(next) = frame.get::<u8>(at + 6) else {
         return kind::QUERY;
     };
-    // SAFETY: plain words.
+    // SAFETY: the addresses consist of plain words.
     let mut addresses: [Address; 2] = unsafe { blank() };
     if !frame.fill(at + 8, &mut addresses) || addresses[0] != flow.destination {
         return kind::QUERY;
@@ -185,32 +189,33 @@ fn quoted(frame: &TcContext, protocol: u8, at: u32, flow: &mut Ends) -> u32 {
     if protocol == TCP { kind::SEGMENT_ERROR } else { kind::DATAGRAM_ERROR }
 }
 
-/// Whose a flow without connections is by the record, if it was seen of late.
+/// Returns the recorded owner of a connectionless flow, unless the record has expired.
 #[inline(always)]
 pub fn home(key: &FlowKey, now: u64) -> u32 {
-    // SAFETY: the row is read at once; a writer in between writes one field at a time.
+    // SAFETY: the row is read immediately, and a concurrent writer only replaces whole fields.
     match unsafe { FLOWS.get(key) } {
         Some(state) if now.saturating_sub(state.last_seen) < FLOW_AGE_NS => state.home,
-        _ => HOME_UNKNOWN,
+        _ => FLOW_UNKNOWN,
     }
 }
 
-/// Whose a flow of TCP is by the record.
+/// Returns the recorded owner of a TCP flow.
 #[inline(always)]
 pub fn tcp_home(key: &FlowKey, group: &GateGroup, now: u64) -> u32 {
-    // SAFETY: as in `home`.
+    // SAFETY: as in `flow_owner`.
     match unsafe { FLOWS.get(key) } {
-        Some(state) => state.of_tcp(group.since.load(), group.turned.load(), now),
-        None => HOME_UNKNOWN,
+        Some(state) => state.tcp_flow_owner(group.since.load(), group.role_changed_at.load(), now),
+        None => FLOW_UNKNOWN,
     }
 }
 
-/// Records a connection that this machine, or what stands behind it, opens from a VIP: its answers will come here.
+/// Records a connection that this machine, or one behind it, opens from a VIP, so that the replies
+/// are delivered here.
 #[inline(always)]
 pub fn open(frame: &TcContext, found: &Found, now: u64) {
-    // SAFETY: plain integers.
+    // SAFETY: the type consists of plain integers.
     let mut sent: Ends = unsafe { blank() };
-    // With tags or options it is found by its socket alone.
+    // A connection with VLAN tags or IP options is not recorded, and is found only by its socket.
     if ends(frame, found, &mut sent) {
         let key = FlowKey {
             source: sent.destination,
@@ -220,36 +225,39 @@ pub fn open(frame: &TcContext, found: &Found, now: u64) {
             protocol: found.protocol,
             reserved: sent.key.reserved,
         };
-        note(&key, found.slot(), HOME_LOCAL, now);
+        note(&key, found.slot(), FLOW_LOCAL, now);
     }
 }
 
-/// Records whose a flow is, and that it was seen now.
+/// Records the owner of a flow, and that the flow was seen now.
 #[inline(always)]
 pub fn note(key: &FlowKey, slot: u32, home: u32, now: u64) {
     if let Some(state) = FLOWS.get_ptr_mut(key) {
-        // SAFETY: a row of the map, which outlives the program's run; of two writers the last one wins.
+        // SAFETY: the map row outlives this run of the program. Of two concurrent writers, the last
+        // one wins.
         unsafe { (*state).seen(slot, home, now) };
         return;
     }
     note_new(key, slot, home, now);
 }
 
-/// The flow's record says `theirs`, and is kept.
+/// The flow's record names `theirs`, and was kept.
 pub const KEPT: u32 = 0;
-/// It said `ours` before.
+/// The flow's record already named `ours`.
 pub const KNOWN: u32 = 1;
-/// It says `ours` from now on.
+/// The flow's record names `ours` from now on.
 pub const NEW: u32 = 2;
 
-/// A packet of a flow without connections came: a living record of `theirs` stays, else it becomes one of `ours`.
+/// Records a packet of a connectionless flow. An unexpired record that names `theirs` is kept.
+/// Otherwise, the flow is recorded as `ours`.
 #[inline(always)]
 pub fn settle(key: &FlowKey, slot: u32, theirs: u32, ours: u32, now: u64) -> u32 {
     let Some(state) = FLOWS.get_ptr_mut(key) else {
         note_new(key, slot, ours, now);
         return NEW;
     };
-    // SAFETY: a row of the map, which outlives the program's run; of two writers the last one wins.
+    // SAFETY: the map row outlives this run of the program. Of two concurrent writers, the last one
+    // wins.
     unsafe {
         let alive = now.saturating_sub((*state).last_seen) < FLOW_AGE_NS;
         let home = (*state).home;
@@ -264,8 +272,9 @@ pub fn settle(key: &FlowKey, slot: u32, theirs: u32, ours: u32, now: u64) -> u32
 
 #[inline(always)]
 fn note_new(key: &FlowKey, slot: u32, home: u32, now: u64) {
-    // A full table makes room by itself; a failure leaves the flow unknown, which costs its packets one way more.
-    if FLOWS.insert(key, FlowState { last_seen: now, home, slot }, 0).is_err() {}
+    // A full table evicts an entry. A failure leaves the flow unknown, which costs its packets one
+    // more hop.
+    if FLOWS.insert(key, FlowState { last_seen: now, flow_owner: home, slot }, 0).is_err() {}
 }
 
 #[inline(always)]
@@ -278,13 +287,13 @@ fn fragment_key(flow: &Ends, found: &Found) -> FragmentKey {
     }
 }
 
-/// Where the first fragment of a later one's packet went.
+/// Returns where the first fragment of this packet went.
 #[inline(always)]
 pub fn fragment_home(flow: &Ends, found: &Found, now: u64) -> u32 {
-    // SAFETY: as in `home`.
+    // SAFETY: as in `flow_owner`.
     match unsafe { FRAGMENTS.get(fragment_key(flow, found)) } {
         Some(state) if now.saturating_sub(state.last_seen) < FRAGMENT_AGE_NS => state.home,
-        _ => HOME_UNKNOWN,
+        _ => FLOW_UNKNOWN,
     }
 }
 
@@ -294,7 +303,7 @@ pub fn note_fragment(flow: &Ends, found: &Found, home: u32, now: u64) {
     if found.fragment == WHOLE {
         return;
     }
-    let state = FlowState { last_seen: now, home, slot: found.slot() };
-    // Without the record the later fragments go both ways.
+    let state = FlowState { last_seen: now, flow_owner: home, slot: found.slot() };
+    // Without the record, the later fragments go to both nodes.
     if FRAGMENTS.insert(fragment_key(flow, found), state, 0).is_err() {}
 }

@@ -1,4 +1,5 @@
-//! Reading and writing packets the same way under tc and XDP, by helpers: they also reach past the linear part.
+//! Packet access that works the same way under tc and XDP. The kernel's helpers also reach beyond
+//! the linear part of a packet.
 
 use core::mem::MaybeUninit;
 
@@ -20,7 +21,7 @@ pub const TC_NEXT: i32 = -1;
 /// `TC_ACT_SHOT`, which is also `TCX_DROP`.
 pub const TC_DROP: i32 = 2;
 
-/// EtherTypes (IEEE 802 numbers), as the two bytes stand in the frame.
+/// EtherTypes, in network byte order.
 pub const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
 pub const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 pub const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
@@ -33,30 +34,33 @@ pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 pub const ICMPV6: u8 = 58;
 
-/// In-line VLAN tags that are looked past.
+/// The maximum number of inline VLAN tags that are skipped.
 const VLAN_TAGS_MAX: usize = 2;
 
-/// A packet under a program.
+/// The packet that a program is processing.
 pub trait Frame {
-    /// What the program returns.
+    /// The return type of the program.
     type Action;
-    /// Reads bytes at an offset; `None` when the packet is shorter. `T` must be plain bytes or integers.
+    /// Reads a value at an offset. Returns `None` if the packet is too short. `T` must be plain
+    /// bytes or integers.
     fn get<T: Copy>(&self, offset: u32) -> Option<T>;
-    /// The first bytes of the packet in place, where they are in its linear part: the fast way to see that it is foreign.
+    /// Borrows the first `N` bytes of the packet, if they are in its linear part. This is the fast
+    /// way to rule out unrelated packets.
     fn linear<const N: usize>(&self) -> Option<&[u8; N]>;
-    /// Reads bytes at an offset into `value`, which saves a copy on the small stack; false when the packet is shorter.
+    /// Reads into `value`, which saves a copy on the small stack. Returns false if the packet is
+    /// too short.
     fn fill<T: Copy>(&self, offset: u32, value: &mut T) -> bool;
     /// Writes bytes at an offset.
     fn put<T: Copy>(&self, offset: u32, value: &T) -> bool;
-    /// The interface it came by, or leaves by.
+    /// Returns the interface on which the packet arrived or is being sent.
     fn ifindex(&self) -> u32;
-    /// Fixes the transport checksum at `offset`, now `check` (not 0), by a difference of [`difference`].
+    /// Updates the transport checksum at `offset` by a result of [`difference`]. `check` is the
+    /// current checksum, and must not be 0.
     fn fix_checksum(&self, offset: u32, check: u16, difference: i64) -> bool;
-    /// Let others decide.
+    /// Passes the packet to the next program.
     fn pass(&self) -> Self::Action;
-    /// Drop.
     fn drop(&self) -> Self::Action;
-    /// Send back by the interface it came by.
+    /// Sends the packet back through the interface on which it arrived.
     fn bounce(&self) -> Self::Action;
 }
 
@@ -92,7 +96,7 @@ impl Frame for TcContext {
 
     #[inline(always)]
     fn put<T: Copy>(&self, offset: u32, value: &T) -> bool {
-        // SAFETY: the helper reads the value alone and checks the packet's bounds.
+        // SAFETY: the helper only reads the value, and checks the packet's bounds.
         unsafe { bpf_skb_store_bytes(self.skb.skb, offset, (value as *const T).cast(), size_of::<T>() as u32, 0) == 0 }
     }
 
@@ -104,8 +108,8 @@ impl Frame for TcContext {
 
     #[inline(always)]
     fn fix_checksum(&self, offset: u32, _check: u16, difference: i64) -> bool {
-        // The helper leaves checksums alone that the device is to fill in.
-        // SAFETY: plain arguments.
+        // The helper does not touch checksums that the NIC will fill in. SAFETY: the context is
+        // valid, and the other arguments are integers.
         unsafe { bpf_l4_csum_replace(self.skb.skb, offset, 0, difference as u64, u64::from(BPF_F_MARK_MANGLED_0)) == 0 }
     }
 
@@ -121,10 +125,11 @@ impl Frame for TcContext {
 
     #[inline(always)]
     fn bounce(&self) -> i32 {
-        // What has just come in has no priority: where storage fills the link, the answer would wait behind it.
-        // SAFETY: the kernel passes a valid context, whose priority a classifier may write.
+        // An incoming packet has no priority. If storage traffic fills the link, the reply would
+        // queue behind it. SAFETY: the kernel passes a valid context, whose priority a classifier
+        // may write.
         unsafe { (*self.skb.skb).priority = PRIORITY };
-        // SAFETY: plain arguments; flags 0 is the egress of the interface.
+        // SAFETY: the arguments are integers. Flags of 0 select the egress of the interface.
         unsafe { bpf_redirect(self.ifindex(), 0) as i32 }
     }
 }
@@ -161,7 +166,7 @@ impl Frame for XdpContext {
 
     #[inline(always)]
     fn put<T: Copy>(&self, offset: u32, value: &T) -> bool {
-        // SAFETY: the helper reads the value alone and checks the packet's bounds.
+        // SAFETY: the helper only reads the value, and checks the packet's bounds.
         unsafe {
             bpf_xdp_store_bytes(self.ctx, offset, (value as *const T).cast_mut().cast(), size_of::<T>() as u32) == 0
         }
@@ -174,7 +179,8 @@ impl Frame for XdpContext {
 
     #[inline(always)]
     fn fix_checksum(&self, offset: u32, check: u16, difference: i64) -> bool {
-        // RFC 1624: HC' = ~(~HC + difference), folded twice; 0 is written as its other form.
+        // RFC 1624: HC' = ~(~HC + difference), with the carries folded in. A result of 0 is written
+        // as 0xffff.
         let mut sum = u64::from(!check) + (difference as u64 & 0xffff_ffff);
         sum = (sum & 0xffff) + (sum >> 16);
         sum = (sum & 0xffff) + (sum >> 16);
@@ -199,8 +205,10 @@ impl Frame for XdpContext {
     }
 }
 
-/// Changes the MAC addresses in place; false when the packet is shorter. No call into the kernel: it makes a packet whose data is
-/// shared with another one writable before such a program runs.
+/// Changes the MAC addresses in place. Returns false if the packet is too short.
+///
+/// No helper call is needed, because the kernel makes shared packet data writable before such a
+/// program runs.
 #[inline(always)]
 pub fn readdress(frame: &TcContext, change: impl FnOnce([u64; 2]) -> [u64; 2]) -> bool {
     let (start, end) = (frame.data(), frame.data_end());
@@ -213,58 +221,58 @@ pub fn readdress(frame: &TcContext, change: impl FnOnce([u64; 2]) -> [u64; 2]) -
     true
 }
 
-/// The packet's mark.
 #[inline(always)]
 pub fn mark(frame: &TcContext) -> u32 {
     // SAFETY: the kernel passes a valid context.
     unsafe { (*frame.skb.skb).mark }
 }
 
-/// Whether the packet is sent to this machine alone, without a VLAN tag that the device took off.
+/// Whether the packet is unicast to this machine and had no VLAN tag that the NIC removed.
 #[inline(always)]
 pub fn is_plain(frame: &TcContext) -> bool {
-    /// `PACKET_HOST` of linux/if_packet.h.
+    /// `PACKET_HOST` in linux/if_packet.h.
     const PACKET_HOST: u32 = 0;
     // SAFETY: the kernel passes a valid context.
     unsafe { (*frame.skb.skb).pkt_type == PACKET_HOST && (*frame.skb.skb).vlan_present == 0 }
 }
 
-/// Whether a leaving packet came by a device: this machine did not make it.
+/// Whether an outgoing packet arrived on an interface, which means that this machine did not create
+/// it.
 #[inline(always)]
 pub fn is_forwarded(frame: &TcContext) -> bool {
     // SAFETY: the kernel passes a valid context.
     unsafe { (*frame.skb.skb).ingress_ifindex != 0 }
 }
 
-/// Hands the packet out by a device.
+/// Redirects the packet to the egress of an interface.
 #[inline(always)]
 pub fn send_by(ifindex: u32) -> i32 {
-    // SAFETY: plain arguments; flags 0 is the egress of the interface.
+    // SAFETY: the arguments are integers. Flags of 0 select the egress of the interface.
     unsafe { bpf_redirect(ifindex, 0) as i32 }
 }
 
-/// Hands the packet in at a device, as if it had come there.
+/// Redirects the packet to the ingress of an interface, as if it had arrived there.
 #[inline(always)]
 pub fn hand_in(ifindex: u32) -> i32 {
-    // SAFETY: plain arguments.
+    // SAFETY: the arguments are integers.
     unsafe { bpf_redirect(ifindex, u64::from(BPF_F_INGRESS)) as i32 }
 }
 
-/// Sends a copy of the packet out by a device.
+/// Sends a copy of the packet through an interface.
 #[inline(always)]
 pub fn copy_by(frame: &TcContext, ifindex: u32) -> bool {
-    // SAFETY: a valid context and plain arguments.
+    // SAFETY: the context is valid, and the other arguments are integers.
     unsafe { bpf_clone_redirect(frame.skb.skb, ifindex, 0) == 0 }
 }
 
-/// The one's-complement difference between two runs of 64-bit words, for [`Frame::fix_checksum`].
+/// Returns the one's-complement difference between two arrays, for [`Frame::fix_checksum`].
 #[inline(always)]
 pub fn difference(from: &mut [u64; 2], to: &mut [u64; 2]) -> i64 {
-    // SAFETY: both runs are valid for their length.
+    // SAFETY: both arrays are 16 bytes long.
     unsafe { bpf_csum_diff(from.as_mut_ptr().cast(), 16, to.as_mut_ptr().cast(), 16, 0) }
 }
 
-/// The first bytes of every frame that may concern us: Ethernet, and as much as the smallest IPv4 header has.
+/// The start of a frame: the Ethernet header, and as many bytes as the smallest IPv4 header has.
 #[derive(Clone, Copy)]
 #[repr(C, align(2))]
 pub struct Head {
@@ -273,7 +281,7 @@ pub struct Head {
     pub ip: [u8; 20],
 }
 
-/// Where the network header is, and the frame's head with any VLAN tags taken out.
+/// Returns the offset of the network header, and the start of the frame without its VLAN tags.
 #[inline(always)]
 pub fn head<F: Frame>(frame: &F) -> Option<(u32, Head)> {
     let mut head: Head = frame.get(0)?;

@@ -1,13 +1,15 @@
-//! The gate: a VIP's packets pass only while this node has a role for its group and holds the lease, at every packet.
+//! The gate. A VIP's packet passes only if this node has a role for the group and holds the lease.
+//! Both are checked for every packet.
 //!
-//! At ingress a packet *to* a VIP is held, and a question for it; at egress a packet *from* a VIP, and an answer or
-//! announcement of it. Packets of VIPs that this gate does not know pass untouched. What the owner need not think about
-//! is decided here; all else is up to `policy`.
+//! At ingress, the gate blocks packets *to* a VIP, and ARP requests and neighbor solicitations for
+//! it. At egress, it blocks packets *from* a VIP, and responses and announcements for it. Packets
+//! of other addresses pass unchanged. This module handles the cases that need no flow state, and
+//! `policy` handles the rest.
 
 use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{GateGroup, ROLE_CLOSED, ROLE_OWNER, gate_epoch, gate_peer, gate_role, tenure_row},
-    steering::is_ours,
+    steering::is_steering_mark,
 };
 
 use super::{
@@ -21,7 +23,7 @@ use super::{
     vip::{Found, NO_VIP, WHOLE, find},
 };
 
-/// Which way, and on what kind of device.
+/// The direction and the kind of interface.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
     FrontIngress,
@@ -48,12 +50,13 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
     if found.vip == NO_VIP {
         return frame.pass();
     }
-    // A VIP whose group has no row is nobody's: it is held, and there is no counter for it.
+    // A VIP whose slot has no row belongs to no group. It is blocked, and there is no counter for
+    // it.
     let Some(group) = GATE.get(found.slot()) else {
         return frame.drop();
     };
     let word = group.word.load();
-    // SAFETY: no arguments.
+    // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
     if gate_role(word) == ROLE_CLOSED || now >= control.lease_end.load() {
         return if !ingress && ends_connection(frame, &found) {
@@ -67,17 +70,20 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         return leave(frame, group, side, &found, word, now);
     }
     if found.neighbour {
-        // Questions for the VIP are the owner's alone.
+        // Only the owner receives ARP requests and neighbor solicitations for the VIP.
         return if owner { frame.pass() } else { held(frame, group, side, &found) };
     }
-    if owner && gate_peer(word) == 0 && found.counts == 0 && !is_ours(mark(frame)) {
+    if owner && gate_peer(word) == 0 && found.counts == 0 && !is_steering_mark(mark(frame)) {
         return frame.pass();
     }
     policy::arrive(frame, &found.blurred(frame), group, control, word, now)
 }
 
-/// What leaves while there is a role. Only the owner answers for the VIP and opens connections from it: the next one lets
-/// its answers to what was steered to it out, the old one those to its remaining flows.
+/// Handles an outgoing packet while this node has a role and a lease.
+///
+/// Only the owner responds to ARP and neighbor discovery, and opens connections from the VIP. The
+/// target of a move may reply to what was steered to it, and the old owner may reply on its
+/// remaining flows.
 #[inline(always)]
 fn leave(frame: &TcContext, group: &GateGroup, side: Side, found: &Found, word: u64, now: u64) -> i32 {
     if gate_role(word) == ROLE_OWNER {
@@ -102,7 +108,7 @@ fn ends_connection(frame: &TcContext, found: &Found) -> bool {
         && frame.get(found.transport).is_some_and(|tcp| only_ends(&tcp, frame.len().wrapping_sub(found.transport)))
 }
 
-/// Drops and counts, but for what leaves and is another machine's.
+/// Drops and counts a packet, unless it is an outgoing packet that this machine only forwards.
 #[inline(always)]
 fn held(frame: &TcContext, group: &GateGroup, side: Side, found: &Found) -> i32 {
     if side != Side::FrontIngress && only_forwarded(frame, found) {
@@ -119,7 +125,8 @@ fn held(frame: &TcContext, group: &GateGroup, side: Side, found: &Found) -> i32 
     frame.drop()
 }
 
-/// Notes what passed. Two CPUs may overwrite each other by the time between their clocks' readings: microseconds.
+/// Records a passed packet in the group's tenure. Two CPUs may overwrite each other's timestamps,
+/// which differ by microseconds.
 #[inline(always)]
 pub fn record(slot: u32, word: u64, answer: bool, now: u64) {
     let Some(tenure) = TENURES.get(tenure_row(slot, gate_epoch(word))) else {
@@ -133,19 +140,20 @@ pub fn record(slot: u32, word: u64, answer: bool, now: u64) {
     last.store(now);
 }
 
-/// tc ingress of a front link.
+/// tc ingress of a client-facing interface.
 #[classifier]
 pub fn gate_ingress(ctx: TcContext) -> i32 {
     gate(&ctx, Side::FrontIngress)
 }
 
-/// tc egress of a front link.
+/// tc egress of a client-facing interface.
 #[classifier]
 pub fn gate_egress(ctx: TcContext) -> i32 {
     gate(&ctx, Side::FrontEgress)
 }
 
-/// tc egress of any other device: the same rule, counted apart.
+/// tc egress of any other Ethernet interface. The rule is the same, but drops are counted
+/// separately.
 #[classifier]
 pub fn gate_other(ctx: TcContext) -> i32 {
     gate(&ctx, Side::OtherEgress)

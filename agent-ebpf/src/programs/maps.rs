@@ -1,72 +1,74 @@
-//! The maps. Array maps are mmapped by the agent; the loader pins all in the node's folder, but for those of `exit`.
+//! The BPF maps. The agent maps the arrays into its memory. The loader pins the maps in the node's
+//! directory, except for `RECENT` and those of `exit`.
 
 use aya_ebpf::{
     macros::map,
     maps::{Array, HashMap, LruHashMap, RingBuf},
 };
 use baton_ebpf::{
-    layout::{Control, Counters, GateGroup, PEERS, Peer, SLOTS, TENURES_EACH, TenureRow, VIPS_MAX, WATCHED_MAX},
-    recent::{RECENT_MAX, Recent},
+    layout::{Control, Counters, GateGroup, PEERS, Peer, SLOTS, TENURES_PER_GROUP, TenureRow, VIPS_MAX, WATCHED_MAX},
+    recent::{FlowCacheRow, RECENT_MAX},
     steering::{FLOWS_MAX, FRAGMENTS_MAX, FlowKey, FlowState, FragmentKey, Steer},
     vips::{VIP_CELLS, VipCell},
     wire::LINKS_MAX,
 };
 
-/// `BPF_F_MMAPABLE` of linux/bpf.h: user space reads and writes the rows without a system call.
+/// `BPF_F_MMAPABLE` in linux/bpf.h, which lets user space access the rows without a system call.
 const MMAPABLE: u32 = 1 << 10;
 
-/// Configuration and lease.
+/// The configuration and the lease.
 #[map]
 pub static CONTROL: Array<Control> = Array::with_max_entries(1, MMAPABLE);
 
-/// The peers, by voter number.
+/// The peers, by voter ID.
 #[map]
 pub static PEER: Array<Peer> = Array::with_max_entries(PEERS as u32, MMAPABLE);
 
-/// Counters, by link.
+/// The packet counters, by backplane link.
 #[map]
 pub static COUNTERS: Array<Counters> = Array::with_max_entries(LINKS_MAX as u32, MMAPABLE);
 
-/// The gate's groups, by slot.
+/// The gate state of the groups, by slot.
 #[map]
 pub static GATE: Array<GateGroup> = Array::with_max_entries(SLOTS as u32, MMAPABLE);
 
-/// VIP (IPv4 as IPv4-mapped IPv6, network byte order) to slot and front, by `vip_value`.
+/// Maps a VIP to its `vip_value`. The key is in network byte order, with IPv4 as IPv4-mapped IPv6.
 #[map]
 pub static VIPS: HashMap<[u32; 4], u32> = HashMap::with_max_entries(VIPS_MAX as u32, 0);
 
-/// The MAC addresses that go with groups, as numbers, to the group's slot.
+/// Maps a virtual MAC address, encoded by `mac_number`, to the slot of its group.
 #[map]
 pub static MACS: HashMap<u64, u32> = HashMap::with_max_entries(SLOTS as u32, 0);
 
-/// The VIPs that need no look into [`VIPS`], by `vip_cell`.
+/// The VIPs that need no lookup in [`VIPS`], by `vip_cell`.
 #[map]
 pub static CELLS: Array<VipCell> = Array::with_max_entries(VIP_CELLS as u32, MMAPABLE);
 
-/// What the gate let through, by `tenure_row`.
+/// The tenures, by `tenure_row`.
 #[map]
-pub static TENURES: Array<TenureRow> = Array::with_max_entries((SLOTS * TENURES_EACH) as u32, MMAPABLE);
+pub static TENURES: Array<TenureRow> = Array::with_max_entries((SLOTS * TENURES_PER_GROUP) as u32, MMAPABLE);
 
-/// The fronts.
+/// The client-facing interfaces.
 #[map]
 pub static STEER: Array<Steer> = Array::with_max_entries(1, MMAPABLE);
 
-/// Whose flows are whose.
+/// The owner of each flow.
 #[map]
 pub static FLOWS: LruHashMap<FlowKey, FlowState> = LruHashMap::with_max_entries(FLOWS_MAX as u32, 0);
 
-/// The same of those that had a packet a moment ago. Not pinned; mappable for its rows to lie on cache lines.
+/// A cache of the owners of recently active flows. It is not pinned, and is mappable only so that
+/// its rows are aligned to cache lines.
 #[map]
-pub static RECENT: Array<Recent> = Array::with_max_entries(RECENT_MAX as u32, MMAPABLE);
+pub static RECENT: Array<FlowCacheRow> = Array::with_max_entries(RECENT_MAX as u32, MMAPABLE);
 
-/// Whose fragments are whose.
+/// The owner of each fragmented packet.
 #[map]
 pub static FRAGMENTS: LruHashMap<FragmentKey, FlowState> = LruHashMap::with_max_entries(FRAGMENTS_MAX as u32, 0);
 
-/// The processes whose end is told, by number.
+/// The IDs of the processes whose exit is reported.
 #[map]
 pub static WATCHED: HashMap<u32, u8> = HashMap::with_max_entries(WATCHED_MAX as u32, 0);
 
-/// The numbers of those that end. The loader makes it a page at least.
+/// The IDs of exiting processes. The loader rounds the size up to at least one page.
 #[map]
 pub static EXITS: RingBuf = RingBuf::with_byte_size(4096, 0);

@@ -1,5 +1,5 @@
-//! One file a purpose: the maps, access to packets, the backplane's programs, the gate's, steering, and ends of
-//! processes.
+//! The BPF programs and their helpers: maps, packet access, heartbeats, the gate, steering, and
+//! process exits.
 
 mod backplane;
 mod blank;

@@ -1,7 +1,9 @@
-//! ARP (RFC 826, RFC 5227) and neighbour discovery (RFC 4861): for which address a packet asks, answers or announces.
+//! Finds the address that an ARP (RFC 826, RFC 5227) or neighbor discovery (RFC 4861) packet
+//! requests, responds for or announces.
 //!
-//! Asking is never held at egress (a standby may be a client of the VIP), announcements are never held at ingress
-//! (a standby must learn of the new owner): only what would make *this* node the address's holder is.
+//! The gate blocks only packets that would make *this* node appear to have the address. A request
+//! for a VIP passes at egress, because a standby may be a client of the VIP. An announcement passes
+//! at ingress, because a standby must learn of the new owner.
 
 use aya_ebpf::programs::TcContext;
 
@@ -13,7 +15,7 @@ use super::{
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 
-/// ARP for IPv4 over Ethernet, from the hardware type on.
+/// An ARP packet for IPv4 over Ethernet, starting at the hardware type.
 #[derive(Clone, Copy)]
 #[repr(C)]
 struct Arp {
@@ -25,18 +27,19 @@ struct Arp {
     target: [u8; 4],
 }
 
-/// What a packet does about an address.
+/// What a packet states about an address.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Claim {
-    /// Nothing that the gate holds.
+    /// Nothing that the gate blocks.
     None,
-    /// It asks for it, or probes it.
+    /// A request or a probe.
     Question,
-    /// It answers for it or announces it.
+    /// A response or an announcement.
     Answer,
 }
 
-/// What an ARP packet does, and in `address` about which address. Ingress: the one asked for. Egress: the one claimed.
+/// Classifies an ARP packet. Sets `address` to the target address at ingress, and to the sender
+/// address at egress.
 #[inline(always)]
 pub fn arp(frame: &TcContext, network: u32, ingress: bool, address: &mut Address) -> Claim {
     const ETHERNET_IPV4: [u8; 6] = [0, 1, 8, 0, 6, 4];
@@ -55,8 +58,10 @@ pub fn arp(frame: &TcContext, network: u32, ingress: bool, address: &mut Address
     if announces || arp.operation == [0, 2] { Claim::Answer } else { Claim::Question }
 }
 
-/// What a neighbour discovery packet does, and in `target` about which address. Ingress: solicitations are held.
-/// Egress: advertisements, and solicitations from :: (duplicate address detection claims the address).
+/// Classifies a neighbor discovery packet, and stores its target address in `target`.
+///
+/// At ingress, the gate applies to solicitations. At egress, it applies to advertisements, and to
+/// solicitations from `::`, because duplicate address detection claims the address.
 #[inline(always)]
 pub fn discovery(frame: &TcContext, transport: u32, ingress: bool, source: &Address, target: &mut Address) -> Claim {
     let Some(kind) = frame.get::<u8>(transport) else {

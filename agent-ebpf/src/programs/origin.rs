@@ -1,9 +1,13 @@
-//! Whose packets are only forwarded. The gate holds what leaves from a VIP, also where the VIP came in by address translation: the
-//! answers of this machine's containers. A packet that had the VIP as its sender when it arrived is another machine's, and this one only
-//! bridges or routes it.
+//! Recognizes packets that this machine only forwards.
 //!
-//! Where it leaves, the sender alone does not tell the two apart. So the VIP's number is noted at arrival in the packet's `tc_index`,
-//! which the kernel carries along, and which is 0 on whatever this machine or a container of it makes.
+//! The gate blocks outgoing packets from a VIP even if address translation made the VIP their
+//! source, as it does for the replies of this machine's containers. However, a packet that already
+//! had the VIP as its source on arrival belongs to another machine, and is only bridged or routed
+//! here.
+//!
+//! At egress, the source address does not distinguish the two cases. The VIP's number is therefore
+//! stored in the packet's `tc_index` on arrival. The kernel carries this field with the packet, and
+//! it is 0 in every packet that this machine or one of its containers creates.
 
 use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::steering::vip_number;
@@ -25,14 +29,14 @@ fn note(frame: &TcContext) {
 /// Records that an arriving packet has this VIP as its source.
 #[inline(always)]
 pub fn note_vip(frame: &TcContext, vip: u32) {
-    // Another cluster's agent may have noted one of its own.
+    // Do not overwrite what the programs of another cluster on this machine may have stored.
     if vip != NO_VIP {
         // SAFETY: the kernel passes a valid context, in which this field may be written.
         unsafe { (*frame.skb.skb).tc_index = u32::from(vip_number(vip)) };
     }
 }
 
-/// Whether a leaving packet had arrived with the same VIP as its sender.
+/// Whether an outgoing packet had the same VIP as its source when it arrived.
 #[inline(always)]
 pub fn only_forwarded(frame: &TcContext, found: &Found) -> bool {
     // SAFETY: the kernel passes a valid context.
@@ -40,7 +44,7 @@ pub fn only_forwarded(frame: &TcContext, found: &Found) -> bool {
     noted != 0 && noted == u32::from(vip_number(found.vip)) && is_forwarded(frame)
 }
 
-/// tc ingress of every device that the gate is on, before it.
+/// tc ingress of every interface that has the gate. This program runs before the gate.
 #[classifier]
 pub fn origin_ingress(ctx: TcContext) -> i32 {
     note(&ctx);

@@ -1,4 +1,4 @@
-//! Whether this machine has a TCP socket for a segment.
+//! Looks up the local TCP socket of a segment.
 
 use aya_ebpf::{
     EbpfContext,
@@ -14,24 +14,25 @@ use super::{
     vip::{Address, Found},
 };
 
-/// There is none, or one that listens and never heard of the flow.
+/// There is no socket, or only a listening one that does not know the flow.
 pub const NONE: u32 = 0;
-/// There is one in TIME_WAIT: of this flow, or of an earlier one with the same addresses and ports, which a client may use again
-/// at the other node. Only a record tells.
+/// There is a socket in TIME_WAIT. It may belong to this flow, or to an earlier one whose addresses
+/// and ports the client has reused on the other node. Only the flow record can distinguish the two.
 pub const ENDED: u32 = 1;
-/// There is one of the flow, or a listening one whose SYN cookie the segment brings back. From here on the flow is known.
+/// The flow has a socket, or the segment returns a SYN cookie of a listening socket. The flow is
+/// known from here on.
 pub const FLOW: u32 = 2;
-/// There is one that waits for the end of the handshake.
+/// The flow has a socket that is waiting for the end of the handshake.
 pub const HALF_OPEN: u32 = 3;
 
-/// States of `enum` in linux/bpf.h, which are those of net/tcp_states.h.
+/// The TCP states in linux/bpf.h, which match those in net/tcp_states.h.
 const BPF_TCP_TIME_WAIT: u32 = 6;
 const BPF_TCP_LISTEN: u32 = 10;
 const BPF_TCP_NEW_SYN_RECV: u32 = 12;
-/// `BPF_F_CURRENT_NETNS` of linux/bpf.h.
+/// `BPF_F_CURRENT_NETNS` in linux/bpf.h.
 const CURRENT_NETNS: u64 = u64::MAX;
 
-/// `bpf_sock_tuple` of IPv4.
+/// The IPv4 variant of `bpf_sock_tuple`.
 #[repr(C)]
 struct Tuple4 {
     source: u32,
@@ -39,7 +40,7 @@ struct Tuple4 {
     ports: [u16; 2],
 }
 
-/// `bpf_sock_tuple` of IPv6.
+/// The IPv6 variant of `bpf_sock_tuple`.
 #[repr(C)]
 struct Tuple6 {
     source: Address,
@@ -47,14 +48,15 @@ struct Tuple6 {
     ports: [u16; 2],
 }
 
-/// Looks the flow's socket up. `segment`: the packet is one of the flow, which may bring a SYN cookie back.
+/// Looks up the flow's socket. `segment` is true if the packet is a segment of the flow, which may
+/// return a SYN cookie.
 #[inline(always)]
 pub fn lookup(frame: &TcContext, found: &Found, flow: &Ends, segment: bool) -> u32 {
     let socket = find(frame, found, flow);
     if socket.is_null() {
         return NONE;
     }
-    // SAFETY: the lookup gave a socket, which is held until its release below.
+    // SAFETY: the lookup returned a socket, whose reference is held until the release below.
     let state = unsafe { (&raw const (*socket).state).read_volatile() };
     let outcome = match state {
         BPF_TCP_LISTEN if segment && cookie(frame, found, socket) => FLOW,
@@ -63,7 +65,7 @@ pub fn lookup(frame: &TcContext, found: &Found, flow: &Ends, segment: bool) -> u
         BPF_TCP_TIME_WAIT => ENDED,
         _ => FLOW,
     };
-    // SAFETY: the socket is held, and not used any more.
+    // SAFETY: the reference is held, and the socket is not used afterward.
     unsafe { bpf_sk_release(socket.cast()) };
     outcome
 }
@@ -78,18 +80,19 @@ fn find(frame: &TcContext, found: &Found, flow: &Ends) -> *mut bpf_sock {
     }
 }
 
-/// `T` is one of the tuples: the kernel tells them by their size.
+/// `T` must be one of the tuple types. The kernel distinguishes them by their size.
 #[inline(always)]
 fn look_up<T>(frame: &TcContext, tuple: &T) -> *mut bpf_sock {
     let place = (&raw const *tuple).cast::<bpf_sock_tuple>().cast_mut();
-    // SAFETY: the helper reads the tuple alone.
+    // SAFETY: the helper only reads the tuple.
     unsafe { bpf_skc_lookup_tcp(frame.as_ptr(), place, size_of::<T>() as u32, CURRENT_NETNS, 0) }
 }
 
-/// Whether the segment brings back a SYN cookie of the listening socket: then this machine answered the SYN.
+/// Whether the segment returns a SYN cookie of the listening socket, which means that this machine
+/// replied to the SYN.
 #[inline(always)]
 fn cookie(frame: &TcContext, found: &Found, socket: *mut bpf_sock) -> bool {
-    // SAFETY: plain words.
+    // SAFETY: the arrays consist of plain words.
     let (mut tcp, mut ip): ([u32; 5], [u32; 10]) = unsafe { (blank(), blank()) };
     if !frame.fill(found.transport, &mut tcp) {
         return false;
@@ -106,7 +109,7 @@ fn cookie(frame: &TcContext, found: &Found, socket: *mut bpf_sock) -> bool {
         ip[..5].copy_from_slice(&header);
         20
     };
-    // SAFETY: a socket that is held, and headers of the lengths given.
+    // SAFETY: the socket reference is held, and the headers have the given lengths.
     let checked =
         unsafe { bpf_tcp_check_syncookie(socket.cast(), ip.as_mut_ptr().cast(), length, tcp.as_mut_ptr().cast(), 20) };
     checked == 0

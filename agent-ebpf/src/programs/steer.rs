@@ -1,13 +1,15 @@
-//! The way between the two nodes of a move: frames go out with the peer's MAC address, and are handed in at the VIP's front.
+//! Steering between the two nodes of a move. The sender addresses a frame to the peer's MAC
+//! address, and the receiver redirects it to the ingress of the VIP's interface.
 //!
-//! A frame that must not be sent back has a bit of its source MAC address flipped ([`MAC_FINAL`]). Between this program and the
-//! gate the packet's mark tells where it came from.
+//! A frame that must not be sent back has one bit of its source MAC address flipped
+//! ([`MAC_FINAL`]). On the receiver, the packet mark carries the frame's origin from this program
+//! to the gate.
 
 use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
     layout::{Control, Peer, ROLE_CLOSED, gate_peer, gate_role},
     packet::macs,
-    steering::{MAC_FINAL, MARK_FINAL, MARK_TAKEN, is_ours, vip_front},
+    steering::{MAC_FINAL, MARK_FINAL, MARK_FROM_PEER, is_steering_mark, vip_interface},
 };
 
 use super::{
@@ -16,20 +18,22 @@ use super::{
     vip::{NO_VIP, find},
 };
 
-/// Where a packet came from. Numbers rather than an enumeration, so that they can be blurred.
+/// Where a packet came from. These are integers so that their value can be hidden from the
+/// verifier.
 pub mod came {
     /// From a client.
     pub const FRONT: u32 = 0;
     /// From the peer, over the backplane.
     pub const PEER: u32 = 1;
-    /// The same, and it must not be sent back.
+    /// From the peer, and must not be sent back.
     pub const FINAL: u32 = 2;
 }
 
-/// Where a packet at a front came from. A device may be front and backplane at once: then its source tells.
+/// Returns the origin of a packet on a client-facing interface. If the interface is also a
+/// backplane link, the source MAC address decides.
 #[inline(always)]
 pub fn origin(frame: &TcContext, control: &Control, peer: u8, mark: u32) -> u32 {
-    if mark == MARK_TAKEN {
+    if mark == MARK_FROM_PEER {
         return came::PEER;
     }
     if mark == MARK_FINAL {
@@ -41,7 +45,7 @@ pub fn origin(frame: &TcContext, control: &Control, peer: u8, mark: u32) -> u32 
     sender(frame, peer)
 }
 
-/// Whether a device is one of the backplane's.
+/// Whether an interface is a backplane link.
 #[inline(always)]
 pub fn is_link(control: &Control, ifindex: u32) -> bool {
     let wanted = u64::from(ifindex);
@@ -52,7 +56,8 @@ pub fn is_link(control: &Control, ifindex: u32) -> bool {
     found
 }
 
-/// By the source MAC address: the peer, as final or not, or [`came::FRONT`] for anybody else.
+/// Returns the origin according to the source MAC address. Any sender other than the peer counts as
+/// a client.
 #[inline(always)]
 fn sender(frame: &TcContext, peer: u8) -> u32 {
     let (Some(head), Some(row)) = (frame.linear::<12>(), PEER.get(u32::from(peer))) else {
@@ -74,17 +79,19 @@ fn sender(frame: &TcContext, peer: u8) -> u32 {
     origin
 }
 
-/// Whether the peer's host was heard of within the time that a lease takes to run out (docs/internals/safety.md, rule 2).
+/// Whether the peer's host was seen within about the time that a lease takes to expire
+/// (docs/internals/safety.md, rule 2).
 #[inline(always)]
 fn is_alive(control: &Control, peer: &Peer, now: u64) -> bool {
     let lease = control.lease_ns.load();
     let hold = lease + lease / 4 + 500_000;
-    let (beat, host) = (peer.last_seen.load(), peer.host_seen.load());
-    let last = if beat > host { beat } else { host };
+    let (heartbeat, host) = (peer.last_seen.load(), peer.host_seen.load());
+    let last = if heartbeat > host { heartbeat } else { host };
     now < last + hold
 }
 
-/// Turns the frame towards the peer. Gives the device to send it by, 0 when there is no way or the peer's host is silent.
+/// Addresses the frame to the peer, and returns the interface to send it through. Returns 0 if
+/// there is no path or the peer's host is unreachable.
 #[inline(always)]
 fn turn(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> u32 {
     let Some(row) = PEER.get(u32::from(peer)) else {
@@ -103,7 +110,8 @@ fn turn(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) ->
     ifindex as u32
 }
 
-/// Sends the packet to the peer; `back`: as final. `None`: there is no way, and the packet is as it was.
+/// Sends the packet to the peer, marked as final if `back` is set. Returns `None` and leaves the
+/// packet unchanged if there is no path.
 #[inline(always)]
 pub fn send(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64) -> Option<i32> {
     match turn(frame, control, peer, back, now) {
@@ -112,7 +120,8 @@ pub fn send(frame: &TcContext, control: &Control, peer: u8, back: bool, now: u64
     }
 }
 
-/// Sends a copy of the packet to the peer; the packet stays as it was. False: there is no way.
+/// Sends a copy of the packet to the peer, and leaves the packet unchanged. Returns false if there
+/// is no path.
 #[inline(always)]
 pub fn copy(frame: &TcContext, control: &Control, peer: u8, now: u64) -> bool {
     let Some(before) = frame.linear::<12>().map(macs) else {
@@ -132,11 +141,13 @@ fn ingress(frame: &TcContext) -> i32 {
         return frame.drop();
     };
     let found = find(frame, control, true);
-    // What this program handed in comes by here again where a device is front and backplane at once.
-    if found.vip == NO_VIP || is_ours(mark(frame)) {
+    // If an interface is both client-facing and a backplane link, this program sees the packets
+    // that it redirected a second time.
+    if found.vip == NO_VIP || is_steering_mark(mark(frame)) {
         return frame.pass();
     }
-    // Tagged frames are of devices above this one, and what is sent to others is none of ours.
+    // Tagged frames belong to VLAN interfaces on top of this one, and frames for other hosts are
+    // not ours.
     if found.neighbour || found.network != 14 || !is_plain(frame) {
         return frame.pass();
     }
@@ -144,13 +155,14 @@ fn ingress(frame: &TcContext) -> i32 {
         return frame.drop();
     };
     let (mut ifindex, mut mac) = (0, 0);
-    if let Some(front) = steer.fronts.get(vip_front(found.vip) as usize)
+    if let Some(front) = steer.fronts.get(vip_interface(found.vip) as usize)
         && let Some(front) = front.load()
     {
         [ifindex, mac] = front;
     }
     if ifindex == u64::from(frame.ifindex()) {
-        // The gate is on this very device and tells by the source.
+        // The gate is on this same interface, and determines the origin from the source MAC
+        // address.
         return frame.pass();
     }
     let word = group.word.load();
@@ -160,11 +172,12 @@ fn ingress(frame: &TcContext) -> i32 {
         group.dropped_backplane.add(1);
         return frame.drop();
     }
-    frame.set_mark(if origin == came::FINAL { MARK_FINAL } else { MARK_TAKEN });
+    frame.set_mark(if origin == came::FINAL { MARK_FINAL } else { MARK_FROM_PEER });
     hand_in(ifindex as u32)
 }
 
-/// tc ingress of a backplane link: hands what the peer of a move steers here in at the VIP's front.
+/// tc ingress of a backplane link. Redirects packets that the peer of a move has steered here to
+/// the VIP's interface.
 #[classifier]
 pub fn steer_ingress(ctx: TcContext) -> i32 {
     ingress(&ctx)

@@ -1,7 +1,8 @@
-//! The gate on interfaces without an Ethernet header: tun, WireGuard, PPP, InfiniBand and IP tunnels.
+//! The gate on interfaces without an Ethernet header: tun, WireGuard, PPP, InfiniBand and IP
+//! tunnels.
 //!
 //! Their link-layer headers differ, so these programs read relative to the network header. Such an
-//! interface is never a front: it carries no ARP for a VIP, and nothing is steered from it.
+//! interface is never client-facing: it carries no ARP for a VIP, and nothing is steered from it.
 
 use aya_ebpf::{
     EbpfContext,

@@ -1,12 +1,12 @@
-//! Whether a packet concerns a VIP, and what kind of packet it is.
+//! Determines whether a packet concerns a VIP, and what kind of packet it is.
 
 use aya_ebpf::programs::TcContext;
 use baton_ebpf::{
-    index::forgotten,
+    index::hide_from_verifier,
     layout::Control,
-    packet::{word, words},
+    packet::{read_ipv6_address, word},
     steering::vip_slot,
-    vips::{ASK, vip_bit, vip_cell},
+    vips::{USE_HASH_MAP, vip_bit, vip_cell},
 };
 
 use super::{
@@ -16,44 +16,46 @@ use super::{
     neighbour::{self, Claim},
 };
 
-/// Extension headers that are looked past.
+/// The maximum number of IPv6 extension headers that are skipped.
 const EXTENSIONS_MAX: usize = 6;
 
-/// An address as the VIP map has it: IPv4 as ::ffff:a.b.c.d, network byte order.
+/// An address as a key of the VIP map: in network byte order, with IPv4 as ::ffff:a.b.c.d.
 pub type Address = [u32; 4];
 
-/// A sentinel rather than an `Option`: the compiler may leave the payload of a `None` unset, and the verifier refuses to see an
-/// unset register saved.
+/// This is a sentinel instead of an `Option`, because the compiler may leave the payload of a
+/// `None` uninitialized, and the verifier rejects a spill of an uninitialized register.
 pub use baton_ebpf::vips::NO_VIP;
 
-/// A packet that is no fragment.
+/// An unfragmented packet.
 pub const WHOLE: u8 = 0;
 /// The first fragment, which has the transport header.
 pub const FIRST: u8 = 1;
 /// A later fragment.
 pub const LATER: u8 = 2;
 
-/// What a packet is to the gate.
+/// What the gate needs to know about a packet.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct Found {
-    /// The VIP's value in its map, or [`NO_VIP`].
+    /// The VIP's value in the VIP map, or [`NO_VIP`].
     pub vip: u32,
-    /// Where the IP header begins.
+    /// The offset of the IP header.
     pub network: u32,
-    /// Where the transport header begins.
+    /// The offset of the transport header.
     pub transport: u32,
-    /// Of a fragment: its packet's identification.
+    /// The IP identification, which is used for fragments.
     pub id: u32,
     /// The transport protocol.
     pub protocol: u8,
     /// [`WHOLE`], [`FIRST`] or [`LATER`].
     pub fragment: u8,
-    /// 1: IPv6, 0: IPv4.
+    /// 1 for IPv6, and 0 for IPv4.
     pub ipv6: u8,
-    /// ARP or ND rather than traffic.
+    /// Whether this is an ARP or neighbor discovery packet.
     pub neighbour: bool,
-    /// Of ARP or ND: it answers for the VIP or announces it. Of traffic: it opens a flow, or has no connections. 1 or 0.
+    /// 1 if this kind of packet counts for the tenure, and 0 otherwise. These are ARP and neighbor
+    /// discovery responses and announcements, packets that open a flow, and packets of
+    /// connectionless protocols.
     pub counts: u8,
 }
 
@@ -71,42 +73,43 @@ pub const NOTHING: Found = Found {
 };
 
 impl Found {
-    /// The group's slot.
+    /// Returns the slot of the VIP's group.
     #[inline(always)]
     pub fn slot(&self) -> u32 {
         vip_slot(self.vip)
     }
 
-    /// The same, for a verifier that shall not follow every way of finding it through all that comes after.
+    /// Returns a copy whose fields are unknown to the verifier, so that it checks the following
+    /// code once instead of once for each parsing path.
     #[inline(always)]
     pub fn blurred(self, frame: &TcContext) -> Self {
         let zero = any_byte(frame);
         Self {
-            network: forgotten(self.network, zero),
-            transport: forgotten(self.transport, zero),
-            id: forgotten(self.id, zero),
-            protocol: forgotten(self.protocol.into(), zero) as u8,
-            fragment: forgotten(self.fragment.into(), zero & 3) as u8,
-            ipv6: forgotten(self.ipv6.into(), zero & 1) as u8,
-            counts: forgotten(self.counts.into(), zero & 1) as u8,
+            network: hide_from_verifier(self.network, zero),
+            transport: hide_from_verifier(self.transport, zero),
+            id: hide_from_verifier(self.id, zero),
+            protocol: hide_from_verifier(self.protocol.into(), zero) as u8,
+            fragment: hide_from_verifier(self.fragment.into(), zero & 3) as u8,
+            ipv6: hide_from_verifier(self.ipv6.into(), zero & 1) as u8,
+            counts: hide_from_verifier(self.counts.into(), zero & 1) as u8,
             ..self
         }
     }
 }
 
-/// Zero, since no packet is 2^24 bytes long, which the verifier takes for any byte. What is blurred by it is followed once from there on.
+/// Returns a zero that the verifier treats as an unknown byte. No packet is 2^24 bytes long.
 #[inline(always)]
 fn any_byte(frame: &TcContext) -> u32 {
     frame.len() >> 24
 }
 
-/// An IPv4 address as the VIP map has it.
+/// Converts an IPv4 address to an [`Address`].
 #[inline(always)]
 pub fn mapped(address: [u8; 4]) -> Address {
     [0, 0, u32::from_ne_bytes([0, 0, 0xff, 0xff]), u32::from_ne_bytes(address)]
 }
 
-/// Whether an address surely is no VIP.
+/// Whether the bit filter shows that an address is not a VIP.
 #[inline(always)]
 pub fn is_none(control: &Control, address: &Address) -> bool {
     let (word, bit) = vip_bit(vip_cell(address));
@@ -116,7 +119,7 @@ pub fn is_none(control: &Control, address: &Address) -> bool {
     }
 }
 
-/// The value of an address in the VIP map, or [`NO_VIP`].
+/// Returns the value of an address in the VIP map, or [`NO_VIP`].
 #[inline(always)]
 pub fn vip(control: &Control, address: &Address) -> u32 {
     if is_none(control, address) {
@@ -126,17 +129,19 @@ pub fn vip(control: &Control, address: &Address) -> u32 {
         return NO_VIP;
     };
     let told = near.look(address);
-    if told != ASK {
+    if told != USE_HASH_MAP {
         return told;
     }
-    // SAFETY: the value is copied at once; a slot that is re-used meanwhile is a change of configuration.
+    // SAFETY: the value is copied immediately. Its element is reused only after a configuration
+    // change.
     match unsafe { VIPS.get(address) } {
         Some(value) => *value,
         None => NO_VIP,
     }
 }
 
-/// Which VIP the packet concerns, and what it is to it; [`NOTHING`] if none. `ingress`: by its destination, else by its source.
+/// Parses a packet, and returns [`NOT_A_VIP`] if it concerns no VIP. The destination address
+/// decides if `ingress` is set, and the source address otherwise.
 #[inline(always)]
 pub fn find(frame: &TcContext, control: &Control, ingress: bool) -> Found {
     let mut found = NOTHING;
@@ -146,8 +151,8 @@ pub fn find(frame: &TcContext, control: &Control, ingress: bool) -> Found {
 pub const SYN: u8 = 0x02;
 pub const ACK: u8 = 0x10;
 
-/// The first look, without a copy: at IPv4 without tags and options, and at TCP and UDP right behind an IPv6 header. False: it takes
-/// more than a look.
+/// Parses the common cases without copying: IPv4 without VLAN tags or options, and TCP or UDP
+/// directly after an IPv6 header. Returns false for any other packet.
 #[inline(always)]
 fn quick(frame: &TcContext, control: &Control, ingress: bool, found: &mut Found) -> bool {
     let Some(packet) = frame.linear::<34>() else {
@@ -183,7 +188,10 @@ fn quick(frame: &TcContext, control: &Control, ingress: bool, found: &mut Found)
         let Some(packet) = frame.linear::<54>() else {
             return false;
         };
-        let vip = vip(control, &if ingress { words::<38, _>(packet) } else { words::<22, _>(packet) });
+        let vip = vip(
+            control,
+            &if ingress { read_ipv6_address::<38, _>(packet) } else { read_ipv6_address::<22, _>(packet) },
+        );
         if vip == NO_VIP {
             return true;
         }
@@ -201,7 +209,7 @@ fn quick(frame: &TcContext, control: &Control, ingress: bool, found: &mut Found)
     false
 }
 
-/// What kind of fragment the flags and the offset of an IPv4 header tell of.
+/// Returns the kind of fragment that the flags and offset field of an IPv4 header indicates.
 #[inline(always)]
 fn fragment4(bits: [u8; 2]) -> u8 {
     match u16::from_be_bytes(bits) & 0x3fff {
@@ -211,20 +219,21 @@ fn fragment4(bits: [u8; 2]) -> u8 {
     }
 }
 
-/// The second look, at all that there is.
+/// Parses any packet, including those that [`find_fast`] cannot.
 #[inline(always)]
 fn search(frame: &TcContext, control: &Control, ingress: bool) -> Found {
     let Some((network, head)) = head(frame) else {
         return NOTHING;
     };
-    // With and without VLAN tags it goes on alike: no packet is 2^27 bytes long.
+    // Hide the offset from the verifier, so that it checks packets with and without VLAN tags
+    // together. No packet is 2^27 bytes long.
     let network = network ^ (frame.len() >> 27);
     if head.ethertype == ETHERTYPE_IPV4 {
         ipv4(frame, control, network, &head, ingress)
     } else if head.ethertype == ETHERTYPE_IPV6 {
         ipv6(frame, control, network, head.ip[6], ingress)
     } else if head.ethertype == ETHERTYPE_ARP {
-        // SAFETY: plain words.
+        // SAFETY: the address consists of plain words.
         let mut address: Address = unsafe { blank() };
         match neighbour::arp(frame, network, ingress, &mut address) {
             Claim::None => NOTHING,
@@ -262,16 +271,17 @@ fn ipv4(frame: &TcContext, control: &Control, network: u32, head: &Head, ingress
     }
 }
 
-/// IPv6: by address, and ND by its target. ND may hide behind extension headers, so they are walked.
+/// Parses an IPv6 packet. For neighbor discovery, the target address decides. Extension headers are
+/// skipped, because they may precede a neighbor discovery message.
 #[inline(always)]
 fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: bool) -> Found {
-    // SAFETY: plain words.
+    // SAFETY: the addresses consist of plain words.
     let mut addresses: [Address; 2] = unsafe { blank() };
     if !frame.fill(network + 8, &mut addresses) {
         return NOTHING;
     }
     let known = vip(control, &addresses[usize::from(ingress)]);
-    // The common case of foreign traffic costs no walk.
+    // Unrelated TCP and UDP traffic is the common case, and needs no further parsing.
     if known == NO_VIP && (next == TCP || next == UDP) {
         return NOTHING;
     }
@@ -290,7 +300,8 @@ fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: b
         let [source, target] = &mut addresses;
         let named = source_claims(frame, end.at, ingress) && known != NO_VIP;
         match neighbour::discovery(frame, end.at, ingress, source, target) {
-            // Its link-layer address would make its hearers take this node for the VIP's.
+            // The packet's link-layer address option would make its receivers associate the VIP
+            // with this node.
             Claim::None if named => return Found { neighbour: true, ..found },
             Claim::None => {}
             claim => {
@@ -307,26 +318,28 @@ fn ipv6(frame: &TcContext, control: &Control, network: u32, next: u8, ingress: b
     Found { counts, ..found }
 }
 
-/// Whether a leaving ICMPv6 packet is one of neighbour discovery (RFC 4861), which names its source's link-layer address.
+/// Whether an outgoing ICMPv6 packet is a neighbor discovery message (RFC 4861), which carries the
+/// link-layer address of its source.
 #[inline(always)]
 fn source_claims(frame: &TcContext, transport: u32, ingress: bool) -> bool {
     !ingress && matches!(frame.get::<u8>(transport), Some(133..=137))
 }
 
-/// Where a chain of extension headers ends.
+/// The end of a chain of IPv6 extension headers.
 #[derive(Clone, Copy)]
 pub struct End {
-    /// The last protocol.
+    /// The protocol of the header after the chain.
     pub protocol: u8,
     /// [`WHOLE`], [`FIRST`] or [`LATER`].
     pub fragment: u8,
-    /// Where it begins.
+    /// The offset of that header.
     pub at: u32,
     /// The identification in the fragment header.
     pub id: u32,
 }
 
-/// Walks the extension headers (RFC 8200). A chain that is too long or cut ends the walk where it stands.
+/// Skips the extension headers (RFC 8200). If the chain is too long or truncated, returns the
+/// position reached so far.
 #[inline(always)]
 pub fn walk(frame: &TcContext, first: u8, start: u32) -> End {
     let mut end = End { protocol: first, fragment: WHOLE, at: start, id: 0 };
@@ -365,8 +378,8 @@ pub fn walk(frame: &TcContext, first: u8, start: u32) -> End {
         }
     }
     let zero = any_byte(frame);
-    let protocol = forgotten(end.protocol.into(), zero) as u8;
-    End { protocol, fragment: forgotten(end.fragment.into(), zero & 3) as u8, ..end }
+    let protocol = hide_from_verifier(end.protocol.into(), zero) as u8;
+    End { protocol, fragment: hide_from_verifier(end.fragment.into(), zero & 3) as u8, ..end }
 }
 
 /// Whether a packet opens a flow: a TCP SYN without ACK, or anything that is not TCP.

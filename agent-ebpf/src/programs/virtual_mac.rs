@@ -1,8 +1,12 @@
-//! A MAC address that goes with a group, for networks whose machines take no announcement: what leaves from its VIPs carries the
-//! address, in ARP and neighbour discovery too, and frames to it are this machine's while it owns the group or drains it.
+//! Virtual MAC addresses, for networks whose hosts ignore gratuitous ARP.
 //!
-//! Only the owner speaks by it, so that a switch learns one place alone: the old owner of a move sends what it drains by its own
-//! address. Runs beside the gate, which decides what passes, and only on fronts of groups that want it.
+//! Frames from a group's VIPs carry its virtual MAC address, including in ARP and neighbor
+//! discovery payloads. Frames to that address are accepted while this node owns or drains the
+//! group.
+//!
+//! Only the owner sends from the virtual address, so that a switch learns only one port for it. A
+//! draining node sends from its own address. These programs run next to the gate, which decides
+//! what passes, and only on the interfaces of groups that have a virtual MAC address.
 
 use aya_ebpf::{
     bindings::__sk_buff,
@@ -21,17 +25,18 @@ use super::{
     vip::{Found, NO_VIP, find},
 };
 
-/// `PACKET_HOST` and `PACKET_OTHERHOST` of linux/if_packet.h.
+/// `PACKET_HOST` and `PACKET_OTHERHOST` in linux/if_packet.h.
 const PACKET_HOST: u32 = 0;
 const PACKET_OTHERHOST: u32 = 3;
-/// Where a frame has its sender, and an ARP packet in it without a VLAN tag.
+/// The offsets of the source MAC address in a frame, and of the sender MAC address in an untagged
+/// ARP packet.
 const SENDER: u32 = 6;
 const ARP_SENDER: u32 = 22;
-/// Solicitations and advertisements (RFC 4861, 4.3 and 4.4): their option follows the target.
+/// The offset of the first option in a solicitation or advertisement (RFC 4861, 4.3 and 4.4).
 const OPTION: u32 = 24;
 const OPTION_SOURCE: u8 = 1;
 const OPTION_TARGET: u8 = 2;
-/// Where ICMPv6 has its checksum.
+/// The offset of the ICMPv6 checksum.
 const CHECKSUM: u32 = 2;
 
 #[inline(always)]
@@ -57,7 +62,8 @@ fn leave(frame: &TcContext) {
     frame.put(SENDER, &mac);
 }
 
-/// What neighbours remember is inside of the packet.
+/// Rewrites the MAC address in the ARP or neighbor discovery payload, which is the one that
+/// neighbors cache.
 #[inline(always)]
 fn name(frame: &TcContext, found: &Found, mac: [u8; 6]) {
     if found.protocol != ICMPV6 {
@@ -77,7 +83,8 @@ fn name(frame: &TcContext, found: &Found, mac: [u8; 6]) {
     let new = [old[0], old[1], a, b, c, d, e, f];
     let change = difference(&mut [u64::from_ne_bytes(old), 0], &mut [u64::from_ne_bytes(new), 0]);
     if frame.put(at, &new) {
-        // SAFETY: a valid context and plain arguments. Flags 0: a difference, and a checksum that may be any number.
+        // SAFETY: the context is valid, and the other arguments are integers. With flags of 0, the
+        // value is a difference, and the checksum may be any number.
         unsafe { bpf_l4_csum_replace(frame.skb.skb, found.transport + CHECKSUM, 0, change as u64, 0) };
     }
 }
@@ -92,31 +99,32 @@ fn arrive(frame: &TcContext) {
     let Some(mac) = frame.get::<[u8; 6]>(0) else {
         return;
     };
-    // SAFETY: the value is copied at once.
+    // SAFETY: the value is copied immediately.
     let Some(slot) = (unsafe { MACS.get(&mac_number(mac)) }).copied() else {
         return;
     };
     let (Some(group), Some(control)) = (GATE.get(slot), CONTROL.get(0)) else {
         return;
     };
-    // SAFETY: no arguments.
+    // SAFETY: the helper takes no arguments.
     let now = unsafe { bpf_ktime_get_boot_ns() };
-    // Who receives a move is not spoken to by it yet, and would send a copy on where the network brings frames to both nodes.
+    // The target of a move is not addressed by the virtual MAC address yet. If the network
+    // delivered a frame to both nodes, the target would steer a duplicate.
     let role = gate_role(group.word.load());
     if (role == ROLE_OWNER || role == ROLE_DRAIN) && now < control.lease_end.load() {
-        // SAFETY: a valid context and a plain argument.
+        // SAFETY: the context is valid, and the other argument is an integer.
         unsafe { bpf_skb_change_type(skb, PACKET_HOST) };
     }
 }
 
-/// tc egress of a front link.
+/// tc egress of a client-facing interface.
 #[classifier]
 pub fn mac_egress(ctx: TcContext) -> i32 {
     leave(&ctx);
     ctx.pass()
 }
 
-/// tc ingress of a front link, before the gate.
+/// tc ingress of a client-facing interface. This program runs before the gate.
 #[classifier]
 pub fn mac_ingress(ctx: TcContext) -> i32 {
     arrive(&ctx);

@@ -1,55 +1,57 @@
-//! What needs a person, as alerts: those of config/alerts.yml that follow from a status and the events, by the same names. Two machines
-//! that find the same give it the same labels, so that Alertmanager tells of it once.
+//! Derives alerts from a status report and the event history.
+//!
+//! The alerts have the same names as in `config/alerts.yml`. Members that detect the same condition
+//! use the same labels, so Alertmanager deduplicates their alerts.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    health::{self, Health, Kind, Problem, Severity, Subject},
-    outlook::Outcome,
+    health::{self, Health, Problem, ProblemKind, Severity, Subject},
+    risks::Outcome,
     status::StatusReport,
 };
 use baton_cluster::entry::Cause;
 use baton_config::AlertKind;
 use baton_telemetry::{
     event::Event,
-    record::{Record, cause_label, cause_sentence},
-    timeline::together,
-    wall,
+    record::{FailoverRecord, cause_label, describe_cause},
+    timeline::batch_records,
+    timestamp,
 };
 
-/// For how long a failover is told.
-const FAILOVER: Duration = Duration::from_secs(300);
-/// So many changes of owner of one group within this time are too many.
-const FLAPS: usize = 4;
-const FLAPPING: Duration = Duration::from_secs(900);
-/// Alerts at once: a cluster that has lost everything has no more to say.
+/// How long the alert for a failover stays active.
+const FAILOVER_ALERT_DURATION: Duration = Duration::from_secs(300);
+/// A group is flapping after this many failovers within [`FLAP_WINDOW`].
+const FLAP_THRESHOLD: usize = 4;
+const FLAP_WINDOW: Duration = Duration::from_secs(900);
+/// The maximum number of active alerts.
 const ALERTS_MAX: usize = 100;
-/// Groups that are named.
-const NAMED: usize = 8;
+/// The maximum number of groups or problems that one alert lists.
+const LISTED_MAX: usize = 8;
 
-/// An alert as Alertmanager's API has it, version 2.
+/// An alert in the format of Alertmanager's API, version 2.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// What it is: alerts with the same labels are the same.
+    /// The identity of the alert. Alerts with equal labels are the same alert.
     pub labels: BTreeMap<String, String>,
-    /// `summary` and `description`.
+    /// The `summary` and `description` texts.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// An alert with what decides whether it is sent.
+/// An alert whose condition is currently true, with the data that decides whether to send it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// Its kind in the configuration.
+pub struct ActiveAlert {
+    /// The kind by which the configuration selects the alert.
     pub kind: AlertKind,
-    /// How long it must have been so: what mends itself needs nobody.
-    pub lasts: Duration,
-    /// The alert.
+    /// How long the condition must last before the alert is sent. This suppresses transient
+    /// problems.
+    pub pending_for: Duration,
     pub alert: Alert,
 }
 
-/// Name, severity, and how long it lasts before it is told; as in config/alerts.yml.
+/// The kind, name, severity and pending time (seconds) of an alert, as in `config/alerts.yml`.
 struct Rule(AlertKind, &'static str, &'static str, u64);
 
 const NO_QUORUM: Rule = Rule(AlertKind::Outage, "BatonNoQuorum", "critical", 5);
@@ -58,23 +60,25 @@ const FAILED_OVER: Rule = Rule(AlertKind::Failover, "BatonFailover", "info", 0);
 const ONE_FAILURE: Rule = Rule(AlertKind::NoStandby, "BatonOneFailureFromOutage", "warning", 60);
 const FENCE_DEVICE: Rule = Rule(AlertKind::FenceDevice, "BatonFenceDeviceUnusable", "warning", 60);
 const CONFIGURATION: Rule = Rule(AlertKind::Configuration, "BatonConfigurationDiffers", "warning", 60);
-const FLAPS_RULE: Rule = Rule(AlertKind::Flapping, "BatonFlapping", "warning", 0);
+const FLAPPING_RULE: Rule = Rule(AlertKind::Flapping, "BatonFlapping", "warning", 0);
 
-/// All that needs a person now, the gravest first. `now_ns` is the wall clock, as in the records.
-pub fn find(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<Found> {
+/// Returns the active alerts, most severe first. `now_ns` is the wall-clock time, as in the
+/// records.
+pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<ActiveAlert> {
     let make = |rule: &Rule, labels: &[(&str, &str)], summary: String, description: String| {
-        let Rule(kind, name, severity, lasts) = *rule;
+        let Rule(kind, name, severity, pending_for) = *rule;
         let own = [("alertname", name), ("severity", severity), ("cluster", &*report.cluster)];
         let labels = own.iter().chain(labels).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let annotations = [("summary".to_owned(), summary), ("description".to_owned(), description)];
         let alert = Alert { labels: labels.collect(), annotations: annotations.into() };
-        Found { kind, lasts: Duration::from_secs(lasts), alert }
+        ActiveAlert { kind, pending_for: Duration::from_secs(pending_for), alert }
     };
-    let health = Health::of(report);
-    let of_kind = |kinds: &'static [Kind]| health.problems.iter().filter(move |problem| kinds.contains(&problem.kind));
+    let health = Health::evaluate(report);
+    let of_kind =
+        |kinds: &'static [ProblemKind]| health.problems.iter().filter(move |problem| kinds.contains(&problem.kind));
     let mut found = Vec::new();
     if !report.quorum {
-        let text = describe(of_kind(&[Kind::NoQuorum, Kind::NoLeader, Kind::PeerMissing]));
+        let text = describe(of_kind(&[ProblemKind::NoQuorum, ProblemKind::NoLeader, ProblemKind::PeerMissing]));
         found.push(make(&NO_QUORUM, &[("node", &report.node)], format!("{} has no quorum", report.node), text));
     }
     found.extend(health.outages().take(ALERTS_MAX).map(|g| {
@@ -82,11 +86,11 @@ pub fn find(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<Fo
         make(&NOT_SERVED, &[("group", &g.name)], format!("Group {} is not served", g.name), text)
     }));
     found.extend(report.risks.iter().map(|risk| {
-        let verb = if risk.then == Outcome::Stops { "stop" } else { "degrade" };
-        let summary = format!("One more failure would {verb} {}", health::list(&risk.groups, NAMED));
+        let verb = if risk.outcome == Outcome::Stops { "stop" } else { "degrade" };
+        let summary = format!("One more failure would {verb} {}", health::join_names(&risk.groups, LISTED_MAX));
         make(&ONE_FAILURE, &[("failure", &risk.failure)], summary, risk.to_string())
     }));
-    for problem in of_kind(&[Kind::FenceDevice, Kind::ConfigurationMismatch]) {
+    for problem in of_kind(&[ProblemKind::FenceDevice, ProblemKind::ConfigurationMismatch]) {
         match &problem.subject {
             Subject::FenceDevice(device) => {
                 let summary = format!("{} cannot use fence device {device}", report.node);
@@ -107,20 +111,20 @@ pub fn find(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<Fo
         let from = since(time);
         events.iter().filter_map(|e| e.failover()).filter(move |r| r.wall_ns >= from && is_failure(r))
     };
-    found.extend(flapping(failovers(FLAPPING)).into_iter().map(|(group, count)| {
+    found.extend(flapping_groups(failovers(FLAP_WINDOW)).into_iter().map(|(group, count)| {
         let summary = format!("Group {group} is flapping");
         let text = format!("{count} failovers in 15 minutes. Run `baton events --group {group}` for the causes.");
-        make(&FLAPS_RULE, &[("group", group)], summary, text)
+        make(&FLAPPING_RULE, &[("group", group)], summary, text)
     }));
-    found.extend(together(failovers(FAILOVER)).into_iter().map(|t| {
-        let Record { group, cause, reason, wall_ns, .. } = t.record;
+    found.extend(batch_records(failovers(FAILOVER_ALERT_DURATION)).into_iter().map(|t| {
+        let FailoverRecord { group, cause, reason, wall_ns, .. } = t.record;
         let (from, to) = t.record.owners();
         let more = if t.count > 1 { format!(" and {} more", t.count - 1) } else { String::new() };
         let summary = format!("{}{more} failed over from {from} to {to}", group.as_deref().unwrap_or_default());
         let text = format!(
             "Time: {}. Cause: {}. Run `baton events` for the timeline.",
-            wall::wall(*wall_ns),
-            cause_sentence(*cause, *reason)
+            timestamp::format_millis(*wall_ns),
+            describe_cause(*cause, *reason)
         );
         make(&FAILED_OVER, &[("from", from), ("to", to), ("cause", cause_label(*cause))], summary, text)
     }));
@@ -128,8 +132,8 @@ pub fn find(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<Fo
     found
 }
 
-/// Whether a group changed hands because something failed, and not because somebody wanted it.
-fn is_failure(record: &Record) -> bool {
+/// Returns whether a group changed its owner because of a failure, as opposed to a planned move.
+fn is_failure(record: &FailoverRecord) -> bool {
     let failed = matches!(
         record.cause,
         Cause::Silent | Cause::NoLease | Cause::Wedged | Cause::FrontDown | Cause::Resource | Cause::Restart
@@ -137,71 +141,72 @@ fn is_failure(record: &Record) -> bool {
     failed && record.group.is_some() && record.from.is_some()
 }
 
-fn flapping<'a>(records: impl Iterator<Item = &'a Record>) -> BTreeMap<&'a str, usize> {
+fn flapping_groups<'a>(records: impl Iterator<Item = &'a FailoverRecord>) -> BTreeMap<&'a str, usize> {
     let mut counts = BTreeMap::new();
     for group in records.filter_map(|record| record.group.as_deref()) {
         *counts.entry(group).or_default() += 1;
     }
-    counts.retain(|_, count| *count >= FLAPS);
+    counts.retain(|_, count| *count >= FLAP_THRESHOLD);
     counts
 }
 
 /// The causes and next steps of several problems as one paragraph.
 fn describe<'a>(problems: impl Iterator<Item = &'a Problem>) -> String {
-    problems.take(NAMED).map(|problem| format!("{problem}.")).collect::<Vec<_>>().join(" ")
+    problems.take(LISTED_MAX).map(|problem| format!("{problem}.")).collect::<Vec<_>>().join(" ")
 }
 
-/// The body of a message: what goes on, and what is over, each with since when.
-pub fn body<'a>(alerts: impl Iterator<Item = (&'a Alert, u64, Option<u64>)>) -> String {
+/// Encodes the request body for Alertmanager. Each item is an alert with its start time and, if it
+/// is resolved, its end time, in nanoseconds since the Unix epoch.
+pub fn request_body<'a>(alerts: impl Iterator<Item = (&'a Alert, u64, Option<u64>)>) -> String {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
-    struct Sent<'a> {
+    struct PostableAlert<'a> {
         #[serde(flatten)]
         alert: &'a Alert,
         starts_at: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         ends_at: Option<String>,
     }
-    let date = |nanos: u64| wall::wall(nanos).replace(' ', "T");
-    let sent = alerts.map(|(alert, from, to)| Sent { alert, starts_at: date(from), ends_at: to.map(date) });
+    let date = |nanos: u64| timestamp::format_millis(nanos).replace(' ', "T");
+    let sent = alerts.map(|(alert, from, to)| PostableAlert { alert, starts_at: date(from), ends_at: to.map(date) });
     serde_json::to_string(&sent.collect::<Vec<_>>()).unwrap_or_else(|_| "[]".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fence_devices::FenceDeviceStatus, fixture::healthy, status::Life};
+    use crate::{fence_devices::FenceDeviceStatus, fixture::healthy, status::Liveness};
 
     fn record(group: &str, cause: &str, wall_ns: u64) -> Arc<Event> {
         let line = format!(
             r#"{{"seq":4,"recorded_by":"v1","group":"{group}","epoch":8,"cause":"{cause}","from":"v1","to":"v2","wall_ns":{wall_ns},"total_ns":70,"phases":[]}}"#
         );
-        Arc::new(serde_json::from_str::<Record>(&line).unwrap().into())
+        Arc::new(serde_json::from_str::<FailoverRecord>(&line).unwrap().into())
     }
 
-    fn names(found: &[Found]) -> Vec<&str> {
+    fn names(found: &[ActiveAlert]) -> Vec<&str> {
         found.iter().map(|f| &*f.alert.labels["alertname"]).collect()
     }
 
     #[test]
-    fn a_healthy_cluster_needs_nobody_and_orders_are_no_failures() {
+    fn healthy_cluster_and_operator_moves_raise_no_alerts() {
         let now = 10_000_000_000_000;
-        assert_eq!(find(&healthy(), &[record("web", "order", now)], now), []);
+        assert_eq!(evaluate(&healthy(), &[record("web", "order", now)], now), []);
     }
 
     #[test]
-    fn each_matter_has_its_alert() {
+    fn each_problem_raises_its_alert() {
         let mut report = healthy();
         report.quorum = false;
         report.groups[0].owner = None;
         report.voters[1].same_configuration = Some(false);
-        report.voters[2].life = Life::Silent;
+        report.voters[2].liveness = Liveness::Unreachable;
         let error = Some("no answer".to_owned());
         report.fence_devices = vec![FenceDeviceStatus { name: "ipmi".into(), error, ..FenceDeviceStatus::default() }];
         let (minute, now) = (60_000_000_000, 10_000_000_000_000);
         let mut events: Vec<_> = (1..=4).map(|n| record("web", "silent", now - n * 2 * minute)).collect();
         events.push(record("db", "silent", now - 2 * minute));
-        let found = find(&report, &events, now);
+        let found = evaluate(&report, &events, now);
         let expected = [
             "BatonNoQuorum",
             "BatonGroupNotServed",
@@ -218,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn the_body_is_what_alertmanager_reads() {
+    fn request_body_matches_alertmanager_api() {
         let mut report = healthy();
         report.groups[0].owner = None;
-        let found = find(&report, &[], 0);
-        let body = body(found.iter().map(|f| (&f.alert, 1_000_000_000, Some(2_000_000_000))));
-        let read: serde_json::Value = serde_json::from_str(&body).unwrap();
+        let found = evaluate(&report, &[], 0);
+        let request_body = request_body(found.iter().map(|f| (&f.alert, 1_000_000_000, Some(2_000_000_000))));
+        let read: serde_json::Value = serde_json::from_str(&request_body).unwrap();
         assert_eq!(read[0]["labels"]["group"], "web");
         assert_eq!(read[0]["startsAt"], "1970-01-01T00:00:01.000Z");
         assert_eq!(read[0]["endsAt"], "1970-01-01T00:00:02.000Z");

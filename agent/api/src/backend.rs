@@ -1,4 +1,4 @@
-//! What the agent offers to the control socket and to HTTP.
+//! The interface between the agent and its control socket and HTTP servers.
 
 use std::future::Future;
 
@@ -6,106 +6,126 @@ use thiserror::Error;
 
 use super::{
     protocol::{ErrorKind, MissingMember},
-    resource_order::ResourceOrder,
+    resource_request::ResourceRequest,
     status::{NodeRun, StatusReport},
 };
 use baton_cluster::{
     entry::Attribute,
     ids::{GroupId, Nanos, VoterId},
-    message::Order,
-    storage_questions::Ask,
+    message::AdminRequest,
+    storage_requests::StorageRequest,
 };
-use baton_config::Shared;
+use baton_config::ClusterConfig;
 use baton_resources::ocf::peers::Peers;
-use baton_telemetry::{event::Event, history::History, metrics::Snapshot, notice::Notice, recorder::MoveRequest};
+use baton_telemetry::{
+    event::Event, history::History, metrics::MetricsSnapshot, notice::Notice, recorder::MoveRequest,
+};
 
-/// The running agent, as seen by its servers. They ask from an ordinary runtime, never from the realtime one.
+/// The running agent, as seen by its servers.
+///
+/// The servers call these methods from a runtime with normal priority, never from the real-time
+/// one.
 pub trait Backend: Send + Sync + 'static {
-    /// The shared configuration: names of voters and groups.
-    fn shared(&self) -> &Shared;
+    /// Returns the cluster-wide configuration, which has the names of members and groups.
+    fn cluster_config(&self) -> &ClusterConfig;
 
-    /// This machine.
+    /// Returns the ID of this member.
     fn me(&self) -> VoterId;
 
-    /// The failover records.
+    /// Returns the event history.
     fn history(&self) -> &History;
 
-    /// Fails if the agent is still waiting for the other members at its first start, and so can answer nothing.
-    fn formed(&self) -> impl Future<Output = Result<(), OrderError>> + Send {
+    /// Fails if the agent cannot handle requests because its first start is still waiting for the
+    /// other members.
+    fn ensure_formed(&self) -> impl Future<Output = Result<(), RequestError>> + Send {
         async { Ok(()) }
     }
 
-    /// The events of the other members, and the members that could not be queried. Returns within a few seconds.
+    /// Returns the events of the other members, and the members that could not be queried.
+    /// Completes within a few seconds.
     fn remote_events(&self) -> impl Future<Output = (Vec<Event>, Vec<MissingMember>)> + Send {
         async { (Vec::new(), Vec::new()) }
     }
 
-    /// Tells all members which operator is about to move groups.
+    /// Notifies all members of which operator is about to move groups.
     fn announce_move(&self, _request: MoveRequest) {}
 
     /// Adds an event to the history and the agent log.
     fn record(&self, _notice: Notice) {}
 
-    /// The state now. The servers give up on it after a few seconds.
+    /// Returns the current status. The servers time out after a few seconds.
     fn status(&self) -> impl Future<Output = StatusReport> + Send;
 
-    /// How a group runs on each of its nodes that says so within a moment.
-    fn runs(&self, group: GroupId) -> impl Future<Output = Vec<NodeRun>> + Send;
+    /// Returns the resource states of a group on each of its nodes that responds promptly.
+    fn group_runs(&self, group: GroupId) -> impl Future<Output = Vec<NodeRun>> + Send;
 
-    /// The state and the numbers of one instant, for the page.
-    fn overview(&self) -> impl Future<Output = (StatusReport, Snapshot)> + Send;
+    /// Returns the status and the metrics of the same instant, for the status page.
+    fn overview(&self) -> impl Future<Output = (StatusReport, MetricsSnapshot)> + Send;
 
-    /// The numbers now.
-    fn metrics(&self) -> impl Future<Output = Snapshot> + Send;
+    /// Returns the current metrics.
+    fn metrics(&self) -> impl Future<Output = MetricsSnapshot> + Send;
 
-    /// Says what an order would do, or why it would be refused; does nothing.
-    fn plan(&self, order: Order) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Describes what a request would do, or why it would be refused, without executing it.
+    fn dry_run(&self, request: AdminRequest) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// Refuses if connections would break when a node gives up one group, or all of them.
-    fn check_leaving(
+    /// Fails if open connections would break when `node` releases `group`, or all of its groups.
+    fn check_lossless_release(
         &self,
         node: VoterId,
         group: Option<GroupId>,
-    ) -> impl Future<Output = Result<(), OrderError>> + Send;
+    ) -> impl Future<Output = Result<(), RequestError>> + Send;
 
-    /// Restarts this agent while a keeper beats on for at most `within` ns; with `exit` the process ends instead, to be started by
-    /// others. The text says that it begins.
-    fn restart(&self, within: Nanos, exit: bool) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Restarts this agent while the restart helper sends heartbeats for at most `timeout_ns`.
+    ///
+    /// With `exit`, the process exits instead and must be started externally. Returns a message
+    /// that confirms that the restart has begun.
+    fn restart(&self, timeout_ns: Nanos, exit: bool) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// Asks something of the nodes of a group; the text says what they do.
-    fn resource_order(&self, resource_order: ResourceOrder) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Sends a request to the nodes of a group. Returns a message that describes what they do.
+    fn resource_request(&self, request: ResourceRequest) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// Asks the log about the storage of a group that this node runs; the text says what follows from a yes.
-    fn ask_log(&self, group: GroupId, ask: Ask) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Submits a query about the storage of a group on this node to the Raft log. Returns a message
+    /// that describes the effect of an approval.
+    fn query_storage(
+        &self,
+        group: GroupId,
+        query: StorageRequest,
+    ) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// The cluster as OCF agents see it.
+    /// Returns the cluster as OCF agents see it.
     fn peers(&self) -> impl Future<Output = Peers> + Send;
 
-    /// Remembers something for an OCF agent; done once the log has it.
-    fn remember(&self, what: Attribute) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Stores an attribute for an OCF agent. Completes once the attribute is in the Raft log.
+    fn set_attribute(&self, attribute: Attribute) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// The other one of two machines is off, as an operator says, and what it may have written alone is perhaps given up.
-    fn vouch(&self, node: VoterId, forget: bool) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Records an operator's confirmation that the other node of a two-node cluster is off. With
+    /// `forget`, anything that it may have written while it ran alone is discarded.
+    fn confirm_peer_off(
+        &self,
+        node: VoterId,
+        forget: bool,
+    ) -> impl Future<Output = Result<String, RequestError>> + Send;
 
     /// Records that an operator has powered a node off, so that no member powers it on automatically.
-    fn keep_off(&self, node: VoterId) -> impl Future<Output = Result<String, OrderError>> + Send;
+    fn keep_off(&self, node: VoterId) -> impl Future<Output = Result<String, RequestError>> + Send;
 
-    /// Gives an order to the cluster; the text says what happens next.
-    fn order(&self, order: Order) -> impl Future<Output = Result<String, OrderError>> + Send;
+    /// Submits an operator's request to the cluster. Returns a message that describes what happens
+    /// next.
+    fn submit(&self, request: AdminRequest) -> impl Future<Output = Result<String, RequestError>> + Send;
 }
 
-/// Why an order was not taken.
+/// The reason why a request was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{message}")]
-pub struct OrderError {
-    /// Which kind of no: `Refused` or `NoQuorum`.
+pub struct RequestError {
+    /// Either `Refused` or `NoQuorum`.
     pub kind: ErrorKind,
-    /// What, why, and what to do.
+    /// The cause and the remedy, for the operator.
     pub message: String,
 }
 
-/// What an order names is not there, or makes no sense.
-impl From<String> for OrderError {
+/// Converts a validation error, such as an unknown name, into a refusal.
+impl From<String> for RequestError {
     fn from(message: String) -> Self {
         Self { kind: ErrorKind::Refused, message }
     }

@@ -1,4 +1,6 @@
-//! The control socket: a Unix socket for root, one JSON object a line. Members of one group may look, if the configuration says so.
+//! The control socket: a Unix socket that carries one JSON object per line.
+//!
+//! Root has full access. The members of the configured `status_group` have read-only access.
 
 use std::{
     fs, io,
@@ -20,98 +22,82 @@ use tokio::{
 };
 
 use super::{
-    Backend, OrderError,
+    Backend, RequestError,
     explain::explain,
     protocol::{ErrorKind, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response},
-    resource_order::ResourceOrder,
+    resource_request::ResourceRequest,
     status::StatusReport,
 };
 use baton_cluster::{
     entry::Attribute,
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
-    message::Order,
-    storage_questions::Ask,
+    message::AdminRequest,
+    storage_requests::StorageRequest,
 };
 use baton_host::process::account;
-use baton_resources::Others;
+use baton_resources::PeerNodes;
 use baton_telemetry::{
     metrics::{self, Format},
     notice::Notice,
 };
 
 mod events;
-mod named;
 mod operator;
 mod reload;
+mod resolve;
 
-use named::{group_and_voter, group_named, resource_named, standing, switched, voter_named};
+use resolve::{admin_flag, directive, resolve_group, resolve_group_and_voter, resolve_resource, resolve_voter};
 
-/// Clients at once; further ones are told that the agent is busy.
+/// The maximum number of concurrent clients per access level. Further clients get a `Busy` error.
 const CLIENTS_MAX: usize = 32;
-/// Requests on one connection.
+/// The maximum number of requests on one connection.
 const REQUESTS_MAX: usize = 1_000;
-/// How long a client may take to send a request, or to take an answer.
-const CLIENT_TIME: Duration = Duration::from_secs(5);
-/// A restart may take no longer: meanwhile nobody acts for this machine.
-const RESTART_MAX: Nanos = 60_000 * MILLISECOND;
-/// How long the agent may take to answer.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// The same for a restart, which first validates the new configuration for up to 20 seconds.
-const RESTART_ANSWER_TIME: Duration = Duration::from_secs(40);
+/// How long a client may take to send a request or to read a response.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The upper limit for the timeout of a restart, during which no agent acts for this member.
+const RESTART_TIMEOUT_MAX: Nanos = 60_000 * MILLISECOND;
+/// How long the agent may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The response timeout for a restart, which first validates the new configuration for up to 20
+/// seconds.
+const RESTART_RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Why the socket could not be opened.
+/// An error from opening the control socket.
 #[derive(Debug, Error)]
 pub enum ControlError {
-    /// Another agent answers on it.
     #[error("another agent is listening on {path}; stop it, or set a different `run_dir`")]
-    InUse {
-        /// The socket.
-        path: PathBuf,
-    },
-    /// Something else is in the way.
+    InUse { path: PathBuf },
     #[error("{path} exists and is not a socket; remove it, or set a different `run_dir`")]
-    NoSocket {
-        /// The path.
-        path: PathBuf,
-    },
-    /// There is no such group.
+    NotASocket { path: PathBuf },
     #[error("`status_group` \"{group}\" does not exist; create it with `groupadd`, or remove the setting")]
-    NoGroup {
-        /// Its name.
-        group: String,
-    },
-    /// The system says no.
+    UnknownGroup { group: String },
     #[error("cannot open the control socket {path}")]
-    Io {
-        /// The socket.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
-/// The open control socket. It is removed when dropped.
+/// The listening control socket. Dropping it removes the socket file.
 #[derive(Debug)]
-pub struct Control {
+pub struct ControlSocket {
     listener: UnixListener,
     path: PathBuf,
-    /// Whether a group may look.
-    shown: bool,
+    /// Whether a Unix group has read-only access.
+    group_readable: bool,
 }
 
-/// What a client may do.
+/// The requests that a client may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rights {
-    /// Everything.
-    Orders,
-    /// Status and events.
-    Look,
+enum Access {
+    /// All requests.
+    Admin,
+    /// Only the requests for which [`Request::is_read_only`] is true.
+    ReadOnly,
 }
 
-impl Control {
-    /// Opens the socket, mode 0600, in a directory that is made (mode 0700) if it is not there. Must run in a tokio runtime.
+impl ControlSocket {
+    /// Creates the socket with mode 0600, and its directory with mode 0700 if that is missing. Must
+    /// be called in a tokio runtime.
     ///
-    /// A socket left over by a dead agent is replaced; one that a living agent answers on is not.
+    /// A stale socket is replaced. A socket on which another agent is listening causes an error.
     pub fn bind(path: &Path) -> Result<Self, ControlError> {
         let failed = |source| ControlError::Io { path: path.to_owned(), source };
         if let Some(dir) = path.parent() {
@@ -119,7 +105,7 @@ impl Control {
         }
         match fs::symlink_metadata(path) {
             Ok(meta) if !meta.file_type().is_socket() => {
-                return Err(ControlError::NoSocket { path: path.to_owned() });
+                return Err(ControlError::NotASocket { path: path.to_owned() });
             }
             Ok(_) if std::os::unix::net::UnixStream::connect(path).is_ok() => {
                 return Err(ControlError::InUse { path: path.to_owned() });
@@ -129,34 +115,35 @@ impl Control {
             Err(e) => return Err(failed(e)),
         }
         let listener = UnixListener::bind(path).map_err(failed)?;
-        // Between bind and chmod somebody else might connect: `serve` also asks the kernel who the client is.
+        // Another user could connect between bind and chmod, so `serve` also checks the peer's
+        // credentials.
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
-        Ok(Self { listener, path: path.to_owned(), shown: false })
+        Ok(Self { listener, path: path.to_owned(), group_readable: false })
     }
 
-    /// Lets the members of a group see status and events: they may connect, and are heard no further than that.
+    /// Gives the members of a Unix group read-only access to the socket.
     ///
     /// # Errors
-    /// [`ControlError::NoGroup`], and the system's when owner or mode cannot be set.
-    pub fn show_to(&mut self, group: &str) -> Result<(), ControlError> {
+    /// Fails if the group does not exist, or if the owner or mode cannot be set.
+    pub fn allow_read_access(&mut self, group: &str) -> Result<(), ControlError> {
         let failed = |source| ControlError::Io { path: self.path.clone(), source };
-        let gid = account::group_named(group).map_err(failed)?;
-        let gid = gid.ok_or_else(|| ControlError::NoGroup { group: group.to_owned() })?;
-        // They may pass through the folder, and not see what else is in it.
-        let places = [(self.path.parent(), 0o710), (Some(&*self.path), 0o660)];
-        for (path, mode) in places.into_iter().filter_map(|(path, mode)| Some((path?, mode))) {
+        let gid = account::lookup_group(group).map_err(failed)?;
+        let gid = gid.ok_or_else(|| ControlError::UnknownGroup { group: group.to_owned() })?;
+        // The group may traverse the directory, but may not list it.
+        let slots = [(self.path.parent(), 0o710), (Some(&*self.path), 0o660)];
+        for (path, mode) in slots.into_iter().filter_map(|(path, mode)| Some((path?, mode))) {
             chown(path, None, Some(gid)).map_err(failed)?;
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)?;
         }
-        self.shown = true;
+        self.group_readable = true;
         Ok(())
     }
 
-    /// Serves clients for as long as it is polled.
+    /// Serves clients until the future is dropped.
     pub async fn serve<B: Backend>(self, backend: Arc<B>) {
-        let places = Arc::new(Semaphore::new(CLIENTS_MAX));
-        // Those who only look have places of their own: they must not keep orders out.
-        let lookers = Arc::new(Semaphore::new(CLIENTS_MAX));
+        let slots = Arc::new(Semaphore::new(CLIENTS_MAX));
+        // Read-only clients have a separate limit, so that they cannot lock out administrators.
+        let read_only_slots = Arc::new(Semaphore::new(CLIENTS_MAX));
         loop {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -166,30 +153,30 @@ impl Control {
                     continue;
                 }
             };
-            let rights = match (is_root_or_self(&stream), self.shown) {
-                (true, _) => Rights::Orders,
-                // The socket's mode let nobody in but the group.
-                (false, true) => Rights::Look,
+            let access = match (is_root_or_self(&stream), self.group_readable) {
+                (true, _) => Access::Admin,
+                // The socket's mode admits only the group.
+                (false, true) => Access::ReadOnly,
                 (false, false) => {
                     tracing::warn!("rejected a control connection from a user other than root");
                     continue;
                 }
             };
-            let places = if rights == Rights::Look { &lookers } else { &places };
-            match places.clone().try_acquire_owned() {
-                Ok(place) => {
+            let slots = if access == Access::ReadOnly { &read_only_slots } else { &slots };
+            match slots.clone().try_acquire_owned() {
+                Ok(permit) => {
                     let backend = backend.clone();
                     tokio::spawn(async move {
-                        // A client that breaks off is no matter of ours.
-                        drop(serve_client(stream, &*backend, rights).await);
-                        drop(place);
+                        // An error only means that the client disconnected or timed out.
+                        drop(serve_client(stream, &*backend, access).await);
+                        drop(permit);
                     });
                 }
                 Err(_full) => {
                     tokio::spawn(async move {
                         let (_, mut writer) = stream.into_split();
                         drop(
-                            refuse(
+                            send_error(
                                 &mut writer,
                                 ErrorKind::Busy,
                                 format!("too many clients (the limit is {CLIENTS_MAX}); try again"),
@@ -203,9 +190,9 @@ impl Control {
     }
 }
 
-impl Drop for Control {
+impl Drop for ControlSocket {
     fn drop(&mut self) {
-        // Left over, it would be replaced by the next agent.
+        // If this fails, the next agent replaces the socket.
         drop(fs::remove_file(&self.path));
     }
 }
@@ -215,8 +202,8 @@ fn is_root_or_self(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|c| c.uid() == 0 || c.uid() == me)
 }
 
-/// Serves one client until it leaves, is too slow, or sends something too long.
-async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Rights) -> io::Result<()> {
+/// Serves one client until it disconnects, times out or sends an oversized request.
+async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, access: Access) -> io::Result<()> {
     let client = stream.peer_cred()?;
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
@@ -224,12 +211,12 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
     for _ in 0..REQUESTS_MAX {
         line.clear();
         let limit = REQUEST_BYTES_MAX as u64 + 1;
-        timeout(CLIENT_TIME, (&mut reader).take(limit).read_until(b'\n', &mut line)).await??;
+        timeout(CLIENT_TIMEOUT, (&mut reader).take(limit).read_until(b'\n', &mut line)).await??;
         match line.last() {
             None => return Ok(()),
             Some(b'\n') if line.len() <= REQUEST_BYTES_MAX => (),
             Some(b'\n') | Some(_) if line.len() > REQUEST_BYTES_MAX => {
-                return refuse(
+                return send_error(
                     &mut writer,
                     ErrorKind::BadRequest,
                     format!("request too long (the limit is {REQUEST_BYTES_MAX} bytes)"),
@@ -237,13 +224,17 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
                 .await;
             }
             Some(_) => {
-                return refuse(&mut writer, ErrorKind::BadRequest, "the request does not end with a newline".into())
-                    .await;
+                return send_error(
+                    &mut writer,
+                    ErrorKind::BadRequest,
+                    "the request does not end with a newline".into(),
+                )
+                .await;
             }
         }
         match serde_json::from_slice::<Request>(&line) {
-            Ok(request) if rights == Rights::Look && !request.only_looks() => {
-                refuse(
+            Ok(request) if access == Access::ReadOnly && !request.is_read_only() => {
+                send_error(
                     &mut writer,
                     ErrorKind::Refused,
                     "permission denied: only root can change the cluster; you can read status and events".into(),
@@ -251,17 +242,17 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
                 .await?;
             }
             Ok(Request::Events { follow, since }) => {
-                events::of_this_member(&mut reader, &mut writer, backend, follow, since).await?;
+                events::send_local_events(&mut reader, &mut writer, backend, follow, since).await?;
             }
-            Ok(Request::ClusterEvents {}) => events::of_cluster(&mut writer, backend).await?,
+            Ok(Request::ClusterEvents {}) => events::send_cluster_events(&mut writer, backend).await?,
             Ok(request) => {
                 let limit = match request {
-                    Request::Restart { .. } => RESTART_ANSWER_TIME,
-                    // The timeouts of the resources limit these.
+                    Request::Restart { .. } => RESTART_RESPONSE_TIMEOUT,
+                    // These requests are limited by the timeouts of the resource.
                     Request::RestartResource { .. } | Request::ReloadResource { .. } => Duration::MAX,
-                    _ => ANSWER_TIME,
+                    _ => RESPONSE_TIMEOUT,
                 };
-                let response = match timeout(limit, answer_and_record(backend, request, client)).await {
+                let response = match timeout(limit, handle_and_record(backend, request, client)).await {
                     Ok(response) => response,
                     Err(_late) => {
                         error(ErrorKind::Timeout, "the agent did not respond in time; a command may still take effect")
@@ -269,45 +260,45 @@ async fn serve_client<B: Backend>(stream: UnixStream, backend: &B, rights: Right
                 };
                 send(&mut writer, &response).await?;
             }
-            Err(e) => refuse(&mut writer, ErrorKind::BadRequest, format!("invalid request: {e}")).await?,
+            Err(e) => send_error(&mut writer, ErrorKind::BadRequest, format!("invalid request: {e}")).await?,
         }
     }
     Ok(())
 }
 
-/// Handles a request. If it is a command and is accepted, records who gave it.
-async fn answer_and_record<B: Backend>(backend: &B, request: Request, client: UCred) -> Response {
-    if let Err(not_formed) = backend.formed().await {
+/// Handles a request. If it is a command and is accepted, records the operator who sent it.
+async fn handle_and_record<B: Backend>(backend: &B, request: Request, client: UCred) -> Response {
+    if let Err(not_formed) = backend.ensure_formed().await {
         return error(not_formed.kind, not_formed.message);
     }
-    let Some(command) = operator::describe(&request) else { return answer(backend, request).await };
+    let Some(command) = operator::describe(&request) else { return handle_request(backend, request).await };
     let user = operator::name(client).await;
     if let Some(request) = operator::move_request(backend, &request, &user) {
         backend.announce_move(request);
     }
-    let response = answer(backend, request).await;
+    let response = handle_request(backend, request).await;
     if matches!(response, Response::Done { .. }) {
         backend.record(Notice { operator: Some(user), ..command });
     }
     response
 }
 
-/// The status, with the resource states of one group from all of its nodes.
+/// Returns the status, including the resource states of `group` from all of its nodes.
 async fn status_with_runs<B: Backend>(backend: &B, group: Option<&str>) -> StatusReport {
     let mut status = backend.status().await;
     if let Some(group) = group.and_then(|name| status.groups.iter_mut().find(|g| g.name == name)) {
-        group.runs = backend.runs(GroupId::new(&group.name)).await;
+        group.runs = backend.group_runs(GroupId::new(&group.name)).await;
     }
     status
 }
 
-async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
+async fn handle_request<B: Backend>(backend: &B, request: Request) -> Response {
     match request {
         Request::Status { group } => {
             Response::Status { status: Box::new(status_with_runs(backend, group.as_deref()).await) }
         }
-        Request::Explain { group } => match group_named(backend, &group) {
-            Ok(_) => match explain(backend.shared(), &status_with_runs(backend, Some(&group)).await, &group) {
+        Request::Explain { group } => match resolve_group(backend, &group) {
+            Ok(_) => match explain(backend.cluster_config(), &status_with_runs(backend, Some(&group)).await, &group) {
                 Some(explanation) => Response::Explanation { explanation: Box::new(explanation) },
                 None => error(ErrorKind::Refused, format!("group {group} is not in the cluster state yet; try again")),
             },
@@ -321,93 +312,106 @@ async fn answer<B: Backend>(backend: &B, request: Request) -> Response {
             }
         }
         Request::Peers {} => Response::Peers { peers: backend.peers().await },
-        // Streamed by the caller.
+        // `serve_client` streams the responses to these requests.
         Request::Events { .. } | Request::ClusterEvents {} => Response::End {},
-        order => match carry_out(backend, order).await {
+        command => match execute(backend, command).await {
             Ok(message) => Response::Done { message },
             Err(e) => error(e.kind, e.message),
         },
     }
 }
 
-/// Hands on whatever changes something; the text says what happens next.
-async fn carry_out<B: Backend>(backend: &B, request: Request) -> Result<String, OrderError> {
+/// Executes a request that changes something. Returns a message that describes what happens next.
+async fn execute<B: Backend>(backend: &B, request: Request) -> Result<String, RequestError> {
     match &request {
         Request::Standby { node, on: true, force: false } => {
-            backend.check_leaving(voter_named(backend, node)?, None).await?;
+            backend.check_lossless_release(resolve_voter(backend, node)?, None).await?;
         }
         Request::Ban { group, node, force: false, .. } => {
-            let (group, node) = group_and_voter(backend, group, node)?;
-            backend.check_leaving(node, Some(group)).await?;
+            let (group, node) = resolve_group_and_voter(backend, group, node)?;
+            backend.check_lossless_release(node, Some(group)).await?;
         }
         _ => {}
     }
     match request {
-        Request::Restart { within_ns, exit } => backend.restart(within_ns.min(RESTART_MAX), exit).await,
+        Request::Restart { within_ns, exit } => backend.restart(within_ns.min(RESTART_TIMEOUT_MAX), exit).await,
         Request::Move { group, node, force, dry_run } => {
-            let (group, to) = group_and_voter(backend, &group, &node)?;
-            let order = Order::Move { group, to, force };
-            if dry_run { backend.plan(order).await } else { backend.order(order).await }
+            let (group, to) = resolve_group_and_voter(backend, &group, &node)?;
+            let command = AdminRequest::Move { group, to, force };
+            if dry_run { backend.dry_run(command).await } else { backend.submit(command).await }
         }
-        Request::Ban { .. } | Request::Lend { .. } | Request::Clear { .. } | Request::Cluster { .. } => {
-            backend.order(Order::Standing(standing(backend, request)?)).await
+        Request::Ban { .. } | Request::ScheduleReturn { .. } | Request::Clear { .. } | Request::Cluster { .. } => {
+            backend.submit(AdminRequest::Directive(directive(backend, request)?)).await
         }
         Request::Standby { node, on, .. } => {
-            backend.order(Order::Standby { node: voter_named(backend, &node)?, on }).await
+            backend.submit(AdminRequest::Standby { node: resolve_voter(backend, &node)?, on }).await
         }
-        Request::Voter { voter, on } => backend.order(Order::Voter { voter: voter_named(backend, &voter)?, on }).await,
-        Request::Off { group, node } => {
-            let (group, node) = group_and_voter(backend, &group, &node)?;
-            backend.order(Order::Off { group, node }).await
+        Request::Voter { voter, on } => {
+            backend.submit(AdminRequest::Voter { voter: resolve_voter(backend, &voter)?, on }).await
         }
-        Request::KeepOff { node } => backend.keep_off(voter_named(backend, &node)?).await,
-        Request::Vouch { node, forget } => backend.vouch(voter_named(backend, &node)?, forget).await,
+        Request::ConfirmOwnerOff { group, node } => {
+            let (group, node) = resolve_group_and_voter(backend, &group, &node)?;
+            backend.submit(AdminRequest::ConfirmOff { group, node }).await
+        }
+        Request::KeepOff { node } => backend.keep_off(resolve_voter(backend, &node)?).await,
+        Request::ConfirmPeerOff { node, forget } => {
+            backend.confirm_peer_off(resolve_voter(backend, &node)?, forget).await
+        }
         Request::AcceptLoss { group, node } => {
-            let (group, node) = group_and_voter(backend, &group, &node)?;
-            backend.order(Order::Accept { group, node }).await
+            let (group, node) = resolve_group_and_voter(backend, &group, &node)?;
+            backend.submit(AdminRequest::AcceptOutdated { group, node }).await
         }
-        Request::Outdate { group, node } => outdate(backend, group_and_voter(backend, &group, &node)?).await,
+        Request::Outdate { group, node } => {
+            outdate_replica(backend, resolve_group_and_voter(backend, &group, &node)?).await
+        }
         Request::OutdateReplica { resource, peer } => {
-            outdate(backend, Others::with_drbd(backend.shared(), backend.me(), &resource, peer)?).await
+            outdate_replica(
+                backend,
+                PeerNodes::find_drbd_peer(backend.cluster_config(), backend.me(), &resource, peer)?,
+            )
+            .await
         }
-        Request::Remember { node, name, value, reboot } => {
-            let node = node.map(|node| voter_named(backend, &node)).transpose()?;
-            backend.remember(Attribute::Set { node, name, value, reboot }).await
+        Request::SetAttribute { node, name, value, reboot } => {
+            let node = node.map(|node| resolve_voter(backend, &node)).transpose()?;
+            backend.set_attribute(Attribute::Set { node, name, value, reboot }).await
         }
         Request::RestartResource { group, resource } => {
-            let (group, resource) = resource_named(backend, &group, &resource)?;
-            backend.resource_order(ResourceOrder::Restart { group, resource }).await
+            let (group, resource) = resolve_resource(backend, &group, &resource)?;
+            backend.resource_request(ResourceRequest::Restart { group, resource }).await
         }
         Request::ReloadResource { group, resource } => {
-            let (group, resource) = resource_named(backend, &group, &resource)?;
+            let (group, resource) = resolve_resource(backend, &group, &resource)?;
             reload::on_all_nodes(backend, &group, &resource).await
         }
         Request::Cleanup { group, resource: Some(resource) } => {
-            let (group, resource) = resource_named(backend, &group, &resource)?;
-            backend.resource_order(ResourceOrder::Cleanup { group, resource: Some(resource) }).await
+            let (group, resource) = resolve_resource(backend, &group, &resource)?;
+            backend.resource_request(ResourceRequest::Cleanup { group, resource: Some(resource) }).await
         }
         Request::Cleanup { group, resource: None } => {
             backend
-                .resource_order(ResourceOrder::Cleanup { group: group_named(backend, &group)?, resource: None })
+                .resource_request(ResourceRequest::Cleanup { group: resolve_group(backend, &group)?, resource: None })
                 .await
         }
-        switch => {
-            let (what, on) = switched(backend, switch)?;
-            backend.order(Order::Switch { what, on }).await
+        flag_request => {
+            let (flag, on) = admin_flag(backend, flag_request)?;
+            backend.submit(AdminRequest::SetFlag { what: flag, on }).await
         }
     }
 }
 
-/// Asks the log to keep a group from a node until its replica has caught up.
-async fn outdate<B: Backend>(backend: &B, (group, replica): (GroupId, VoterId)) -> Result<String, OrderError> {
-    backend.ask_log(group, Ask::Outdate { replica }).await
+/// Records in the Raft log that a node may not own a group until its replica has caught up.
+async fn outdate_replica<B: Backend>(
+    backend: &B,
+    (group, replica): (GroupId, VoterId),
+) -> Result<String, RequestError> {
+    backend.query_storage(group, StorageRequest::Outdate { replica }).await
 }
 
 fn error(kind: ErrorKind, message: impl Into<String>) -> Response {
     Response::Error { kind, message: message.into() }
 }
 
-async fn refuse(writer: &mut OwnedWriteHalf, kind: ErrorKind, message: String) -> io::Result<()> {
+async fn send_error(writer: &mut OwnedWriteHalf, kind: ErrorKind, message: String) -> io::Result<()> {
     send(writer, &error(kind, message)).await
 }
 
@@ -417,5 +421,5 @@ async fn send(writer: &mut OwnedWriteHalf, response: &Response) -> io::Result<()
         line = serde_json::to_vec(&error(ErrorKind::Refused, "the response is too large"))?;
     }
     line.push(b'\n');
-    timeout(CLIENT_TIME, writer.write_all(&line)).await?
+    timeout(CLIENT_TIMEOUT, writer.write_all(&line)).await?
 }

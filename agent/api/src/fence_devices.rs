@@ -1,34 +1,34 @@
-//! What a status says of the fence devices: one that cannot be used is a warning before it is needed.
+//! The status of fence devices. An unusable device causes a warning before it is needed.
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    health::{Kind, Problem, Subject},
+    health::{Problem, ProblemKind, Subject},
     status::StatusReport,
 };
-use baton_cluster::ids::Date;
-use baton_config::{FenceDevice, Shared};
+use baton_cluster::ids::UnixSeconds;
+use baton_config::{ClusterConfig, FenceDevice};
 
-/// A fence device, as this machine found it when it tried it last.
+/// A fence device and the result of its last test on this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceDeviceStatus {
-    /// Its name.
     pub name: String,
-    /// Its fence agent.
+    /// The path of the fence agent.
     pub agent: String,
-    /// Whom it switches off.
+    /// The nodes that the device can power off.
     pub nodes: Vec<String>,
-    /// Its level: those of the first one are taken first.
+    /// The fencing level. Devices of the first level are tried first.
     pub level: u32,
-    /// When it was tried last, seconds since 1970; `None`: not by this machine, or not yet.
-    pub tried_at: Option<Date>,
-    /// Why it cannot be used.
+    /// The time of the last test, in seconds since the Unix epoch; `None` if this member has not
+    /// tested the device.
+    pub tried_at: Option<UnixSeconds>,
+    /// The reason why the device is unusable.
     pub error: Option<String>,
 }
 
 impl FenceDeviceStatus {
-    /// A device of the configuration that was not tried yet.
-    pub fn untried(device: &FenceDevice, shared: &Shared) -> Self {
+    /// Returns the status of a configured device that has not been tested yet.
+    pub fn untested(device: &FenceDevice, shared: &ClusterConfig) -> Self {
         Self {
             name: device.name.clone(),
             agent: device.agent.display().to_string(),
@@ -43,7 +43,7 @@ impl FenceDeviceStatus {
     pub(crate) fn problem(&self) -> Option<Problem> {
         let (name, why) = (&self.name, self.error.as_ref()?);
         let cause = format!("fence device {name} cannot power off {}: {why}", self.nodes.join(" and "));
-        let problem = Problem::new(Kind::FenceDevice, Subject::FenceDevice(name.clone()), cause);
+        let problem = Problem::new(ProblemKind::FenceDevice, Subject::FenceDevice(name.clone()), cause);
         Some(problem.next(format!("Fix the device, then run `baton fence test {name}`")))
     }
 }

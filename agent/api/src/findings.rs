@@ -4,61 +4,59 @@ use serde::{Deserialize, Serialize};
 
 use baton_cluster::ids::Nanos;
 
-/// One VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipStatus {
-    /// Address and prefix length.
+    /// The address and prefix length.
     pub address: String,
-    /// Its device on this node; empty if it cannot run here.
+    /// The interface of the VIP on this node; empty if the VIP cannot run here.
     pub device: String,
-    /// Whether it stands on the device now.
+    /// Whether the VIP is currently assigned to the interface.
     pub present: bool,
-    /// Who else has claimed it within the last minute, while it was served here.
+    /// Another machine that claimed the VIP within the last minute, while this node served it.
     #[serde(default)]
-    pub claimed_by: Option<ClaimStatus>,
-    /// It is new to this group, and held until these nodes have the same configuration; without names: until the next start.
+    pub claimed_by: Option<AddressConflict>,
+    /// Set if the VIP is new to this group and is withheld until these nodes have the same
+    /// configuration. An empty list means until the next start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<Vec<String>>,
 }
 
-/// One front device of this node.
+/// A client-facing interface of this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FrontStatus {
-    /// The device.
+pub struct InterfaceStatus {
     pub device: String,
-    /// Whether its link is up.
+    /// Whether the link is up.
     pub up: bool,
     /// How the gate is attached: "tcx", "clsact" or "none".
     pub gate: String,
 }
 
-/// A check that does not hold on this node.
+/// A weighted check that is failing on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckStatus {
-    /// Its name.
     pub name: String,
-    /// What the node loses of its score.
+    /// The amount by which the node's score is reduced.
     pub weight: i64,
-    /// Why it does not hold.
+    /// The reason for the failure.
     pub why: String,
 }
 
-/// Somebody else who claims a VIP.
+/// Another machine that claims a VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClaimStatus {
-    /// Its Ethernet address.
+pub struct AddressConflict {
     pub mac: String,
-    /// How long ago it was heard last.
+    /// The time since its last claim.
     pub ago_ns: Nanos,
 }
 
-/// Who answers for a group's VIPs, as another machine found.
+/// The result of another member's reachability probe of a group's VIPs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeenStatus {
-    /// The machine that asked.
+pub struct ProbeStatus {
+    /// The member that sent the probe.
     pub by: String,
-    /// How long ago.
+    /// The time since the probe.
     pub ago_ns: Nanos,
-    /// What is wrong; empty: the owner alone answers.
-    pub wrong: Vec<String>,
+    /// The problems that the probe found; empty if only the owner responded.
+    #[serde(rename = "wrong")]
+    pub problems: Vec<String>,
 }

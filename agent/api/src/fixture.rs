@@ -1,4 +1,4 @@
-//! A healthy cluster of two nodes and an arbiter for the tests of this folder: its configuration, and its status.
+//! Test fixtures: the configuration and status of a healthy cluster with two nodes and an arbiter.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use baton_cluster::{
     settings::FAILBACK_AFTER,
     timing::Timing,
 };
-use baton_config::{Group, OnConflict, Shared, Voter};
+use baton_config::{ClusterConfig, Group, OnConflict, Voter};
 use baton_telemetry::run::{GroupRun, ResourceState, RunState};
 
-/// A group that both nodes may have.
+/// Returns a group that may run on both nodes.
 pub fn group(name: &str) -> Group {
     Group {
         notifies: Vec::new(),
@@ -35,18 +35,18 @@ pub fn group(name: &str) -> Group {
         failure_timeout_ns: 1,
         on_conflict: OnConflict::default(),
         virtual_mac: None,
-        fronts: baton_config::Fronts::All,
+        required_interfaces: baton_config::RequiredInterfaces::All,
         constraints: Constraints::default(),
     }
 }
 
-/// The configuration with these groups.
-pub fn shared(groups: Vec<Group>) -> Shared {
+/// Returns a configuration with these groups.
+pub fn cluster_config(groups: Vec<Group>) -> ClusterConfig {
     let voters = [(1, Role::Node), (2, Role::Node), (3, Role::Arbiter)].map(|(id, role)| {
         let (id, name) = (VoterId(id), format!("v{id}").into());
-        (id, Voter { id, name, role, links: Vec::new(), front: Vec::new(), asks: None, capacity: None })
+        (id, Voter { id, name, role, links: Vec::new(), interfaces: Vec::new(), probe_interface: None, capacity: None })
     });
-    Shared {
+    ClusterConfig {
         two_nodes: false,
         pair_fencing: Default::default(),
         fence_devices: Vec::new(),
@@ -58,8 +58,8 @@ pub fn shared(groups: Vec<Group>) -> Shared {
     }
 }
 
-/// The resources of a group on a node, each as its name, kind and state.
-pub fn run(node: &str, resources: &[(&str, &str, RunState)]) -> NodeRun {
+/// Returns the resources of a group on a node, each given by its name, kind and state.
+pub fn node_run(node: &str, resources: &[(&str, &str, RunState)]) -> NodeRun {
     let resource = |(name, kind, state): &(&str, &str, RunState)| ResourceState {
         name: (*name).to_owned(),
         kind: (*kind).to_owned(),
@@ -74,7 +74,7 @@ pub fn run(node: &str, resources: &[(&str, &str, RunState)]) -> NodeRun {
     NodeRun { node: node.to_owned(), run: GroupRun { epoch: None, blocked: None, resources } }
 }
 
-/// A voter that is well.
+/// Returns a healthy member.
 pub fn voter(id: u8, role: Role) -> VoterStatus {
     VoterStatus {
         cannot_reach: Vec::new(),
@@ -86,7 +86,7 @@ pub fn voter(id: u8, role: Role) -> VoterStatus {
         role,
         me: id == 1,
         votes: true,
-        life: Life::Alive,
+        liveness: Liveness::Alive,
         last_seen_ns: Some(1_000_000),
         incarnation: 1,
         holds_lease: Some(role == Role::Node),
@@ -94,17 +94,17 @@ pub fn voter(id: u8, role: Role) -> VoterStatus {
         maintenance: false,
         same_configuration: Some(true),
         differs_in: Vec::new(),
-        front_up: Some(true),
+        interfaces_up: Some(true),
         disk_hangs: false,
-        doubted: false,
-        hindrance: None,
+        suspected: false,
+        connect_error: None,
         links: ["eth1", "eth2"]
             .map(|device| LinkStatus { up: true, device: device.into(), ..LinkStatus::default() })
             .to_vec(),
     }
 }
 
-/// Two nodes and an arbiter, all well.
+/// Returns the status of a healthy cluster, as `v1` sees it.
 pub fn healthy() -> StatusReport {
     StatusReport {
         cluster: "lb".into(),
@@ -132,7 +132,7 @@ pub fn healthy() -> StatusReport {
             owner: Some("v1".into()),
             epoch: 1,
             cause: None,
-            reason: baton_cluster::entry::MoveReason::Unsaid,
+            reason: baton_cluster::entry::MoveReason::Unspecified,
             moving_to: None,
             draining_on: None,
             last_move: None,
@@ -141,15 +141,15 @@ pub fn healthy() -> StatusReport {
             stopped: false,
             maintenance: false,
             bans: BTreeMap::new(),
-            lent: None,
+            returns_to: None,
             unmanaged: Vec::new(),
             runs: Vec::new(),
-            weighed: BTreeMap::new(),
+            check_weights: BTreeMap::new(),
             node_checks: Vec::new(),
             weighted_checks: Vec::new(),
             checks: Vec::new(),
             flapping: BTreeMap::new(),
-            seen: None,
+            probe: None,
             vips: vec![VipStatus {
                 address: "192.0.2.10/24".into(),
                 device: "eth0".into(),
@@ -158,13 +158,13 @@ pub fn healthy() -> StatusReport {
                 waits_for: None,
             }],
             candidates: vec!["v2".into()],
-            against: BTreeMap::new(),
+            obstacles: BTreeMap::new(),
             unready: BTreeMap::new(),
         }],
         maintenance: false,
         stopped: false,
         refused: BTreeMap::new(),
-        fronts: vec![FrontStatus { device: "eth0".into(), up: true, gate: "tcx".into() }],
+        interfaces: vec![InterfaceStatus { device: "eth0".into(), up: true, gate: "tcx".into() }],
         fence_devices: Vec::new(),
         risks: Vec::new(),
         pair: None,

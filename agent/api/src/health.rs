@@ -16,16 +16,16 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     groups::GroupState,
-    problem::{Kind, Problem, Severity, Subject},
+    problem::{Problem, ProblemKind, Severity, Subject},
     resources::{ResourceHealth, ResourceTable},
 };
 use crate::{
-    outlook::Outcome,
+    risks::Outcome,
     status::{GroupStatus, StatusReport},
 };
 
 /// The number of groups that the summary lists by name.
-const NAMED: usize = 3;
+const LISTED_MAX: usize = 3;
 
 /// The verdict about the cluster or one of its parts. A worse level compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,7 +53,6 @@ impl Level {
 /// The health of the cluster, as one member sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Health {
-    /// The verdict.
     pub verdict: Level,
     /// The situation in a few short sentences. The causes are in `problems`.
     pub summary: String,
@@ -66,23 +65,21 @@ pub struct Health {
 /// The health of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GroupHealth {
-    /// The name of the group.
     pub name: String,
     /// Whether the group is served, and if not, why.
     pub state: GroupState,
-    /// The verdict about the group.
     pub verdict: Level,
 }
 
 impl Health {
     /// Evaluates a status report.
-    pub fn of(status: &StatusReport) -> Self {
+    pub fn evaluate(status: &StatusReport) -> Self {
         let mut problems = detect(status);
         // The agent adds warnings that cannot be derived from the rest of the report.
         let mut known: BTreeSet<String> = problems.iter().map(Problem::to_string).collect();
         for warning in status.warnings.iter().filter(|warning| known.insert((*warning).clone())) {
             let severity = if status.advisories.contains(warning) { Severity::Info } else { Severity::Warning };
-            problems.push(Problem::new(Kind::Other, Subject::Cluster, warning.clone()).severity(severity));
+            problems.push(Problem::new(ProblemKind::Other, Subject::Cluster, warning.clone()).severity(severity));
         }
         problems.retain(|problem| !problem.redundant);
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
@@ -90,8 +87,8 @@ impl Health {
         let serious = problems.iter().filter(|problem| problem.severity > Severity::Info);
         let at_risk = status.risks.iter().flat_map(|risk| &risk.groups).map(String::as_str);
         let affected: BTreeSet<&str> = serious.filter_map(|problem| problem.subject.group()).chain(at_risk).collect();
-        let evaluate = |group: &GroupStatus| {
-            let state = GroupState::of(status, group);
+        let evaluate_group = |group: &GroupStatus| {
+            let state = GroupState::evaluate(status, group);
             let verdict = match state {
                 GroupState::Serving if !affected.contains(&*group.name) => Level::Ok,
                 GroupState::Unknown if status.lacks_majority() => Level::Down,
@@ -100,13 +97,12 @@ impl Health {
             };
             GroupHealth { name: group.name.clone(), state, verdict }
         };
-        let groups: Vec<GroupHealth> = status.groups.iter().map(evaluate).collect();
+        let groups: Vec<GroupHealth> = status.groups.iter().map(evaluate_group).collect();
         let levels = problems.iter().map(|problem| problem.severity.level());
         let verdict = levels.chain(groups.iter().map(|group| group.verdict)).max().unwrap_or(Level::Ok);
         Self { verdict, summary: summary(status, &groups, verdict), groups, problems }
     }
 
-    /// The verdict.
     pub const fn level(&self) -> Level {
         self.verdict
     }
@@ -138,25 +134,30 @@ impl Health {
     }
 }
 
-/// All problems that follow from the fields of a report, including redundant ones.
+/// Returns all problems that follow from the fields of a report, including redundant ones.
 ///
-/// The text of a problem must not depend on `risks`, `fence_devices` or the resource states of other nodes. Those are
-/// added after [`StatusReport::find_warnings`], and [`Health::of`] recognizes a warning by its text.
+/// The text of a problem must not depend on `risks`, `fence_devices` or the resource states of
+/// other nodes. Those are added after [`StatusReport::add_warnings`], and [`Health::evaluate`]
+/// recognizes a warning by its text.
 fn detect(status: &StatusReport) -> Vec<Problem> {
-    let mut found = cluster::problems(status);
-    found.extend(members::problems(status));
-    found.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
-    found.extend(status.fence_devices.iter().filter_map(crate::status::FenceDeviceStatus::problem));
-    found.extend(status.risks.iter().map(crate::outlook::Risk::problem));
-    found.extend(traffic::problems(status));
-    found
+    let mut problems = cluster::problems(status);
+    problems.extend(members::problems(status));
+    problems.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
+    problems.extend(status.fence_devices.iter().filter_map(crate::status::FenceDeviceStatus::problem));
+    problems.extend(status.risks.iter().map(crate::risks::Risk::problem));
+    problems.extend(traffic::problems(status));
+    problems
 }
 
 fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> String {
     let mut sentences = Vec::new();
     let down: Vec<&str> = groups.iter().filter(|g| g.state.is_outage()).map(|g| &*g.name).collect();
     if !down.is_empty() {
-        sentences.push(format!("{} {} not served.", list(&down, NAMED), if down.len() == 1 { "is" } else { "are" }));
+        sentences.push(format!(
+            "{} {} not served.",
+            join_names(&down, LISTED_MAX),
+            if down.len() == 1 { "is" } else { "are" }
+        ));
     } else if status.lacks_majority() {
         sentences.push(format!("{} has no quorum.", status.node));
     }
@@ -171,14 +172,14 @@ fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> Str
             counts = format!("{counts}, {number} {what}");
         }
     }
-    sentences.push(format!("{counts}, {}/{} members online.", status.alive(), status.voting()));
-    let stops = status.risks.iter().filter(|risk| risk.then == Outcome::Stops);
+    sentences.push(format!("{counts}, {}/{} members online.", status.online_count(), status.voter_count()));
+    let stops = status.risks.iter().filter(|risk| risk.outcome == Outcome::Stops);
     let at_risk: BTreeSet<&str> = stops.flat_map(|risk| &risk.groups).map(String::as_str).collect();
     match verdict {
         Level::Ok if !groups.is_empty() => sentences.push("Tolerates 1 failure.".to_owned()),
         Level::Degraded if !at_risk.is_empty() => {
             let names: Vec<&str> = at_risk.into_iter().collect();
-            sentences.push(format!("One more failure would stop {}.", list(&names, NAMED)));
+            sentences.push(format!("One more failure would stop {}.", join_names(&names, LISTED_MAX)));
         }
         _ => {}
     }
@@ -186,7 +187,7 @@ fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> Str
 }
 
 /// Joins the first `limit` names and counts the rest: `a, b and 3 more`.
-pub fn list(names: &[impl AsRef<str>], limit: usize) -> String {
+pub fn join_names(names: &[impl AsRef<str>], limit: usize) -> String {
     let shown: Vec<&str> = names.iter().take(limit).map(AsRef::as_ref).collect();
     match names.len() - shown.len() {
         0 => shown.join(", "),
@@ -196,10 +197,10 @@ pub fn list(names: &[impl AsRef<str>], limit: usize) -> String {
 
 impl StatusReport {
     /// Adds the text of every problem that follows from the report to `warnings`.
-    pub fn find_warnings(&mut self) {
+    pub fn add_warnings(&mut self) {
         let mut known: BTreeSet<String> = self.warnings.iter().cloned().collect();
-        let found = detect(self);
-        self.warnings.extend(found.iter().map(Problem::to_string).filter(|text| known.insert(text.clone())));
+        let problems = detect(self);
+        self.warnings.extend(problems.iter().map(Problem::to_string).filter(|text| known.insert(text.clone())));
     }
 
     /// Adds warnings that give advice about the setup and do not affect the verdict.

@@ -1,4 +1,7 @@
-//! HTTP, read-only: `/metrics` for Prometheus, `/status` as JSON, `/` as a page for people, which `/live` keeps up to date.
+//! The read-only HTTP server.
+//!
+//! It serves `/metrics` for Prometheus, `/status` as JSON, and the status page at `/`, which
+//! receives updates from `/live`.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -15,41 +18,41 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::{Backend, limit::Limited, page, page_cache::PageCache};
-use baton_host::shown;
+use super::{Backend, limit::LimitedListener, page, page_cache::PageCache};
+use baton_host::sanitize;
 use baton_telemetry::metrics::{self, Format};
 
-/// Connections at once. Those of open pages have a bound of their own, which leaves room for others.
+/// The maximum number of concurrent connections. Open status pages have a lower limit, which leaves
+/// capacity for other clients.
 const CONNECTIONS_MAX: usize = 96;
-/// How long a connection may last, however busy: a scraper opens a new one.
-const LIFE: Duration = Duration::from_secs(60);
-/// How long the agent may take to answer.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// The maximum age of a connection, even of an active one. Scrapers reconnect.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+/// How long the agent may take to respond.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the page may load: its own style and script.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'";
+/// Allows the page to load only its own style and script.
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'";
 
-/// The open HTTP port.
 #[derive(Debug)]
-pub struct Http {
+pub struct HttpServer {
     listener: TcpListener,
 }
 
-impl Http {
-    /// Opens the port. Must run in a tokio runtime.
+impl HttpServer {
+    /// Binds the port. Must be called in a tokio runtime.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         Ok(Self { listener: TcpListener::bind(address).await? })
     }
 
-    /// Where it listens.
-    pub fn address(&self) -> io::Result<SocketAddr> {
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves for as long as it is polled.
+    /// Serves requests until the future is dropped.
     pub async fn serve<B: Backend>(self, backend: Arc<B>) -> io::Result<()> {
         let page_cache = Arc::new(PageCache::new(Arc::clone(&backend)));
-        let pages = Router::new().route("/", get(document::<B>)).route("/live", get(live::<B>));
+        let pages = Router::new().route("/", get(document::<B>)).route("/live", get(live_updates::<B>));
         let routes = Router::new()
             .merge(pages.with_state(Arc::clone(&page_cache)))
             .route("/live.js", get(script))
@@ -58,7 +61,7 @@ impl Http {
             .route_layer(middleware::from_fn_with_state(Arc::clone(&backend), require_formed::<B>))
             .layer(DefaultBodyLimit::max(0))
             .with_state(backend);
-        let served = axum::serve(Limited::new(self.listener, CONNECTIONS_MAX, LIFE), routes);
+        let served = axum::serve(LimitedListener::new(self.listener, CONNECTIONS_MAX, CONNECTION_LIFETIME), routes);
         tokio::select! {
             ended = served => ended,
             () = page_cache.publish() => Ok(()),
@@ -68,51 +71,52 @@ impl Http {
 
 /// Names the missing members while the cluster is being formed, instead of letting the request time out.
 async fn require_formed<B: Backend>(State(backend): State<Arc<B>>, request: Request, next: Next) -> Response {
-    match backend.formed().await {
+    match backend.ensure_formed().await {
         Ok(()) => next.run(request).await,
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
     }
 }
 
-/// The agent is up, but the part that knows is not answering.
-fn late() -> Response {
+/// The response for when the server is running but the agent's core does not respond.
+fn timeout_response() -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, "the agent did not respond in time\n").into_response()
 }
 
-/// The same without what checks and other programs said: nobody knows what is in it, and anybody may read here.
-fn public<T: Serialize + DeserializeOwned>(told: &T) -> serde_json::Result<T> {
-    fn hide(value: &mut Value) {
+/// Returns a copy without the output of checks and other commands. That output may contain secrets,
+/// and HTTP access is not authenticated.
+fn redact<T: Serialize + DeserializeOwned>(original: &T) -> serde_json::Result<T> {
+    fn redact_value(value: &mut Value) {
         match value {
-            Value::String(text) => *text = shown::without_quotes(text),
-            Value::Array(values) => values.iter_mut().for_each(hide),
-            Value::Object(fields) => fields.values_mut().for_each(hide),
+            Value::String(text) => *text = sanitize::strip_quoted_output(text),
+            Value::Array(values) => values.iter_mut().for_each(redact_value),
+            Value::Object(fields) => fields.values_mut().for_each(redact_value),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
-    let mut value = serde_json::to_value(told)?;
-    hide(&mut value);
+    let mut value = serde_json::to_value(original)?;
+    redact_value(&mut value);
     serde_json::from_value(value)
 }
 
-fn unwritten(error: &serde_json::Error) -> Response {
+fn encoding_error_response(error: &serde_json::Error) -> Response {
     (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot encode the status: {error}\n")).into_response()
 }
 
 async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
-    match timeout(ANSWER_TIME, backend.status()).await {
-        Ok(report) => match public(&report) {
+    match timeout(RESPONSE_TIMEOUT, backend.status()).await {
+        Ok(report) => match redact(&report) {
             Ok(report) => Json(report).into_response(),
-            Err(error) => unwritten(&error),
+            Err(error) => encoding_error_response(&error),
         },
-        Err(_late) => late(),
+        Err(_late) => timeout_response(),
     }
 }
 
 async fn document<B: Backend>(State(page_cache): State<Arc<PageCache<B>>>) -> Response {
     match page_cache.document().await {
-        // Nothing from elsewhere: the browser may hold the page to that.
-        Some(page) => ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(page)).into_response(),
-        None => late(),
+        // The page loads nothing from other origins, and the browser can enforce that.
+        Some(page) => ([(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)], Html(page)).into_response(),
+        None => timeout_response(),
     }
 }
 
@@ -120,23 +124,28 @@ async fn script() -> Response {
     ([(header::CONTENT_TYPE, "text/javascript")], page::SCRIPT).into_response()
 }
 
-/// What changes on an open page. It says which edition it has, and a browser that comes back by itself says so in its own way.
-async fn live<B: Backend>(State(page_cache): State<Arc<PageCache<B>>>, uri: Uri, headers: HeaderMap) -> Response {
+/// Streams updates to an open page. The page passes its revision in `since`, and a browser that
+/// reconnects automatically passes it in `Last-Event-ID`.
+async fn live_updates<B: Backend>(
+    State(page_cache): State<Arc<PageCache<B>>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let since = last.or_else(|| uri.query()?.strip_prefix("since="));
-    match page_cache.follow(since.and_then(|number| number.parse().ok()).unwrap_or(0)) {
-        Some(pieces) => {
+    match page_cache.subscribe(since.and_then(|number| number.parse().ok()).unwrap_or(0)) {
+        Some(chunks) => {
             let kind = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
-            (kind, Body::from_stream(pieces)).into_response()
+            (kind, Body::from_stream(chunks)).into_response()
         }
         None => (StatusCode::SERVICE_UNAVAILABLE, "too many status pages are open\n").into_response(),
     }
 }
 
 async fn metrics<B: Backend>(State(backend): State<Arc<B>>, headers: HeaderMap) -> Response {
-    let format = Format::accepted(headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()));
-    let Ok(snapshot) = timeout(ANSWER_TIME, backend.metrics()).await else {
-        return late();
+    let format = Format::from_accept_header(headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()));
+    let Ok(snapshot) = timeout(RESPONSE_TIMEOUT, backend.metrics()).await else {
+        return timeout_response();
     };
     match metrics::render(&snapshot, &backend.history().stats(), format) {
         Ok(text) => ([(header::CONTENT_TYPE, format.content_type())], text).into_response(),

@@ -1,4 +1,4 @@
-//! How people and programs ask the agent: the control socket, and HTTP for metrics and the status page.
+//! The agent's external interfaces: the control socket, and HTTP for metrics and the status page.
 
 pub mod alerts;
 pub mod backend;
@@ -10,26 +10,26 @@ mod findings;
 pub mod fixture;
 pub mod health;
 pub mod http;
-pub mod leftovers;
+pub mod lease_margin;
 mod limit;
-pub mod machine;
-pub mod outlook;
+pub mod orphans;
 mod page;
 mod page_cache;
 pub mod pair;
+pub mod plan_input;
 pub mod protocol;
 mod remedy;
-pub mod resource_order;
+pub mod resource_request;
+pub mod risks;
 pub mod status;
 pub mod timeline_svg;
-pub mod world;
 
-pub use backend::{Backend, OrderError};
+pub use backend::{Backend, RequestError};
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn parsers_take_any_input() {
+    fn parsers_accept_fuzz_corpus() {
         baton_parsers::replay();
     }
 }

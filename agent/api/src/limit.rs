@@ -1,4 +1,4 @@
-//! Bounds for connections of strangers: how many at once, and how long each may last.
+//! Limits the number and the lifetime of unauthenticated connections.
 
 use std::{
     future::Future as _,
@@ -19,54 +19,60 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-/// A listener that keeps only so many connections at once and ends each after a while.
+/// A listener that limits the number of concurrent connections and closes each after a fixed time.
 ///
-/// When all places are taken, the connection that has been silent for the longest makes room for the next: whoever holds connections
-/// open without a word keeps nobody out.
-pub(super) struct Limited<L> {
+/// At the limit, a new connection evicts the one that has been idle the longest. Idle connections
+/// therefore cannot lock out other clients.
+pub(super) struct LimitedListener<L> {
     listener: L,
     connections: usize,
-    life: Duration,
+    lifetime: Duration,
     opened: Instant,
-    places: Vec<Place>,
+    slots: Vec<ConnectionSlot>,
 }
 
-/// A connection that is open, or has been.
-struct Place {
-    /// When bytes last came or went, in ms since the listener was opened.
-    active: Arc<AtomicU64>,
-    /// Ends it when dropped.
-    end: oneshot::Sender<()>,
+/// The listener's record of a connection, which may have been closed since.
+struct ConnectionSlot {
+    /// The time of the last read or write, in milliseconds since the listener was opened.
+    last_active_ms: Arc<AtomicU64>,
+    /// Closes the connection when dropped.
+    evict: oneshot::Sender<()>,
 }
 
-impl<L> Limited<L> {
-    /// At most `connections` at once, each for at most `life`.
-    pub fn new(listener: L, connections: usize, life: Duration) -> Self {
-        Self { listener, connections, life, opened: Instant::now(), places: Vec::new() }
+impl<L> LimitedListener<L> {
+    /// Allows at most `connections` concurrent connections, each for at most `lifetime`.
+    pub fn new(listener: L, connections: usize, lifetime: Duration) -> Self {
+        Self { listener, connections, lifetime, opened: Instant::now(), slots: Vec::new() }
     }
 
-    fn make_room(&mut self) {
-        self.places.retain(|place| !place.end.is_closed());
-        if self.places.len() >= self.connections {
-            let silent = self.places.iter().enumerate().min_by_key(|(_, place)| place.active.load(Relaxed));
-            if let Some((number, _)) = silent {
-                self.places.remove(number);
+    fn evict_if_full(&mut self) {
+        self.slots.retain(|slot| !slot.evict.is_closed());
+        if self.slots.len() >= self.connections {
+            let idle = self.slots.iter().enumerate().min_by_key(|(_, slot)| slot.last_active_ms.load(Relaxed));
+            if let Some((number, _)) = idle {
+                self.slots.remove(number);
             }
         }
     }
 }
 
-impl<L: Listener> Listener for Limited<L> {
-    type Io = Timed<L::Io>;
+impl<L: Listener> Listener for LimitedListener<L> {
+    type Io = LimitedConnection<L::Io>;
     type Addr = L::Addr;
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         let (io, address) = self.listener.accept().await;
-        self.make_room();
+        self.evict_if_full();
         let (end, ended) = oneshot::channel();
         let active = Arc::new(AtomicU64::default());
-        self.places.push(Place { active: Arc::clone(&active), end });
-        let timed = Timed { io, life: Box::pin(sleep(self.life)), ended, opened: self.opened, active };
+        self.slots.push(ConnectionSlot { last_active_ms: Arc::clone(&active), evict: end });
+        let timed = LimitedConnection {
+            io,
+            lifetime: Box::pin(sleep(self.lifetime)),
+            evicted: ended,
+            opened: self.opened,
+            last_active_ms: active,
+        };
         timed.touch();
         (timed, address)
     }
@@ -76,27 +82,27 @@ impl<L: Listener> Listener for Limited<L> {
     }
 }
 
-/// A connection that fails with `TimedOut` once its time is over, or its place is another's.
-pub(super) struct Timed<T> {
+/// A connection that fails with `TimedOut` once its lifetime has expired or it has been evicted.
+pub(super) struct LimitedConnection<T> {
     io: T,
-    life: Pin<Box<Sleep>>,
-    ended: oneshot::Receiver<()>,
+    lifetime: Pin<Box<Sleep>>,
+    evicted: oneshot::Receiver<()>,
     opened: Instant,
-    active: Arc<AtomicU64>,
+    last_active_ms: Arc<AtomicU64>,
 }
 
-impl<T> Timed<T> {
+impl<T> LimitedConnection<T> {
     fn touch(&self) {
-        self.active.store(self.opened.elapsed().as_millis().try_into().unwrap_or(u64::MAX), Relaxed);
+        self.last_active_ms.store(self.opened.elapsed().as_millis().try_into().unwrap_or(u64::MAX), Relaxed);
     }
 
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        let over = self.life.as_mut().poll(cx).is_ready() || Pin::new(&mut self.ended).poll(cx).is_ready();
-        if over { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+        let expired = self.lifetime.as_mut().poll(cx).is_ready() || Pin::new(&mut self.evicted).poll(cx).is_ready();
+        if expired { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Timed<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for LimitedConnection<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.check(cx)?;
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
@@ -107,7 +113,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Timed<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Timed<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for LimitedConnection<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;
         let written = Pin::new(&mut self.io).poll_write(cx, buf);
@@ -140,42 +146,42 @@ mod tests {
 
     use super::*;
 
-    const GENEROUS: Duration = Duration::from_secs(30);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test]
-    async fn a_crowd_of_silent_clients_keeps_nobody_out() {
+    async fn idle_clients_do_not_block_new_ones() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let routes = Router::new().route("/", get(|| async { "here" }));
-        // Longer than the test may last: it is the next client that ends them.
-        let limited = Limited::new(listener, 4, GENEROUS * 10);
+        // The lifetime exceeds the duration of the test, so only eviction closes connections.
+        let limited = LimitedListener::new(listener, 4, TEST_TIMEOUT * 10);
         tokio::spawn(async move { axum::serve(limited, routes).await });
-        let mut silent = Vec::new();
+        let mut idle = Vec::new();
         for _ in 0..12 {
-            silent.push(TcpStream::connect(address).await.unwrap());
+            idle.push(TcpStream::connect(address).await.unwrap());
         }
         let mut next = TcpStream::connect(address).await.unwrap();
         next.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
         let mut answer = String::new();
-        timeout(GENEROUS, next.read_to_string(&mut answer)).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, next.read_to_string(&mut answer)).await.unwrap().unwrap();
         assert!(answer.ends_with("here"), "{answer}");
-        // The first of them has lost its place, whether by a close or a reset.
-        drop(timeout(GENEROUS, silent[0].read(&mut [0])).await.unwrap());
+        // The first idle client was evicted. Either a close or a reset is acceptable.
+        drop(timeout(TEST_TIMEOUT, idle[0].read(&mut [0])).await.unwrap());
     }
 
     #[tokio::test]
-    async fn a_silent_client_is_ended_when_its_time_is_over() {
+    async fn idle_client_is_closed_after_its_lifetime() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let routes = Router::new().route("/", get(|| async { "here" }));
-        let limited = Limited::new(listener, 1, Duration::from_millis(200));
+        let limited = LimitedListener::new(listener, 1, Duration::from_millis(200));
         tokio::spawn(async move { axum::serve(limited, routes).await });
 
-        // It takes the only place and says half a word.
-        let mut silent = TcpStream::connect(address).await.unwrap();
-        silent.write_all(b"GE").await.unwrap();
+        // The client takes the only slot and sends an incomplete request.
+        let mut idle = TcpStream::connect(address).await.unwrap();
+        idle.write_all(b"GE").await.unwrap();
         let mut rest = Vec::new();
-        // Whether the end is a close or a reset does not matter; that it comes does.
-        drop(timeout(GENEROUS, silent.read_to_end(&mut rest)).await.unwrap());
+        // Either a close or a reset is acceptable.
+        drop(timeout(TEST_TIMEOUT, idle.read_to_end(&mut rest)).await.unwrap());
     }
 }

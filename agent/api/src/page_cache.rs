@@ -1,4 +1,5 @@
-//! The page, rendered once for all who have it open. An open page follows by server-sent events, and gets the parts that have changed.
+//! Renders the status page once for all clients. An open page receives the changed parts as
+//! server-sent events.
 
 use std::{
     convert::Infallible,
@@ -15,45 +16,46 @@ use tokio::{
 
 use super::{
     Backend,
-    http::ANSWER_TIME,
-    page::{self, PARTS, Parts, Scene},
+    http::RESPONSE_TIMEOUT,
+    page::{self, PART_COUNT, PageData, Parts},
     status::StatusReport,
 };
 use baton_cluster::ids::GroupId;
 use baton_host::clock;
 
-/// How often open pages are brought up to date. A page that was rendered so lately serves whoever asks, too.
-const PACE: Duration = Duration::from_millis(500);
-/// Pages that may follow at once; others load themselves anew every few seconds.
-const FOLLOWERS_MAX: usize = 64;
+/// How often open pages are updated. This is also how long a rendered page is cached.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of pages that receive updates. Other pages reload every few seconds.
+const SUBSCRIBERS_MAX: usize = 64;
 
-/// The page as it is.
+/// One revision of the page.
 #[derive(Debug)]
-struct Rendered {
-    /// Grows with each edition, over restarts of the agent too.
-    number: u64,
+struct RenderedPage {
+    /// Increases with each rendering, also across agent restarts.
+    revision: u64,
     document: String,
     parts: Parts,
-    /// In which edition each part changed last.
-    changed: [u64; PARTS],
-    /// What is new since the edition before.
-    news: Arc<str>,
+    /// The revision in which each part last changed.
+    changed: [u64; PART_COUNT],
+    /// The events for the parts that changed since the previous revision.
+    delta: Arc<str>,
 }
 
-impl Rendered {
-    /// What somebody needs who has the page as of an earlier edition.
-    fn since(&self, number: u64) -> Arc<str> {
-        if number + 1 == self.number {
-            return self.news.clone();
+impl RenderedPage {
+    /// Returns the events that bring a page at an earlier revision up to date.
+    fn updates_since(&self, number: u64) -> Arc<str> {
+        if number + 1 == self.revision {
+            return self.delta.clone();
         }
-        // One from before a clock was set back knows nothing.
-        let number = if number > self.number { 0 } else { number };
-        message(self.number, &self.parts, |part| self.changed[part] > number).into()
+        // A revision from the future means that the clock was set back, so send everything.
+        let number = if number > self.revision { 0 } else { number };
+        encode_events(self.revision, &self.parts, |part| self.changed[part] > number).into()
     }
 }
 
-/// The parts that are wanted as one event each; the last one carries the number, so that what was cut off is sent again.
-fn message(number: u64, parts: &Parts, wanted: impl Fn(usize) -> bool) -> String {
+/// Encodes one event per wanted part, and a final event with the revision. If the stream is cut
+/// before that, the client receives the parts again.
+fn encode_events(number: u64, parts: &Parts, wanted: impl Fn(usize) -> bool) -> String {
     let mut out = String::new();
     for (_, (id, html)) in parts.iter().enumerate().filter(|(part, _)| wanted(*part)) {
         // Writing to a String cannot fail.
@@ -63,47 +65,53 @@ fn message(number: u64, parts: &Parts, wanted: impl Fn(usize) -> bool) -> String
     out
 }
 
-/// Renders the page when somebody wants it, and hands it to all.
+/// Renders the page on demand and shares the result among all clients.
 #[derive(Debug)]
 pub(super) struct PageCache<B> {
     backend: Arc<B>,
-    newest: Mutex<Option<(Instant, Arc<Rendered>)>>,
-    editions: watch::Sender<Option<Arc<Rendered>>>,
-    followers: AtomicUsize,
-    wanted: Notify,
+    newest: Mutex<Option<(Instant, Arc<RenderedPage>)>>,
+    revisions: watch::Sender<Option<Arc<RenderedPage>>>,
+    subscribers: AtomicUsize,
+    subscribed: Notify,
 }
 
 impl<B: Backend> PageCache<B> {
-    /// Nothing is rendered yet.
     pub fn new(backend: Arc<B>) -> Self {
-        let (editions, _) = watch::channel(None);
-        Self { backend, newest: Mutex::default(), editions, followers: AtomicUsize::new(0), wanted: Notify::new() }
+        let (revisions, _) = watch::channel(None);
+        Self {
+            backend,
+            newest: Mutex::default(),
+            revisions,
+            subscribers: AtomicUsize::new(0),
+            subscribed: Notify::new(),
+        }
     }
 
-    /// The document; `None`: the agent gave no answer in time.
+    /// Returns the document, or `None` if the agent did not respond in time.
     pub async fn document(&self) -> Option<String> {
         Some(self.rendered().await?.document.clone())
     }
 
-    /// The newest edition: whoever comes while it is rendered, or shortly afterwards, gets the same.
-    async fn rendered(&self) -> Option<Arc<Rendered>> {
+    /// Returns the newest revision. Callers that arrive during or shortly after a rendering share
+    /// its result.
+    async fn rendered(&self) -> Option<Arc<RenderedPage>> {
         let mut newest = self.newest.lock().await;
-        if let Some((_, rendered)) = newest.as_ref().filter(|(at, _)| at.elapsed() < PACE) {
+        if let Some((_, rendered)) = newest.as_ref().filter(|(at, _)| at.elapsed() < REFRESH_INTERVAL) {
             return Some(rendered.clone());
         }
-        let (mut report, numbers) = timeout(ANSWER_TIME, self.backend.overview()).await.ok()?;
+        let (mut report, metrics) = timeout(RESPONSE_TIMEOUT, self.backend.overview()).await.ok()?;
         self.add_remote_runs(&mut report).await;
-        let scene = Scene { report, numbers, events: self.backend.history().since(0) };
-        let parts = page::parts(&scene);
+        let data = PageData { report, metrics, events: self.backend.history().since(0) };
+        let parts = page::parts(&data);
         let before = newest.as_ref().map(|(_, rendered)| rendered);
-        let number = before.map_or_else(|| clock::today().saturating_mul(1_000), |before| before.number + 1);
+        let number = before.map_or_else(|| clock::unix_time().saturating_mul(1_000), |before| before.revision + 1);
         let changed = std::array::from_fn(|part| match before {
             Some(before) if before.parts[part] == parts[part] => before.changed[part],
             _ => number,
         });
-        let news = message(number, &parts, |part| changed[part] == number).into();
-        let document = page::document(number, &scene.report, &parts);
-        let rendered = Arc::new(Rendered { number, document, parts, changed, news });
+        let delta = encode_events(number, &parts, |part| changed[part] == number).into();
+        let document = page::document(number, &data.report, &parts);
+        let rendered = Arc::new(RenderedPage { revision: number, document, parts, changed, delta });
         *newest = Some((Instant::now(), rendered.clone()));
         Some(rendered)
     }
@@ -113,74 +121,75 @@ impl<B: Backend> PageCache<B> {
         if !report.can_query_runs() {
             return;
         }
-        let queries = report.groups.iter().map(|group| self.backend.runs(GroupId::new(&group.name)));
-        let Ok(answers) = timeout(PACE, join_all(queries)).await else { return };
+        let queries = report.groups.iter().map(|group| self.backend.group_runs(GroupId::new(&group.name)));
+        let Ok(answers) = timeout(REFRESH_INTERVAL, join_all(queries)).await else { return };
         for (group, runs) in report.groups.iter_mut().zip(answers) {
             group.add_runs(runs);
         }
     }
 
-    /// Renders for those who follow, for as long as there are any.
+    /// Renders the page periodically while there are subscribers. Never returns.
     pub async fn publish(&self) {
         loop {
-            if self.followers.load(Relaxed) == 0 {
-                self.wanted.notified().await;
+            if self.subscribers.load(Relaxed) == 0 {
+                self.subscribed.notified().await;
             }
             if let Some(rendered) = self.rendered().await {
-                self.editions.send_replace(Some(rendered));
+                self.revisions.send_replace(Some(rendered));
             }
-            sleep(PACE).await;
+            sleep(REFRESH_INTERVAL).await;
         }
     }
 
-    /// What changes from an edition on, as an event stream; `None`: too many follow already.
-    pub fn follow(
+    /// Returns an event stream with the changes after revision `since`, or `None` if there are too
+    /// many subscribers.
+    pub fn subscribe(
         self: &Arc<Self>,
         since: u64,
-    ) -> Option<impl Stream<Item = Result<Piece, Infallible>> + Send + use<B>> {
-        let place = Place::take(self.clone())?;
-        let mut editions = self.editions.subscribe();
-        // What was rendered for the last one who followed may be old.
-        editions.mark_unchanged();
-        self.wanted.notify_one();
-        Some(stream::unfold((place, editions, since), |(place, mut editions, since)| async move {
-            editions.changed().await.ok()?;
-            let rendered = editions.borrow_and_update().clone()?;
-            let piece = Piece(rendered.since(since));
-            Some((Ok(piece), (place, editions, rendered.number)))
+    ) -> Option<impl Stream<Item = Result<Chunk, Infallible>> + Send + use<B>> {
+        let subscription = Subscription::acquire(self.clone())?;
+        let mut revisions = self.revisions.subscribe();
+        // The revision that was published for the previous subscriber may be stale.
+        revisions.mark_unchanged();
+        self.subscribed.notify_one();
+        Some(stream::unfold((subscription, revisions, since), |(subscription, mut revisions, since)| async move {
+            revisions.changed().await.ok()?;
+            let rendered = revisions.borrow_and_update().clone()?;
+            let chunk = Chunk(rendered.updates_since(since));
+            Some((Ok(chunk), (subscription, revisions, rendered.revision)))
         }))
     }
 }
 
-/// A piece of an event stream; all who follow share it.
+/// A chunk of the event stream, shared by all subscribers.
 #[derive(Clone, Debug)]
-pub(super) struct Piece(Arc<str>);
+pub(super) struct Chunk(Arc<str>);
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for Chunk {
     fn as_ref(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }
 
-impl From<Piece> for axum::body::Bytes {
-    fn from(piece: Piece) -> Self {
-        Self::from_owner(piece)
+impl From<Chunk> for axum::body::Bytes {
+    fn from(chunk: Chunk) -> Self {
+        Self::from_owner(chunk)
     }
 }
 
-/// One who follows; gives its place back when it leaves.
-struct Place<B>(Arc<PageCache<B>>);
+/// Counts as one subscriber until it is dropped.
+struct Subscription<B>(Arc<PageCache<B>>);
 
-impl<B> Place<B> {
-    fn take(page_cache: Arc<PageCache<B>>) -> Option<Self> {
-        let free = |followers| (followers < FOLLOWERS_MAX).then_some(followers + 1);
-        page_cache.followers.fetch_update(Relaxed, Relaxed, free).ok()?;
+impl<B> Subscription<B> {
+    fn acquire(page_cache: Arc<PageCache<B>>) -> Option<Self> {
+        let free = |subscribers| (subscribers < SUBSCRIBERS_MAX).then_some(subscribers + 1);
+        page_cache.subscribers.fetch_update(Relaxed, Relaxed, free).ok()?;
         Some(Self(page_cache))
     }
 }
 
-impl<B> Drop for Place<B> {
+impl<B> Drop for Subscription<B> {
     fn drop(&mut self) {
-        self.0.followers.fetch_sub(1, Relaxed);
+        self.0.subscribers.fetch_sub(1, Relaxed);
     }
 }

@@ -2,28 +2,29 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{Kind, Problem, Subject};
+use crate::health::{Problem, ProblemKind, Subject};
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
 
 const SECOND: Nanos = 1_000_000_000;
 
-/// The pair, as this machine sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairStatus {
-    /// The other machine.
+    /// The name of the other node.
     pub other: String,
-    /// The node that runs alone; none while both are a pair.
+    /// The node that runs alone, or `None` while both run as a pair.
     pub alone: Option<String>,
-    /// Whether the other node left in an orderly way and was not fenced.
+    /// Whether the other node shut down cleanly and was not fenced.
     pub left: bool,
     /// How long the other node has been unreachable.
-    pub missed_ns: Option<Nanos>,
-    /// Whether it is being fenced.
+    #[serde(rename = "missed_ns")]
+    pub unreachable_ns: Option<Nanos>,
+    /// Whether the other node is being fenced.
     pub fencing: bool,
-    /// Why the last fence failed.
+    /// The error of the last fencing attempt.
     pub failed: Option<String>,
-    /// Whether this machine may fence: it has been a part of the pair since it booted.
+    /// Whether this node may fence, which requires that it has been part of the pair since it
+    /// booted.
     pub may_fence: bool,
     /// Whether this node, as the standby, has a working probe target and so fences a dead owner early.
     #[serde(default)]
@@ -51,15 +52,15 @@ pub enum PairBlocker {
 }
 
 impl PairStatus {
-    /// Whether this node misses the other one and may not continue alone yet.
+    /// Whether the other node is unreachable and this node may not continue alone yet.
     pub(super) fn is_waiting(&self, me: &str) -> bool {
-        self.missed_ns.is_some() && (self.alone.as_deref() != Some(me) || self.blocked_by.is_some())
+        self.unreachable_ns.is_some() && (self.alone.as_deref() != Some(me) || self.blocked_by.is_some())
     }
 
     /// The problems of the pair, each with the command that ends the wait.
     pub(super) fn problems(&self, me: &str) -> Vec<Problem> {
         let Self { other, .. } = self;
-        let problem = |cause: String| Problem::new(Kind::PeerMissing, Subject::Member(other.clone()), cause);
+        let problem = |cause: String| Problem::new(ProblemKind::PeerMissing, Subject::Member(other.clone()), cause);
         let mut found = Vec::new();
         match self.alone.as_deref() {
             Some(alone) if alone == me && self.blocked_by.is_none() => {
@@ -74,17 +75,17 @@ impl PairStatus {
             }
             _ => {}
         }
-        let Some(missed) = self.missed_ns else { return found };
-        let (cause, next) = self.describe_wait(me, missed);
+        let Some(unreachable_for) = self.unreachable_ns else { return found };
+        let (cause, next) = self.describe_wait(me, unreachable_for);
         found.push(problem(cause).next(next));
         found
     }
 
     /// Why this node waits, and the next step.
-    fn describe_wait(&self, me: &str, missed: Nanos) -> (String, String) {
+    fn describe_wait(&self, me: &str, unreachable_for: Nanos) -> (String, String) {
         let Self { other, .. } = self;
         let confirm = format!("If you have verified that {other} is off, run `baton fence confirm {other}`");
-        let missing = format!("{other} has been unreachable for {}", duration::show(missed / SECOND * SECOND));
+        let missing = format!("{other} has been unreachable for {}", duration::show(unreachable_for / SECOND * SECOND));
         let time_left = self.fence_in_ns.map(|left| duration::show(left.div_ceil(SECOND) * SECOND));
         match (&self.failed, self.blocked_by) {
             (_, Some(PairBlocker::VipAnswered)) => (
@@ -134,16 +135,19 @@ mod tests {
     }
 
     #[test]
-    fn every_wait_names_its_cause_and_the_way_out() {
+    fn every_wait_names_its_cause_and_remedy() {
         let pair = PairStatus { other: "lb2".to_owned(), may_fence: true, ..PairStatus::default() };
         assert_eq!(warnings(&pair), [""; 0]);
-        let missed = PairStatus { missed_ns: Some(3_200_000_000), ..pair };
-        let blocked = |by| PairStatus { blocked_by: Some(by), ..missed.clone() };
+        let unreachable_for = PairStatus { unreachable_ns: Some(3_200_000_000), ..pair };
+        let blocked = |by| PairStatus { blocked_by: Some(by), ..unreachable_for.clone() };
         for (pair, cause) in [
-            (PairStatus { fence_in_ns: Some(10_800_000_000), ..missed.clone() }, "for 3s and will be fenced in 11s"),
-            (PairStatus { fencing: true, ..missed.clone() }, "is being fenced"),
-            (PairStatus { failed: Some("no answer".to_owned()), ..missed.clone() }, "no answer"),
-            (PairStatus { may_fence: false, ..missed.clone() }, "--forget"),
+            (
+                PairStatus { fence_in_ns: Some(10_800_000_000), ..unreachable_for.clone() },
+                "for 3s and will be fenced in 11s",
+            ),
+            (PairStatus { fencing: true, ..unreachable_for.clone() }, "is being fenced"),
+            (PairStatus { failed: Some("no answer".to_owned()), ..unreachable_for.clone() }, "no answer"),
+            (PairStatus { may_fence: false, ..unreachable_for.clone() }, "--forget"),
             (blocked(PairBlocker::Maintenance), "maintenance mode"),
             (blocked(PairBlocker::VipAnswered), "answers for a VIP"),
             (PairStatus { alone: Some("lb1".to_owned()), ..blocked(PairBlocker::CutOff) }, "no probe target"),
@@ -151,7 +155,7 @@ mod tests {
             let warnings = warnings(&pair).join("\n");
             assert!(warnings.contains(cause) && warnings.contains("`baton fence confirm lb2"), "{warnings}");
         }
-        let alone = warnings(&PairStatus { alone: Some("lb1".to_owned()), ..missed });
+        let alone = warnings(&PairStatus { alone: Some("lb1".to_owned()), ..unreachable_for });
         assert!(alone.len() == 1 && alone[0].starts_with("lb1 is alone: lb2 was fenced"), "{alone:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! The words of the control socket: one JSON object a line, a request up, one or more responses down.
+//! The protocol of the control socket. Each message is one line of JSON, and each request has one
+//! or more responses.
 
 use std::net::IpAddr;
 
@@ -9,225 +10,177 @@ use baton_cluster::ids::Nanos;
 use baton_resources::ocf::peers::Peers;
 use baton_telemetry::event::Event;
 
-/// No request is longer than this, in bytes, its newline included.
+/// The maximum size of a request, including its newline.
 pub const REQUEST_BYTES_MAX: usize = 4096;
-/// No response is longer than this, in bytes: 4,096 VIPs fit.
+/// The maximum size of a response. It is large enough for 4,096 VIPs.
 pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// What a client asks.
+/// A request from a client. Unless noted otherwise, the response is [`Response::Done`] once the
+/// request is accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Request {
-    /// The state of the cluster as this agent sees it. Answer: [`Response::Status`].
+    /// Queries the state of the cluster as this agent sees it. The response is
+    /// [`Response::Status`].
     Status {
-        /// Also how this group runs on its other nodes, which are asked.
+        /// A group whose resource states are also queried from its other nodes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         group: Option<String>,
     },
-    /// Why a group is where it is, or nowhere. Answer: [`Response::Explanation`].
-    Explain {
-        /// The group.
-        group: String,
-    },
-    /// What `/metrics` shows, in the classic format. Answer: [`Response::Metrics`].
+    /// Explains the placement of a group. The response is [`Response::Explanation`].
+    Explain { group: String },
+    /// Queries the contents of `/metrics` in the classic format. The response is
+    /// [`Response::Metrics`].
     Metrics {},
-    /// What was recorded. Answer: one [`Response::Event`] each, then [`Response::End`]; with `follow`, no end.
+    /// Queries this member's events. The response is one [`Response::Event`] per event, then
+    /// [`Response::End`].
     Events {
-        /// Go on with each new event.
+        /// Keep streaming new events instead of sending [`Response::End`].
         #[serde(default)]
         follow: bool,
-        /// Only events with a larger `seq`.
+        /// Return only events with a larger `seq`.
         #[serde(default)]
         since: u64,
     },
-    /// The events of all members, unmerged and in no particular order. Answer: one [`Response::Event`] each,
-    /// [`Response::Missing`] if a member could not be queried, then [`Response::End`].
+    /// Queries the events of all members, unmerged and in no particular order. The response is one
+    /// [`Response::Event`] per event, [`Response::Missing`] if a member could not be queried, then
+    /// [`Response::End`].
     ClusterEvents {},
-    /// Move a group. Answer: [`Response::Done`] when the order was accepted.
+    /// Moves a group to a node.
     Move {
-        /// The group.
         group: String,
-        /// The node that shall own it.
         node: String,
-        /// Also where open connections break by it.
+        /// Move even if open connections break.
         #[serde(default)]
         force: bool,
-        /// Say what would happen, and do nothing.
+        /// Only describe what would happen.
         #[serde(default)]
         dry_run: bool,
     },
-    /// Keep a group off a node, for a time or until it is cleared. Answer: [`Response::Done`].
+    /// Bans a group from a node.
     Ban {
-        /// The group.
         group: String,
-        /// The node.
         node: String,
-        /// For how long, ns; `None`: until it is cleared.
+        /// The duration of the ban; `None` means until it is cleared.
         #[serde(default)]
         for_ns: Option<Nanos>,
-        /// Also if open connections break.
+        /// Ban even if open connections break.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
-    /// Let a group that is about to be moved go back to its present owner after this time. Answer: [`Response::Done`].
-    Lend {
-        /// The group.
-        group: String,
-        /// For how long, ns.
-        for_ns: Nanos,
-    },
-    /// End all bans of a group, and let it stay where it is. Answer: [`Response::Done`].
-    Clear {
-        /// The group.
-        group: String,
-    },
-    /// Stop all groups, in the reverse of the order in which they start; or let them be started again. Answer: [`Response::Done`].
-    Cluster {
-        /// Stopped, or no longer.
-        stopped: bool,
-    },
-    /// Take all groups off a node, or let it own groups again. Answer: [`Response::Done`].
+    /// Makes a group that is about to be moved return to its current owner after `for_ns`.
+    #[serde(rename = "lend")]
+    ScheduleReturn { group: String, for_ns: Nanos },
+    /// Removes all bans of a group and cancels its scheduled return.
+    Clear { group: String },
+    /// Stops all groups in reverse start order, or allows them to start again.
+    Cluster { stopped: bool },
+    /// Puts a node in standby mode, which moves all groups off it, or ends standby mode.
     Standby {
-        /// The node.
         node: String,
-        /// On, or off again.
         on: bool,
-        /// Also if open connections break.
+        /// Proceed even if open connections break.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
     },
-    /// Let a machine of the configuration vote, or no longer. Answer: [`Response::Done`] when the order was accepted.
-    Voter {
-        /// Its name.
-        voter: String,
-        /// Whether it shall vote.
-        on: bool,
-    },
-    /// Maintenance of the cluster, or of a node or a group, if one is named. Answer: [`Response::Done`].
+    /// Adds a configured machine to the voting members, or removes it.
+    Voter { voter: String, on: bool },
+    /// Starts or ends maintenance of a node, of a group, or of the cluster if neither is given.
     Maintenance {
-        /// The node.
         #[serde(default)]
         node: Option<String>,
-        /// The group.
         #[serde(default)]
         group: Option<String>,
-        /// On, or off again.
         on: bool,
     },
-    /// Stop a group wherever it runs, or let it be started again. Answer: [`Response::Done`].
-    Stopped {
-        /// The group.
-        group: String,
-        /// Stopped, or no longer.
-        on: bool,
-    },
-    /// Take a resource out of Baton's hands, or give it back. Answer: [`Response::Done`].
-    Unmanaged {
-        /// The group.
-        group: String,
-        /// The resource.
-        resource: String,
-        /// Unmanaged, or managed again.
-        on: bool,
-    },
-    /// Stop a resource and what requires it, and start them again. Answer: [`Response::Done`] when they run.
-    RestartResource {
-        /// The group.
-        group: String,
-        /// The resource.
-        resource: String,
-    },
-    /// Reload a resource on every node where it runs. Answer: [`Response::Done`] when all have reloaded.
-    ReloadResource {
-        /// The group.
-        group: String,
-        /// The resource.
-        resource: String,
-    },
-    /// Forget what failed of a group, on all of its nodes. Answer: [`Response::Done`].
+    /// Stops a group wherever it runs, or allows it to start again.
+    Stopped { group: String, on: bool },
+    /// Makes a resource unmanaged, or managed again.
+    Unmanaged { group: String, resource: String, on: bool },
+    /// Restarts a resource and the resources that require it. The response is sent once they are
+    /// running.
+    RestartResource { group: String, resource: String },
+    /// Reloads a resource on every node where it runs. The response is sent once all nodes have
+    /// reloaded.
+    ReloadResource { group: String, resource: String },
+    /// Clears the failures of a group on all of its nodes.
     Cleanup {
-        /// The group.
         group: String,
-        /// One resource of it alone.
+        /// Clear only the failures of this resource.
         #[serde(default)]
         resource: Option<String>,
     },
-    /// A machine that had a group is off, and writes to its storage no more: an operator's word, for which the group waits. Answer:
-    /// [`Response::Done`] when the order was accepted.
-    Off {
-        /// The group.
-        group: String,
-        /// The node.
+    /// Confirms that a group's previous owner is off and no longer writes to its storage, so that
+    /// the group can start.
+    #[serde(rename = "off")]
+    ConfirmOwnerOff { group: String, node: String },
+    /// Confirms that the other node of a two-node cluster is off, so that this node continues
+    /// alone.
+    #[serde(rename = "vouch")]
+    ConfirmPeerOff {
         node: String,
-    },
-    /// The other one of two machines is off: an operator's word, after which this one goes on alone. Answer: [`Response::Done`] when it is taken.
-    Vouch {
-        /// The other.
-        node: String,
-        /// Give up what it may have written alone.
+        /// Discard anything that the other node may have written while it ran alone.
         #[serde(default)]
         forget: bool,
     },
-    /// An operator powers a node off, and no member may power it on automatically. Answer: [`Response::Done`].
-    KeepOff {
-        /// The node.
-        node: String,
-    },
-    /// The writes that a node's replica of a group's storage lacks are given up, because whoever had them is lost for good. Answer:
-    /// [`Response::Done`] when the order was accepted.
-    AcceptLoss {
-        /// The group.
-        group: String,
-        /// The node.
-        node: String,
-    },
-    /// For a helper of the storage's driver, on the group's owner: may it write what the node's replica does not get? Answer:
-    /// [`Response::Done`] once the log says that the node cannot have the group any more; after anything else nothing may be
-    /// written. It takes up to 5 s, and may be asked again.
+    /// Records that an operator is powering a node off, so that no member powers it on
+    /// automatically.
+    KeepOff { node: String },
+    /// Accepts the loss of the writes that are missing from a node's replica, because the node that
+    /// had them is permanently lost.
+    AcceptLoss { group: String, node: String },
+    /// Marks a node's replica as outdated. A storage driver's helper sends this on the group's
+    /// owner before it writes data that the replica will not receive.
+    ///
+    /// The response is [`Response::Done`] once the Raft log records that the node may no longer own
+    /// the group. After any other response, the driver must not write. The request takes up to 5 s
+    /// and may be repeated.
     Outdate {
-        /// The group.
         group: String,
-        /// The node whose replica it is.
+        /// The node that has the replica.
         node: String,
     },
-    /// The same, by DRBD's own names: `baton-drbd-helper` does not read the configuration.
+    /// Like [`Self::Outdate`], but with DRBD's names, because `baton-drbd-helper` does not read the
+    /// configuration.
     OutdateReplica {
-        /// The resource of DRBD.
+        /// The name of the DRBD resource.
         resource: String,
-        /// The address of the peer whose replica it is, on the backplane. DRBD names none once the connection has been ended; of two nodes
-        /// the other one is meant then.
+        /// The backplane address of the peer that has the replica. DRBD omits it once the
+        /// connection is closed. With two nodes, `None` means the other one.
         #[serde(default)]
         peer: Option<IpAddr>,
     },
-    /// The cluster as OCF agents see it. Answer: [`Response::Peers`].
+    /// Queries the cluster as OCF agents see it. The response is [`Response::Peers`].
     Peers {},
-    /// Remember an attribute for an OCF agent. Answer: [`Response::Done`] once the log has it.
-    Remember {
-        /// Of which node; `None`: of the cluster.
+    /// Stores an attribute for an OCF agent. The response is sent once the attribute is in the Raft
+    /// log.
+    #[serde(rename = "remember")]
+    SetAttribute {
+        /// The node that the attribute belongs to; `None` for a cluster attribute.
         #[serde(default)]
         node: Option<String>,
-        /// Its name.
         name: String,
-        /// Its value; `None`: forget it.
+        /// The new value; `None` deletes the attribute.
         #[serde(default)]
         value: Option<String>,
-        /// Only until the node boots again.
+        /// Keep the attribute only until the node reboots.
         #[serde(default)]
         reboot: bool,
     },
-    /// Restart this agent without a gap. Answer: [`Response::Done`] when it begins.
+    /// Restarts this agent without interrupting service. The response is sent when the restart
+    /// begins.
     Restart {
-        /// For how long its heartbeats go on without it, ns.
+        /// How long the restart helper keeps sending heartbeats without an agent.
         within_ns: Nanos,
-        /// End the process instead of replacing it.
+        /// Exit instead of calling `execve`.
         #[serde(default)]
         exit: bool,
     },
 }
 
 impl Request {
-    /// Whether it changes nothing, and shows nothing that only root may see.
-    pub fn only_looks(&self) -> bool {
+    /// Returns whether the request changes nothing and reveals nothing that only root may see.
+    pub fn is_read_only(&self) -> bool {
         matches!(
             self,
             Self::Status { .. }
@@ -239,57 +192,46 @@ impl Request {
     }
 }
 
-/// What the agent answers.
+/// A response from the agent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "response", rename_all = "snake_case")]
 pub enum Response {
-    /// The status.
     Status {
-        /// The report.
         status: Box<StatusReport>,
     },
-    /// Why a group is where it is, or nowhere.
     Explanation {
-        /// The reasons.
         explanation: Box<Explanation>,
     },
     /// The cluster as OCF agents see it.
     Peers {
-        /// Nodes, instances and attributes.
         peers: Peers,
     },
-    /// The metrics.
+    /// The metrics in the Prometheus text format.
     Metrics {
-        /// As Prometheus reads them.
         text: String,
     },
-    /// One event.
     Event {
-        /// The event.
         event: Event,
     },
-    /// The client was too slow: this many events were left out of the stream.
+    /// The client read too slowly, and this many events were dropped from the stream.
     Skipped {
-        /// How many.
         records: u64,
     },
     /// The events of these members are missing or incomplete.
     Missing {
-        /// The members.
         members: Vec<MissingMember>,
     },
-    /// No more events.
+    /// The end of the event stream.
     End {},
-    /// The order was accepted.
+    /// The request was accepted.
     Done {
-        /// What happens now.
+        /// A description of what happens next.
         message: String,
     },
-    /// The request was not carried out.
+    /// The request failed.
     Error {
-        /// Which kind of no.
         kind: ErrorKind,
-        /// What, why, and what to do.
+        /// The cause and the remedy, for the operator.
         message: String,
     },
 }
@@ -297,25 +239,24 @@ pub enum Response {
 /// A member whose events could not be collected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingMember {
-    /// The member's name.
     pub name: String,
     /// The reason, for example "unreachable".
     pub reason: String,
 }
 
-/// The kinds of no; the command line turns them into exit codes.
+/// The category of an error. The CLI maps it to an exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
-    /// The request was not understood.
+    /// The request is malformed.
     BadRequest,
-    /// It was understood, and the cluster says no.
+    /// The request is valid, but the cluster refused it.
     Refused,
-    /// There is no quorum to decide.
+    /// The cluster has no quorum.
     NoQuorum,
-    /// No answer came in time; the order may still be carried out.
+    /// The agent did not respond in time. The request may still take effect.
     Timeout,
-    /// The agent serves too many clients already.
+    /// The agent has too many clients.
     Busy,
 }
 

@@ -1,16 +1,17 @@
-//! The status report: all that `baton status`, `/status` and the page show. [`super::health`] evaluates it.
+//! The status report, which is the input for `baton status`, `/status` and the status page.
+//! [`super::health`] evaluates it.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use super::fence_devices::FenceDeviceStatus;
-pub use super::findings::{CheckStatus, ClaimStatus, FrontStatus, SeenStatus, VipStatus};
-use super::{health::Health, outlook::Risk, pair::PairStatus};
+pub use super::findings::{AddressConflict, CheckStatus, InterfaceStatus, ProbeStatus, VipStatus};
+use super::{health::Health, pair::PairStatus, risks::Risk};
 use baton_cluster::{
     entry::{Cause, DrainSummary, MoveReason},
-    ids::{Date, Epoch, Incarnation, Index, Nanos, Role, VoterId},
-    placement::Unfit,
+    ids::{Epoch, Incarnation, Index, Nanos, Role, UnixSeconds, VoterId},
+    placement::Ineligibility,
 };
 use baton_telemetry::run::GroupRun;
 
@@ -21,45 +22,40 @@ use baton_telemetry::run::GroupRun;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct StatusReport {
-    /// The cluster's name.
     pub cluster: String,
-    /// This machine's name.
+    /// The name of this member.
     pub node: String,
-    /// This machine's number.
+    /// The ID of this member.
     pub id: VoterId,
-    /// Node or arbiter.
     pub role: Role,
     /// The version of the running agent.
     pub version: String,
     /// The commit that the running agent was built from; empty for agents older than 0.2.0.
     #[serde(default)]
     pub commit: String,
-    /// This agent's incarnation.
     pub incarnation: Incarnation,
-    /// How long this agent has run.
     pub uptime_ns: Nanos,
-    /// The interval of the heartbeats.
+    /// The heartbeat interval.
     pub interval_ns: Nanos,
-    /// The length of a lease.
+    /// The lease duration.
     pub lease_ns: Nanos,
     /// Whether a majority of voters is alive and a leader is known.
     pub quorum: bool,
-    /// The raft leader, by name.
+    /// The name of the Raft leader.
     pub leader: Option<String>,
-    /// The raft term.
+    /// The Raft term.
     pub term: u64,
-    /// The newest entry that is applied here.
+    /// The index of the last Raft log entry that this member has applied.
     pub applied: Index,
-    /// The newest entry that the gate here reflects.
+    /// The index of the last Raft log entry that this member's gate reflects.
     pub gate_index: Index,
-    /// This machine's lease.
     pub lease: LeaseStatus,
-    /// All voters, by number, this machine included.
+    /// All members in order of ID, including this one.
     pub voters: Vec<VoterStatus>,
-    /// Whether the last change of voters or lease is not in force everywhere yet.
+    /// Whether a change of the membership or the lease duration is still in progress.
     #[serde(default)]
     pub changing: bool,
-    /// All groups, by name.
+    /// All groups in order of name.
     pub groups: Vec<GroupStatus>,
     /// Whether the cluster is in maintenance.
     #[serde(default)]
@@ -67,21 +63,24 @@ pub struct StatusReport {
     /// Whether an operator stopped the whole cluster.
     #[serde(default)]
     pub stopped: bool,
-    /// What was refused at the ports of the backplane in the last minute or two, by reason.
+    /// The number of datagrams and connections that were rejected on the backplane in the last one
+    /// to two minutes, by reason.
     #[serde(default)]
     pub refused: BTreeMap<String, u64>,
-    /// This node's front devices.
-    pub fronts: Vec<FrontStatus>,
-    /// In a cluster of two machines: how this one stands with the other.
+    /// The client-facing interfaces of this node.
+    #[serde(rename = "fronts")]
+    pub interfaces: Vec<InterfaceStatus>,
+    /// The state of the pair, in a two-node cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pair: Option<PairStatus>,
-    /// What switches nodes off, as this machine has found it.
+    /// The fence devices, with the results of this member's tests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fence_devices: Vec<FenceDeviceStatus>,
-    /// What the next failure would stop; [`super::outlook::add`] finds it.
+    /// The groups that one more failure would affect. [`super::risks::add`] fills this in.
     #[serde(default)]
     pub risks: Vec<Risk>,
-    /// What an operator should know; [`StatusReport::find_warnings`] adds those that follow from the rest.
+    /// The warnings for the operator. [`StatusReport::add_warnings`] adds those that follow from
+    /// the other fields.
     pub warnings: Vec<String>,
     /// The warnings that only give advice about the setup and do not affect the verdict.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -103,7 +102,7 @@ impl Serialize for StatusReport {
             report: &'a StatusReport,
             health: Health,
         }
-        WithHealth { report: self, health: Health::of(self) }.serialize(serializer)
+        WithHealth { report: self, health: Health::evaluate(self) }.serialize(serializer)
     }
 }
 
@@ -114,143 +113,145 @@ impl<'de> Deserialize<'de> for StatusReport {
     }
 }
 
-/// This machine's lease.
+/// The lease of this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseStatus {
-    /// Whether it holds one now.
     pub held: bool,
-    /// How long it will last from now on if nobody acknowledges any more.
+    /// The time until the lease expires if no further heartbeat is acknowledged.
     pub remaining_ns: Nanos,
-    /// Whether the gate enforces it in the kernel.
+    /// Whether the gate enforces the lease in the kernel.
     pub enforced: bool,
-    /// How often it has ended since the agent started.
+    /// The number of times that the lease has expired since the agent started.
     pub lapsed: u64,
-    /// How often of those most voters were heard: not the network was gone, but this machine stood still, or heartbeats were lost.
+    /// The number of those expiries during which a majority was reachable. They indicate a local
+    /// stall or lost heartbeats, and not a network outage.
     #[serde(default)]
     pub disturbed: u64,
 }
 
-/// How alive a voter is.
+/// The state of a member according to its heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Life {
-    /// No heartbeat since this agent started.
+pub enum Liveness {
+    /// No heartbeat has arrived since this agent started.
     #[default]
     NeverSeen,
     /// Heartbeats arrive and the agent makes progress.
     Alive,
-    /// Heartbeats arrive, but the agent behind them makes no progress.
+    /// Heartbeats arrive, but the agent makes no progress.
     Wedged,
-    /// Heartbeats stopped.
-    Silent,
+    /// Heartbeats have stopped.
+    #[serde(rename = "silent")]
+    Unreachable,
 }
 
-/// One voter.
+/// The status of one member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VoterStatus {
-    /// Its number.
     pub id: VoterId,
-    /// Its name.
     pub name: String,
-    /// Node or arbiter.
     pub role: Role,
-    /// Whether it is this machine.
+    /// Whether this is the local member.
     pub me: bool,
-    /// Whether it votes; if not, it was removed or not admitted yet.
-    #[serde(default = "yes")]
+    /// Whether the member votes. If not, it was removed or has not been added yet.
+    #[serde(default = "default_true")]
     pub votes: bool,
-    /// How alive it is; this machine itself is alive.
-    pub life: Life,
-    /// How long ago its last heartbeat arrived; `None`: never, or this machine.
+    /// Always `Alive` for the local member.
+    #[serde(rename = "life")]
+    pub liveness: Liveness,
+    /// The time since the last heartbeat; `None` if there was none, and for the local member.
     pub last_seen_ns: Option<Nanos>,
-    /// Its incarnation on record; 0: never started.
+    /// The recorded incarnation; 0 if the member has never started.
     pub incarnation: Incarnation,
-    /// Whether it says that it holds a lease; `None`: not heard of.
+    /// Whether the member reports that it holds a lease; `None` if unknown.
     pub holds_lease: Option<bool>,
-    /// Whether an operator put it on standby.
+    /// Whether an operator put the member in standby mode.
     pub standby: bool,
-    /// Whether an operator put it into maintenance.
+    /// Whether an operator put the member into maintenance.
     #[serde(default)]
     pub maintenance: bool,
-    /// Whether its configuration says the same as this machine's; `None`: not heard of.
+    /// Whether the member's configuration matches the local one; `None` if unknown.
     pub same_configuration: Option<bool>,
-    /// The keys in which it differs, as far as they are known.
+    /// The configuration keys that are known to differ.
     #[serde(default)]
     pub differs_in: Vec<String>,
-    /// Whether its front links are up; `None`: not heard of, or an arbiter.
-    pub front_up: Option<bool>,
-    /// Whether its log waits for its disk, by its own word: it is heard, and agrees to nothing.
+    /// Whether the member's client-facing interfaces are up; `None` if unknown, and for an arbiter.
+    #[serde(rename = "front_up")]
+    pub interfaces_up: Option<bool>,
+    /// Whether the member reports that its Raft log is blocked on the disk. It is then reachable,
+    /// but cannot commit anything.
     #[serde(default)]
     pub disk_hangs: bool,
-    /// Whether voters promise not to acknowledge it any more: it is about to be found lost, or alive.
+    /// Whether voters are promising to stop acknowledging the member, which will soon be concluded
+    /// lost or alive.
     #[serde(default)]
-    pub doubted: bool,
-    /// The cluster keys that it takes, by their fingerprints; it signs by the first one. Empty: not heard of.
+    #[serde(rename = "doubted")]
+    pub suspected: bool,
+    /// The fingerprints of the cluster keys that the member accepts. It signs with the first. Empty
+    /// if unknown.
     #[serde(default)]
     pub keys: Vec<String>,
-    /// Why it cannot be connected, if that lasts.
+    /// The cause of a persistent failure to connect to the member.
     #[serde(default)]
-    pub hindrance: Option<String>,
-    /// The voters that it cannot exchange messages with, by its own report. Their heartbeats may still arrive.
+    #[serde(rename = "hindrance")]
+    pub connect_error: Option<String>,
+    /// The members that this member reports as disconnected. Their heartbeats may still arrive.
     #[serde(default)]
     pub cannot_reach: Vec<String>,
-    /// The nodes that it could not fence now, by its own report.
+    /// The nodes that the member reports it could not fence now.
     #[serde(default)]
     pub cannot_fence: Vec<String>,
-    /// Whether an operator has powered it off, so that it is not powered on automatically.
+    /// Whether an operator has powered the member off, so that it is not powered on automatically.
     #[serde(default)]
     pub kept_off: bool,
-    /// The links to it, in the configuration's order; empty for this machine.
+    /// The backplane links to the member, in configuration order; empty for the local member.
     pub links: Vec<LinkStatus>,
 }
 
-/// Agents of earlier versions know no other voters.
-const fn yes() -> bool {
+/// Older agents omit `votes`, because all of their members vote.
+const fn default_true() -> bool {
     true
 }
 
-/// One backplane link to one voter.
+/// One backplane link to one member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LinkStatus {
-    /// The voter's address on it.
+    /// The member's address on the link.
     pub address: String,
-    /// This machine's device on it.
+    /// The local interface of the link.
     #[serde(default)]
     pub device: String,
-    /// The hook that measures: "tcx", "clsact", "xdp" or "none".
+    /// The hook that processes the heartbeats: "tcx", "clsact", "xdp" or "none".
     pub hook: String,
-    /// Whether heartbeats arrive on it.
+    /// Whether heartbeats arrive on the link.
     pub up: bool,
-    /// How long ago the last one did.
+    /// The time since the last heartbeat.
     pub last_seen_ns: Option<Nanos>,
-    /// Round trip, median.
+    /// The median round-trip time.
     pub rtt_p50_ns: Option<Nanos>,
-    /// Round trip, 99th percentile.
+    /// The 99th percentile of the round-trip time.
     pub rtt_p99_ns: Option<Nanos>,
-    /// Heartbeats received.
+    /// The number of heartbeats received.
     pub received: u64,
-    /// Heartbeats that never came.
+    /// The number of heartbeats lost.
     pub lost: u64,
-    /// What is wrong with it although heartbeats arrive, by what became of those of the last seconds.
+    /// A problem that the heartbeats of the last few seconds show, although the link is up.
     #[serde(default)]
     pub fault: Option<String>,
 }
 
-/// One group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupStatus {
-    /// Its name.
     pub name: String,
-    /// Its owner by the log.
+    /// The owner according to the Raft log.
     pub owner: Option<String>,
-    /// Its epoch.
     pub epoch: Epoch,
-    /// Why the owner is the owner; `None`: it never had one.
+    /// The cause of the last change of owner; `None` if the group has never had one.
     pub cause: Option<Cause>,
-    /// Why it was moved there, if that was a planned move and the log says so.
+    /// The reason for the last planned move, if the Raft log records one.
     #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
     pub reason: MoveReason,
-    /// A planned move under way: its target.
+    /// The target of a planned move that is in progress.
     pub moving_to: Option<String>,
     /// The node that still serves flows from before the last planned move.
     #[serde(default)]
@@ -258,60 +259,64 @@ pub struct GroupStatus {
     /// The last planned move that this agent saw.
     #[serde(default)]
     pub last_move: Option<MoveStatus>,
-    /// Whether this node passes its packets now.
+    /// Whether the gate on this node passes the group's packets.
     pub serving_here: bool,
-    /// Why it is served here or not, in words.
+    /// The reason why this node does or does not serve the group, for the operator.
     pub why: String,
-    /// Whom its owner waits for before it starts the group.
+    /// The node that must be fenced before the owner starts the group.
     #[serde(default)]
     pub fence: Option<FenceStatus>,
-    /// The nodes whose replica of its storage lacks writes.
+    /// The nodes whose storage replica is missing writes.
     #[serde(default)]
     pub outdated: Vec<String>,
-    /// Whether an operator stopped it.
+    /// Whether an operator stopped the group.
     #[serde(default)]
     pub stopped: bool,
     /// Whether an operator put the group itself into maintenance.
     #[serde(default)]
     pub maintenance: bool,
-    /// The nodes from which an operator banned it, and until when; `None`: until somebody ends it.
+    /// The nodes from which the group is banned, each with the expiry time of the ban, if any.
     #[serde(default)]
-    pub bans: BTreeMap<String, Option<Date>>,
-    /// To which node it goes back, and when.
+    pub bans: BTreeMap<String, Option<UnixSeconds>>,
+    /// The node to which the group returns after a temporary move, and when.
     #[serde(default)]
-    pub lent: Option<(String, Date)>,
-    /// Its resources that an operator took out of Baton's hands.
+    #[serde(rename = "lent")]
+    pub returns_to: Option<(String, UnixSeconds)>,
+    /// The resources that an operator has set to unmanaged.
     #[serde(default)]
     pub unmanaged: Vec<String>,
-    /// How its resources run, on each node that has said so.
+    /// The resource states on each node that has reported them.
     #[serde(default)]
     pub runs: Vec<NodeRun>,
-    /// What checks that weigh take from the score of each node, below 0.
+    /// The (negative) amount that failing weighted checks add to the score of each node.
     #[serde(default)]
-    pub weighed: BTreeMap<String, i64>,
+    #[serde(rename = "weighed")]
+    pub check_weights: BTreeMap<String, i64>,
     /// The health checks that run on every node and decide whether it is eligible.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub node_checks: Vec<String>,
     /// The names of the weighted checks that run on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub weighted_checks: Vec<String>,
-    /// The checks that weigh and do not hold on this node.
+    /// The weighted checks that are failing on this node.
     #[serde(default)]
     pub checks: Vec<CheckStatus>,
-    /// The nodes on which such checks come and go, and which.
+    /// The weighted checks that are flapping, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub flapping: BTreeMap<String, String>,
-    /// What another machine found that asked on its front who answers for the VIPs; `None` where it is not served, or nobody has.
+    /// The last reachability probe of the VIPs; `None` if this node does not serve the group or no
+    /// member has probed.
     #[serde(default)]
-    pub seen: Option<SeenStatus>,
-    /// Its VIPs.
+    #[serde(rename = "seen")]
+    pub probe: Option<ProbeStatus>,
     pub vips: Vec<VipStatus>,
-    /// The nodes that could take it now, the owner apart.
+    /// The eligible nodes other than the owner.
     pub candidates: Vec<String>,
-    /// What stands against the other voters.
+    /// The reasons why each of the other members is not eligible.
     #[serde(default)]
-    pub against: BTreeMap<String, Vec<Unfit>>,
-    /// Why its resources are not ready on other nodes, by their own words.
+    #[serde(rename = "against")]
+    pub obstacles: BTreeMap<String, Vec<Ineligibility>>,
+    /// The reasons that other nodes report for the group's resources not being ready.
     #[serde(default)]
     pub unready: BTreeMap<String, String>,
 }
@@ -319,65 +324,63 @@ pub struct GroupStatus {
 /// A group's resources on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRun {
-    /// The node.
     pub node: String,
-    /// Its resources there.
     #[serde(flatten)]
     pub run: GroupRun,
 }
 
-/// A node that lost a group, and may still write to its storage.
+/// A node that lost a group and may still write to its storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceStatus {
-    /// The node.
     pub node: String,
-    /// The epoch in which it had the group.
+    /// The epoch in which the node owned the group.
     pub epoch: Epoch,
-    /// How long this node has waited for it, if it is this node that waits.
+    /// How long this node has waited for the fence, if it is the one that waits.
     pub waits_ns: Option<Nanos>,
-    /// What the last attempt to fence it came to, if this node has made one.
+    /// The result of this node's last fencing attempt, if any.
     pub why: Option<String>,
 }
 
 /// A planned move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveStatus {
-    /// The node that had the group; `None` until it changed owner.
+    /// The previous owner; `None` until the owner has changed.
     pub from: Option<String>,
     /// The target.
     pub to: String,
-    /// The epoch that it began, or would have.
+    /// The epoch that the move began, or would have begun.
     pub epoch: Epoch,
-    /// When it began, ns of the boot clock of the machine that tells: a move that was given up and the next try have one epoch.
+    /// The start time, on the reporting member's `CLOCK_BOOTTIME`. It distinguishes an aborted move
+    /// from the next attempt, which has the same epoch.
     #[serde(default)]
     pub began_ns: Nanos,
-    /// How far it came.
     pub stage: MoveStage,
-    /// Whether open flows go on.
+    /// Whether open connections are preserved.
     pub steers: bool,
-    /// From its begin until the target could receive, ns; 0 until then.
+    /// The time from the start until the target was ready; 0 until then.
     pub prepared_ns: Nanos,
-    /// From then until the change of owner, ns; 0 until then.
+    /// The time from the target being ready until the change of owner; 0 until then.
     pub moved_ns: Nanos,
-    /// What became of the flows on the old owner, once they have ended and it has said so.
+    /// The result of the drain, once the old owner has reported it.
     pub drained: Option<DrainSummary>,
-    /// Why it was given up, if it was and the log says so.
+    /// The reason why the move was aborted, if the Raft log records one.
     #[serde(default)]
-    pub given_up: Option<String>,
+    #[serde(rename = "given_up")]
+    pub abort_reason: Option<String>,
 }
 
-/// How far a planned move came.
+/// The progress of a planned move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveStage {
-    /// The target prepares.
+    /// The target is preparing.
     Preparing,
     /// The target is ready.
     Ready,
-    /// The group changed owner, and open flows drain.
+    /// The owner has changed, and open connections are draining.
     Draining,
-    /// It is over.
+    /// The move is complete.
     Done,
-    /// It was given up before the group changed owner.
+    /// The move was aborted before the owner changed.
     Abandoned,
 }

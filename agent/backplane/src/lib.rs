@@ -1,13 +1,14 @@
-//! The dedicated network between voters: heartbeats and the authenticated channel.
+//! Communication between voters on their dedicated network: heartbeats and the authenticated RPC
+//! channel.
 
 pub mod channel;
-pub mod pulse;
+pub mod heartbeat;
 pub mod responder;
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn parsers_take_any_input() {
+    fn parsers_accept_fuzz_corpus() {
         baton_parsers::replay();
     }
 }

@@ -1,4 +1,4 @@
-//! Answers heartbeats from user space, on a thread of its own: what the BPF programs do, for machines without them.
+//! Acknowledges heartbeats on a user-space thread, for machines that cannot run the BPF programs.
 
 use std::{
     io,
@@ -13,13 +13,13 @@ use std::{
 use baton_ebpf::wire::{BYTES, LINKS_MAX};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
-use crate::pulse::PeerSocket;
+use crate::heartbeat::PeerSocket;
 use baton_kernel::Tables;
 
-/// Datagrams taken from one socket before the others get their turn.
+/// The maximum number of datagrams that are read from one socket before the others are polled.
 const BURST_MAX: usize = 32;
 
-/// The thread; it ends when this is dropped.
+/// A handle to the responder thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Responder {
     stop: Arc<AtomicBool>,
@@ -28,11 +28,13 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Starts the thread on the heartbeat sockets. The sockets are made non-blocking, which
-    /// their duplicates share. `priority` is a SCHED_FIFO priority, for which the process needs the right.
+    /// Starts the thread on duplicates of the heartbeat sockets, which also makes the originals
+    /// non-blocking. `priority` is a `SCHED_FIFO` priority and requires the corresponding
+    /// privilege.
     ///
     /// # Errors
-    /// A link number beyond the table, a socket that cannot be duplicated, a thread or priority that cannot be had.
+    /// Fails if a link index is out of range, a socket cannot be duplicated, or the thread cannot
+    /// be started with that priority.
     pub fn start(tables: Arc<Tables>, sockets: &[PeerSocket], priority: Option<i32>) -> io::Result<Self> {
         let mut owned = Vec::with_capacity(sockets.len());
         for PeerSocket { peer, link, address, socket } in sockets {
@@ -51,9 +53,9 @@ impl Responder {
         let (thread_stop, thread_wake) = (Arc::clone(&stop), wake.try_clone()?);
         let (ready, started) = std::sync::mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("responder".into()).spawn(move || {
-            let scheduled = priority.map_or(Ok(()), realtime);
-            let go = scheduled.is_ok();
-            if ready.send(scheduled).is_ok() && go {
+            let scheduled = priority.map_or(Ok(()), set_fifo_priority);
+            let is_ready = scheduled.is_ok();
+            if ready.send(scheduled).is_ok() && is_ready {
                 serve(&tables, &owned, &thread_stop, &thread_wake);
             }
         })?;
@@ -78,9 +80,9 @@ impl Drop for Responder {
 }
 
 /// Runs the calling thread under SCHED_FIFO.
-fn realtime(priority: i32) -> io::Result<()> {
+fn set_fifo_priority(priority: i32) -> io::Result<()> {
     let parameters = libc::sched_param { sched_priority: priority };
-    // SAFETY: 0 is the calling thread; the structure outlives the call.
+    // SAFETY: PID 0 means the calling thread, and `parameters` outlives the call.
     match unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &parameters) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -89,9 +91,9 @@ fn realtime(priority: i32) -> io::Result<()> {
 
 fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &AtomicBool, wake: &OwnedFd) {
     while !stop.load(Ordering::Acquire) {
-        let mut waited: Vec<_> = sockets.iter().map(|own| PollFd::new(&own.socket, PollFlags::IN)).collect();
-        waited.push(PollFd::from_borrowed_fd(wake.as_fd(), PollFlags::IN));
-        match poll(&mut waited, None) {
+        let mut poll_fds: Vec<_> = sockets.iter().map(|own| PollFd::new(&own.socket, PollFlags::IN)).collect();
+        poll_fds.push(PollFd::from_borrowed_fd(wake.as_fd(), PollFlags::IN));
+        match poll(&mut poll_fds, None) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => {
                 tracing::error!(%error, "heartbeat responder thread cannot poll its sockets; exiting");
@@ -99,18 +101,19 @@ fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &AtomicBool, wake: &Owne
             }
         }
         // The last descriptor is the wake-up event, which has no socket.
-        for (receiver, _) in sockets.iter().zip(&waited).filter(|(_, polled)| !polled.revents().is_empty()) {
+        for (receiver, _) in sockets.iter().zip(&poll_fds).filter(|(_, polled)| !polled.revents().is_empty()) {
             answer(tables, receiver, sockets);
         }
     }
 }
 
-/// Takes what has arrived on one socket, up to [`BURST_MAX`].
+/// Handles up to [`BURST_MAX`] datagrams from one socket.
 fn answer(tables: &Tables, receiver: &PeerSocket, sockets: &[PeerSocket]) {
-    // One byte more than a heartbeat tells a longer datagram apart.
+    // The extra byte reveals a datagram that is longer than a heartbeat.
     let mut datagram = [0; BYTES + 1];
     for _ in 0..BURST_MAX {
-        // An error is "nothing there", or an ICMP error of an earlier answer, which reading clears.
+        // An error is either `EAGAIN` or an ICMP error for an earlier acknowledgment, which the
+        // read clears.
         let Ok((length, from)) = receiver.socket.recv_from(&mut datagram) else {
             return;
         };

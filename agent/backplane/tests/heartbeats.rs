@@ -1,4 +1,4 @@
-//! The programs on real devices: two namespaces joined by a veth pair. Needs root; fails where BPF cannot be had.
+//! Tests the BPF programs on a veth pair between two namespaces. Requires root and BPF.
 
 #[path = "../../kernel/tests/programs/support/mod.rs"]
 mod support;
@@ -18,7 +18,7 @@ use baton_cluster::{
 };
 use baton_host::clock;
 use baton_kernel::{
-    self as kernel, BeatFields, Chain, Device, Hook, Kernel, KernelConfig, KernelError, LinkConfig, LinkHook,
+    self as kernel, Chain, HeartbeatFields, Hook, Interface, Kernel, KernelConfig, KernelError, LinkConfig, LinkHook,
     Mechanism, Tables, inspect::Inspector,
 };
 use support::{
@@ -29,8 +29,8 @@ use support::{
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
 const LEASE_NS: u64 = 3_600_000_000_000;
-/// Voters 1 and 2. The lease is longer than any test, so that a stalled machine shortens nothing.
-const BOTH: Electorate = Electorate { voters: 0b110, lease_ns: LEASE_NS };
+/// Voters 1 and 2. The lease outlasts any test, so that a stalled machine cannot make it expire.
+const BOTH_VOTERS: Electorate = Electorate { voters: 0b110, lease_ns: LEASE_NS };
 
 /// One end of the pair.
 struct Node {
@@ -39,7 +39,7 @@ struct Node {
     me: u8,
 }
 
-/// Two voters of two, joined by a veth pair.
+/// A cluster of two voters, joined by a veth pair.
 struct Pair {
     one: Node,
     two: Node,
@@ -50,10 +50,10 @@ fn address(voter: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, voter)
 }
 
-/// The second voter's heartbeat socket, as the responder takes it.
-fn to_first(socket: &UdpSocket) -> baton_backplane::pulse::PeerSocket {
+/// Wraps the second voter's heartbeat socket for the responder.
+fn socket_to_first_voter(socket: &UdpSocket) -> baton_backplane::heartbeat::PeerSocket {
     let socket = socket.try_clone().expect("a descriptor");
-    baton_backplane::pulse::PeerSocket { peer: VoterId(1), link: 0, address: (address(1), PORT).into(), socket }
+    baton_backplane::heartbeat::PeerSocket { peer: VoterId(1), link: 0, address: (address(1), PORT).into(), socket }
 }
 
 impl Pair {
@@ -68,14 +68,14 @@ impl Pair {
     }
 
     fn config(&self, node: &Node, incarnation: Incarnation, hook: LinkHook, chain: Chain) -> KernelConfig {
-        let device = Device { ifindex: node.namespace.ifindex(node.device), name: node.device.into() };
+        let device = Interface { ifindex: node.namespace.ifindex(node.device), name: node.device.into() };
         KernelConfig {
             node: format!("node.{}", node.me),
             bpffs: self.mount.path().to_owned(),
             me: VoterId(node.me),
             voters: vec![VoterId(1), VoterId(2)],
             incarnation,
-            links: vec![LinkConfig { device, hook }],
+            links: vec![LinkConfig { interface: device, hook }],
             chain,
             ..config()
         }
@@ -84,19 +84,19 @@ impl Pair {
     fn attach(&self, node: &Node, incarnation: Incarnation, hook: LinkHook, chain: Chain) -> Kernel {
         let config = self.config(node, incarnation, hook, chain);
         let kernel = node.namespace.run(move || kernel::attach(&config)).expect("the programs attach");
-        kernel.set_electorate(BOTH);
+        kernel.set_electorate(BOTH_VOTERS);
         kernel
     }
 }
 
 impl Node {
-    /// The socket that beats are sent from, without UDP checksum.
+    /// Opens a heartbeat socket without UDP checksums.
     fn socket(&self) -> UdpSocket {
         let here = SocketAddr::from((address(self.me), PORT));
         self.namespace.run(move || {
             let socket = UdpSocket::bind(here).expect("the port is free");
             let on: libc::c_int = 1;
-            // SAFETY: a valid socket and an integer of the size given.
+            // SAFETY: The socket is valid, and `on` has the given size.
             let done = unsafe {
                 libc::setsockopt(
                     socket.as_raw_fd(),
@@ -112,8 +112,8 @@ impl Node {
     }
 }
 
-/// Sends beats until a condition holds.
-fn beat_until(
+/// Sends heartbeats until `condition` is true. Returns the last sequence number.
+fn send_heartbeats_until(
     tables: &Tables,
     socket: &UdpSocket,
     to: u8,
@@ -124,16 +124,21 @@ fn beat_until(
     let mut sequence = from;
     wait_until(what, || {
         sequence += 1;
-        let beat =
-            tables.beat(VoterId(to), 0, sequence, &BeatFields { token: sequence as u32, ..BeatFields::default() });
-        socket.send_to(&beat, (address(to), PORT)).expect("it is sent");
+        let heartbeat = tables.heartbeat(
+            VoterId(to),
+            0,
+            sequence,
+            &HeartbeatFields { token: sequence as u32, ..HeartbeatFields::default() },
+        );
+        socket.send_to(&heartbeat, (address(to), PORT)).expect("it is sent");
         condition()
     });
     sequence
 }
 
-/// The lease of voter 1 follows the acknowledgements of voter 2, and stops with its floor.
-fn lease_is_earned_and_stopped(hook: LinkHook, chain: Chain, mechanism: Mechanism) {
+/// Asserts that the acknowledgments of voter 2 renew the lease of voter 1 until voter 2 raises its
+/// floor.
+fn assert_lease_is_renewed_until_floor_rises(hook: LinkHook, chain: Chain, mechanism: Mechanism) {
     let pair = Pair::new();
     let one = pair.attach(&pair.one, 1, hook, chain);
     let two = pair.attach(&pair.two, 1, hook, chain);
@@ -145,32 +150,34 @@ fn lease_is_earned_and_stopped(hook: LinkHook, chain: Chain, mechanism: Mechanis
     let socket = pair.one.socket();
     let (mine, theirs) = (one.tables(), two.tables());
 
-    // Floors are infinite at first: beats are recorded, none is acknowledged.
-    let sent = beat_until(&mine, &socket, 2, 0, "beats arrive", || {
+    // Floors start at infinity, so heartbeats are recorded but not acknowledged.
+    let sent = send_heartbeats_until(&mine, &socket, 2, 0, "beats arrive", || {
         theirs.link_view(VoterId(1), 0).expect("link 0").received >= 20
     });
     assert_eq!(mine.lease_end(), 0);
     assert!(theirs.counters_view(0).expect("link 0").refused >= 20);
     assert_eq!(theirs.peer_view(VoterId(1)).last_acknowledged, 0);
 
-    // With the floor down the kernel of two answers, with no process of two reading anything.
+    // With the floor lowered, the kernel of voter 2 acknowledges without any process reading the
+    // socket.
     theirs.set_floor(VoterId(1), 0);
-    let sent = beat_until(&mine, &socket, 2, sent, "a lease", || mine.lease_end() > 0);
+    let sent = send_heartbeats_until(&mine, &socket, 2, sent, "a lease", || mine.lease_end() > 0);
     assert!(mine.lease_end() > clock::now() && mine.lease_end() <= clock::now() + LEASE_NS);
     let link = mine.link_view(VoterId(2), 0).expect("link 0");
     assert!(link.acknowledged >= 1 && link.rtt.iter().sum::<u64>() == link.acknowledged);
     assert!(mine.peer_view(VoterId(2)).host_seen > 0);
 
-    // The floor goes up: after what was under way has come, nothing moves any more.
+    // With the floor raised, the lease is no longer renewed once the packets in flight have
+    // arrived.
     theirs.set_floor(VoterId(1), u64::MAX);
     let acknowledged = theirs.peer_view(VoterId(1)).last_acknowledged;
-    let sent = beat_until(&mine, &socket, 2, sent, "the answers stop", {
+    let sent = send_heartbeats_until(&mine, &socket, 2, sent, "the answers stop", {
         let received = theirs.link_view(VoterId(1), 0).expect("link 0").received;
         let theirs = Arc::clone(&theirs);
         move || theirs.link_view(VoterId(1), 0).expect("link 0").received >= received + 20
     });
     let end = mine.lease_end();
-    beat_until(&mine, &socket, 2, sent, "more beats", {
+    send_heartbeats_until(&mine, &socket, 2, sent, "more beats", {
         let received = theirs.link_view(VoterId(1), 0).expect("link 0").received;
         let theirs = Arc::clone(&theirs);
         move || theirs.link_view(VoterId(1), 0).expect("link 0").received >= received + 20
@@ -181,7 +188,7 @@ fn lease_is_earned_and_stopped(hook: LinkHook, chain: Chain, mechanism: Mechanis
     two.unpin_all().expect("everything goes");
 }
 
-/// Whether this kernel has TCX (Linux 6.6); without it, clsact is what programs attach by.
+/// Returns whether this kernel has TCX (Linux 6.6). Older kernels attach programs through clsact.
 fn has_tcx() -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("proc is mounted");
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|word| word.parse::<u32>().ok());
@@ -189,56 +196,56 @@ fn has_tcx() -> bool {
 }
 
 #[test]
-fn the_kernels_own_chain_earns_a_lease_and_the_floor_stops_it() {
+fn default_hook_renews_the_lease_until_the_floor_rises() {
     let mechanism = if has_tcx() { Mechanism::Tcx } else { Mechanism::Clsact };
-    lease_is_earned_and_stopped(LinkHook::Tc, Chain::Auto, mechanism);
+    assert_lease_is_renewed_until_floor_rises(LinkHook::Tc, Chain::Auto, mechanism);
 }
 
 #[test]
-fn clsact_earns_a_lease_and_the_floor_stops_it() {
-    lease_is_earned_and_stopped(LinkHook::Auto, Chain::Clsact, Mechanism::Clsact);
+fn clsact_renews_the_lease_until_the_floor_rises() {
+    assert_lease_is_renewed_until_floor_rises(LinkHook::Auto, Chain::Clsact, Mechanism::Clsact);
 }
 
 #[test]
-fn native_xdp_earns_a_lease_and_the_floor_stops_it() {
-    lease_is_earned_and_stopped(LinkHook::Xdp, Chain::Auto, Mechanism::Xdp);
+fn native_xdp_renews_the_lease_until_the_floor_rises() {
+    assert_lease_is_renewed_until_floor_rises(LinkHook::Xdp, Chain::Auto, Mechanism::Xdp);
 }
 
 #[test]
-fn a_machine_without_bpf_answers_and_is_answered() {
+fn member_without_bpf_sends_and_receives_acknowledgments() {
     let pair = Pair::new();
     let one = pair.attach(&pair.one, 1, LinkHook::Tc, Chain::Auto);
     let two = kernel::in_memory(&pair.config(&pair.two, 1, LinkHook::Tc, Chain::Auto)).expect("memory");
-    two.set_electorate(BOTH);
+    two.set_electorate(BOTH_VOTERS);
     let (first, second) = (pair.one.socket(), pair.two.socket());
-    let responder = Responder::start(two.tables(), &[to_first(&second)], None).expect("a thread");
+    let responder = Responder::start(two.tables(), &[socket_to_first_voter(&second)], None).expect("a thread");
     one.tables().set_floor(VoterId(2), 0);
     two.tables().set_floor(VoterId(1), 0);
-    beat_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
-    beat_until(&two.tables(), &second, 1, 0, "a lease by the kernel", || two.tables().lease_end() > 0);
+    send_heartbeats_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
+    send_heartbeats_until(&two.tables(), &second, 1, 0, "a lease by the kernel", || two.tables().lease_end() > 0);
     drop(responder);
     one.unpin_all().expect("everything goes");
 }
 
 #[test]
-fn a_new_incarnation_adopts_the_pins_and_inherits_no_right() {
+fn new_incarnation_adopts_pins_without_lease_or_roles() {
     for chain in [Chain::Auto, Chain::Clsact] {
         let pair = Pair::new();
         let one = pair.attach(&pair.one, 1, LinkHook::Tc, chain);
         let two = pair.attach(&pair.two, 1, LinkHook::Tc, chain);
         let socket = pair.one.socket();
         two.tables().set_floor(VoterId(1), 0);
-        let sent = beat_until(&one.tables(), &socket, 2, 0, "a lease", || one.tables().lease_end() > 0);
+        let sent = send_heartbeats_until(&one.tables(), &socket, 2, 0, "a lease", || one.tables().lease_end() > 0);
         assert!(one.tables().set_gate(3, 9, OWNER));
         one.tables().set_gate_index(44);
         let received = two.tables().link_view(VoterId(1), 0).expect("link 0").received;
         drop(one);
 
-        // The programs stay without their agent.
-        let inspector = Inspector::of_node(pair.mount.path(), "test", "node.1").expect("pinned");
+        // The programs stay attached without their agent.
+        let inspector = Inspector::for_node(pair.mount.path(), "test", "node.1").expect("pinned");
         assert!(inspector.lease_end() > 0);
         assert_eq!(inspector.gates().len(), 1);
-        assert!(inspector.gate(3).expect("slot 3").open());
+        assert!(inspector.gate(3).expect("slot 3").is_owner());
 
         let one = pair.attach(&pair.one, 2, LinkHook::Tc, chain);
         assert_eq!(inspector.incarnation(), 2);
@@ -250,38 +257,39 @@ fn a_new_incarnation_adopts_the_pins_and_inherits_no_right() {
         let hooks = one.hooks().to_vec();
         let first: Vec<_> = pair.one.namespace.run(move || hooks.iter().map(Hook::is_first).collect());
         assert_eq!(first, [Some(true); 5]);
-        // Its own beats earn it a lease, and the peer knows the new incarnation.
-        beat_until(&one.tables(), &socket, 2, 0, "a lease of its own", || one.tables().lease_end() > 0);
+        // The new incarnation obtains a lease with its own heartbeats, and the peer learns of it.
+        send_heartbeats_until(&one.tables(), &socket, 2, 0, "a lease of its own", || one.tables().lease_end() > 0);
         assert_eq!(two.tables().peer_view(VoterId(1)).incarnation, 2);
         assert!(two.tables().link_view(VoterId(1), 0).expect("link 0").received > received);
         assert!(sent > 0);
 
-        // A device that is no longer configured loses its programs.
+        // The programs are detached from an interface that is no longer configured.
         drop(one);
         let mut bare = pair.config(&pair.one, 3, LinkHook::Tc, chain);
         bare.links.clear();
         let one = pair.one.namespace.run(move || kernel::attach(&bare)).expect("it attaches");
         assert!(one.hooks().is_empty());
         one.unpin_all().expect("everything goes");
-        assert!(Inspector::of_node(pair.mount.path(), "test", "node.1").is_err());
+        assert!(Inspector::for_node(pair.mount.path(), "test", "node.1").is_err());
     }
 }
 
 #[test]
-fn the_gate_holds_a_vip_on_the_wire_until_role_and_lease_allow_it() {
-    [Chain::Auto, Chain::Clsact].into_iter().for_each(the_gate_holds_a_vip);
+fn gate_blocks_a_vip_without_role_and_lease() {
+    [Chain::Auto, Chain::Clsact].into_iter().for_each(assert_gate_blocks_vip);
 }
 
-fn the_gate_holds_a_vip(chain: Chain) {
+fn assert_gate_blocks_vip(chain: Chain) {
     let vip = Ipv4Addr::new(10, 77, 0, 100);
     let pair = Pair::new();
     let node = &pair.one;
     node.namespace.ip(&format!("addr add {vip}/32 dev one"));
-    let front = Device { ifindex: node.namespace.ifindex("one"), name: "one".into() };
-    // No call after attach is needed: a gate that did not know its VIPs from the start would let them pass meanwhile.
+    let interface = Interface { ifindex: node.namespace.ifindex("one"), name: "one".into() };
+    // The VIPs are passed to `attach`, because a gate that learned them later would pass their
+    // packets until then.
     let config = KernelConfig {
         links: Vec::new(),
-        fronts: vec![front],
+        client_interfaces: vec![interface],
         vips: vec![support::vip(vip, 7)],
         ..pair.config(node, 1, LinkHook::Tc, chain)
     };
@@ -290,38 +298,38 @@ fn the_gate_holds_a_vip(chain: Chain) {
     let server = node.namespace.run(move || UdpSocket::bind((vip, 9000)).expect("bound"));
     server.set_nonblocking(true).expect("non-blocking");
     let client = pair.two.namespace.run(|| UdpSocket::bind((address(2), 0)).expect("bound"));
-    let inspector = Inspector::of_node(pair.mount.path(), "test", "node.1").expect("pinned");
+    let inspector = Inspector::for_node(pair.mount.path(), "test", "node.1").expect("pinned");
     let gate = || inspector.gate(7).expect("slot 7");
     let arrived = || server.recv_from(&mut [0; 16]).is_ok();
     let send = || drop(client.send_to(b"hello", (vip, 9000)));
 
-    // Somebody's XDP program on the front is reported; our own programs are not.
+    // A foreign XDP program on a client-facing interface is reported, and our own programs are not.
     let (kernel, bypasses) = node.namespace.run(move || {
-        let bypasses = kernel.bypasses().expect("netlink answers");
+        let bypasses = kernel.xdp_bypasses().expect("netlink answers");
         (kernel, bypasses)
     });
     assert!(bypasses.is_empty());
-    let stranger = KernelConfig {
+    let foreign = KernelConfig {
         node: "stranger".into(),
         me: VoterId(2),
-        fronts: Vec::new(),
+        client_interfaces: Vec::new(),
         ..pair.config(node, 1, LinkHook::Xdp, chain)
     };
     let (kernel, bypasses) = node.namespace.run(move || {
-        let stranger = kernel::attach(&stranger).expect("it attaches");
-        let bypasses = kernel.bypasses().expect("netlink answers");
-        stranger.unpin_all().expect("everything goes");
+        let foreign = kernel::attach(&foreign).expect("it attaches");
+        let bypasses = kernel.xdp_bypasses().expect("netlink answers");
+        foreign.unpin_all().expect("everything goes");
         (kernel, bypasses)
     });
     assert_eq!(bypasses.len(), 1);
     assert_eq!(bypasses[0].0.name, "one");
 
-    // Closed: the client's question for the MAC is not even answered.
+    // While the gate is closed, even the client's ARP request is dropped.
     wait_until("questions are held", || {
         send();
         gate().counters.dropped_neighbour >= 1
     });
-    // Open, but without a lease; with the lease, but closed.
+    // Neither the owner role without a lease nor a lease without the role is enough.
     tables.set_gate(7, 1, OWNER);
     let held = gate().counters.dropped_ingress;
     wait_until("no lease, no answer", || {
@@ -338,7 +346,7 @@ fn the_gate_holds_a_vip(chain: Chain) {
     assert!(!arrived());
     assert!(tables.tenures().is_empty());
 
-    // Both: it passes, and the tenure is on record.
+    // With both, packets pass and the tenure is recorded.
     tables.set_gate(7, 2, OWNER);
     wait_until("it is served", || {
         send();
@@ -348,7 +356,7 @@ fn the_gate_holds_a_vip(chain: Chain) {
     let [(7, 2, tenure)] = tenures[..] else { panic!("{tenures:?}") };
     assert!(tenure.first_answer > 0 && tenure.first_flow >= tenure.first_answer, "{tenure:?}");
 
-    // The lease ends: nothing more arrives, and what the node itself sends from the VIP is held.
+    // After the lease expires, the gate drops incoming packets and those sent from the VIP.
     tables.control().lease_end.store(clock::now());
     while arrived() {}
     let held = gate().counters.dropped_ingress;
@@ -361,7 +369,7 @@ fn the_gate_holds_a_vip(chain: Chain) {
     server.send_to(b"late", (address(2), 9)).ok();
     wait_until("egress is held", || gate().counters.dropped_egress > held);
 
-    // Another address of the same device was never touched.
+    // The gate does not affect other addresses on the interface.
     let own = node.namespace.run(|| UdpSocket::bind((address(1), 9001)).expect("bound"));
     own.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
     client.send_to(b"own", (address(1), 9001)).expect("sent");
@@ -370,54 +378,61 @@ fn the_gate_holds_a_vip(chain: Chain) {
 }
 
 #[test]
-fn one_device_may_be_front_and_backplane_and_what_is_gone_is_not_first() {
+fn shared_interface_gets_all_hooks_and_detached_hooks_are_not_first() {
     let pair = Pair::new();
     let node = &pair.one;
     let both = |name: &str| {
         let config = pair.config(node, 1, LinkHook::Tc, Chain::Auto);
-        let fronts = vec![config.links[0].device.clone()];
-        KernelConfig { node: name.into(), fronts, ..config }
+        let interfaces = vec![config.links[0].interface.clone()];
+        KernelConfig { node: name.into(), client_interfaces: interfaces, ..config }
     };
-    let (config, stranger) = (both("node"), both("stranger"));
+    let (config, foreign) = (both("node"), both("stranger"));
     let first = |kernel: &Kernel| kernel.hooks().iter().map(Hook::is_first).collect::<Vec<_>>();
     node.namespace.run(move || {
         let kernel = kernel::attach(&config).expect("it attaches");
         assert_eq!(first(&kernel), [Some(true); 7]);
         kernel.unpin_all().expect("everything goes");
-        // What is gone from the device is first no more.
-        let kernel = kernel::attach(&stranger).expect("it attaches");
+        // A detached hook no longer counts as first.
+        let kernel = kernel::attach(&foreign).expect("it attaches");
         let hooks = kernel.hooks().to_vec();
         kernel.unpin_all().expect("everything goes");
         wait_until("the links are released", || hooks.iter().all(|hook| hook.is_first() == Some(false)));
     });
 }
 
-/// The programs of before would hold the VIPs by a gate that nobody opens, and acknowledge what the new agent promises not to.
+/// Leftover programs would block the VIPs with a gate that is never opened, and would acknowledge
+/// heartbeats despite the new agent's promises.
 #[test]
-fn a_voter_that_is_renamed_leaves_no_programs_under_its_earlier_name() {
+fn renaming_a_voter_removes_its_old_programs() {
     for hook in [LinkHook::Tc, LinkHook::Xdp] {
         let pair = Pair::new();
         let node = &pair.one;
         let named = |name: &str, me| {
             let config = pair.config(node, 1, hook, Chain::Auto);
-            KernelConfig { node: name.into(), me: VoterId(me), fronts: vec![config.links[0].device.clone()], ..config }
+            KernelConfig {
+                node: name.into(),
+                me: VoterId(me),
+                client_interfaces: vec![config.links[0].interface.clone()],
+                ..config
+            }
         };
         let attached = |config: KernelConfig| node.namespace.run(move || kernel::attach(&config)).expect("it attaches");
-        // Another voter of the cluster is somebody else, whatever device it is on. Of XDP programs a device has one.
+        // The programs of another voter must stay, even on the same interface. An interface can
+        // have only one XDP program.
         if hook == LinkHook::Tc {
             drop(attached(named("other", 2)));
         }
         drop(attached(named("before", 1)));
         let kernel = attached(named("after", 1));
         assert!(kernel.hooks().iter().all(|hook| hook.fallback.is_none()), "{:?}", kernel.hooks());
-        let left = |name| Inspector::of_node(pair.mount.path(), "test", name).is_ok();
+        let left = |name| Inspector::for_node(pair.mount.path(), "test", name).is_ok();
         assert_eq!([left("other"), left("before"), left("after")], [hook == LinkHook::Tc, false, true]);
         kernel.unpin_all().expect("everything goes");
     }
 }
 
 #[test]
-fn filters_of_a_device_that_is_front_and_backplane_do_not_replace_each_other() {
+fn gate_and_backplane_filters_coexist_on_one_interface() {
     let pair = Pair::new();
     let node = &pair.one;
     let filters = |direction: &'static str| {
@@ -434,10 +449,10 @@ fn filters_of_a_device_that_is_front_and_backplane_do_not_replace_each_other() {
             programs
         })
     };
-    // The second agent finds the first one's filters and swaps its programs in.
+    // The second agent finds the filters of the first and replaces their programs.
     for incarnation in 1..=2 {
         let config = pair.config(node, incarnation, LinkHook::Tc, Chain::Clsact);
-        let config = KernelConfig { fronts: vec![config.links[0].device.clone()], ..config };
+        let config = KernelConfig { client_interfaces: vec![config.links[0].interface.clone()], ..config };
         let kernel = node.namespace.run(move || kernel::attach(&config)).expect("it attaches");
         assert_eq!(filters("ingress"), ["gate_ingress", "beat_ingress", "steer_ingress"]);
         assert_eq!(filters("egress"), ["gate_egress", "beat_egress"]);
@@ -449,42 +464,43 @@ fn filters_of_a_device_that_is_front_and_backplane_do_not_replace_each_other() {
 }
 
 #[test]
-fn what_is_no_ethernet_device_is_refused_by_name() {
+fn non_ethernet_interface_is_rejected_by_name() {
     let pair = Pair::new();
     let mut config = pair.config(&pair.one, 1, LinkHook::Tc, Chain::Auto);
-    config.fronts = vec![Device { ifindex: 1, name: "lo".into() }];
+    config.client_interfaces = vec![Interface { ifindex: 1, name: "lo".into() }];
     let refused = config.clone();
     let error = pair.one.namespace.run(move || kernel::attach(&refused).err()).expect("loopback is refused");
     assert!(error.to_string().contains("lo is not an Ethernet interface"), "{error}");
-    config.fronts[0].ifindex = 4_000;
+    config.client_interfaces[0].ifindex = 4_000;
     let error =
         pair.one.namespace.run(move || kernel::attach(&config).err()).expect("a device that is not there is refused");
     assert!(error.to_string().contains("cannot query interface lo"), "{error}");
 }
 
 #[test]
-fn user_space_takes_over_from_programs_that_were_left() {
+fn user_space_responder_replaces_leftover_programs() {
     for chain in [Chain::Auto, Chain::Clsact] {
         let pair = Pair::new();
         let one = pair.attach(&pair.one, 1, LinkHook::Tc, Chain::Auto);
         drop(pair.attach(&pair.two, 1, LinkHook::Tc, chain));
         let config = pair.config(&pair.two, 2, LinkHook::Tc, chain);
         let two = pair.two.namespace.run(move || kernel::in_memory(&config)).expect("memory");
-        two.set_electorate(BOTH);
+        two.set_electorate(BOTH_VOTERS);
         let (first, second) = (pair.one.socket(), pair.two.socket());
-        let _responder = Responder::start(two.tables(), &[to_first(&second)], None).expect("a thread");
+        let _responder = Responder::start(two.tables(), &[socket_to_first_voter(&second)], None).expect("a thread");
         two.tables().set_floor(VoterId(1), 0);
-        beat_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
+        send_heartbeats_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
         one.unpin_all().expect("everything goes");
     }
 }
 
 #[test]
-fn user_space_does_not_begin_where_programs_that_were_left_cannot_be_removed() {
+fn user_space_mode_fails_if_leftover_programs_cannot_be_removed() {
     let pair = Pair::new();
     drop(pair.attach(&pair.two, 1, LinkHook::Tc, Chain::Auto));
     let config = pair.config(&pair.two, 2, LinkHook::Tc, Chain::Auto);
-    // A folder that something is mounted on cannot be removed: the programs would go on answering by their own floors.
+    // A mount point cannot be removed, so the programs would keep acknowledging according to their
+    // own floors.
     let pins = pair.mount.path().join("baton/test-node_2");
     mount_bind(&pins, &pins).expect("mounted");
     let refused = config.clone();

@@ -1,10 +1,10 @@
-//! `baton agent`: the agent, in the foreground.
+//! `baton agent`: runs the agent in the foreground.
 
 use std::path::Path;
 
 use super::{
     Agent, Preflight, check,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
     leftovers,
 };
 use baton_config::{self as config, duration};
@@ -22,22 +22,22 @@ pub(super) struct Args {
     check: bool,
 }
 
-/// Checks the configuration and runs the agent until it is told to stop.
-pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit, Failure> {
+/// Validates the configuration and runs the agent until it is stopped.
+pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
     let config = config::load(file, args.name.as_deref())?.config;
     if args.check {
-        // Released agents recognize a refusal only by the exit code of `Failure::Wrong`.
+        // Released agents recognize a refusal only by the exit code of `CliError::Usage`.
         let mut errors = leftovers::find(&config);
         errors.extend((agent.preflight)(&config, Preflight::Reload));
-        errors.extend(check::errors(&config).0);
-        // What the running agent lacks as well must not prevent an upgrade.
+        errors.extend(check::validate_resources(&config).0);
+        // A requirement that the running agent is also missing must not prevent an upgrade.
         if !(agent.is_unchanged)(&config) {
             errors.extend(baton_resources::requirements::missing(&config));
         }
-        return if errors.is_empty() { Ok(Exit::Done) } else { Err(Failure::Wrong(errors.join("\n"))) };
+        return if errors.is_empty() { Ok(Exit::Success) } else { Err(CliError::Usage(errors.join("\n"))) };
     }
-    log::set_up();
+    log::init();
     for warning in &config.warnings {
         tracing::warn!(file = %file.display(), %warning, "configuration warning");
     }
@@ -51,8 +51,8 @@ pub(super) fn run(args: &Args, file: Option<&Path>, agent: Agent) -> Result<Exit
         lease = duration::show(timing.lease_ns),
         "agent starting"
     );
-    let ended = (agent.run)(config);
+    let result = (agent.run)(config);
     log::flush();
-    ended.map_err(Failure::Agent)?;
-    Ok(Exit::Done)
+    result.map_err(CliError::Agent)?;
+    Ok(Exit::Success)
 }

@@ -1,18 +1,17 @@
-//! `baton ban` and `baton unban`: where a group shall not be, and the end of that.
+//! `baton ban` and `baton unban`: keep a group off a node, and lift that restriction.
 
 use std::io::{self, Write as _};
 
 use super::{
-    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
-    restart::time,
+    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    exit::{CliError, Exit},
+    reload::parse_duration,
 };
 use baton_api::protocol::Request;
 use baton_cluster::ids::Nanos;
 use baton_host::clock;
-use baton_telemetry::wall;
+use baton_telemetry::timestamp;
 
-/// In ns.
 const SECOND: Nanos = 1_000_000_000;
 
 /// Arguments of `baton ban`.
@@ -23,7 +22,7 @@ pub(super) struct Args {
     /// Node that must not run the group
     node: String,
     /// Remove the ban after this time, such as 2h [default: keep it until `baton unban`]
-    #[arg(long = "for", value_name = "TIME", value_parser = time)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
     lasts: Option<Nanos>,
     /// Move the group even if that breaks open connections
     #[arg(long)]
@@ -32,46 +31,49 @@ pub(super) struct Args {
 
 /// Arguments of `baton unban`.
 #[derive(Debug, clap::Args)]
-pub(super) struct ClearArgs {
+pub(super) struct UnbanArgs {
     /// Group whose bans to remove
     group: String,
 }
 
-/// Gives the order, and says where the group is now.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+/// Sends the ban, waits until it is applied, and prints when it expires.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { group, node, lasts, force } = args;
-    let given = clock::today();
-    client.order(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *lasts, force: *force })?;
-    // An earlier ban may be there still, with another end.
-    let logged = |until: Option<u64>| match (lasts, until) {
+    let requested_at = clock::unix_time();
+    client.execute(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *lasts, force: *force })?;
+    // The status may still show an earlier ban with a different expiry.
+    let is_applied = |until: Option<u64>| match (lasts, until) {
         (None, None) => true,
-        (Some(lasts), Some(until)) => until >= given + lasts / SECOND,
+        (Some(lasts), Some(until)) => until >= requested_at + lasts / SECOND,
         _ => false,
     };
-    let status = client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| {
-        s.group(group).and_then(|g| g.bans.get(node)).is_some_and(|until| logged(*until))
+    let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {
+        s.group(group).and_then(|g| g.bans.get(node)).is_some_and(|until| is_applied(*until))
     })?;
-    let Some(seen) = status.group(group) else { return Ok(Exit::Done) };
-    let until = match seen.bans.get(node).copied().flatten() {
-        Some(until) => format!("until {}; run `baton unban {group}` to remove the ban earlier", wall::minute(until)),
+    let Some(group_status) = status.group(group) else { return Ok(Exit::Success) };
+    let until = match group_status.bans.get(node).copied().flatten() {
+        Some(until) => {
+            format!("until {}; run `baton unban {group}` to remove the ban earlier", timestamp::format_minute(until))
+        }
         None => format!("until you run `baton unban {group}`"),
     };
     let mut out = io::stdout().lock();
     writeln!(out, "{group} is banned from {node} {until}")?;
-    // It leaves now, unless there is nobody to take it.
-    let others = seen.candidates.iter().any(|candidate| candidate != node);
-    if seen.owner.as_ref() == Some(node) && !others {
+    // The group leaves the node now, unless no other node is eligible.
+    let has_other_candidates = group_status.candidates.iter().any(|candidate| candidate != node);
+    if group_status.owner.as_ref() == Some(node) && !has_other_candidates {
         writeln!(out, "{group} stays on {node} until another node is eligible; see `baton explain {group}`")?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Ends all bans of a group, and its return to another node.
-pub(super) fn clear(args: &ClearArgs, mut client: Client) -> Result<Exit, Failure> {
+/// Removes all bans of a group and cancels its scheduled move back.
+pub(super) fn unban(args: &UnbanArgs, mut client: Client) -> Result<Exit, CliError> {
     let group = &args.group;
-    client.order(&Request::Clear { group: group.clone() })?;
-    client
-        .wait(LOGGED_WITHIN, NOT_APPLIED, |s| s.group(group).is_some_and(|g| g.bans.is_empty() && g.lent.is_none()))?;
+    client.execute(&Request::Clear { group: group.clone() })?;
+    client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {
+        s.group(group).is_some_and(|g| g.bans.is_empty() && g.returns_to.is_none())
+    })?;
     writeln!(io::stdout().lock(), "{group} has no bans and no scheduled move back")?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

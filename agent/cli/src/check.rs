@@ -1,4 +1,4 @@
-//! `baton check`: all mistakes of a configuration at once.
+//! `baton check`: reports all errors of a configuration in one run.
 
 use std::{
     io::{self, Write as _},
@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     Agent, Preflight,
-    exit::{Exit, Failure, colour},
+    exit::{CliError, Exit, stderr_has_color},
     leftovers,
 };
 use baton_config::{self as config, Config};
@@ -27,12 +27,12 @@ pub(super) struct Args {
     name: Option<String>,
 }
 
-/// Checks a file. Warnings are shown, and do not make it fail.
-pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Failure> {
+/// Validates a file. Warnings are printed but do not change the exit code.
+pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, CliError> {
     let file = args.file.as_deref().unwrap_or(default);
     let loaded = config::load(file, args.name.as_deref())?;
     if let Some(warnings) = loaded.warnings {
-        eprint!("{}", warnings.render(colour()));
+        eprint!("{}", warnings.render(stderr_has_color()));
     }
     let config = &loaded.config;
     if !report_resources(file, config) {
@@ -42,7 +42,7 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Fai
         eprintln!("{}: {text}", file.display());
     }
     let mut problems = (agent.preflight)(config, Preflight::Unprivileged);
-    problems.extend(missing(config));
+    problems.extend(missing_requirements(config));
     let is_fatal = !problems.is_empty() && is_authoritative(config);
     for text in &problems {
         eprintln!("{}: {}: {text}", file.display(), if is_fatal { "error" } else { "warning" });
@@ -72,7 +72,7 @@ pub(super) fn run(args: &Args, default: &Path, agent: Agent) -> Result<Exit, Fai
         config.this.name,
         config.digest
     )?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn count(number: usize, noun: &str) -> String {
@@ -81,32 +81,33 @@ fn count(number: usize, noun: &str) -> String {
 
 /// Whether this process sees what the agent will see: it runs as root on the member for which it checks the file.
 fn is_authoritative(config: &Config) -> bool {
-    let own = RequestSocket::open().and_then(|mut socket| address::list(&mut socket, 0)).unwrap_or_default();
-    let has = |ip: IpAddr| own.iter().any(|found| found.ip == ip);
+    let local_addresses =
+        RequestSocket::open().and_then(|mut socket| address::list(&mut socket, 0)).unwrap_or_default();
+    let has = |ip: IpAddr| local_addresses.iter().any(|found| found.ip == ip);
     let is_member = config.me().is_some_and(|me| me.links.iter().any(|link| has(link.address)))
         || rustix::system::uname().nodename().to_string_lossy().split('.').next() == Some(&*config.this.name);
     // The unit of earlier versions runs this command before the agent, which must start even if a script is missing.
     is_member && rustix::process::geteuid().is_root() && own_service().is_none_or(|unit| unit != "baton.service")
 }
 
-/// Prints everything that this machine lacks for a configuration.
-pub(super) fn here(file: &Path, config: &Config) {
+/// Prints the resource errors and the requirements that this machine does not meet.
+pub(super) fn report_local_problems(file: &Path, config: &Config) {
     report_resources(file, config);
-    for text in missing(config) {
+    for text in missing_requirements(config) {
         eprintln!("{}: warning: {text}", file.display());
     }
 }
 
-fn missing(config: &Config) -> impl Iterator<Item = String> {
+fn missing_requirements(config: &Config) -> impl Iterator<Item = String> {
     requirements::missing(config).into_iter().map(|text| format!("on this machine, {text}"))
 }
 
 /// Prints the errors and warnings about the resources' settings. Returns whether there is no error.
 fn report_resources(file: &Path, config: &Config) -> bool {
-    let (errors, mut warnings) = errors(config);
-    warnings.extend(libvirt::check_here(config));
+    let (errors, mut warnings) = validate_resources(config);
+    warnings.extend(libvirt::validate_local(config));
     warnings.extend(requirements::watchdog_warnings(config));
-    warnings.extend(vip::check_here(config));
+    warnings.extend(vip::check_local_addresses(config));
     for text in warnings.iter().chain(&errors) {
         eprintln!("{}: {text}", file.display());
     }
@@ -114,13 +115,13 @@ fn report_resources(file: &Path, config: &Config) -> bool {
 }
 
 /// Runs the checks that can find errors on this machine. Returns the errors and the warnings.
-pub(super) fn errors(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut mistakes, mut doubts) = ocf::check_here(config);
-    let (more, doubtful) = drbd::check_here(config);
-    mistakes.extend(more);
-    doubts.extend(doubtful);
-    let (more, doubtful) = metadata::check_here(config);
-    mistakes.extend(more);
-    doubts.extend(doubtful);
-    (mistakes, doubts)
+pub(super) fn validate_resources(config: &Config) -> (Vec<String>, Vec<String>) {
+    let (mut mistakes, mut warnings) = ocf::validate_local(config);
+    let (more_errors, more_warnings) = drbd::validate_local(config);
+    mistakes.extend(more_errors);
+    warnings.extend(more_warnings);
+    let (more_errors, more_warnings) = metadata::validate_local(config);
+    mistakes.extend(more_errors);
+    warnings.extend(more_warnings);
+    (mistakes, warnings)
 }

@@ -1,4 +1,4 @@
-//! A client of the control socket.
+//! A blocking client for the agent's control socket.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -12,63 +12,62 @@ use serde::Deserialize;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::exit::Failure;
+use super::exit::CliError;
 use baton_api::{
     protocol::{ErrorKind, RESPONSE_BYTES_MAX, Request, Response},
     status::StatusReport,
 };
 use baton_cluster::ids::{Incarnation, VoterId};
-use baton_host::shown;
+use baton_host::sanitize;
 
-/// How long an answer may take.
-const ANSWER_TIME: Duration = Duration::from_secs(10);
-/// How long it may take until the log says what was ordered.
-pub const LOGGED_WITHIN: Duration = Duration::from_secs(10);
+/// The read and write timeout of the socket.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait until a request is reflected in the cluster state.
+pub const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Describes a request that the cluster state does not reflect yet, for [`Client::wait`].
 pub const NOT_APPLIED: &str = "it has not taken effect";
-/// How often the state is looked at while an order is carried out.
-pub(super) const LOOK: Duration = Duration::from_millis(50);
+/// The time between two status queries while a request is in progress.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why the agent was of no use.
+/// An error in the communication with the agent, or a refusal by it.
 #[derive(Debug, Error)]
 pub(super) enum ClientError {
     #[error("cannot connect to the agent at {path} (check `systemctl status baton`, and run this command as root)")]
     Unreachable { path: PathBuf, source: io::Error },
     #[error("lost the connection to the agent")]
-    Broken(#[source] io::Error),
+    Disconnected(#[source] io::Error),
     #[error("cannot parse the agent's response (check that `baton` and the running agent have the same version)")]
-    Garbled(#[source] serde_json::Error),
+    InvalidJson(#[source] serde_json::Error),
     #[error("unexpected response from the agent (check that `baton` and the running agent have the same version)")]
     Unexpected,
     #[error("{message}")]
     Refused { kind: ErrorKind, message: String },
 }
 
-/// The part of a status that tells which agent answers.
+/// The fields of a status that identify the agent. All versions of the agent report them.
 #[derive(Debug, Deserialize)]
-pub(super) struct Life {
-    /// Its version.
+pub(super) struct AgentIdentity {
     pub version: String,
     id: VoterId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    voters: Vec<OnRecord>,
+    voters: Vec<RecordedMember>,
 }
 
-/// A voter in the log.
+/// A member as the Raft log records it.
 #[derive(Debug, Deserialize)]
-struct OnRecord {
+struct RecordedMember {
     id: VoterId,
     incarnation: Incarnation,
-    /// Earlier versions know of none that does not.
+    /// `None` for older agents, whose members all vote.
     votes: Option<bool>,
 }
 
-impl Life {
-    /// Whether its start is in the log, where only voters' starts are.
-    pub fn is_on_record(&self) -> bool {
-        let on_record = |v: &OnRecord| v.incarnation == self.incarnation || v.votes == Some(false);
-        self.voters.iter().any(|v| v.id == self.id && on_record(v))
+impl AgentIdentity {
+    /// Returns whether the Raft log records this incarnation. This is always true for a non-voting
+    /// member, whose starts are not recorded.
+    pub fn is_start_committed(&self) -> bool {
+        let is_committed = |v: &RecordedMember| v.incarnation == self.incarnation || v.votes == Some(false);
+        self.voters.iter().any(|v| v.id == self.id && is_committed(v))
     }
 }
 
@@ -80,12 +79,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects to the agent on a socket.
+    /// Connects to the control socket at `path`.
     pub fn connect(path: PathBuf) -> Result<Self, ClientError> {
         let connect = || -> io::Result<UnixStream> {
             let stream = UnixStream::connect(&path)?;
-            stream.set_read_timeout(Some(ANSWER_TIME))?;
-            stream.set_write_timeout(Some(ANSWER_TIME))?;
+            stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+            stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
             Ok(stream)
         };
         match connect() {
@@ -94,157 +93,161 @@ impl Client {
         }
     }
 
-    /// A new connection to whatever agent is there.
-    pub fn again(&self) -> Result<Self, ClientError> {
+    /// Opens a new connection to the same socket, which may now belong to another agent process.
+    pub fn reconnect(&self) -> Result<Self, ClientError> {
         Self::connect(self.path.clone())
     }
 
-    /// Sends a request.
-    pub fn ask(&mut self, request: &Request) -> Result<(), ClientError> {
-        let mut line = serde_json::to_vec(request).map_err(ClientError::Garbled)?;
+    /// Sends a request without waiting for the response.
+    pub fn send(&mut self, request: &Request) -> Result<(), ClientError> {
+        let mut line = serde_json::to_vec(request).map_err(ClientError::InvalidJson)?;
         line.push(b'\n');
-        self.stream.get_mut().write_all(&line).map_err(broken)
+        self.stream.get_mut().write_all(&line).map_err(classify_io_error)
     }
 
-    /// Waits for the next response for as long as it takes: for streams.
-    pub fn be_patient(&self) -> Result<(), ClientError> {
-        self.stream.get_ref().set_read_timeout(None).map_err(broken)
+    /// Removes the read timeout, for event streams and long-running requests.
+    pub fn disable_read_timeout(&self) -> Result<(), ClientError> {
+        self.stream.get_ref().set_read_timeout(None).map_err(classify_io_error)
     }
 
-    /// Reads one line.
-    fn line(&mut self) -> Result<Vec<u8>, ClientError> {
+    fn read_line(&mut self) -> Result<Vec<u8>, ClientError> {
         let mut line = Vec::new();
-        let limit = RESPONSE_BYTES_MAX as u64 + 1;
-        (&mut self.stream).take(limit).read_until(b'\n', &mut line).map_err(broken)?;
+        let timeout = RESPONSE_BYTES_MAX as u64 + 1;
+        (&mut self.stream).take(timeout).read_until(b'\n', &mut line).map_err(classify_io_error)?;
         if line.last() != Some(&b'\n') {
-            return Err(ClientError::Broken(io::ErrorKind::UnexpectedEof.into()));
+            return Err(ClientError::Disconnected(io::ErrorKind::UnexpectedEof.into()));
         }
         Ok(line)
     }
 
-    /// Reads one response. A refusal is an error.
-    pub fn hear(&mut self) -> Result<Response, ClientError> {
-        let mut answer: Value = serde_json::from_slice(&self.line()?).map_err(ClientError::Garbled)?;
-        make_plain(&mut answer);
-        match serde_json::from_value(answer).map_err(ClientError::Garbled)? {
+    /// Reads one response. An error response is returned as [`ClientError::Refused`].
+    pub fn receive(&mut self) -> Result<Response, ClientError> {
+        let mut answer: Value = serde_json::from_slice(&self.read_line()?).map_err(ClientError::InvalidJson)?;
+        strip_escape_sequences(&mut answer);
+        match serde_json::from_value(answer).map_err(ClientError::InvalidJson)? {
             Response::Error { kind, message } => Err(ClientError::Refused { kind, message }),
             response => Ok(response),
         }
     }
 
-    /// The status. The agent ends a connection after some time, and may have been started again: then it is asked on a new one.
+    /// Queries the status. Reconnects once if the connection is closed, which happens after an idle
+    /// timeout and when the agent restarts.
     pub fn status(&mut self) -> Result<StatusReport, ClientError> {
-        self.status_with(None)
+        self.status_with_retry(None)
     }
 
-    /// The same, and how a group runs on its other nodes.
-    pub fn status_of(&mut self, group: &str) -> Result<StatusReport, ClientError> {
-        self.status_with(Some(group))
+    /// Like [`Self::status`], but includes the state of a group's resources on its other nodes.
+    pub fn group_status(&mut self, group: &str) -> Result<StatusReport, ClientError> {
+        self.status_with_retry(Some(group))
     }
 
-    fn status_with(&mut self, group: Option<&str>) -> Result<StatusReport, ClientError> {
-        match self.ask_status(group) {
-            Err(ClientError::Broken(_)) => {
-                *self = self.again()?;
-                self.ask_status(group)
+    fn status_with_retry(&mut self, group: Option<&str>) -> Result<StatusReport, ClientError> {
+        match self.query_status(group) {
+            Err(ClientError::Disconnected(_)) => {
+                *self = self.reconnect()?;
+                self.query_status(group)
             }
-            answer => answer,
+            response => response,
         }
     }
 
-    fn ask_status(&mut self, group: Option<&str>) -> Result<StatusReport, ClientError> {
-        self.ask(&Request::Status { group: group.map(str::to_owned) })?;
-        match self.hear()? {
+    fn query_status(&mut self, group: Option<&str>) -> Result<StatusReport, ClientError> {
+        self.send(&Request::Status { group: group.map(str::to_owned) })?;
+        match self.receive()? {
             Response::Status { status } => Ok(*status),
             _ => Err(ClientError::Unexpected),
         }
     }
 
-    /// Which agent answers: also one of another version, whose status has other fields.
-    pub fn life(&mut self) -> Result<Life, ClientError> {
+    /// Identifies the agent, even if it has another version whose status has different fields.
+    pub fn identity(&mut self) -> Result<AgentIdentity, ClientError> {
         #[derive(Deserialize)]
-        struct Answer {
-            status: Life,
+        struct StatusResponse {
+            status: AgentIdentity,
         }
-        self.ask(&Request::Status { group: None })?;
-        let answer: Answer = serde_json::from_slice(&self.line()?).map_err(ClientError::Garbled)?;
-        Ok(answer.status)
+        self.send(&Request::Status { group: None })?;
+        let response: StatusResponse = serde_json::from_slice(&self.read_line()?).map_err(ClientError::InvalidJson)?;
+        Ok(response.status)
     }
 
-    /// Gives an order; the text says what happens next.
-    pub fn order(&mut self, request: &Request) -> Result<String, ClientError> {
-        self.ask(request)?;
-        match self.hear()? {
+    /// Sends a request and returns the agent's message, which describes what happens next.
+    pub fn execute(&mut self, request: &Request) -> Result<String, ClientError> {
+        self.send(request)?;
+        match self.receive()? {
             Response::Done { message } => Ok(message),
             _ => Err(ClientError::Unexpected),
         }
     }
 
-    /// Polls the status until `wanted` holds. `what` completes "the request was accepted, but … after 10 s".
+    /// Polls the status until `condition` holds. `unmet_condition` completes the sentence "the
+    /// request was accepted, but … after 10 s".
     pub fn wait(
         &mut self,
-        limit: Duration,
-        what: &str,
-        wanted: impl Fn(&StatusReport) -> bool,
-    ) -> Result<StatusReport, Failure> {
+        timeout: Duration,
+        unmet_condition: &str,
+        condition: impl Fn(&StatusReport) -> bool,
+    ) -> Result<StatusReport, CliError> {
         let start = Instant::now();
         loop {
             let status = self.status()?;
-            if wanted(&status) {
+            if condition(&status) {
                 return Ok(status);
             }
-            if start.elapsed() >= limit {
-                return Err(Failure::Late(format!(
-                    "the request was accepted, but {what} after {} s; see `baton status`",
-                    limit.as_secs()
+            if start.elapsed() >= timeout {
+                return Err(CliError::Timeout(format!(
+                    "the request was accepted, but {unmet_condition} after {} s; see `baton status`",
+                    timeout.as_secs()
                 )));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-/// Checks, HAProxy and other machines may say anything: no escape sequence of theirs reaches a terminal.
-fn make_plain(value: &mut Value) {
+/// Removes escape sequences from all strings. Responses quote text from health checks, HAProxy and
+/// other members, which must not be able to control the terminal.
+fn strip_escape_sequences(value: &mut Value) {
     match value {
-        Value::String(text) if text.contains(|c: char| !matches!(c, ' '..='~')) => *text = shown::plain(text),
-        Value::Array(values) => values.iter_mut().for_each(make_plain),
-        Value::Object(fields) => fields.values_mut().for_each(make_plain),
+        Value::String(text) if text.contains(|c: char| !matches!(c, ' '..='~')) => {
+            *text = sanitize::strip_controls(text)
+        }
+        Value::Array(values) => values.iter_mut().for_each(strip_escape_sequences),
+        Value::Object(fields) => fields.values_mut().for_each(strip_escape_sequences),
         _ => {}
     }
 }
 
-fn broken(error: io::Error) -> ClientError {
+fn classify_io_error(error: io::Error) -> ClientError {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => ClientError::Refused {
             kind: ErrorKind::Timeout,
             message: format!(
                 "the agent did not respond within {} s and may be hung; see `journalctl -u baton`",
-                ANSWER_TIME.as_secs()
+                RESPONSE_TIMEOUT.as_secs()
             ),
         },
-        _ => ClientError::Broken(error),
+        _ => ClientError::Disconnected(error),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Life, make_plain};
+    use super::{AgentIdentity, strip_escape_sequences};
 
     #[test]
-    fn no_answer_moves_the_cursor() {
-        let mut answer = serde_json::json!({"a": ["x\u{1b}[2J\u{7}y\nz"], "n": 1});
-        make_plain(&mut answer);
-        assert_eq!(answer, serde_json::json!({"a": ["xy\nz"], "n": 1}));
+    fn escape_sequences_are_removed_from_responses() {
+        let mut response = serde_json::json!({"a": ["x\u{1b}[2J\u{7}y\nz"], "n": 1});
+        strip_escape_sequences(&mut response);
+        assert_eq!(response, serde_json::json!({"a": ["xy\nz"], "n": 1}));
     }
 
     #[test]
-    fn a_status_of_another_version_tells_which_agent_answers() {
-        let of = |own: u64| {
+    fn identity_is_parsed_from_the_status_of_another_version() {
+        let parse = |recorded_incarnation: u64| {
             let text = r#"{"version":"9","id":2,"incarnation":5,"new":1,"voters":[{"id":1,"incarnation":5},{"id":2,"incarnation":OWN,"x":0}]}"#;
-            serde_json::from_str::<Life>(&text.replace("OWN", &own.to_string())).unwrap()
+            serde_json::from_str::<AgentIdentity>(&text.replace("OWN", &recorded_incarnation.to_string())).unwrap()
         };
-        assert!(of(5).is_on_record() && of(5).incarnation == 5);
-        assert!(!of(4).is_on_record(), "its start is not in the log yet");
+        assert!(parse(5).is_start_committed() && parse(5).incarnation == 5);
+        assert!(!parse(4).is_start_committed(), "its start is not in the log yet");
     }
 }

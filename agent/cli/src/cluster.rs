@@ -1,9 +1,9 @@
-//! `baton cluster`: `init` and `join` form a new one; `stop` and `start` are for all groups, for work on the power, the network or the
-//! room.
+//! `baton cluster`: `init` and `join` form a new cluster. `stop` and `start` apply to all groups,
+//! for example before a full cluster shutdown.
 
 mod init;
 mod join;
-mod place;
+mod local_files;
 
 use std::{
     io::{self, Write as _},
@@ -13,9 +13,9 @@ use std::{
 };
 
 use super::{
-    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
-    follow::{blocked, is_up},
+    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    exit::{CliError, Exit},
+    group_progress::{blocked_reason, is_up},
 };
 use baton_api::{protocol::Request, status::StatusReport};
 use baton_config as config;
@@ -24,11 +24,11 @@ use baton_config as config;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum Action {
     /// Create a cluster on its first member and print a join token
     ///
     /// Writes the cluster key and the configuration if they do not exist, then waits until the other members have
@@ -44,43 +44,42 @@ enum Verb {
     ///
     /// Dependent groups are stopped first. The agents keep running. The groups stay stopped across reboots and
     /// power failures until you run `baton cluster start`.
-    Stop(Change),
+    Stop(ChangeArgs),
     /// Start all groups in dependency order after `baton cluster stop`
-    Start(Change),
+    Start(ChangeArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Change {
+struct ChangeArgs {
     /// Return without waiting for the groups
     #[arg(long)]
     no_wait: bool,
 }
 
-/// How long it may take until one more group has stopped or started.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// How often the status is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// How long to wait for the next group to stop or start.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Carries one of the verbs out; `init` and `join` need no agent.
+/// Runs a subcommand. `init` and `join` do not need a running agent.
 pub(super) fn run(
     args: &Args,
     file: Option<&Path>,
-    connect: impl FnOnce() -> Result<Client, Failure>,
-) -> Result<Exit, Failure> {
+    connect: impl FnOnce() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
     match &args.verb {
-        Verb::Init(args) => init::run(args, file),
-        Verb::Join(args) => join::run(args, file),
-        Verb::Stop(change) => switch(true, change, connect()?),
-        Verb::Start(change) => switch(false, change, connect()?),
+        Action::Init(args) => init::run(args, file),
+        Action::Join(args) => join::run(args, file),
+        Action::Stop(change) => set_stopped(true, change, connect()?),
+        Action::Start(change) => set_stopped(false, change, connect()?),
     }
 }
 
-/// Gives the order, and tells of each group. Ctrl-C ends the telling, not the order.
-fn switch(stop: bool, Change { no_wait }: &Change, mut client: Client) -> Result<Exit, Failure> {
-    client.order(&Request::Cluster { stopped: stop })?;
-    client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| s.stopped == stop)?;
-    let not_started = if *no_wait { 0 } else { follow(&mut client, stop)? };
+/// Stops or starts all groups and prints the progress. Ctrl-C does not cancel the request.
+fn set_stopped(stop: bool, ChangeArgs { no_wait }: &ChangeArgs, mut client: Client) -> Result<Exit, CliError> {
+    client.execute(&Request::Cluster { stopped: stop })?;
+    client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| s.stopped == stop)?;
+    let not_started = if *no_wait { 0 } else { wait_for_groups(&mut client, stop)? };
     let text = match (stop, no_wait) {
         (true, true) => "stopping all groups",
         (true, false) => {
@@ -92,46 +91,48 @@ fn switch(stop: bool, Change { no_wait }: &Change, mut client: Client) -> Result
         (false, false) => "the cluster is started",
     };
     writeln!(io::stdout().lock(), "{text}")?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Prints one line per group until all have stopped or started. Returns the number of groups without an owner.
-fn follow(client: &mut Client, stop: bool) -> Result<usize, Failure> {
-    let mut told: Vec<String> = Vec::new();
-    let mut news = Instant::now();
+fn wait_for_groups(client: &mut Client, stop: bool) -> Result<usize, CliError> {
+    let mut reported: Vec<String> = Vec::new();
+    let mut last_progress = Instant::now();
     loop {
         let status = client.status()?;
-        let (done, mut open) = sorted(&status, stop);
+        let (done, mut pending) = partition_groups(&status, stop);
         for (name, text) in done {
-            if told.contains(&name) {
+            if reported.contains(&name) {
                 continue;
             }
             if !stop && is_starting(client, &status, &name)? {
-                open.push(name);
+                pending.push(name);
                 continue;
             }
             writeln!(io::stdout().lock(), "{text}")?;
-            told.push(name);
-            news = Instant::now();
+            reported.push(name);
+            last_progress = Instant::now();
         }
-        let Some(first) = open.first() else { return Ok(status.groups.iter().filter(|g| g.owner.is_none()).count()) };
-        if let Some(blocked) = status.groups.iter().find_map(blocked) {
-            return Err(Failure::Late(blocked));
+        let Some(first) = pending.first() else {
+            return Ok(status.groups.iter().filter(|g| g.owner.is_none()).count());
+        };
+        if let Some(blocked) = status.groups.iter().find_map(blocked_reason) {
+            return Err(CliError::Timeout(blocked));
         }
-        if news.elapsed() >= PATIENCE {
+        if last_progress.elapsed() >= PROGRESS_TIMEOUT {
             let verb = if stop { "stopped" } else { "started" };
-            return Err(Failure::Late(format!(
+            return Err(CliError::Timeout(format!(
                 "the request was accepted, but no further group has {verb} for {} s; see `baton explain \
                  {first}`",
-                PATIENCE.as_secs()
+                PROGRESS_TIMEOUT.as_secs()
             )));
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Whether a group has an owner on which its resources are not running yet. Maintenance mode may keep them stopped.
-fn is_starting(client: &mut Client, status: &StatusReport, name: &str) -> Result<bool, Failure> {
+fn is_starting(client: &mut Client, status: &StatusReport, name: &str) -> Result<bool, CliError> {
     let Some((group, owner)) = status.group(name).and_then(|g| Some((g, g.owner.as_ref()?))) else { return Ok(false) };
     if status.maintenance || group.maintenance || status.voters.iter().any(|v| v.name == *owner && v.maintenance) {
         return Ok(false);
@@ -140,23 +141,24 @@ fn is_starting(client: &mut Client, status: &StatusReport, name: &str) -> Result
         return Ok(!is_up(group));
     }
     // Only the status of a single group includes its resources on other nodes.
-    Ok(!client.status_of(name)?.group(name).is_some_and(|g| g.owner == group.owner && is_up(g)))
+    Ok(!client.group_status(name)?.group(name).is_some_and(|g| g.owner == group.owner && is_up(g)))
 }
 
-/// The groups that are as ordered, with a line for each; and those that are not yet.
-fn sorted(status: &StatusReport, stop: bool) -> (Vec<(String, String)>, Vec<String>) {
-    let (mut done, mut open) = (Vec::new(), Vec::new());
+/// Returns the groups that have reached the requested state, each with a line to print, and the
+/// names of the pending groups.
+fn partition_groups(status: &StatusReport, stop: bool) -> (Vec<(String, String)>, Vec<String>) {
+    let (mut done, mut pending) = (Vec::new(), Vec::new());
     for g in &status.groups {
         let name = g.name.clone();
         match &g.owner {
             None if stop && g.draining_on.is_none() => done.push((name, format!("{} is stopped", g.name))),
             Some(owner) if !stop => done.push((name, format!("{} is on {owner}", g.name))),
-            // These an operator stopped, or left alone, one by one.
+            // A group that was stopped individually or is in maintenance mode does not start.
             None if !stop && (g.stopped || g.maintenance || status.maintenance) => {
                 done.push((name, format!("{} stays stopped: {}", g.name, g.why)));
             }
-            _ => open.push(name),
+            _ => pending.push(name),
         }
     }
-    (done, open)
+    (done, pending)
 }

@@ -1,4 +1,4 @@
-//! `baton doctor`: is this machine fit, and which interval and lease would it bear?
+//! `baton doctor`: checks this machine, and recommends a heartbeat interval and a lease duration.
 
 use std::{
     io::{self, Write as _},
@@ -10,10 +10,10 @@ use serde_json::json;
 
 use super::{
     client::Client,
-    exit::{Exit, Failure, colour},
+    exit::{CliError, Exit, stderr_has_color},
 };
 use baton_config::{self as config, Config, duration};
-use baton_doctor::{self as doctor, Finding, Measured, Proposal, Source, Verdict};
+use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
 
 /// How the status warning about blocked heartbeats begins. The last form comes from agents older than 0.2.0.
 const UNSENT_HEARTBEATS: [&str; 2] = ["this member cannot send heartbeats", "heartbeats of this machine are not sent"];
@@ -25,7 +25,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     seconds: u32,
     /// Acceptable number of false failovers per year for the recommended lease
-    #[arg(long, default_value_t = 1.0, value_name = "N", value_parser = budget)]
+    #[arg(long, default_value_t = 1.0, value_name = "N", value_parser = parse_failover_budget)]
     false_failovers_per_year: f64,
     /// Run the checks for this member [default: `name` in [this], or the host name]
     #[arg(long)]
@@ -35,23 +35,23 @@ pub(super) struct Args {
     json: bool,
 }
 
-fn budget(text: &str) -> Result<f64, String> {
+fn parse_failover_budget(text: &str) -> Result<f64, String> {
     let number = text.parse().ok().filter(|n: &f64| n.is_finite() && *n > 0.0);
     number.ok_or_else(|| "expected a number above 0, such as 1 or 0.1".to_owned())
 }
 
-/// Examines the machine. The exit code is 2 if anything is bad, as that of `baton check` is for a mistake.
-pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, Failure> {
+/// Runs the checks. The exit code is 2 if one fails, as for an error in `baton check`.
+pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
     let file: PathBuf = file.unwrap_or(Path::new(config::CONFIG_FILE)).to_owned();
     let config = match config::load(&file, args.name.as_deref()) {
         Ok(loaded) => Some(loaded.config),
-        Err(mistakes) => {
-            eprint!("{}", mistakes.render(colour()));
+        Err(errors) => {
+            eprint!("{}", errors.render(stderr_has_color()));
             None
         }
     };
-    let mut findings = doctor::examine(config.as_ref());
-    findings.extend(config.as_ref().map(unreached).unwrap_or_default());
+    let mut findings = doctor::run_checks(config.as_ref());
+    findings.extend(config.as_ref().map(connectivity_findings).unwrap_or_default());
     if !args.json {
         print(&findings)?;
     }
@@ -67,27 +67,28 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, Failure> {
         let text = json!({ "findings": findings, "measured": measured, "proposal": proposal });
         writeln!(out, "{text:#}")?;
     } else if let (Some((measured, proposal)), Some(config)) = (&measured, &config) {
-        write!(out, "{}", told(config, measured, proposal, args))?;
+        write!(out, "{}", format_recommendation(config, measured, proposal, args))?;
     }
     let bad = config.is_none() || findings.iter().any(|f| f.verdict == Verdict::Bad);
-    Ok(if bad { Exit::Usage } else { Exit::Done })
+    Ok(if bad { Exit::Usage } else { Exit::Success })
 }
 
-/// The voters that the running agent does not reach, and why; none without an agent.
-fn unreached(config: &Config) -> Vec<Finding> {
+/// Returns a finding for each connectivity problem that the running agent reports, or nothing if no
+/// agent is running.
+fn connectivity_findings(config: &Config) -> Vec<Finding> {
     let Ok(mut client) = Client::connect(config.socket()) else { return Vec::new() };
     let bad = |thing: String, cause: String, next: &str| Finding {
         verdict: Verdict::Bad,
-        thing,
+        subject: thing,
         cause,
-        next: next.to_owned(),
+        remedy: next.to_owned(),
     };
     match client.status() {
         Ok(status) => {
-            let hindered = status.voters.iter().filter_map(|v| Some((&v.name, v.hindrance.clone()?)));
+            let unreachable = status.voters.iter().filter_map(|v| Some((&v.name, v.connect_error.clone()?)));
             let next = "fix the cause on this machine or on that member, then check `baton status`";
             let mut found: Vec<Finding> =
-                hindered.map(|(name, why)| bad(format!("connection to {name}"), why, next)).collect();
+                unreachable.map(|(name, why)| bad(format!("connection to {name}"), why, next)).collect();
             let refused = status.warnings.iter().filter(|w| UNSENT_HEARTBEATS.iter().any(|start| w.starts_with(start)));
             found.extend(
                 refused
@@ -103,43 +104,44 @@ fn unreached(config: &Config) -> Vec<Finding> {
     }
 }
 
-/// Shows only what an operator has to see to, each in a line: `baton doctor` has all of it.
-pub(super) fn complain(config: &Config) -> io::Result<()> {
-    let mut findings = doctor::examine(Some(config));
-    findings.retain(|f| f.verdict != Verdict::Good && f.next != doctor::BY_ITSELF);
+/// Prints only the findings that need an operator's action, with the first line of their cause.
+pub(super) fn print_problems(config: &Config) -> io::Result<()> {
+    let mut findings = doctor::run_checks(Some(config));
+    findings.retain(|f| f.verdict != Verdict::Good && f.remedy != doctor::SET_AT_STARTUP);
     for finding in &mut findings {
         finding.cause.truncate(finding.cause.find('\n').unwrap_or(finding.cause.len()));
     }
     print(&findings)
 }
 
-/// The worst last, where it is seen.
+/// Prints the most severe findings last, where they stay on the screen.
 fn print(findings: &[Finding]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let mut sorted: Vec<&Finding> = findings.iter().collect();
     sorted.sort_by_key(|f| f.verdict);
     for f in sorted {
-        let word = match f.verdict {
+        let severity = match f.verdict {
             Verdict::Good => "OK",
             Verdict::Doubtful => "WARN",
             Verdict::Bad => "FAIL",
         };
         let label = if f.verdict == Verdict::Good { "note" } else { "fix" };
-        let next = if f.next.is_empty() { String::new() } else { format!("\n      {label}: {}", f.next) };
-        writeln!(out, "{word:4}  {}: {}{next}", f.thing, f.cause)?;
+        let next = if f.remedy.is_empty() { String::new() } else { format!("\n      {label}: {}", f.remedy) };
+        writeln!(out, "{severity:4}  {}: {}{next}", f.subject, f.cause)?;
     }
     Ok(())
 }
 
-/// What was measured, and what follows from it.
-fn told(config: &Config, measured: &[Measured], proposal: &Proposal, args: &Args) -> String {
+/// Formats the measurements and the recommended timing.
+fn format_recommendation(config: &Config, measured: &[Measurement], proposal: &Proposal, args: &Args) -> String {
     let mut text = String::from("\n");
     for m in measured {
-        let (who, what) = match &m.source {
+        let (source, sample_kind) = match &m.source {
             Source::Here => ("this machine", "timer wake-ups"),
             Source::Voter(name) => (name.as_str(), "heartbeats"),
         };
-        text += &format!("{who}: {} {what}, maximum delay {}\n", m.count, duration::show_micros(m.tail.longest));
+        text +=
+            &format!("{source}: {} {sample_kind}, maximum delay {}\n", m.count, duration::show_micros(m.tail.longest));
     }
     if measured.len() < config.shared.voters.len() {
         text += "some members were not measured; heartbeats can only be measured while the agents are running\n";
@@ -150,15 +152,15 @@ fn told(config: &Config, measured: &[Measured], proposal: &Proposal, args: &Args
         None => format!("interval = \"{}\" and lease = \"{}\"", duration::show(*interval), duration::show(*lease)),
     };
     let timing = config.shared.timing;
-    let now = match timing.lease_ns - timing.interval_ns.min(timing.lease_ns) {
-        bears if bears < *stall => "The configured lease is too short",
+    let assessment = match timing.lease_ns - timing.interval_ns.min(timing.lease_ns) {
+        tolerated_stall if tolerated_stall < *stall => "The configured lease is too short",
         _ if (timing.interval_ns, timing.lease_ns) == (*interval, *lease) => "This matches the configuration",
         _ if timing.lease_ns <= *lease => "The configured lease is long enough",
         _ => "The configured lease is longer than necessary",
     };
     text += &format!(
         "\nRecommended timing (false failovers per year: {}): {line}\n  The lease must outlast a stall of {}. \
-         Failover begins {} after the last heartbeat.\n  {now}.\n  Run this command on every node and use the \
+         Failover begins {} after the last heartbeat.\n  {assessment}.\n  Run this command on every node and use the \
          longest recommended lease.\n",
         args.false_failovers_per_year,
         duration::show_micros(*stall),

@@ -1,13 +1,16 @@
-//! `baton drbd-fence-peer`: the handler that DRBD's kernel part calls when who is primary, or is to be, has lost its peer.
+//! `baton drbd-fence-peer`: the handler that the DRBD kernel module calls when a primary, or a node
+//! that is being promoted, has lost its peer.
 //!
-//! The kernel takes the exit code as leave to write alone, so it has codes of its own (`enum drbd_peer_state` of linux/drbd.h): 4
-//! once the log says that the peer's replica is outdated, which keeps the group from that node; 1 in any other case, and then the
-//! writes stay frozen.
+//! The kernel interprets the exit code (`enum drbd_peer_state` in linux/drbd.h), so this command
+//! does not use Baton's usual codes. It exits with 4, which permits writing without the peer, once
+//! the Raft log records that the peer's replica is outdated. That entry keeps the group off the
+//! peer. In every other case it exits with 1, and I/O stays suspended.
 //!
-//! The running agent is asked, by DRBD's own names: the file may have got mistakes since the agent read it.
+//! The request uses DRBD's resource name and is resolved by the running agent, because the
+//! configuration file may have become invalid since the agent read it.
 //!
-//! The kernel calls it by way of `drbdadm` and a shell. `baton` under the name [`HELPER`] takes the place of both: the kernel calls
-//! whatever the parameter `usermode_helper` of its module `drbd` names.
+//! The kernel normally calls the handler through `drbdadm` and a shell. To bypass both, set the
+//! `usermode_helper` parameter of the `drbd` module to a link to `baton` named [`HELPER_NAME`].
 
 use std::{
     env,
@@ -23,98 +26,102 @@ use std::{
 use super::client::{Client, ClientError};
 use baton_api::protocol::{ErrorKind, Request};
 use baton_config::{self as config, CONFIG_FILE, RUN_DIR};
-use baton_resources::{Others, drbd::DRBDADM};
+use baton_resources::{PeerNodes, drbd::DRBDADM};
 
-/// The name by which the kernel calls this program in place of `drbdadm`.
-const HELPER: &str = "baton-drbd-helper";
+/// The name under which the kernel runs this binary instead of `drbdadm`.
+const HELPER_NAME: &str = "baton-drbd-helper";
 
-/// The peer's replica is outdated.
-const OUTDATED: u8 = 4;
-/// Nothing that the kernel knows: it leaves the writes frozen.
-const FROZEN: u8 = 1;
-/// How long it asks on while there is no agent or no majority. Whoever is to be primary waits for it.
-const LIMIT: Duration = Duration::from_secs(40);
-/// Between two questions.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Reports to the kernel that the peer's replica is outdated.
+const EXIT_PEER_OUTDATED: u8 = 4;
+/// A code that the kernel does not recognize, so it keeps I/O suspended.
+const EXIT_IO_SUSPENDED: u8 = 1;
+/// How long to retry while there is no agent or no quorum. A promotion blocks for this time.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(40);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Answers if the program was called in `drbdadm`'s place. What it knows nothing of is handed on to `drbdadm`: other events, and
-/// resources that no group has. So it is where the file cannot tell and the agent gives no leave: `drbdadm` calls the handler then, which
-/// asks on.
-pub(super) fn answer() -> Option<ExitCode> {
-    let mut words = env::args_os();
-    if Path::new(&words.next()?).file_name() != Some(OsStr::new(HELPER)) {
+/// Handles the call if the binary was invoked as [`HELPER_NAME`].
+///
+/// Other events, and resources that belong to no group, are passed on to `drbdadm`. This also
+/// happens if the file cannot resolve the resource and the agent does not grant the request.
+/// `drbdadm` then calls the handler, which retries.
+pub(super) fn run_if_invoked_as_helper() -> Option<ExitCode> {
+    let mut arguments = env::args_os();
+    if Path::new(&arguments.next()?).file_name() != Some(OsStr::new(HELPER_NAME)) {
         return None;
     }
-    let words: Vec<OsString> = words.collect();
-    if let Some(resource) = lost_peer_of(&words) {
-        // Whoever takes over after a power cut waits for this: first without reading a file.
-        if let Ok(text) = ask_once(&config::socket_in(Path::new(RUN_DIR)), &by_drbds_names(resource, peer())) {
-            return Some(verdict(Ok(text)));
+    let arguments: Vec<OsString> = arguments.collect();
+    if let Some(resource) = fence_peer_resource(&arguments) {
+        // This call is on the failover path, so try the default socket before reading any file.
+        if let Ok(text) =
+            send_once(&config::socket_in(Path::new(RUN_DIR)), &request_by_drbd_names(resource, peer_address()))
+        {
+            return Some(exit_code(Ok(text)));
         }
-        if question(None, resource, peer()).is_ok() {
-            return Some(verdict(leave(None, None, resource, peer())));
+        if request_by_config_names(None, resource, peer_address()).is_ok() {
+            return Some(exit_code(outdate_peer(None, None, resource, peer_address())));
         }
         if let Ok(socket) = config::socket_of(None)
-            && let Ok(text) = ask_once(&socket, &by_drbds_names(resource, peer()))
+            && let Ok(text) = send_once(&socket, &request_by_drbd_names(resource, peer_address()))
         {
-            return Some(verdict(Ok(text)));
+            return Some(exit_code(Ok(text)));
         }
     }
-    Some(replaced_by(Command::new(DRBDADM).args(&words)))
+    Some(exec(Command::new(DRBDADM).args(&arguments)))
 }
 
-/// The resource whose peer is lost, if that is what the kernel calls for: as `conn_khelper` of drivers/block/drbd/drbd_nl.c does.
-fn lost_peer_of(words: &[OsString]) -> Option<&str> {
-    match words {
+/// Returns the resource name if the arguments describe a `fence-peer` event, in the format of
+/// `conn_khelper` in drivers/block/drbd/drbd_nl.c.
+fn fence_peer_resource(arguments: &[OsString]) -> Option<&str> {
+    match arguments {
         [event, resource] if event == "fence-peer" => resource.to_str(),
         _ => None,
     }
 }
 
-/// Another program takes the place of this one; it returns only when that cannot be.
-fn replaced_by(program: &mut Command) -> ExitCode {
-    let error = program.exec();
-    eprintln!("baton: cannot run {}: {error}", program.get_program().display());
-    ExitCode::from(FROZEN)
+/// Replaces this process with `command`. Returns only if that fails.
+fn exec(command: &mut Command) -> ExitCode {
+    let error = command.exec();
+    eprintln!("baton: cannot run {}: {error}", command.get_program().display());
+    ExitCode::from(EXIT_IO_SUSPENDED)
 }
 
-/// Asks the log through this machine's agent.
+/// Runs the handler with the environment variables that `drbdadm` sets.
 pub(super) fn run(file: Option<&Path>, socket: Option<&Path>) -> ExitCode {
-    let asked = match told("DRBD_RESOURCE") {
-        Some(resource) => leave(file, socket, &resource, peer()),
+    let result = match non_empty_env("DRBD_RESOURCE") {
+        Some(resource) => outdate_peer(file, socket, &resource, peer_address()),
         None => {
             Err("DRBD_RESOURCE is not set; this command is meant to be run by DRBD as its `fence-peer` handler"
                 .to_owned())
         }
     };
-    verdict(asked)
+    exit_code(result)
 }
 
-fn told(name: &str) -> Option<String> {
+fn non_empty_env(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The address of the peer that is lost.
-fn peer() -> Option<IpAddr> {
-    told("DRBD_PEER_ADDRESS")?.parse().ok()
+/// Returns the address of the lost peer.
+fn peer_address() -> Option<IpAddr> {
+    non_empty_env("DRBD_PEER_ADDRESS")?.parse().ok()
 }
 
-/// What the kernel is told. No error ends with a code that it could take for leave.
-fn verdict(answer: Result<String, String>) -> ExitCode {
-    match answer {
+/// Converts the result to DRBD's exit code. An error never maps to a code that permits writing.
+fn exit_code(response: Result<String, String>) -> ExitCode {
+    match response {
         Ok(text) => {
             println!("{text}; DRBD may resume I/O");
-            ExitCode::from(OUTDATED)
+            ExitCode::from(EXIT_PEER_OUTDATED)
         }
-        Err(why) => {
-            eprintln!("baton: DRBD I/O stays suspended: {why}");
-            ExitCode::from(FROZEN)
+        Err(last_error) => {
+            eprintln!("baton: DRBD I/O stays suspended: {last_error}");
+            ExitCode::from(EXIT_IO_SUSPENDED)
         }
     }
 }
 
-/// Asks for leave to write alone.
-fn leave(
+/// Requests that the peer's replica is marked as outdated, so that this node may write without it.
+fn outdate_peer(
     file: Option<&Path>,
     socket: Option<&Path>,
     resource: &str,
@@ -122,49 +129,50 @@ fn leave(
 ) -> Result<String, String> {
     let socket = socket.map_or_else(|| config::socket_of(file), |socket| Ok(socket.to_owned()));
     let socket = socket.map_err(|e| e.render(false))?;
-    let asked = match ask(&socket, &by_drbds_names(resource, address)) {
-        // An agent of an earlier version, which does not know DRBD's names.
+    let result = match send_with_retry(&socket, &request_by_drbd_names(resource, address)) {
+        // Older agents do not support requests with DRBD's names.
         Err(ClientError::Refused { kind: ErrorKind::BadRequest, .. }) => {
-            ask(&socket, &question(file, resource, address)?)
+            send_with_retry(&socket, &request_by_config_names(file, resource, address)?)
         }
-        asked => asked,
+        result => result,
     };
-    asked.map_err(|error| error.to_string())
+    result.map_err(|error| error.to_string())
 }
 
-fn by_drbds_names(resource: &str, peer: Option<IpAddr>) -> Request {
+fn request_by_drbd_names(resource: &str, peer: Option<IpAddr>) -> Request {
     Request::OutdateReplica { resource: resource.to_owned(), peer }
 }
 
-/// The same question by the names in the file.
-fn question(file: Option<&Path>, resource: &str, address: Option<IpAddr>) -> Result<Request, String> {
+/// Builds the request for older agents, with the group and node names from the configuration file.
+fn request_by_config_names(file: Option<&Path>, resource: &str, address: Option<IpAddr>) -> Result<Request, String> {
     let loaded = config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None).map_err(|e| e.render(false))?;
     let config = loaded.config;
-    let (group, peer) = Others::with_drbd(&config.shared, config.this.id, resource, address)?;
+    let (group, peer) = PeerNodes::find_drbd_peer(&config.shared, config.this.id, resource, address)?;
     let node = config.shared.name_of(peer).to_string();
     Ok(Request::Outdate { group: group.to_string(), node })
 }
 
-fn ask_once(socket: &Path, request: &Request) -> Result<String, ClientError> {
-    Client::connect(socket.to_owned())?.order(request)
+fn send_once(socket: &Path, request: &Request) -> Result<String, ClientError> {
+    Client::connect(socket.to_owned())?.execute(request)
 }
 
-/// Asks until there is an answer that counts.
-fn ask(socket: &Path, request: &Request) -> Result<String, ClientError> {
+/// Retries a request until the result is final or [`RETRY_TIMEOUT`] expires.
+fn send_with_retry(socket: &Path, request: &Request) -> Result<String, ClientError> {
     let begin = Instant::now();
     loop {
-        let why = match ask_once(socket, request) {
+        let last_error = match send_once(socket, request) {
             Ok(text) => return Ok(text),
-            // The log has spoken, or this agent knows no such question.
+            // These errors are final: the cluster refused, or the agent does not support the
+            // request.
             Err(error @ ClientError::Refused { kind: ErrorKind::Refused | ErrorKind::BadRequest, .. }) => {
                 return Err(error);
             }
             Err(error) => error,
         };
-        if begin.elapsed() >= LIMIT {
-            return Err(why);
+        if begin.elapsed() >= RETRY_TIMEOUT {
+            return Err(last_error);
         }
-        sleep(PAUSE);
+        sleep(RETRY_INTERVAL);
     }
 }
 
@@ -181,38 +189,39 @@ mod tests {
     use super::*;
     use baton_api::protocol::Response;
 
-    /// Asks agents that give these answers, one after the other, with a file that has mistakes. Returns what came of it, and what they
-    /// were asked.
-    fn asked(answers: Vec<Response>) -> (Result<String, String>, Vec<Request>) {
+    /// Runs the handler with an invalid configuration file, against an agent that sends `responses`
+    /// in order. Returns the result and the requests that the agent received.
+    fn run_against_fake_agent(responses: Vec<Response>) -> (Result<String, String>, Vec<Request>) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("baton.toml");
         fs::write(&file, format!("[this]\nrun_dir = {:?}\nname = [[\n", dir.path())).unwrap();
         let listener = UnixListener::bind(config::socket_in(dir.path())).unwrap();
-        let (tell, questions) = channel();
+        let (sender, requests) = channel();
         thread::spawn(move || {
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut line = String::new();
                 BufReader::new(&stream).read_line(&mut line).unwrap();
-                tell.send(serde_json::from_str(&line).unwrap()).unwrap();
-                stream.write_all(&[serde_json::to_vec(&answer).unwrap(), b"\n".to_vec()].concat()).unwrap();
+                sender.send(serde_json::from_str(&line).unwrap()).unwrap();
+                stream.write_all(&[serde_json::to_vec(&response).unwrap(), b"\n".to_vec()].concat()).unwrap();
             }
         });
-        let told = leave(Some(&file), None, "r0", None);
-        (told, questions.try_iter().collect())
+        let result = outdate_peer(Some(&file), None, "r0", None);
+        (result, requests.try_iter().collect())
     }
 
     #[test]
-    fn the_running_agent_is_asked_whatever_the_file_says_now() {
-        let by_names = by_drbds_names("r0", None);
-        let (told, questions) = asked(vec![Response::Done { message: "lb2 cannot have db".to_owned() }]);
-        assert_eq!((told.as_deref(), &questions[..]), (Ok("lb2 cannot have db"), &[by_names.clone()][..]));
+    fn running_agent_is_queried_even_if_the_file_is_invalid() {
+        let by_names = request_by_drbd_names("r0", None);
+        let (result, requests) =
+            run_against_fake_agent(vec![Response::Done { message: "lb2 cannot have db".to_owned() }]);
+        assert_eq!((result.as_deref(), &requests[..]), (Ok("lb2 cannot have db"), &[by_names.clone()][..]));
 
         let no = |kind| Response::Error { kind, message: "no".to_owned() };
-        let (told, questions) = asked(vec![no(ErrorKind::NoQuorum), no(ErrorKind::Refused)]);
-        assert_eq!((told, questions), (Err("no".to_owned()), vec![by_names.clone(), by_names]));
+        let (result, requests) = run_against_fake_agent(vec![no(ErrorKind::NoQuorum), no(ErrorKind::Refused)]);
+        assert_eq!((result, requests), (Err("no".to_owned()), vec![by_names.clone(), by_names]));
 
-        let (told, _) = asked(vec![no(ErrorKind::BadRequest)]);
-        assert!(told.unwrap_err().contains("baton.toml"), "an earlier agent is asked by the names in the file");
+        let (result, _) = run_against_fake_agent(vec![no(ErrorKind::BadRequest)]);
+        assert!(result.unwrap_err().contains("baton.toml"), "an earlier agent is asked by the names in the file");
     }
 }

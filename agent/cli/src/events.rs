@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use super::{
     bars,
     client::{Client, ClientError},
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
     group,
     terminal::Terminal,
 };
@@ -13,8 +13,8 @@ use baton_api::protocol::{ErrorKind, Request, Response};
 use baton_telemetry::{
     event::Event,
     merge::merge,
-    notice::Happened,
-    record::{PhaseName, Record},
+    notice::NoticeKind,
+    record::{FailoverRecord, PhaseName},
 };
 
 /// Arguments of `baton events`.
@@ -55,7 +55,7 @@ fn sequence_number(text: &str) -> Result<u64, &'static str> {
 
 impl Args {
     /// The arguments for `baton fence history`.
-    pub(super) fn of_fences(json: bool) -> Self {
+    pub(super) fn fence_history(json: bool) -> Self {
         Self { json, fences: true, ..Self::default() }
     }
 
@@ -64,12 +64,12 @@ impl Args {
         self.cluster || !(self.local || self.json || self.follow || self.since.is_some())
     }
 
-    fn wants(&self, event: &Event) -> bool {
-        let waited = |record: &Record| record.phases.iter().any(|phase| phase.phase == PhaseName::FenceAwaited);
-        let fences = [Happened::NodeFenced, Happened::FenceFailed];
-        let fenced = matches!(event, Event::Notice(notice) if fences.contains(&notice.what));
+    fn matches(&self, event: &Event) -> bool {
+        let waited = |record: &FailoverRecord| record.phases.iter().any(|phase| phase.phase == PhaseName::FenceAwaited);
+        let fences = [NoticeKind::NodeFenced, NoticeKind::FenceFailed];
+        let fenced = matches!(event, Event::Notice(notice) if fences.contains(&notice.kind));
         // Scripts expect only failover records in the JSON output.
-        let outage = !self.json && matches!(event, Event::Notice(notice) if notice.what == Happened::OutageEnded);
+        let outage = !self.json && matches!(event, Event::Notice(notice) if notice.kind == NoticeKind::OutageEnded);
         (!self.failovers || outage || event.failover().is_some())
             && (!self.fences || fenced || event.failover().is_some_and(waited))
             && self.group.as_deref().is_none_or(|group| event.group() == Some(group))
@@ -77,19 +77,19 @@ impl Args {
 }
 
 /// Formats an event with bars on a terminal, and as plain lines elsewhere.
-fn shown(event: &Event, terminal: Option<Terminal>, verbose: bool) -> String {
+fn format_event(event: &Event, terminal: Option<Terminal>, verbose: bool) -> String {
     match (terminal, event) {
         (_, Event::Failover(record)) if verbose => record.render_verbose(),
         (None, _) => event.render(),
         (Some(terminal), Event::Failover(record)) => bars::render(record, terminal),
-        (Some(terminal), Event::Notice(_)) => terminal.fold(&event.render(), 2),
+        (Some(terminal), Event::Notice(_)) => terminal.wrap(&event.render(), 2),
     }
 }
 
 /// Passes each event of the agent's response to `each`, and warns about events that are missing.
-fn receive(client: &mut Client, mut each: impl FnMut(Event) -> Result<(), Failure>) -> Result<(), Failure> {
+fn receive(client: &mut Client, mut each: impl FnMut(Event) -> Result<(), CliError>) -> Result<(), CliError> {
     loop {
-        match client.hear()? {
+        match client.receive()? {
             Response::Event { event } => each(event)?,
             Response::Skipped { records } => {
                 eprintln!("baton: skipped {records} events because the output was too slow")
@@ -106,15 +106,15 @@ fn receive(client: &mut Client, mut each: impl FnMut(Event) -> Result<(), Failur
 }
 
 /// Returns the unmerged events of all members, or only those of this member.
-pub(super) fn collect(client: &mut Client, local: bool) -> Result<Vec<Event>, Failure> {
+pub(super) fn collect(client: &mut Client, local: bool) -> Result<Vec<Event>, CliError> {
     let mut events = Vec::new();
-    client.ask(&if local { Request::Events { follow: false, since: 0 } } else { Request::ClusterEvents {} })?;
+    client.send(&if local { Request::Events { follow: false, since: 0 } } else { Request::ClusterEvents {} })?;
     let received = receive(client, |event| {
         events.push(event);
         Ok(())
     });
     match received {
-        Err(Failure::Client(ClientError::Refused { kind: ErrorKind::BadRequest, .. })) if !local => {
+        Err(CliError::Client(ClientError::Refused { kind: ErrorKind::BadRequest, .. })) if !local => {
             eprintln!("baton: events of the other members are missing (this agent runs an older version)");
             collect(client, true)
         }
@@ -123,38 +123,43 @@ pub(super) fn collect(client: &mut Client, local: bool) -> Result<Vec<Event>, Fa
 }
 
 /// Prints the events, oldest first.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let terminal = Terminal::of_stdout();
     let mut out = io::stdout().lock();
     // Whether the previous event had several lines; `None` before the first.
-    let mut before: Option<bool> = None;
-    let mut print = |event: Event| -> Result<(), Failure> {
-        if !args.wants(&event) {
+    let mut previous_is_multiline: Option<bool> = None;
+    let mut print = |event: Event| -> Result<(), CliError> {
+        if !args.matches(&event) {
             return Ok(());
         }
-        let long = event.failover().is_some();
+        let is_multiline = event.failover().is_some();
         if args.json {
-            writeln!(out, "{}", serde_json::to_string(&event).map_err(ClientError::Garbled)?)?;
+            writeln!(out, "{}", serde_json::to_string(&event).map_err(ClientError::InvalidJson)?)?;
         } else {
-            let gap = if before.is_some_and(|before| before || long) { "\n" } else { "" };
-            writeln!(out, "{gap}{}", shown(&event, terminal, args.verbose))?;
+            let gap =
+                if previous_is_multiline.is_some_and(|previous_is_multiline| previous_is_multiline || is_multiline) {
+                    "\n"
+                } else {
+                    ""
+                };
+            writeln!(out, "{gap}{}", format_event(&event, terminal, args.verbose))?;
         }
-        before = Some(long);
+        previous_is_multiline = Some(is_multiline);
         Ok(out.flush()?)
     };
     if args.is_cluster_wide() {
         merge(collect(&mut client, false)?).into_iter().try_for_each(&mut print)?;
     } else {
-        client.ask(&Request::Events { follow: args.follow, since: args.since.unwrap_or(0) })?;
+        client.send(&Request::Events { follow: args.follow, since: args.since.unwrap_or(0) })?;
         if args.follow {
-            client.be_patient()?;
+            client.disable_read_timeout()?;
         }
         receive(&mut client, &mut print)?;
     }
-    if before.is_none() {
+    if previous_is_multiline.is_none() {
         // The group may have been removed since, so an unknown name is not an error.
-        let unknown = args.group.as_deref().and_then(|name| group::named(&client.status().ok()?, name).err());
+        let unknown = args.group.as_deref().and_then(|name| group::find(&client.status().ok()?, name).err());
         eprintln!("no matching events{}", unknown.map_or_else(String::new, |error| format!(": {error}")));
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

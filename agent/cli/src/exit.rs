@@ -1,4 +1,4 @@
-//! Exit codes, and what a failed command says.
+//! Exit codes and error reporting.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -10,11 +10,11 @@ use thiserror::Error;
 use super::client::ClientError;
 use baton_api::protocol::ErrorKind;
 use baton_config::{ConfigError, KeyError};
-use baton_host::{causes::causes, shown};
+use baton_host::{causes::causes, sanitize};
 use baton_import::source::ImportError;
-use baton_joining::{files::FileError, guest::JoinError};
+use baton_joining::{client::JoinError, files::FileError};
 
-/// The list in `--help`.
+/// The list of exit codes in `--help`.
 pub(super) const HELP: &str = "\
 Exit codes:
   0  Success
@@ -24,22 +24,21 @@ Exit codes:
   4  The agent is unreachable, or there is no quorum
   5  Timed out (the request may still take effect)";
 
-/// How a command ended.
+/// The exit code of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
-    Done = 0,
-    /// An error that none of the others names.
+    Success = 0,
+    /// An error that no other code covers.
     Error = 1,
-    /// Wrong usage, or a configuration with mistakes.
+    /// Invalid usage or an invalid configuration.
     Usage = 2,
-    /// The cluster understood, and refused.
+    /// The cluster refused the request.
     Refused = 3,
-    /// No agent answers, or there is no quorum.
+    /// The agent is unreachable, or there is no quorum.
     Unavailable = 4,
-    /// No answer in time: what was ordered may still happen.
-    Late = 5,
+    /// The command timed out. The request may still take effect.
+    Timeout = 5,
 }
 
 impl From<Exit> for ExitCode {
@@ -48,9 +47,9 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command failed.
+/// The reason why a command failed.
 #[derive(Debug, Error)]
-pub(super) enum Failure {
+pub(super) enum CliError {
     #[error(transparent)]
     Config(#[from] Box<ConfigError>),
     #[error(transparent)]
@@ -66,52 +65,55 @@ pub(super) enum Failure {
     #[error(transparent)]
     Output(#[from] io::Error),
     #[error("{0}")]
-    Late(String),
-    /// What was ordered was tried, and given up.
+    Timeout(String),
+    /// The operation was attempted and failed, or was canceled.
     #[error("{0}")]
-    Undone(String),
+    Failed(String),
     #[error("{0}")]
-    Wrong(String),
-    /// The machines are not ready for it.
+    Usage(String),
+    /// A precondition of the operation is not met.
     #[error("{0}")]
     NotReady(String),
     #[error(transparent)]
     Agent(anyhow::Error),
 }
 
-impl Failure {
-    /// Says on standard error what went wrong, and gives the exit code.
+impl CliError {
+    /// Prints the error to standard error and returns its exit code.
     pub fn report(&self) -> Exit {
         match self {
-            // It has colours of its own; what it quotes of a file is made plain where it is read.
-            Self::Config(e) => eprint!("{}", e.render(colour())),
-            // `baton events | head` is no failure worth a word.
-            Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return Exit::Done,
+            // The report has its own colors. Escape sequences in quoted lines were removed when the
+            // file was read.
+            Self::Config(e) => eprint!("{}", e.render(stderr_has_color())),
+            // A closed pipe, as in `baton events | head`, is not an error.
+            Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
             Self::Output(e) => eprintln!("baton: cannot write the output: {e}"),
-            Self::Agent(e) => eprintln!("baton: {}", shown::plain(&format!("{e:#}"))),
-            // What another machine says may hold anything.
+            Self::Agent(e) => eprintln!("baton: {}", sanitize::strip_controls(&format!("{e:#}"))),
+            // The message may contain untrusted text from another machine.
             Self::Join(_) => eprintln!("baton: {}", causes(self).replace(char::is_control, " ")),
             Self::Client(_)
             | Self::Key(_)
             | Self::File(_)
             | Self::Import(_)
-            | Self::Late(_)
-            | Self::Undone(_)
-            | Self::Wrong(_)
+            | Self::Timeout(_)
+            | Self::Failed(_)
+            | Self::Usage(_)
             | Self::NotReady(_) => {
-                eprintln!("baton: {}", shown::plain(&causes(self)))
+                eprintln!("baton: {}", sanitize::strip_controls(&causes(self)))
             }
         }
         match self {
-            Self::Config(_) | Self::Import(_) | Self::Wrong(_) => Exit::Usage,
-            Self::Late(_) => Exit::Late,
+            Self::Config(_) | Self::Import(_) | Self::Usage(_) => Exit::Usage,
+            Self::Timeout(_) => Exit::Timeout,
             Self::NotReady(_) => Exit::Refused,
-            Self::Client(ClientError::Unreachable { .. }) | Self::Join(JoinError::Nobody { .. }) => Exit::Unavailable,
-            Self::Join(JoinError::Refused(_) | JoinError::Stranger { .. }) => Exit::Refused,
+            Self::Client(ClientError::Unreachable { .. }) | Self::Join(JoinError::Unreachable { .. }) => {
+                Exit::Unavailable
+            }
+            Self::Join(JoinError::Refused(_) | JoinError::TokenRejected { .. }) => Exit::Refused,
             Self::Client(ClientError::Refused { kind, .. }) => match kind {
                 ErrorKind::Refused => Exit::Refused,
                 ErrorKind::NoQuorum | ErrorKind::Busy => Exit::Unavailable,
-                ErrorKind::Timeout => Exit::Late,
+                ErrorKind::Timeout => Exit::Timeout,
                 ErrorKind::BadRequest => Exit::Error,
             },
             Self::Client(_)
@@ -120,12 +122,12 @@ impl Failure {
             | Self::Join(_)
             | Self::Output(_)
             | Self::Agent(_)
-            | Self::Undone(_) => Exit::Error,
+            | Self::Failed(_) => Exit::Error,
         }
     }
 }
 
-/// Whether standard error takes colours.
-pub(super) fn colour() -> bool {
+/// Returns whether standard error is a terminal and `NO_COLOR` is not set.
+pub(super) fn stderr_has_color() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }

@@ -1,4 +1,4 @@
-//! `baton group`: lists and shows groups, starts and stops them, forgets what failed.
+//! `baton group`: lists, shows, starts and stops groups, and clears their failures.
 
 use std::{
     io::{self, Write as _},
@@ -7,9 +7,9 @@ use std::{
 };
 
 use super::{
-    client::{Client, ClientError, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
-    follow, table,
+    client::{APPLY_TIMEOUT, Client, ClientError, NOT_APPLIED},
+    exit::{CliError, Exit},
+    group_progress, table,
 };
 use baton_api::{
     protocol::Request,
@@ -21,11 +21,11 @@ use baton_config::did_you_mean;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum Action {
     /// List all groups with their owner and state
     List {
         /// Print JSON
@@ -45,12 +45,12 @@ enum Verb {
     /// Start a stopped group
     ///
     /// Waits until the group is running. Exits with code 5 if the group is blocked.
-    Start(Change),
+    Start(ChangeArgs),
     /// Stop a group and keep it stopped
     ///
     /// Waits until the group has stopped. Exits with code 5 if the group is blocked. The group stays stopped until
     /// you run `baton group start`.
-    Stop(Change),
+    Stop(ChangeArgs),
     /// Clear a group's failures and retry failed stops
     ///
     /// Applies to all nodes of the group. Nodes on which the group has failed become eligible again.
@@ -73,7 +73,7 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Change {
+struct ChangeArgs {
     /// Name of the group
     group: String,
     /// Return as soon as the request is accepted
@@ -81,58 +81,56 @@ struct Change {
     no_wait: bool,
 }
 
-/// How long it may take until the log says so, and a node takes what is started.
-const TAKEN_WITHIN: Duration = Duration::from_secs(10);
-/// How long the resources may take to start or stop; each has a limit of its own.
-const LIMIT: Duration = Duration::from_secs(600);
-/// How often the status is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// How long to wait until the request is applied and, for a start, the group has an owner.
+const ASSIGN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for all resources to start or stop. Each resource also has its own timeout.
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Does what was asked.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let mut out = io::stdout().lock();
     match &args.verb {
-        Verb::List { json } => {
+        Action::List { json } => {
             let status = client.status()?;
             let text = if *json { pretty(&status.groups)? } else { table::group_list(&status) };
             writeln!(out, "{text}")?;
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         }
-        Verb::Show { group, json } => {
-            let status = client.status_of(group)?;
-            let found = named(&status, group)?;
+        Action::Show { group, json } => {
+            let status = client.group_status(group)?;
+            let found = find(&status, group)?;
             let text = if *json { pretty(found)? } else { table::group_details(&status, found) };
             writeln!(out, "{text}")?;
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         }
-        Verb::Cleanup { group, resource } => {
+        Action::Cleanup { group, resource } => {
             let request = Request::Cleanup { group: group.clone(), resource: resource.clone() };
-            writeln!(out, "{}", client.order(&request)?)?;
-            Ok(Exit::Done)
+            writeln!(out, "{}", client.execute(&request)?)?;
+            Ok(Exit::Success)
         }
-        Verb::AcceptLoss { group, node } => {
-            let lacks = |s: &StatusReport| s.group(group).is_some_and(|g| g.outdated.contains(node));
-            let was_outdated = lacks(&client.status()?);
-            client.order(&Request::AcceptLoss { group: group.clone(), node: node.clone() })?;
-            client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| !lacks(s))?;
+        Action::AcceptLoss { group, node } => {
+            let is_outdated = |s: &StatusReport| s.group(group).is_some_and(|g| g.outdated.contains(node));
+            let was_outdated = is_outdated(&client.status()?);
+            client.execute(&Request::AcceptLoss { group: group.clone(), node: node.clone() })?;
+            client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| !is_outdated(s))?;
             if was_outdated {
                 writeln!(out, "{node} may now run {group} with the data that it has")?;
             } else {
                 writeln!(out, "the replica of {group} on {node} is not outdated; nothing to do")?;
             }
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         }
-        Verb::Start(change) => switch(change, false, &mut client),
-        Verb::Stop(change) => switch(change, true, &mut client),
+        Action::Start(change) => set_stopped(change, false, &mut client),
+        Action::Stop(change) => set_stopped(change, true, &mut client),
     }
 }
 
 fn pretty(value: &impl serde::Serialize) -> Result<String, ClientError> {
-    serde_json::to_string_pretty(value).map_err(ClientError::Garbled)
+    serde_json::to_string_pretty(value).map_err(ClientError::InvalidJson)
 }
 
 /// Finds a group in the status, or lists the groups that exist.
-pub(super) fn named<'a>(status: &'a StatusReport, name: &str) -> Result<&'a GroupStatus, ClientError> {
+pub(super) fn find<'a>(status: &'a StatusReport, name: &str) -> Result<&'a GroupStatus, ClientError> {
     let known = || status.groups.iter().map(|g| g.name.as_str());
     status.group(name).ok_or_else(|| ClientError::Refused {
         kind: baton_api::protocol::ErrorKind::Refused,
@@ -145,61 +143,63 @@ pub(super) fn named<'a>(status: &'a StatusReport, name: &str) -> Result<&'a Grou
     })
 }
 
-/// Gives the order and follows it until it is carried out. Ctrl-C ends the following, not the order.
-fn switch(change: &Change, stop: bool, client: &mut Client) -> Result<Exit, Failure> {
-    let Change { group, no_wait } = change;
-    let message = client.order(&Request::Stopped { group: group.clone(), on: stop })?;
+/// Stops or starts a group and prints the progress. Ctrl-C does not cancel the request.
+fn set_stopped(change: &ChangeArgs, stop: bool, client: &mut Client) -> Result<Exit, CliError> {
+    let ChangeArgs { group, no_wait } = change;
+    let message = client.execute(&Request::Stopped { group: group.clone(), on: stop })?;
     if *no_wait {
         writeln!(io::stdout().lock(), "{message}")?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let start = Instant::now();
-    let mut told = None;
+    let mut last_progress = None;
     loop {
-        let status = client.status_of(group)?;
-        let now = named(&status, group)?;
-        let progress = follow::progress(now);
-        if told.as_ref() != Some(&progress) {
+        let status = client.group_status(group)?;
+        let current = find(&status, group)?;
+        let progress = group_progress::progress(current);
+        if last_progress.as_ref() != Some(&progress) {
             if let Some(text) = &progress {
                 writeln!(io::stdout().lock(), "{text}")?;
             }
-            told = Some(progress);
+            last_progress = Some(progress);
         }
-        if let Some(why) = follow::blocked(now).filter(|_| now.stopped == stop) {
-            return Err(Failure::Late(why));
+        if let Some(reason) = group_progress::blocked_reason(current).filter(|_| current.stopped == stop) {
+            return Err(CliError::Timeout(reason));
         }
-        if now.stopped == stop && (if stop { follow::is_down(now) } else { follow::is_up(now) }) {
-            return done(now, stop);
+        if current.stopped == stop
+            && (if stop { group_progress::is_down(current) } else { group_progress::is_up(current) })
+        {
+            return print_result(current, stop);
         }
-        let waits = now.stopped == stop && !stop && now.owner.is_none();
-        if waits && status.stopped {
+        let awaits_owner = current.stopped == stop && !stop && current.owner.is_none();
+        if awaits_owner && status.stopped {
             writeln!(
                 io::stdout().lock(),
                 "{group} is not running yet, because the cluster is stopped; run `baton cluster start`"
             )?;
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
-        if waits && (status.maintenance || now.maintenance) {
+        if awaits_owner && (status.maintenance || current.maintenance) {
             writeln!(
                 io::stdout().lock(),
                 "{group} is not running yet; it will start when maintenance mode is turned off"
             )?;
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
-        let limit = if now.stopped != stop || waits { TAKEN_WITHIN } else { LIMIT };
+        let limit = if current.stopped != stop || awaits_owner { ASSIGN_TIMEOUT } else { TRANSITION_TIMEOUT };
         if start.elapsed() >= limit {
             let verb = if stop { "stopped" } else { "started" };
-            return Err(Failure::Late(format!(
+            return Err(CliError::Timeout(format!(
                 "the request was accepted, but {group} has not {verb} after {} s: {}",
                 limit.as_secs(),
-                now.why
+                current.why
             )));
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn done(group: &GroupStatus, stop: bool) -> Result<Exit, Failure> {
+fn print_result(group: &GroupStatus, stop: bool) -> Result<Exit, CliError> {
     let mut out = io::stdout().lock();
     let name = &group.name;
     match &group.owner {
@@ -207,5 +207,5 @@ fn done(group: &GroupStatus, stop: bool) -> Result<Exit, Failure> {
         Some(owner) => writeln!(out, "{name} is running on {owner}")?,
         None => {}
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -1,16 +1,17 @@
-//! `baton import`: a configuration out of another program's, and what became of each of its lines.
+//! `baton import`: converts a keepalived or Pacemaker configuration, and reports how each line was
+//! converted.
 
 use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
-use super::exit::{Exit, Failure};
-use baton_host::shown;
-use baton_import::{Imported, Machine, Wishes, keepalived, pacemaker};
+use super::exit::{CliError, Exit};
+use baton_host::sanitize;
+use baton_import::{ImportOptions, Imported, Machine, keepalived, pacemaker};
 use baton_joining::files;
 
-/// Readable for whoever may look at the machine's settings, and for root alone where there are passwords.
+/// The output file is world-readable, unless it contains passwords.
 const MODE: u32 = 0o644;
 const MODE_SECRET: u32 = 0o600;
 
@@ -18,11 +19,11 @@ const MODE_SECRET: u32 = 0o600;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    from: From,
+    from: Source,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum From {
+enum Source {
     /// Convert keepalived.conf from one or both machines
     ///
     /// Writes the configuration to standard output or `--output`, and reports on standard error how each line was
@@ -43,13 +44,13 @@ struct Keepalived {
     #[arg(required = true, value_name = "[NAME=]FILE")]
     files: Vec<String>,
     /// VRRP priority of a machine whose file is not available, such as lb2=100
-    #[arg(long = "priority", value_name = "NAME=NUMBER", value_parser = priority)]
+    #[arg(long = "priority", value_name = "NAME=NUMBER", value_parser = parse_priority)]
     priorities: Vec<(String, u8)>,
     /// Replace a template placeholder with a value, such as '{{ vip }}=192.0.2.10/24'
-    #[arg(long = "replace", value_name = "TEXT=VALUE", value_parser = replacement)]
+    #[arg(long = "replace", value_name = "TEXT=VALUE", value_parser = parse_replacement)]
     replacements: Vec<(String, String)>,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -58,12 +59,13 @@ struct Pacemaker {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
-/// What the original does not say: the options of `baton cluster init`.
+/// Settings that the original configuration does not contain. The options match those of
+/// `baton cluster init`.
 #[derive(Debug, clap::Args)]
-struct Common {
+struct CommonArgs {
     /// A node and its backplane address (repeatable). Append further addresses and the client-facing interface with
     /// commas: lb1=10.0.0.1,10.1.0.1,interface=eth0
     #[arg(long = "node", value_name = "NAME=ADDRESS")]
@@ -82,21 +84,26 @@ struct Common {
     force: bool,
 }
 
-impl Common {
-    fn wishes(&self) -> Wishes {
+impl CommonArgs {
+    fn options(&self) -> ImportOptions {
         let Self { nodes, arbiters, name, .. } = self;
-        Wishes { cluster: name.clone(), nodes: nodes.clone(), arbiters: arbiters.clone(), ..Wishes::default() }
+        ImportOptions {
+            cluster: name.clone(),
+            nodes: nodes.clone(),
+            arbiters: arbiters.clone(),
+            ..ImportOptions::default()
+        }
     }
 }
 
-fn priority(text: &str) -> Result<(String, u8), String> {
+fn parse_priority(text: &str) -> Result<(String, u8), String> {
     let help = || "expected NAME=NUMBER with a number from 1 to 255, such as lb2=100".to_owned();
     let (name, number) = text.split_once('=').ok_or_else(help)?;
     Ok((name.to_owned(), number.parse().ok().filter(|n| *n > 0).ok_or_else(help)?))
 }
 
-/// The text may have an equals sign of its own, the value does not.
-fn replacement(text: &str) -> Result<(String, String), String> {
+/// Splits at the last equals sign, because the placeholder may contain one.
+fn parse_replacement(text: &str) -> Result<(String, String), String> {
     let (from, to) = text
         .rsplit_once('=')
         .filter(|(from, _)| !from.is_empty())
@@ -104,46 +111,46 @@ fn replacement(text: &str) -> Result<(String, String), String> {
     Ok((from.to_owned(), to.to_owned()))
 }
 
-/// `lb1=A.conf`, or a file alone.
-fn source(text: &str) -> keepalived::Source {
+/// Parses `NAME=FILE` or a plain path.
+fn parse_source(text: &str) -> keepalived::Source {
     match text.split_once('=').filter(|_| !Path::new(text).exists()) {
         Some((name, path)) => keepalived::Source { machine: Some(name.to_owned()), path: path.into() },
         None => keepalived::Source { machine: None, path: text.into() },
     }
 }
 
-/// Translates, and reports on standard error.
-pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
+/// Converts the configuration and prints the report to standard error.
+pub(super) fn run(args: &Args) -> Result<Exit, CliError> {
     let (imported, common) = match &args.from {
-        From::Keepalived(args) => {
-            let sources: Vec<_> = args.files.iter().map(|file| source(file)).collect();
-            let wishes = Wishes {
+        Source::Keepalived(args) => {
+            let sources: Vec<_> = args.files.iter().map(|file| parse_source(file)).collect();
+            let options = ImportOptions {
                 priorities: args.priorities.clone(),
                 replacements: args.replacements.clone(),
-                ..args.common.wishes()
+                ..args.common.options()
             };
-            (keepalived::import(&sources, &wishes)?, &args.common)
+            (keepalived::import(&sources, &options)?, &args.common)
         }
-        From::Pacemaker(args) => (pacemaker::import(&args.file, &args.common.wishes())?, &args.common),
+        Source::Pacemaker(args) => (pacemaker::import(&args.file, &args.common.options())?, &args.common),
     };
     write(&imported, common)?;
-    let mut report = imported.ledger.report();
+    let mut report = imported.report.render();
     if !imported.questions.is_empty() {
         report.push_str("\nMissing from the original configuration:\n");
         imported.questions.iter().for_each(|question| report.extend(["- ", question, "\n"]));
     }
-    // What is quoted may hold anything.
-    io::stderr().lock().write_all(shown::plain(&report).as_bytes())?;
-    Ok(Exit::Done)
+    // The report quotes untrusted input.
+    io::stderr().lock().write_all(sanitize::strip_controls(&report).as_bytes())?;
+    Ok(Exit::Success)
 }
 
-fn write(imported: &Imported, common: &Common) -> Result<(), Failure> {
+fn write(imported: &Imported, common: &CommonArgs) -> Result<(), CliError> {
     let Some(file) = &common.output else {
         io::stdout().lock().write_all(imported.toml.as_bytes())?;
         return Ok(());
     };
     let mode = if imported.secret { MODE_SECRET } else { MODE };
-    files::place(file, imported.toml.as_bytes(), mode, common.force)?;
+    files::install(file, imported.toml.as_bytes(), mode, common.force)?;
     writeln!(io::stdout().lock(), "wrote {0}; next, run: baton cluster init --config {0}", file.display())?;
     Ok(())
 }

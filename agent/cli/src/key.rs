@@ -1,8 +1,10 @@
-//! `baton key`: the cluster's key is changed while the cluster runs, in three steps, each on all machines before the next one begins:
-//! accept the next key, sign by it, accept the old one no more.
+//! `baton key`: rotates the key of a running cluster.
 //!
-//! The key itself goes from machine to machine by the operator's own means: over the backplane, whoever has the old key could take
-//! the new one as well.
+//! A rotation has three steps: accept the new key, sign with it, and stop accepting the old key.
+//! Each step must be complete on all members before the next one begins.
+//!
+//! The operator copies the key file to the members. Baton does not send it over the backplane,
+//! where anyone who has the old key could obtain the new one.
 
 use std::{
     io::{self, Write as _},
@@ -14,25 +16,25 @@ use std::{
 use clap::Subcommand;
 
 use super::{
-    client::{Client, LOOK},
-    exit::{Exit, Failure},
+    client::{Client, POLL_INTERVAL},
+    exit::{CliError, Exit},
     keygen, table,
 };
 use baton_api::status::{StatusReport, VoterStatus};
 use baton_config::{self as config, ClusterKey, OtherKeyRole};
 
-/// How long a machine may take to say which keys it accepts.
-const TELL_TIME: Duration = Duration::from_secs(3);
+/// How long to wait until every member has reported which keys it accepts.
+const KEY_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `baton key`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    what: What,
+    what: Action,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Generate a new cluster key file
     ///
     /// The file is created with mode 0600. To replace the key of a running cluster, use `baton key add` instead.
@@ -47,94 +49,104 @@ enum What {
     /// Sign with the new key and still accept the old one (rotation step 2)
     ///
     /// Refused until all members accept the new key. Run it on every member, followed by a reload.
-    Switch(Change),
+    Switch(RotationArgs),
     /// Stop accepting the old key (rotation step 3)
     ///
     /// Refused until all members sign with the new key. Run it on every member, followed by a reload.
-    Retire(Change),
+    Retire(RotationArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Change {
+struct RotationArgs {
     /// Do not check that the other members are ready; those that are not lose contact with this one
     #[arg(long)]
     force: bool,
 }
 
-/// Shows the keys, or takes a step in this machine's key file.
+/// Lists the keys, or performs a rotation step on this member's key file.
 pub(super) fn run(
     args: &Args,
     file: Option<&Path>,
-    connect: impl FnOnce() -> Result<Client, Failure>,
-) -> Result<Exit, Failure> {
-    if let What::Generate(args) = &args.what {
+    connect: impl FnOnce() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
+    if let Action::Generate(args) = &args.what {
         return keygen::run(args);
     }
-    if let What::List = args.what {
+    if let Action::List = args.what {
         let status = connect()?.status()?;
         writeln!(io::stdout().lock(), "{}{}", table::keys(&status), next_step(&status))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let path = key_file(file)?;
     let key = ClusterKey::read(&path)?;
-    let shown = path.display();
+    let file_name = path.display();
     let (key, next) = match &args.what {
-        What::Generate(_) | What::List | What::Add => {
-            if key.turn().is_some() {
-                return Err(Failure::Wrong(format!(
-                    "{shown} already contains a second key; run `baton key list` to see whether `baton key \
+        Action::Generate(_) | Action::List | Action::Add => {
+            if key.other_role().is_some() {
+                return Err(CliError::Usage(format!(
+                    "{file_name} already contains a second key; run `baton key list` to see whether `baton key \
                      switch` or `baton key retire` is next"
                 )));
             }
             let next = format!(
-                "added a new key to {shown}. Copy the file to every member of the cluster, for example:\n  scp \
-                 -p {shown} root@lb2:{shown}\nThen run `systemctl reload baton` on one member at a time, and \
+                "added a new key to {file_name}. Copy the file to every member of the cluster, for example:\n  scp \
+                 -p {file_name} root@lb2:{file_name}\nThen run `systemctl reload baton` on one member at a time, and \
                  continue with `baton key switch`"
             );
-            (key.before(&ClusterKey::random()?), next)
+            (key.with_next(&ClusterKey::random()?), next)
         }
-        What::Switch(change) => {
-            let turned = key.turned().ok_or_else(|| {
-                let what = if key.turn() == Some(OtherKeyRole::Old) {
+        Action::Switch(change) => {
+            let switched = key.rotated().ok_or_else(|| {
+                let problem = if key.other_role() == Some(OtherKeyRole::Old) {
                     "already has the new key as its signing key"
                 } else {
                     "contains no new key"
                 };
-                Failure::Wrong(format!("{shown} {what}; run `baton key list` to see the next step"))
+                CliError::Usage(format!("{file_name} {problem}; run `baton key list` to see the next step"))
             })?;
             if !change.force {
-                ready(&told(&mut connect()?)?, &turned, "does not accept the new key", |v, new| v.keys.contains(new))?;
+                check_members_ready(
+                    &wait_for_key_reports(&mut connect()?)?,
+                    &switched,
+                    "does not accept the new key",
+                    |v, new| v.keys.contains(new),
+                )?;
             }
             (
-                turned,
+                switched,
                 format!(
-                    "made the new key the signing key in {shown}. Run `systemctl reload baton` to apply it, \
+                    "made the new key the signing key in {file_name}. Run `systemctl reload baton` to apply it, \
                      then repeat both commands on every other member"
                 ),
             )
         }
-        What::Retire(change) => {
-            match key.turn() {
+        Action::Retire(change) => {
+            match key.other_role() {
                 None => {
-                    return Err(Failure::Wrong(format!("{shown} contains only one key, so there is none to retire")));
+                    return Err(CliError::Usage(format!(
+                        "{file_name} contains only one key, so there is none to retire"
+                    )));
                 }
                 Some(OtherKeyRole::Next) => {
-                    return Err(Failure::Wrong(format!(
-                        "the old key is still the signing key in {shown}; run `baton key switch` first \
+                    return Err(CliError::Usage(format!(
+                        "the old key is still the signing key in {file_name}; run `baton key switch` first \
                          (`baton key list` shows all members)"
                     )));
                 }
                 Some(OtherKeyRole::Old) => {}
             }
             if !change.force {
-                ready(&told(&mut connect()?)?, &key, "does not sign with the new key", |v, kept| {
-                    v.keys.first() == Some(kept)
-                })?;
+                check_members_ready(
+                    &wait_for_key_reports(&mut connect()?)?,
+                    &key,
+                    "does not sign with the new key",
+                    |v, kept| v.keys.first() == Some(kept),
+                )?;
             }
             (
-                key.alone(),
+                key.without_other(),
                 format!(
-                    "removed the old key from {shown}. Run `systemctl reload baton` to apply it, then repeat \
+                    "removed the old key from {file_name}. Run `systemctl reload baton` to apply it, then repeat \
                      both commands on every other member"
                 ),
             )
@@ -142,47 +154,47 @@ pub(super) fn run(
     };
     key.replace(&path)?;
     writeln!(io::stdout().lock(), "{next}")?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// The status, when every machine has said which keys it accepts. An agent that was started or reloaded a moment ago has not heard
-/// from the others yet.
-fn told(client: &mut Client) -> Result<StatusReport, Failure> {
+/// Returns the status once every member has reported its keys, or after [`KEY_REPORT_TIMEOUT`]. An
+/// agent that has just started or reloaded has not received these reports yet.
+fn wait_for_key_reports(client: &mut Client) -> Result<StatusReport, CliError> {
     let start = Instant::now();
     loop {
         let status = client.status()?;
-        if status.voters.iter().all(|v| !v.keys.is_empty()) || start.elapsed() >= TELL_TIME {
+        if status.voters.iter().all(|v| !v.keys.is_empty()) || start.elapsed() >= KEY_REPORT_TIMEOUT {
             return Ok(status);
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Whether every machine of the cluster is ready for a step towards `key`.
-fn ready(
+/// Fails unless `is_ready` holds for every member and the fingerprint of the signing key in `key`.
+fn check_members_ready(
     status: &StatusReport,
     key: &ClusterKey,
-    lacks: &str,
+    problem: &str,
     is_ready: impl Fn(&VoterStatus, &String) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let [wanted, ..] = &*key.fingerprints(&status.cluster) else { return Ok(()) };
     let wanted = format!("{wanted:08x}");
     match status.voters.iter().find(|v| !is_ready(v, &wanted)) {
         None => Ok(()),
-        Some(v) if v.keys.is_empty() => Err(Failure::NotReady(format!(
+        Some(v) if v.keys.is_empty() => Err(CliError::NotReady(format!(
             "{} has not reported which keys it accepts; start its agent or remove it from the configuration \
              (see `baton key list`). With `--force`, it is cut off until it has the same key file",
             v.name
         ))),
-        Some(v) => Err(Failure::NotReady(format!(
-            "{} {lacks} yet; copy the same key file to it and run `systemctl reload baton` there (see `baton \
+        Some(v) => Err(CliError::NotReady(format!(
+            "{} {problem} yet; copy the same key file to it and run `systemctl reload baton` there (see `baton \
              key list`)",
             v.name
         ))),
     }
 }
 
-/// What comes next, by what the machines say.
+/// Describes the next rotation step, based on the keys that the members report.
 fn next_step(status: &StatusReport) -> String {
     let own = status.voters.iter().find(|v| v.me).map(|v| &*v.keys).unwrap_or_default();
     let all = |is: &dyn Fn(&VoterStatus) -> bool| status.voters.iter().all(is);
@@ -203,8 +215,8 @@ fn next_step(status: &StatusReport) -> String {
     text.to_owned()
 }
 
-fn key_file(file: Option<&Path>) -> Result<PathBuf, Failure> {
+fn key_file(file: Option<&Path>) -> Result<PathBuf, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
     config::key_file_of(file, &config::read(file)?)
-        .ok_or_else(|| Failure::Wrong(format!("{} has no `key_file` in [cluster]", file.display())))
+        .ok_or_else(|| CliError::Usage(format!("{} has no `key_file` in [cluster]", file.display())))
 }

@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use super::exit::{Exit, Failure};
+use super::exit::{CliError, Exit};
 use baton_config::ClusterKey;
 
 /// Arguments of `baton keygen`.
@@ -17,7 +17,7 @@ pub(super) struct Args {
 }
 
 /// Writes a new random key, for its owner alone.
-pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
+pub(super) fn run(args: &Args) -> Result<Exit, CliError> {
     ClusterKey::generate(&args.file)?;
     let file = args.file.display();
     writeln!(
@@ -25,5 +25,5 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         "created {file} (mode 0600). Copy it to every member of the cluster, for example:\n  scp -p {file} \
          root@lb2:{file}"
     )?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -1,12 +1,12 @@
-//! Whether the agent that runs here could go on with a changed configuration.
+//! Checks whether a new configuration would leave running resources unmanaged.
 
 use super::client::Client;
-use baton_api::leftovers;
+use baton_api::orphans;
 use baton_config::Config;
 
-/// Asks the agent that runs here, if one does, and says what stands in the way of a reload.
+/// Queries the local agent and returns the problems that prevent a reload with `config`.
 pub(super) fn find(config: &Config) -> Vec<String> {
-    // Without an agent nothing is known to run; one that hangs is not reloaded either.
+    // Without a responsive agent, no resources are known to run and no reload can happen.
     let status = Client::connect(config.socket()).and_then(|mut agent| agent.status());
-    status.map_or_else(|_| Vec::new(), |status| leftovers::of(&status, config))
+    status.map_or_else(|_| Vec::new(), |status| orphans::find(&status, config))
 }

@@ -12,22 +12,23 @@ mod events;
 mod exit;
 mod explain;
 mod fence;
-mod follow;
 mod group;
+mod group_progress;
 mod help;
 mod import;
-mod keeper;
 mod key;
 mod keygen;
 mod leftovers;
 mod maintenance;
+mod member;
 mod move_group;
 mod online;
 mod pacemaker;
 mod plan;
+mod reload;
 mod report;
 mod resource;
-mod restart;
+mod restart_helper;
 mod shutdown_order;
 mod standby;
 mod status;
@@ -36,7 +37,6 @@ mod table;
 mod terminal;
 mod timeline;
 mod top;
-mod voter;
 
 use std::{
     path::{Path, PathBuf},
@@ -47,7 +47,7 @@ use std::{
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 pub use self::exit::Exit;
-use self::{client::Client, exit::Failure};
+use self::{client::Client, exit::CliError};
 use baton_config::{self as config, Config};
 use baton_host::{process, version};
 
@@ -143,7 +143,7 @@ enum Command {
     ///
     /// Undoes `baton ban`, and cancels the return that `baton move --for` scheduled.
     #[command(visible_alias = "clear")]
-    Unban(ban::ClearArgs),
+    Unban(ban::UnbanArgs),
     /// List, start and stop resource groups; clear failures
     Group(group::Args),
     /// Restart, reload or unmanage a single resource
@@ -166,7 +166,7 @@ enum Command {
     Maintenance(maintenance::Args),
     /// List, add, remove and replace cluster members
     #[command(visible_alias = "voter")]
-    Member(voter::Args),
+    Member(member::Args),
     /// Test fence devices, power nodes off or on, confirm a manual fence
     Fence(fence::Args),
     /// Validate a configuration file
@@ -188,7 +188,7 @@ enum Command {
     /// Validates the configuration, then replaces the local agent with the installed binary while the VIPs keep
     /// serving. `systemctl reload baton` does the same. In contrast, `systemctl restart baton` moves the groups.
     #[command(visible_alias = "restart")]
-    Reload(restart::Args),
+    Reload(reload::Args),
     /// Generate, list and rotate cluster keys
     Key(key::Args),
     /// Generate a new cluster key file (same as `key generate`)
@@ -231,12 +231,12 @@ fn parse() -> Cli {
         .unwrap_or_else(|error| help::for_terminal(definition()).try_get_matches().err().unwrap_or(error).exit())
 }
 
-/// Parses the arguments of the process and carries the command out.
+/// Parses the arguments of the process and runs the command.
 pub fn main(agent: Agent) -> ExitCode {
-    if let Some(exit) = pacemaker::answer().or_else(drbd_fence_peer::answer) {
+    if let Some(exit) = pacemaker::run_if_invoked_as_tool().or_else(drbd_fence_peer::run_if_invoked_as_helper) {
         return exit;
     }
-    process::supervise_by(supervise::COMMAND);
+    process::set_supervisor_command(supervise::COMMAND);
     let cli = parse();
     if let Command::DrbdFencePeer = cli.command {
         return drbd_fence_peer::run(cli.config.as_deref(), cli.socket.as_deref());
@@ -247,8 +247,8 @@ pub fn main(agent: Agent) -> ExitCode {
     }
 }
 
-fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
-    let client = || -> Result<Client, Failure> {
+fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
+    let client = || -> Result<Client, CliError> {
         let path = match &cli.socket {
             Some(path) => path.clone(),
             None => config::socket_of(cli.config.as_deref())?,
@@ -265,19 +265,19 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, Failure> {
         Command::Timeline(args) => timeline::run(args, client),
         Command::Move(args) => move_group::run(args, file, client()?),
         Command::Ban(args) => ban::run(args, client()?),
-        Command::Unban(args) => ban::clear(args, client()?),
+        Command::Unban(args) => ban::unban(args, client()?),
         Command::Cluster(args) => cluster::run(args, cli.config.as_deref(), client),
         Command::Standby(args) => standby::run(args, client()?),
         Command::Online(args) => online::run(args, client()?),
-        Command::Member(args) => voter::run(args, cli.config.as_deref(), client()?),
+        Command::Member(args) => member::run(args, cli.config.as_deref(), client()?),
         Command::Group(args) => group::run(args, client()?),
         Command::Fence(args) => fence::run(args, cli.config.as_deref(), client),
         Command::Resource(args) => resource::run(args, client),
         Command::Maintenance(args) => maintenance::run(args, client()?),
-        Command::Reload(args) => restart::run(args, client),
-        // Its exit codes are its own; it never comes here.
+        Command::Reload(args) => reload::run(args, client),
+        // Unreachable: `main` handles this command, because it has its own exit codes.
         Command::DrbdFencePeer => Ok(Exit::Error),
-        Command::Keeper => keeper::run(),
+        Command::Keeper => restart_helper::run(),
         Command::Supervise(args) => supervise::run(args),
         Command::ShutdownOrder(args) => shutdown_order::run(args),
         Command::Plan(args) => plan::run(args, file, cli.socket.as_deref()),

@@ -1,12 +1,12 @@
-//! `baton maintenance`: the cluster, a node or a group is left as it is while somebody works on it.
+//! `baton maintenance`: suspends automatic actions for the cluster, a node or a group.
 
 use std::io::{self, Write as _};
 
 use clap::ValueEnum;
 
 use super::{
-    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
+    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    exit::{CliError, Exit},
 };
 use baton_api::{protocol::Request, status::StatusReport};
 
@@ -15,7 +15,7 @@ use baton_api::{protocol::Request, status::StatusReport};
 pub(super) struct Args {
     /// Turn maintenance mode on or off
     #[arg(value_enum, value_name = "MODE")]
-    way: Way,
+    way: Mode,
     /// Apply to this node and the groups that it owns, instead of the whole cluster
     #[arg(long, value_name = "NODE", conflicts_with = "group")]
     node: Option<String>,
@@ -25,35 +25,38 @@ pub(super) struct Args {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Way {
+enum Mode {
     On,
     Off,
 }
 
-/// Gives the order and waits until it is in the log.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+/// Sends the request and waits until it is applied.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { way, node, group } = args;
-    let on = *way == Way::On;
-    client.order(&Request::Maintenance { node: node.clone(), group: group.clone(), on })?;
-    let is = |s: &StatusReport| match (node, group) {
+    let on = *way == Mode::On;
+    client.execute(&Request::Maintenance { node: node.clone(), group: group.clone(), on })?;
+    let is_enabled = |s: &StatusReport| match (node, group) {
         (Some(node), _) => s.voters.iter().any(|v| v.name == *node && v.maintenance),
         (None, Some(group)) => s.groups.iter().any(|g| g.name == *group && g.maintenance),
         (None, None) => s.maintenance,
     };
-    let status = client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| is(s) == on)?;
-    let (what, option) = match (node, group) {
+    let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| is_enabled(s) == on)?;
+    let (subject, option) = match (node, group) {
         (Some(node), _) => (node.as_str(), format!(" --node {node}")),
         (None, Some(group)) => (group.as_str(), format!(" --group {group}")),
         (None, None) => ("the cluster", String::new()),
     };
     let mut out = io::stdout().lock();
     if on {
-        writeln!(out, "{what} is in maintenance mode: no group moves automatically, and failures are only reported")?;
+        writeln!(
+            out,
+            "{subject} is in maintenance mode: no group moves automatically, and failures are only reported"
+        )?;
         writeln!(out, "a node that loses its lease still stops serving")?;
         writeln!(out, "run `baton maintenance off{option}` when you are done")?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    writeln!(out, "maintenance mode is off for {what}")?;
+    writeln!(out, "maintenance mode is off for {subject}")?;
     // Maintenance mode is set separately for the cluster, each node and each group.
     let cluster = status.maintenance.then(|| "the cluster".to_owned());
     let nodes = status.voters.iter().filter(|v| v.maintenance).map(|v| format!("node {}", v.name));
@@ -62,5 +65,5 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     if !remaining.is_empty() {
         writeln!(out, "still in maintenance mode: {}", remaining.join(", "))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -1,4 +1,4 @@
-//! `baton move`: an operator moves a group, and sees how far it is and what its clients saw.
+//! `baton move`: moves a group, and reports the progress and the effect on client connections.
 
 mod target;
 
@@ -10,10 +10,10 @@ use std::{
 };
 
 use super::{
-    client::{Client, ClientError, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
-    follow,
-    restart::time,
+    client::{APPLY_TIMEOUT, Client, ClientError, NOT_APPLIED},
+    exit::{CliError, Exit},
+    group_progress,
+    reload::parse_duration,
 };
 use baton_api::{
     protocol::Request,
@@ -21,7 +21,7 @@ use baton_api::{
 };
 use baton_cluster::ids::Nanos;
 use baton_config::duration;
-use baton_telemetry::wall;
+use baton_telemetry::timestamp;
 
 /// Arguments of `baton move`.
 #[derive(Debug, clap::Args)]
@@ -43,134 +43,141 @@ pub(super) struct Args {
     #[arg(long)]
     force: bool,
     /// How long to wait for the group to run on the target; the move continues after a timeout
-    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10m", value_parser = time)]
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     timeout: Nanos,
     /// Move the group back to its current owner after this time, such as 2h
-    #[arg(long = "for", value_name = "TIME", value_parser = time)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
     lasts: Option<Nanos>,
 }
 
-/// How long it may take until the log says that the move has begun.
-const TAKEN_WITHIN: Duration = Duration::from_secs(10);
-/// How often the status is looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// How long to wait until the cluster state shows that the move has begun.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Gives the order and waits until the group runs on the node and the old owner's flows have ended. Ctrl-C ends the waiting, not the
-/// move.
-pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, Failure> {
+/// Requests the move, then waits until the group runs on the target and the old owner has drained.
+/// Ctrl-C does not cancel the move.
+pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, CliError> {
     let Args { group, node, no_wait, no_drain, dry_run, force, timeout, lasts } = args;
     let node = &match node {
         Some(node) => node.clone(),
         None => target::choose(&mut client, file, group)?,
     };
     let present = client.status()?.groups.into_iter().find(|g| g.name == *group);
-    let is_there = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
-    let before = present.and_then(|g| g.last_move).map_or(0, |m| m.began_ns);
+    let is_on_target = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
+    let previous_move_ns = present.and_then(|g| g.last_move).map_or(0, |m| m.began_ns);
     let request = |dry_run| Request::Move { group: group.clone(), node: node.clone(), force: *force, dry_run };
-    if let Some(for_ns) = lasts.filter(|_| !dry_run && !is_there) {
-        // What would be refused shall not leave a date behind.
-        client.order(&request(true))?;
-        client.order(&Request::Lend { group: group.clone(), for_ns })?;
-        let lent = |s: &StatusReport| s.groups.iter().any(|g| g.name == *group && g.lent.is_some());
-        let status = client.wait(LOGGED_WITHIN, NOT_APPLIED, lent)?;
-        if let Some((home, until)) = status.group(group).and_then(|g| g.lent.as_ref()) {
-            writeln!(io::stdout().lock(), "{group} will move back to {home} at {}", wall::minute(*until))?;
+    if let Some(for_ns) = lasts.filter(|_| !dry_run && !is_on_target) {
+        // Do a dry run first, so that a refused move does not leave a move back scheduled.
+        client.execute(&request(true))?;
+        client.execute(&Request::ScheduleReturn { group: group.clone(), for_ns })?;
+        let is_scheduled = |s: &StatusReport| s.groups.iter().any(|g| g.name == *group && g.returns_to.is_some());
+        let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, is_scheduled)?;
+        if let Some((original_owner, until)) = status.group(group).and_then(|g| g.returns_to.as_ref()) {
+            writeln!(
+                io::stdout().lock(),
+                "{group} will move back to {original_owner} at {}",
+                timestamp::format_minute(*until)
+            )?;
         }
     }
-    let ordered = client.order(&request(*dry_run));
-    if ordered.is_err() && lasts.is_some() && !dry_run && !is_there {
+    let response = client.execute(&request(*dry_run));
+    if response.is_err() && lasts.is_some() && !dry_run && !is_on_target {
         writeln!(
             io::stderr().lock(),
             "{group} is still scheduled to move back; run `baton unban {group}` to cancel that"
         )?;
     }
-    let message = ordered?;
-    if is_there && lasts.is_some() {
+    let message = response?;
+    if is_on_target && lasts.is_some() {
         eprintln!("baton: warning: --for has no effect, because {group} is already on {node}");
     }
-    if *no_wait || *dry_run || is_there {
+    if *no_wait || *dry_run || is_on_target {
         writeln!(io::stdout().lock(), "{message}")?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let start = Instant::now();
-    let (mut told, mut said) = (None, None);
-    // Whether the log has named the node as the owner.
-    let mut changed = false;
+    let (mut last_stage, mut last_progress) = (None, None);
+    // Whether the target has been the owner at any time during this move.
+    let mut owner_changed = false;
     loop {
-        let status = client.status_of(group)?;
-        let Some(now) = status.groups.into_iter().find(|g| g.name == *group) else {
-            return Err(Failure::Late(format!("group {group} no longer exists")));
+        let status = client.group_status(group)?;
+        let Some(current) = status.groups.into_iter().find(|g| g.name == *group) else {
+            return Err(CliError::Timeout(format!("group {group} no longer exists")));
         };
-        let owned = now.owner.as_deref() == Some(node);
-        let newest = now.last_move.as_ref().filter(|m| m.to == *node && (m.began_ns > before || owned));
+        let owned = current.owner.as_deref() == Some(node);
+        let newest = current.last_move.as_ref().filter(|m| m.to == *node && (m.began_ns > previous_move_ns || owned));
         let stage = newest.map(|m| m.stage);
-        if let Some(m) = newest.filter(|m| told != Some(m.stage)) {
-            told = Some(m.stage);
-            tell(group, m, *no_drain)?;
+        if let Some(m) = newest.filter(|m| last_stage != Some(m.stage)) {
+            last_stage = Some(m.stage);
+            print_stage(group, m, *no_drain)?;
         }
-        changed |= owned || matches!(stage, Some(MoveStage::Draining | MoveStage::Done));
-        if changed && !owned {
-            let there = match &now.owner {
+        owner_changed |= owned || matches!(stage, Some(MoveStage::Draining | MoveStage::Done));
+        if owner_changed && !owned {
+            let location = match &current.owner {
                 Some(other) => format!("it is now on {other}"),
-                None => format!("it now has no owner ({})", now.why),
+                None => format!("it now has no owner ({})", current.why),
             };
-            let why = follow::failure(&now, node).unwrap_or_else(|| format!("see `baton events` on {node}"));
-            return Err(Failure::Undone(format!("{group} was moved to {node} but did not stay there: {why}; {there}")));
+            let reason =
+                group_progress::failure(&current, node).unwrap_or_else(|| format!("see `baton events` on {node}"));
+            return Err(CliError::Failed(format!(
+                "{group} was moved to {node} but did not stay there: {reason}; {location}"
+            )));
         }
-        if stage == Some(MoveStage::Abandoned) && !owned && told.is_some() {
-            let given_up = newest.and_then(|m| m.given_up.as_deref());
-            let why = obstacle(&mut client, &request(true), node, given_up);
-            return Err(Failure::Undone(format!("the move of {group} to {node} was aborted: {why}")));
+        if stage == Some(MoveStage::Abandoned) && !owned && last_stage.is_some() {
+            let abort_reason = newest.and_then(|m| m.abort_reason.as_deref());
+            let reason = failure_reason(&mut client, &request(true), node, abort_reason);
+            return Err(CliError::Failed(format!("the move of {group} to {node} was aborted: {reason}")));
         }
-        let progress = follow::progress(&now);
-        if said != progress {
+        let progress = group_progress::progress(&current);
+        if last_progress != progress {
             if let Some(text) = &progress {
                 writeln!(io::stdout().lock(), "{text}")?;
             }
-            said = progress;
+            last_progress = progress;
         }
-        let drains = stage == Some(MoveStage::Draining) || now.draining_on.is_some();
-        if owned && follow::is_up(&now) {
+        let drains = stage == Some(MoveStage::Draining) || current.draining_on.is_some();
+        if owned && group_progress::is_up(&current) {
             if !drains || *no_drain {
-                return done(group, &now);
+                return print_result(group, &current);
             }
-        } else if let Some(why) = follow::blocked(&now) {
-            return Err(Failure::Late(why));
-        } else if told.is_none() && !owned && start.elapsed() >= TAKEN_WITHIN {
-            let why = obstacle(&mut client, &request(true), node, None);
-            let limit = TAKEN_WITHIN.as_secs();
-            return Err(Failure::Late(format!(
-                "the request was accepted, but {group} did not start moving within {limit} s; {why}"
+        } else if let Some(reason) = group_progress::blocked_reason(&current) {
+            return Err(CliError::Timeout(reason));
+        } else if last_stage.is_none() && !owned && start.elapsed() >= START_TIMEOUT {
+            let reason = failure_reason(&mut client, &request(true), node, None);
+            let limit = START_TIMEOUT.as_secs();
+            return Err(CliError::Timeout(format!(
+                "the request was accepted, but {group} did not start moving within {limit} s; {reason}"
             )));
         } else if start.elapsed() >= Duration::from_nanos(*timeout) {
             let limit = duration::show(*timeout);
-            return Err(Failure::Late(format!(
+            return Err(CliError::Timeout(format!(
                 "{group} is not running on {node} after {limit}; the move continues, see `baton group show \
                  {group}`"
             )));
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// What stands against a move that came to nothing: most often it still does, and is told in detail; else what the log says.
-fn obstacle(client: &mut Client, dry: &Request, node: &str, given_up: Option<&str>) -> String {
-    match client.order(dry) {
+/// Explains why a move did not happen. The cause usually persists, so a dry run describes it in
+/// detail. Otherwise, this falls back to the recorded abort reason.
+fn failure_reason(client: &mut Client, dry_run: &Request, node: &str, abort_reason: Option<&str>) -> String {
+    match client.execute(dry_run) {
         Err(ClientError::Refused { message, .. }) => message,
-        _ => given_up.map_or_else(|| format!("see the agent log on {node}"), str::to_owned),
+        _ => abort_reason.map_or_else(|| format!("see the agent log on {node}"), str::to_owned),
     }
 }
 
-/// One line a stage.
-fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
+/// Prints the current stage of a move.
+fn print_stage(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     let to = &m.to;
     match m.stage {
         MoveStage::Preparing => writeln!(out, "preparing {to} to take over {group}")?,
-        MoveStage::Ready => writeln!(out, "{to} is ready after {}", show(m.prepared_ns))?,
+        MoveStage::Ready => writeln!(out, "{to} is ready after {}", format_duration(m.prepared_ns))?,
         MoveStage::Draining => {
             let from = m.from.as_deref().unwrap_or("the old owner");
-            writeln!(out, "switched over in {}; new connections go to {to}", show(m.moved_ns))?;
+            writeln!(out, "switched over in {}; new connections go to {to}", format_duration(m.moved_ns))?;
             if !no_drain {
                 writeln!(out, "draining open connections on {from} (Ctrl-C stops waiting; the drain continues)")?;
             }
@@ -182,7 +189,7 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
                     out,
                     "drained in {}: {} connections kept ({ended} closed normally, {} reset), {} packets \
                      delivered to them, {} new flows forwarded by the old owner",
-                    show(d.lasted_ns),
+                    format_duration(d.lasted_ns),
                     d.kept,
                     d.reset,
                     d.packets,
@@ -193,7 +200,7 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
             None => writeln!(
                 out,
                 "switched over in {} without draining; any connections to services on the old owner were reset",
-                show(m.moved_ns)
+                format_duration(m.moved_ns)
             )?,
         },
         MoveStage::Abandoned => {}
@@ -201,13 +208,13 @@ fn tell(group: &str, m: &MoveStatus, no_drain: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn done(group: &str, now: &GroupStatus) -> Result<Exit, Failure> {
-    let owner = now.owner.as_deref().unwrap_or("no node");
+fn print_result(group: &str, current: &GroupStatus) -> Result<Exit, CliError> {
+    let owner = current.owner.as_deref().unwrap_or("no node");
     writeln!(io::stdout().lock(), "{group} is running on {owner}")?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// To tenths of a millisecond: what lies below means nothing to an operator.
-fn show(nanos: u64) -> String {
+/// Formats a duration, rounded to 0.1 ms.
+fn format_duration(nanos: u64) -> String {
     duration::show((nanos + 50_000) / 100_000 * 100_000)
 }

@@ -1,10 +1,10 @@
-//! `baton online`: ends a node's standby.
+//! `baton online`: takes a node out of standby mode.
 
 use std::io::{self, Write as _};
 
 use super::{
-    client::{Client, LOGGED_WITHIN},
-    exit::{Exit, Failure},
+    client::{APPLY_TIMEOUT, Client},
+    exit::{CliError, Exit},
     standby::node_or_local,
 };
 use baton_api::protocol::Request;
@@ -16,12 +16,12 @@ pub(super) struct Args {
     node: Option<String>,
 }
 
-/// Gives the order and waits until it is in the log. Groups come back only if they are configured to.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+/// Sends the request and waits until it is applied. Only groups with `failback` move back.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let node = &node_or_local(args.node.as_deref(), &mut client)?;
     let was_online = client.status()?.voters.iter().any(|v| v.name == *node && !v.standby);
-    client.order(&Request::Standby { node: node.clone(), on: false, force: false })?;
-    let status = client.wait(LOGGED_WITHIN, &format!("{node} is still in standby mode"), |s| {
+    client.execute(&Request::Standby { node: node.clone(), on: false, force: false })?;
+    let status = client.wait(APPLY_TIMEOUT, &format!("{node} is still in standby mode"), |s| {
         s.voters.iter().any(|v| v.name == *node && !v.standby)
     })?;
     let mut out = io::stdout().lock();
@@ -32,5 +32,5 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     } else {
         writeln!(out, "{node} is no longer in standby mode; groups without `failback` stay where they are")?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

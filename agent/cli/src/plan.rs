@@ -1,4 +1,5 @@
-//! `baton plan`: where the groups of a configuration would be, and what would be done for it, by the code that decides for real.
+//! `baton plan`: previews the placement and the steps for a configuration, using the same code as
+//! the agent.
 
 use std::{
     io::{self, Write as _},
@@ -9,18 +10,18 @@ use serde_json::{Value, json};
 
 use super::{
     client::{Client, ClientError},
-    exit::{Exit, Failure, colour},
+    exit::{CliError, Exit, stderr_has_color},
 };
 use baton_api::{
+    plan_input::{self, ConfigSource},
     protocol::ErrorKind,
     status::StatusReport,
-    world::{self, Origin},
 };
 use baton_cluster::{
     ids::{GroupId, Role, VoterId},
-    placement::{Plan, World, against_order, plan, text},
+    placement::{Plan, PlanInput, obstacles_to_move, plan, text},
 };
-use baton_config::{self as config, Config, Shared, did_you_mean};
+use baton_config::{self as config, ClusterConfig, Config, did_you_mean};
 
 /// Arguments of `baton plan`.
 #[derive(Debug, clap::Args)]
@@ -48,33 +49,33 @@ pub(super) struct Args {
     json: bool,
 }
 
-/// Makes the plan and prints it. Changes nothing.
-pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<Exit, Failure> {
+/// Computes and prints the plan without changing the cluster.
+pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<Exit, CliError> {
     let loaded = config::load(args.file.as_deref().unwrap_or(default), args.name.as_deref())?;
     if let Some(warnings) = loaded.warnings {
-        eprint!("{}", warnings.render(colour()));
+        eprint!("{}", warnings.render(stderr_has_color()));
     }
     let shared = &loaded.config.shared;
     let (status, mut from) = if args.empty {
         (None, "all nodes online and no groups running".to_owned())
     } else {
-        running(&loaded.config, socket)?
+        query_running_cluster(&loaded.config, socket)?
     };
-    let mut world = world::world(shared, status.as_ref(), Origin::File);
+    let mut world = plan_input::world(shared, status.as_ref(), ConfigSource::File);
     for name in &args.down {
-        world.lose(node(shared, name)?);
+        world.lose(find_node(shared, name)?);
     }
     for name in &args.standby {
-        world.put_on_standby(node(shared, name)?);
+        world.put_on_standby(find_node(shared, name)?);
     }
     if status.is_none() && !args.order.is_empty() {
-        // Only what has an owner can be moved.
+        // Only a group with an owner can be moved, so start all groups first.
         world = world.after(&plan(&world));
         from += ", then all groups started";
     }
     for pair in args.order.chunks(2) {
         let [group, to] = pair else { continue };
-        order(shared, &mut world, group, node(shared, to)?)?;
+        simulate_move(shared, &mut world, group, find_node(shared, to)?)?;
     }
     let plan = plan(&world);
     let names = |id: VoterId| shared.name_of(id).to_string();
@@ -84,11 +85,12 @@ pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<
     } else {
         write!(out, "Starting point: {from}\n\n{}", plan.render(&names))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// The state of the running cluster, if an agent of it answers here, and what to call it.
-fn running(config: &Config, socket: Option<&Path>) -> Result<(Option<StatusReport>, String), Failure> {
+/// Returns the status if an agent of the same cluster is reachable, and a description of the
+/// starting point.
+fn query_running_cluster(config: &Config, socket: Option<&Path>) -> Result<(Option<StatusReport>, String), CliError> {
     let path = socket.map_or_else(|| config.socket(), Path::to_path_buf);
     let empty = "all nodes online and no groups running";
     let mut client = match Client::connect(path) {
@@ -98,44 +100,45 @@ fn running(config: &Config, socket: Option<&Path>) -> Result<(Option<StatusRepor
     };
     let status = client.status()?;
     if status.cluster != config.shared.name {
-        let why = format!("{empty} (the local agent belongs to cluster {})", status.cluster);
-        return Ok((None, why));
+        let description = format!("{empty} (the local agent belongs to cluster {})", status.cluster);
+        return Ok((None, description));
     }
     let from = format!("the running cluster {}, as seen by {}", status.cluster, status.node);
     Ok((Some(status), from))
 }
 
-fn node(shared: &Shared, name: &str) -> Result<VoterId, Failure> {
+fn find_node(shared: &ClusterConfig, name: &str) -> Result<VoterId, CliError> {
     let nodes = || shared.voters.values().filter(|v| v.role == Role::Node).map(|v| &*v.name);
     match shared.voter_named(name) {
         Some(voter) if voter.role == Role::Node => Ok(voter.id),
         _ => {
             let hint = did_you_mean(name, nodes());
             let nodes = nodes().collect::<Vec<_>>().join(", ");
-            Err(Failure::Wrong(format!("unknown node \"{name}\"{hint}; the nodes are: {nodes}")))
+            Err(CliError::Usage(format!("unknown node \"{name}\"{hint}; the nodes are: {nodes}")))
         }
     }
 }
 
-/// Supposes an order, or says why it would be refused.
-fn order(shared: &Shared, world: &mut World, name: &str, to: VoterId) -> Result<(), Failure> {
+/// Adds a move to the simulated state, or returns why it would be refused.
+fn simulate_move(shared: &ClusterConfig, world: &mut PlanInput, name: &str, to: VoterId) -> Result<(), CliError> {
     let id = GroupId::new(name);
     let Some(group) = world.groups.get(&id) else {
         let names = || shared.groups.keys().map(|g| &*g.0);
         let hint = did_you_mean(name, names());
         let groups = names().collect::<Vec<_>>().join(", ");
-        return Err(Failure::Wrong(format!("unknown group \"{name}\"{hint}; the groups are: {groups}")));
+        return Err(CliError::Usage(format!("unknown group \"{name}\"{hint}; the groups are: {groups}")));
     };
     let names = |id: VoterId| shared.name_of(id).to_string();
-    let nowhere = group.owner.is_none().then(|| "the group has no owner".to_owned());
-    let unfit = group.against.get(&to).into_iter().flatten().map(ToString::to_string);
-    let bound = against_order(world, &id, to);
-    let reasons: Vec<String> = nowhere.into_iter().chain(unfit).chain(bound.iter().map(|o| o.text(&names))).collect();
+    let no_owner = group.owner.is_none().then(|| "the group has no owner".to_owned());
+    let ineligible = group.ineligible.get(&to).into_iter().flatten().map(ToString::to_string);
+    let constraints = obstacles_to_move(world, &id, to);
+    let reasons: Vec<String> =
+        no_owner.into_iter().chain(ineligible).chain(constraints.iter().map(|o| o.text(&names))).collect();
     if !reasons.is_empty() {
         let message = format!("cannot move {name} to {}: {}", names(to), reasons.join(", "));
         return Err(ClientError::Refused { kind: ErrorKind::Refused, message }.into());
     }
-    world.order(&id, to);
+    world.request_move(&id, to);
     Ok(())
 }
 

@@ -3,8 +3,8 @@
 use std::io::{self, Write as _};
 
 use super::{
-    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
+    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
 
@@ -12,60 +12,60 @@ use baton_api::protocol::Request;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum Action {
     /// Restart a resource and its dependents on the group's owner
     ///
     /// Waits for the result.
-    Restart(Resource),
+    Restart(ResourceArgs),
     /// Reload a resource's configuration or certificates
     ///
     /// Validates the configuration on every node that runs the resource, then reloads the standbys and finally the
     /// owner. Works for HAProxy, a systemd unit with `ExecReload=`, a process with `reload_signal`, a script with
     /// `reload = true`, and an OCF agent with a `reload` action.
-    Reload(Resource),
+    Reload(ResourceArgs),
     /// Let Baton start and stop an unmanaged resource again
-    Manage(Resource),
+    Manage(ResourceArgs),
     /// Stop managing a resource
     ///
     /// Baton does not start, stop or restart an unmanaged resource on any node. While the resource is running, its
     /// group cannot be stopped or moved.
-    Unmanage(Resource),
+    Unmanage(ResourceArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Resource {
+struct ResourceArgs {
     /// Group that contains the resource, or GROUP/RESOURCE
     group: String,
     /// Name of a [[group.resource]], or "haproxy", or "vip" for the group's addresses
     resource: Option<String>,
 }
 
-impl Resource {
+impl ResourceArgs {
     /// The names of the group and the resource, from either spelling.
-    fn names(&self) -> Result<(String, String), Failure> {
+    fn names(&self) -> Result<(String, String), CliError> {
         let names = self.resource.as_deref().map(|name| (&*self.group, name)).or_else(|| self.group.split_once('/'));
-        let missing = || Failure::Wrong("specify a group and a resource, such as web/haproxy".to_owned());
+        let missing = || CliError::Usage("specify a group and a resource, such as web/haproxy".to_owned());
         names.map(|(group, resource)| (group.to_owned(), resource.to_owned())).ok_or_else(missing)
     }
 }
 
-/// Asks for it, and says what came of it.
-pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>) -> Result<Exit, Failure> {
-    let (Verb::Restart(named) | Verb::Reload(named) | Verb::Manage(named) | Verb::Unmanage(named)) = &args.verb;
+/// Sends the request and prints the result.
+pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, CliError>) -> Result<Exit, CliError> {
+    let (Action::Restart(named) | Action::Reload(named) | Action::Manage(named) | Action::Unmanage(named)) = &args.verb;
     let (group, resource) = named.names()?;
     let mut client = client()?;
     let on = match args.verb {
-        Verb::Restart(_) => return wait_for(&Request::RestartResource { group, resource }, &mut client),
-        Verb::Reload(_) => return wait_for(&Request::ReloadResource { group, resource }, &mut client),
-        Verb::Manage(_) => false,
-        Verb::Unmanage(_) => true,
+        Action::Restart(_) => return execute_and_wait(&Request::RestartResource { group, resource }, &mut client),
+        Action::Reload(_) => return execute_and_wait(&Request::ReloadResource { group, resource }, &mut client),
+        Action::Manage(_) => false,
+        Action::Unmanage(_) => true,
     };
-    client.order(&Request::Unmanaged { group: group.clone(), resource: resource.clone(), on })?;
-    client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| {
+    client.execute(&Request::Unmanaged { group: group.clone(), resource: resource.clone(), on })?;
+    client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {
         let unmanaged = |name: &String| *name == resource;
         s.groups.iter().any(|g| g.name == *group && g.unmanaged.iter().any(unmanaged) == on)
     })?;
@@ -78,14 +78,14 @@ pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>)
         )?,
         false => writeln!(out, "{group}/{resource} is managed again")?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Gives an order that the agent answers when it is carried out.
-fn wait_for(request: &Request, client: &mut Client) -> Result<Exit, Failure> {
-    // An agent that hangs is noticed here, with the usual timeout.
-    client.life()?;
-    client.be_patient()?;
-    writeln!(io::stdout().lock(), "{}", client.order(request)?)?;
-    Ok(Exit::Done)
+/// Sends a request to which the agent responds only when the operation has finished.
+fn execute_and_wait(request: &Request, client: &mut Client) -> Result<Exit, CliError> {
+    // Detect a hung agent with the usual timeout before disabling it.
+    client.identity()?;
+    client.disable_read_timeout()?;
+    writeln!(io::stdout().lock(), "{}", client.execute(request)?)?;
+    Ok(Exit::Success)
 }

@@ -6,18 +6,18 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path, thread, time::Duration};
 
-use super::exit::{Exit, Failure};
+use super::exit::{CliError, Exit};
 use baton_host::process::{self, Process};
 use baton_resources::systemd::SYSTEMCTL;
 
-const AGENT: &str = "baton.service";
-const HELPER: &str = "baton-shutdown.service";
+const AGENT_UNIT: &str = "baton.service";
+const HELPER_UNIT: &str = "baton-shutdown.service";
 /// Units in this directory are gone after a reboot.
-const UNITS: &str = "/run/systemd/system";
+const UNIT_DIR: &str = "/run/systemd/system";
 const DROP_IN: &str = "[Unit]\nBefore=baton-shutdown.service\n";
-/// Runs a job at once, without regard to the order of units.
-const AT_ONCE: &str = "--job-mode=ignore-dependencies";
-const LIMIT: Duration = Duration::from_secs(60);
+/// Makes systemd run a job immediately, regardless of the ordering of units.
+const IGNORE_DEPENDENCIES: &str = "--job-mode=ignore-dependencies";
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `baton shutdown-order`.
@@ -36,38 +36,38 @@ enum Step {
     Remove,
 }
 
-pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
-    let done = match args.step {
+pub(super) fn run(args: &Args) -> Result<Exit, CliError> {
+    let result = match args.step {
         Step::Install => install(),
         Step::Stop => stop(),
         Step::Remove => remove(),
     };
-    done.map(|()| Exit::Done).map_err(|error| Failure::Undone(format!("{HELPER}: {error}")))
+    result.map(|()| Exit::Success).map_err(|error| CliError::Failed(format!("{HELPER_UNIT}: {error}")))
 }
 
-/// The files below [`UNITS`], with their contents.
+/// Returns the files below [`UNIT_DIR`] with their contents.
 fn files() -> io::Result<[(String, String); 4]> {
-    let program = std::env::current_exe()?;
+    let executable = std::env::current_exe()?;
     let unit = format!(
         "[Unit]\nDescription=Stop Baton first at shutdown\nDocumentation=man:baton(1)\nDefaultDependencies=no\n\
          IgnoreOnIsolate=yes\nConflicts=shutdown.target\nAfter=local-fs.target remote-fs.target network-online.target\n\n\
          [Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=-\"{}\" shutdown-order stop\n\
-         # The timeout of {AGENT} applies.\nTimeoutStopSec=infinity\n",
-        program.display()
+         # The timeout of {AGENT_UNIT} applies.\nTimeoutStopSec=infinity\n",
+        executable.display()
     );
     Ok([
-        (HELPER.to_owned(), unit),
+        (HELPER_UNIT.to_owned(), unit),
         ("service.d/baton-shutdown.conf".to_owned(), DROP_IN.to_owned()),
         ("scope.d/baton-shutdown.conf".to_owned(), DROP_IN.to_owned()),
         // A drop-in of the same name replaces the general one.
-        (format!("{HELPER}.d/baton-shutdown.conf"), "[Unit]\n".to_owned()),
+        (format!("{HELPER_UNIT}.d/baton-shutdown.conf"), "[Unit]\n".to_owned()),
     ])
 }
 
 fn install() -> io::Result<()> {
     let mut changed = false;
     for (name, text) in files()? {
-        let path = Path::new(UNITS).join(name);
+        let path = Path::new(UNIT_DIR).join(name);
         if fs::read_to_string(&path).ok().as_ref() != Some(&text) {
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             fs::write(&path, text)?;
@@ -77,16 +77,16 @@ fn install() -> io::Result<()> {
     if changed {
         systemctl(&["daemon-reload"])?;
     }
-    systemctl(&["start", AT_ONCE, HELPER]).map(drop)
+    systemctl(&["start", IGNORE_DEPENDENCIES, HELPER_UNIT]).map(drop)
 }
 
 fn remove() -> io::Result<()> {
-    if !Path::new(UNITS).join(HELPER).exists() {
+    if !Path::new(UNIT_DIR).join(HELPER_UNIT).exists() {
         return Ok(());
     }
-    systemctl(&["stop", HELPER])?;
+    systemctl(&["stop", HELPER_UNIT])?;
     for (name, _) in files()? {
-        fs::remove_file(Path::new(UNITS).join(name)).or_else(|error| match error.kind() {
+        fs::remove_file(Path::new(UNIT_DIR).join(name)).or_else(|error| match error.kind() {
             io::ErrorKind::NotFound => Ok(()),
             _ => Err(error),
         })?;
@@ -94,17 +94,18 @@ fn remove() -> io::Result<()> {
     systemctl(&["daemon-reload"]).map(drop)
 }
 
-/// All stop jobs wait for this function. It releases the agent's, and those that the agent's programs wait for.
+/// Runs as the helper unit's stop command, which all other stop jobs wait for. It releases the
+/// agent's stop job, and the jobs that the agent's scripts wait for.
 fn stop() -> io::Result<()> {
     let mut released = BTreeSet::new();
     loop {
         let waiting = stop_jobs(&systemctl(&["list-jobs", "--no-legend", "--full"])?);
-        if !waiting.contains(AGENT) {
+        if !waiting.contains(AGENT_UNIT) {
             return Ok(());
         }
-        let wanted = stopped_by_scripts().into_iter().chain([AGENT.to_owned()]);
+        let wanted = stopped_by_scripts().into_iter().chain([AGENT_UNIT.to_owned()]);
         for unit in wanted.filter(|unit| waiting.contains(unit) && released.insert(unit.clone())) {
-            systemctl(&["stop", "--no-block", AT_ONCE, "--", &unit])?;
+            systemctl(&["stop", "--no-block", IGNORE_DEPENDENCIES, "--", &unit])?;
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -121,8 +122,8 @@ fn stop_jobs(listing: &str) -> BTreeSet<String> {
 
 /// The units for which a script or an OCF agent has run `systemctl stop`.
 fn stopped_by_scripts() -> Vec<String> {
-    let callers = Process::in_own_network().filter(|process| {
-        process.name().is_ok_and(|name| name == "systemctl") && process.service().is_some_and(|unit| unit == AGENT)
+    let callers = Process::in_current_netns().filter(|process| {
+        process.name().is_ok_and(|name| name == "systemctl") && process.service().is_some_and(|unit| unit == AGENT_UNIT)
     });
     let command_lines =
         callers.filter_map(|process| fs::read_to_string(format!("/proc/{}/cmdline", process.pid())).ok());
@@ -136,9 +137,9 @@ fn units_to_stop(command_line: &str) -> Vec<String> {
 }
 
 fn systemctl(arguments: &[&str]) -> io::Result<String> {
-    let done = process::run(Path::new(SYSTEMCTL), arguments, LIMIT)?;
-    if done.success {
-        return Ok(done.output);
+    let result = process::run(Path::new(SYSTEMCTL), arguments, SYSTEMCTL_TIMEOUT)?;
+    if result.success {
+        return Ok(result.output);
     }
-    Err(io::Error::other(format!("`systemctl {}` failed: {}", arguments.join(" "), done.output.trim())))
+    Err(io::Error::other(format!("`systemctl {}` failed: {}", arguments.join(" "), result.output.trim())))
 }

@@ -1,4 +1,4 @@
-//! `baton standby`: a node gives all its groups away, for maintenance.
+//! `baton standby`: moves all groups off a node and keeps them off.
 
 use std::{
     io::{self, Write as _},
@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     client::Client,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
 };
 use baton_api::{
     protocol::Request,
@@ -31,13 +31,13 @@ pub(super) struct Args {
     force: bool,
 }
 
-/// How long giving everything away may take.
-const LIMIT: Duration = Duration::from_secs(30);
-/// Longer than any `drain_timeout`.
-const DRAIN_LIMIT: Duration = Duration::from_secs(25 * 60 * 60);
+/// How long to wait until the node owns no groups.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// This is longer than the maximum `drain_timeout`.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
 
 /// Returns the node that the operator named, or else the one whose agent `client` is connected to.
-pub(super) fn node_or_local(node: Option<&str>, client: &mut Client) -> Result<String, Failure> {
+pub(super) fn node_or_local(node: Option<&str>, client: &mut Client) -> Result<String, CliError> {
     if let Some(node) = node {
         return Ok(node.to_owned());
     }
@@ -46,19 +46,20 @@ pub(super) fn node_or_local(node: Option<&str>, client: &mut Client) -> Result<S
         return Ok(status.node);
     }
     let nodes: Vec<&str> = status.voters.iter().filter(|v| v.role == Role::Node).map(|v| &*v.name).collect();
-    Err(Failure::Wrong(format!(
+    Err(CliError::Usage(format!(
         "{} is an arbiter and runs no groups; specify a node ({})",
         status.node,
         nodes.join(", ")
     )))
 }
 
-/// Gives the order and waits until the node owns nothing, and serves no open connection. Ctrl-C ends the waiting, not the standby.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+/// Requests standby mode, then waits until the node owns no groups and has drained its connections.
+/// Ctrl-C does not cancel the request.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { node, no_wait, no_drain, force } = args;
     let node = &node_or_local(node.as_deref(), &mut client)?;
     let before = client.status()?;
-    let message = client.order(&Request::Standby { node: node.clone(), on: true, force: *force })?;
+    let message = client.execute(&Request::Standby { node: node.clone(), on: true, force: *force })?;
     let is_stuck = |g: &&GroupStatus| g.owner.as_deref() == Some(node) && g.candidates.is_empty();
     for GroupStatus { name, .. } in before.groups.iter().filter(is_stuck) {
         eprintln!(
@@ -69,9 +70,9 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     let mut out = io::stdout().lock();
     if *no_wait {
         writeln!(out, "{message}")?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
-    let status = client.wait(LIMIT, &format!("{node} still owns a group"), |s| {
+    let status = client.wait(RELEASE_TIMEOUT, &format!("{node} still owns a group"), |s| {
         s.voters.iter().any(|v| v.name == *node && v.standby)
             && s.groups.iter().all(|g| g.owner.as_deref() != Some(node))
     })?;
@@ -83,9 +84,9 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
     if drains(&status) {
         writeln!(out, "draining open connections on {node}; do not shut it down until they have closed")?;
         if !no_drain {
-            client.wait(DRAIN_LIMIT, &format!("connections are still open on {node}"), |s| !drains(s))?;
+            client.wait(DRAIN_TIMEOUT, &format!("connections are still open on {node}"), |s| !drains(s))?;
         }
     }
     writeln!(out, "{node} is in standby mode and owns no groups; run `baton online {node}` to undo this")?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -11,15 +11,15 @@ use std::{
 pub(super) use self::text::render;
 use super::{
     client::{Client, ClientError},
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
     terminal::Terminal,
 };
 use baton_api::status::StatusReport;
 
 /// No further query for resource states is started after this time.
-const QUERY_TIME: Duration = Duration::from_millis(400);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long to wait for a leader election to finish, and how often to check.
-const ELECTION_TIME: Duration = Duration::from_secs(1);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Arguments of `baton status`.
@@ -33,23 +33,23 @@ pub(super) struct Args {
     verbose: bool,
 }
 
-/// Prints the status. The exit code tells whether there is a quorum.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+/// Prints the status. The exit code shows whether there is a quorum.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let status = if args.json { fetch(&mut client)? } else { after_election(|| fetch(&mut client))? };
     let text = if args.json {
-        serde_json::to_string_pretty(&status).map_err(ClientError::Garbled)?
+        serde_json::to_string_pretty(&status).map_err(ClientError::InvalidJson)?
     } else {
         render(&status, args.verbose, Terminal::of_stdout().unwrap_or(Terminal::PLAIN))
     };
     writeln!(io::stdout().lock(), "{text}")?;
-    Ok(if status.quorum { Exit::Done } else { Exit::Unavailable })
+    Ok(if status.quorum { Exit::Success } else { Exit::Unavailable })
 }
 
 /// Repeats the query while a leader is being elected. A routine change of leader is not worth a warning.
 pub(super) fn after_election(
     mut query: impl FnMut() -> Result<StatusReport, ClientError>,
 ) -> Result<StatusReport, ClientError> {
-    let deadline = Instant::now() + ELECTION_TIME;
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
         let status = query()?;
         if !status.is_electing() || Instant::now() >= deadline {
@@ -63,9 +63,9 @@ pub(super) fn after_election(
 pub(super) fn fetch(client: &mut Client) -> Result<StatusReport, ClientError> {
     let mut status = client.status()?;
     if status.can_query_runs() {
-        let deadline = Instant::now() + QUERY_TIME;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         for group in status.groups.iter_mut().take_while(|_| Instant::now() < deadline) {
-            let answer = client.status_of(&group.name)?.groups.into_iter().find(|g| g.name == group.name);
+            let answer = client.group_status(&group.name)?.groups.into_iter().find(|g| g.name == group.name);
             group.add_runs(answer.map(|g| g.runs).unwrap_or_default());
         }
     }

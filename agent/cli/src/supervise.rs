@@ -1,15 +1,16 @@
-//! `baton supervise`: between Baton and a fence agent; not for people.
+//! `baton supervise`: the hidden command that runs a fence agent and terminates it when Baton
+//! exits.
 
 use std::ffi::OsString;
 
-use super::exit::{Exit, Failure};
-use baton_host::process::{self, Ended};
+use super::exit::{CliError, Exit};
+use baton_host::process::{self, ExitReason};
 
-/// Its name on the command line.
+/// The name of the subcommand.
 pub(super) const COMMAND: &str = "supervise";
 
-/// What a shell makes of a signal.
-const BY_SIGNAL: i32 = 128;
+/// Shells report termination by a signal as this value plus the signal number.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Arguments of `baton supervise`.
 #[derive(Debug, clap::Args)]
@@ -23,13 +24,13 @@ pub(super) struct Args {
     arguments: Vec<OsString>,
 }
 
-/// Ends as the program does.
-pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
-    let ended = process::supervise(args.length, &args.program, &args.arguments);
-    let ended = ended.map_err(|error| Failure::Undone(format!("{}: {error}", args.program.display())))?;
-    std::process::exit(match ended {
-        Ended::Code(code) => code,
-        Ended::Signal(signal) => BY_SIGNAL + signal,
-        Ended::Killed | Ended::Unknown => BY_SIGNAL,
+/// Runs the command and exits with its status.
+pub(super) fn run(args: &Args) -> Result<Exit, CliError> {
+    let status = process::supervise(args.length, &args.program, &args.arguments);
+    let status = status.map_err(|error| CliError::Failed(format!("{}: {error}", args.program.display())))?;
+    std::process::exit(match status {
+        ExitReason::Code(code) => code,
+        ExitReason::Signal(signal) => SIGNAL_EXIT_BASE + signal,
+        ExitReason::Killed | ExitReason::Unknown => SIGNAL_EXIT_BASE,
     })
 }

@@ -1,5 +1,5 @@
-//! The terminal that standard output is, if it is one. A pipe or a file gets what scripts have always read: no colours, and lines as long as
-//! they are.
+//! Terminal detection, colors and line wrapping. Output to a pipe or a file is not colored or
+//! wrapped, so that scripts can parse it.
 
 use std::{
     env,
@@ -9,41 +9,41 @@ use std::{
 use clap::builder::styling::{AnsiColor, Color, Style};
 use comfy_table::{ContentArrangement, Table, presets};
 
-/// What is known of it.
+/// The properties of a terminal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terminal {
-    /// Its columns.
+    /// The width in columns.
     pub width: usize,
-    /// Whether it takes colours, and nobody has asked for none.
-    pub colour: bool,
+    /// Whether colors are supported and not disabled by `NO_COLOR`.
+    pub color: bool,
 }
 
 impl Terminal {
     /// The layout for output that is wrapped even if it goes to a pipe or a file.
-    pub const PLAIN: Self = Self { width: 80, colour: false };
+    pub const PLAIN: Self = Self { width: 80, color: false };
 
-    /// The one that standard output is.
+    /// Returns the terminal on standard output, if there is one.
     pub fn of_stdout() -> Option<Self> {
         if !io::stdout().is_terminal() {
             return None;
         }
         let set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
-        // The tables know how to ask it.
+        // comfy-table already knows how to query the terminal size.
         let width = Table::new().width().filter(|width| *width > 0).map_or(80, usize::from);
-        Some(Self { width, colour: !is_dumb() && !set("NO_COLOR") })
+        Some(Self { width, color: !is_dumb() && !set("NO_COLOR") })
     }
 
-    /// A text in a colour, if it takes colours.
-    pub fn paint(self, text: &str, colour: AnsiColor) -> String {
-        if !self.colour || text.is_empty() {
+    /// Colors a text if colors are enabled.
+    pub fn paint(self, text: &str, color: AnsiColor) -> String {
+        if !self.color || text.is_empty() {
             return text.to_owned();
         }
-        let style = Style::new().fg_color(Some(Color::Ansi(colour)));
+        let style = Style::new().fg_color(Some(Color::Ansi(color)));
         format!("{style}{text}{style:#}")
     }
 
     /// Wraps a text and indents its continuation lines. A command in backticks stays on one line if it fits.
-    pub fn fold(self, text: &str, indent: usize) -> String {
+    pub fn wrap(self, text: &str, indent: usize) -> String {
         let (mut out, mut at) = (String::with_capacity(text.len()), 0);
         for word in words(text, self.width.saturating_sub(indent)) {
             let length = word.chars().count();
@@ -80,19 +80,19 @@ fn words(text: &str, width: usize) -> Vec<&str> {
     words
 }
 
-/// Whether it can do no more than show one line after the other.
+/// Returns whether the terminal lacks cursor control.
 pub(super) fn is_dumb() -> bool {
     env::var_os("TERM").is_none_or(|kind| kind == "dumb")
 }
 
-/// A table without lines. On a terminal its cells are wrapped until it fits.
+/// Creates a borderless table. On a terminal, its cells are wrapped to fit the width.
 pub(super) fn table() -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     if let Some(terminal) = Terminal::of_stdout() {
         table.set_content_arrangement(ContentArrangement::Dynamic);
         table.set_width(u16::try_from(terminal.width).unwrap_or(u16::MAX));
-        if !terminal.colour {
+        if !terminal.color {
             table.force_no_tty();
         }
     }
@@ -104,19 +104,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_fit_and_later_ones_are_indented() {
-        let terminal = Terminal { width: 16, colour: false };
+    fn wrapped_lines_fit_and_continuations_are_indented() {
+        let terminal = Terminal { width: 16, color: false };
         let text = "warning: lb2 is silent, and a_word_that_is_too_long stands alone";
         let expected = "warning: lb2 is\n  silent, and\n  a_word_that_is_too_long\n  stands alone";
-        assert_eq!(terminal.fold(text, 2), expected);
-        assert_eq!(terminal.fold("short", 2), "short");
-        assert_eq!(terminal.fold("now run `baton top`", 2), "now run\n  `baton top`");
-        assert_eq!(terminal.fold("run `baton group show web`", 2), "run `baton group\n  show web`");
+        assert_eq!(terminal.wrap(text, 2), expected);
+        assert_eq!(terminal.wrap("short", 2), "short");
+        assert_eq!(terminal.wrap("now run `baton top`", 2), "now run\n  `baton top`");
+        assert_eq!(terminal.wrap("run `baton group show web`", 2), "run `baton group\n  show web`");
     }
 
     #[test]
-    fn without_colours_text_is_left_alone() {
-        assert_eq!(Terminal { width: 80, colour: false }.paint("x", AnsiColor::Red), "x");
-        assert_eq!(Terminal { width: 80, colour: true }.paint("x", AnsiColor::Red), "\u{1b}[31mx\u{1b}[0m");
+    fn text_is_unchanged_without_color() {
+        assert_eq!(Terminal { width: 80, color: false }.paint("x", AnsiColor::Red), "x");
+        assert_eq!(Terminal { width: 80, color: true }.paint("x", AnsiColor::Red), "\u{1b}[31mx\u{1b}[0m");
     }
 }

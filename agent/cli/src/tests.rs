@@ -107,7 +107,7 @@ fn standby_and_online_default_to_the_local_node() {
         [("standby --no-wait", "lb2", true), ("standby lb1 --no-wait", "lb1", true), ("online", "lb2", false)]
     {
         let outcome = run(line, status(), "");
-        assert_eq!(outcome.exit, Exit::Done, "{line}: {}", outcome.error);
+        assert_eq!(outcome.exit, Exit::Success, "{line}: {}", outcome.error);
         assert_eq!(outcome.requests, [Request::Standby { node: node.into(), on, force: false }]);
     }
 }
@@ -159,7 +159,7 @@ fn move_without_a_target_names_the_cause_and_sends_nothing() {
 fn check_and_plan_default_to_the_global_configuration_option() {
     for line in ["check", "config check", "plan --empty"] {
         let outcome = run(line, status(), &configuration());
-        assert_eq!(outcome.exit, Exit::Done, "{line}: {}", outcome.error);
+        assert_eq!(outcome.exit, Exit::Success, "{line}: {}", outcome.error);
         assert_eq!(run(line, status(), "[cluster]\n").exit, Exit::Usage, "{line}");
         let with_file = format!("{line} /nonexistent/baton.toml");
         assert_eq!(run(&with_file, status(), &configuration()).exit, Exit::Usage, "{line}");
@@ -171,7 +171,7 @@ fn confirming_the_fence_of_an_unknown_node_fails() {
     let outcome = run("fence confirm lb9", status(), "");
     assert_eq!((outcome.exit, outcome.requests), (Exit::Usage, vec![]));
     assert!(outcome.error.starts_with("unknown node \"lb9\""), "{}", outcome.error);
-    assert_eq!(run("fence confirm lb1", status(), "").exit, Exit::Done);
+    assert_eq!(run("fence confirm lb1", status(), "").exit, Exit::Success);
 }
 
 #[test]

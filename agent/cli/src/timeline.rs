@@ -9,10 +9,10 @@ use std::{
 use super::{
     client::Client,
     events,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
 };
 use baton_api::timeline_svg;
-use baton_telemetry::{event::Event, record::Record};
+use baton_telemetry::{event::Event, record::FailoverRecord};
 
 /// Arguments of `baton timeline`.
 #[derive(Debug, clap::Args)]
@@ -33,50 +33,50 @@ pub(super) struct Args {
     local: bool,
 }
 
-/// Writes the picture as SVG.
-pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, Failure>) -> Result<Exit, Failure> {
-    let records = if args.files.is_empty() { recorded(client()?, args.local)? } else { read(&args.files)? };
-    let wanted = |record: &&Record| {
+/// Selects the failover and writes its timeline as SVG.
+pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, CliError>) -> Result<Exit, CliError> {
+    let records = if args.files.is_empty() { fetch_records(client()?, args.local)? } else { read(&args.files)? };
+    let wanted = |record: &&FailoverRecord| {
         let of_group = args.group.as_ref().is_none_or(|group| record.group.as_ref() == Some(group));
         record.group.is_some() && of_group && args.epoch.is_none_or(|epoch| record.epoch == epoch)
     };
     // Within a group, epochs give the order even if the members' clocks differ.
-    let order = |record: &&Record| match (&args.group, args.epoch) {
+    let order = |record: &&FailoverRecord| match (&args.group, args.epoch) {
         (_, Some(_)) => (0, record.to.is_some()),
         (Some(_), None) => (record.epoch, record.to.is_none()),
         (None, None) => (record.wall_ns, false),
     };
     let Some(newest) = records.iter().filter(wanted).max_by_key(order) else {
-        return Err(Failure::Wrong("no matching failover is recorded; see `baton events --failovers`".to_owned()));
+        return Err(CliError::Usage("no matching failover is recorded; see `baton events --failovers`".to_owned()));
     };
-    let same = |record: &&Record| record.id() == newest.id();
-    let mut found: Vec<&Record> = records.iter().filter(same).collect();
-    // Who took over has the most to tell.
+    let same = |record: &&FailoverRecord| record.id() == newest.id();
+    let mut found: Vec<&FailoverRecord> = records.iter().filter(same).collect();
+    // The new owner's record comes first, because it has the most phases.
     found.sort_by_key(|record| (Some(&record.recorded_by) != record.to.as_ref(), record.recorded_by.clone()));
     found.dedup_by(|a, b| a.recorded_by == b.recorded_by);
-    let picture = timeline_svg::svg(&found);
+    let svg = timeline_svg::svg(&found);
     match &args.output {
-        Some(file) => fs::write(file, picture).map_err(|error| unusable(file, &error))?,
-        None => io::stdout().lock().write_all(picture.as_bytes())?,
+        Some(file) => fs::write(file, svg).map_err(|error| file_error(file, &error))?,
+        None => io::stdout().lock().write_all(svg.as_bytes())?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn recorded(mut client: Client, local: bool) -> Result<Vec<Record>, Failure> {
+fn fetch_records(mut client: Client, local: bool) -> Result<Vec<FailoverRecord>, CliError> {
     Ok(events::collect(&mut client, local)?.iter().filter_map(Event::failover).cloned().collect())
 }
 
-fn read(files: &[PathBuf]) -> Result<Vec<Record>, Failure> {
+fn read(files: &[PathBuf]) -> Result<Vec<FailoverRecord>, CliError> {
     let mut records = Vec::new();
     for file in files {
-        let text = fs::read_to_string(file).map_err(|error| unusable(file, &error))?;
-        // Other events stand among them, and a line that a crash cut short.
-        let found = text.lines().filter_map(|line| serde_json::from_str::<Record>(line).ok());
+        let text = fs::read_to_string(file).map_err(|error| file_error(file, &error))?;
+        // Skip other events, and lines that were truncated by a crash.
+        let found = text.lines().filter_map(|line| serde_json::from_str::<FailoverRecord>(line).ok());
         let before = records.len();
         records.extend(found);
         if records.len() == before {
             let file = file.display();
-            return Err(Failure::Wrong(format!(
+            return Err(CliError::Usage(format!(
                 "{file} contains no failover; expected the output of `baton events --json`"
             )));
         }
@@ -84,6 +84,6 @@ fn read(files: &[PathBuf]) -> Result<Vec<Record>, Failure> {
     Ok(records)
 }
 
-fn unusable(file: &std::path::Path, error: &io::Error) -> Failure {
-    Failure::Wrong(format!("{}: {error}", file.display()))
+fn file_error(file: &std::path::Path, error: &io::Error) -> CliError {
+    CliError::Usage(format!("{}: {error}", file.display()))
 }

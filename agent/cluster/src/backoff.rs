@@ -1,33 +1,35 @@
-//! What happens again and again, and so has to wait longer each time.
+//! Exponential backoff for an event that repeats.
 
 use super::ids::Nanos;
 
-/// How often something has happened of late, and when it did last.
+/// How often an event has occurred recently, and when it last did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Repeats {
-    times: u32,
+pub(super) struct Backoff {
+    count: u32,
     last: Nanos,
 }
 
-impl Repeats {
-    /// It has happened once more. What is longer ago than `forgotten_after` does not count.
-    pub(super) fn again(before: Option<Self>, now: Nanos, forgotten_after: Nanos) -> Self {
-        let known = before.and_then(|repeats| repeats.lately(now, forgotten_after));
-        Self { times: known.map_or(0, |repeats| repeats.times).saturating_add(1), last: now }
+impl Backoff {
+    /// Records one more occurrence. The count restarts if the last one was at least `reset_after`
+    /// ago.
+    pub(super) fn record(before: Option<Self>, now: Nanos, reset_after: Nanos) -> Self {
+        let known = before.and_then(|backoff| backoff.if_recent(now, reset_after));
+        Self { count: known.map_or(0, |backoff| backoff.count).saturating_add(1), last: now }
     }
 
-    /// The same, unless it is longer ago than that.
-    pub(super) fn lately(self, now: Nanos, forgotten_after: Nanos) -> Option<Self> {
-        (now < self.last.saturating_add(forgotten_after)).then_some(self)
+    /// Returns `self`, unless the last occurrence was at least `reset_after` ago.
+    pub(super) fn if_recent(self, now: Nanos, reset_after: Nanos) -> Option<Self> {
+        (now < self.last.saturating_add(reset_after)).then_some(self)
     }
 
-    /// `first` after the first time, twice as long after each further one, `longest` at most.
-    pub(super) fn pause(self, first: Nanos, longest: Nanos) -> Nanos {
-        longest.min(first << self.times.saturating_sub(1).min(16))
+    /// Returns `first` after the first occurrence. The delay doubles with each further one, up to
+    /// `longest`.
+    pub(super) fn delay(self, first: Nanos, longest: Nanos) -> Nanos {
+        longest.min(first << self.count.saturating_sub(1).min(16))
     }
 
-    /// When that pause is over.
-    pub(super) fn over(self, first: Nanos, longest: Nanos) -> Nanos {
-        self.last.saturating_add(self.pause(first, longest))
+    /// Returns the time at which the current delay ends.
+    pub(super) fn ends_at(self, first: Nanos, longest: Nanos) -> Nanos {
+        self.last.saturating_add(self.delay(first, longest))
     }
 }

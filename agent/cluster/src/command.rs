@@ -1,282 +1,247 @@
-//! What the core asks the shell to do. The shell carries commands out in order.
+//! The commands that the core returns to its driver. The driver executes them in order.
 
 use std::collections::BTreeMap;
 
 use super::{
     entry::{
-        Cause, DrainSummary, Entry, Hindrance, MoveReason, SeatEntry, StandingOrder, Switch, VotersEntry, Voucher,
-        Writer,
+        AbortReason, AdminFlag, Cause, Directive, DrainSummary, Entry, FenceProof, MoveReason, TieBreakerEntry,
+        VotersEntry, Writer,
     },
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     message::Message,
     pair::PairCommand,
-    storage_questions::AskRefused,
+    storage_requests::StorageRequestRefused,
     timing::majority,
 };
 
-/// A command of the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "a step has few commands, and a box would allocate on the failover path")]
 pub enum Command {
-    /// Set the floor for a peer (a full fence follows; the shell then takes a fresh view and steps again).
+    /// Sets the floor for a peer. The driver must then execute a full memory fence, take a fresh
+    /// view, and step the core again.
     SetFloor {
-        /// The peer.
         peer: VoterId,
-        /// The new floor; [`u64::MAX`] is infinity.
+        /// The new floor. [`u64::MAX`] means infinity.
         floor: Index,
     },
-    /// Set a group's role in the gate.
+    /// Sets a group's role in the gate.
     SetGate {
-        /// The group.
         group: GroupId,
-        /// The epoch.
         epoch: Epoch,
-        /// What the gate does with the group's packets while the lease holds.
+        /// What the gate does with the group's packets while the lease is valid.
         role: GateRole,
     },
-    /// From now on the own lease counts by these voters and lasts this long; what was earned by others before is forgotten, and
-    /// worked out anew from what these have acknowledged. Comes before the gates that it is for, and before the gate index.
+    /// Sets the voters and the duration of this node's lease. The current lease is discarded, and
+    /// recomputed from what these voters have acknowledged. This command precedes the opening of
+    /// gates and the gate index.
     SetElectorate(Electorate),
-    /// Every gate change up to this entry is done: publish the gate index (always after the `SetGate`s).
+    /// Publishes the gate index. This command follows the `SetGate` commands for all entries up to
+    /// that index.
     SetGateIndex(Index),
-    /// Start the group's resources (VIP addresses, announcement); the gate is open already.
+    /// Starts the group's resources, which includes adding and announcing its VIPs. The gate is
+    /// already open.
     Start {
-        /// The group.
         group: GroupId,
-        /// The epoch.
         epoch: Epoch,
-        /// Why the group came here.
+        /// Why the group moved to this node.
         cause: Cause,
     },
-    /// Make the group's resources able to take what the owner forwards (VIP addresses that nobody is told of); the gate is set
-    /// already. The report is [`super::core::Core::on_received`], or that it is not ready.
+    /// Prepares the group's resources for the traffic that the owner will forward, and adds the
+    /// VIPs without announcing them. The gate is already set. The driver reports the result through
+    /// [`crate::core::Core::on_received`] or [`crate::core::Core::on_receive_failed`].
     Receive {
-        /// The group.
         group: GroupId,
-        /// The planned move.
+        /// The ID of the planned move.
         movement: Index,
     },
-    /// A planned move to `to` has begun: hand over what its resources need to know of the ones here (HAProxy's server states).
+    /// Sends the state of the group's resources, such as HAProxy's server states, to the target of
+    /// a planned move that has just begun.
     Export {
-        /// The group.
         group: GroupId,
-        /// The planned move.
+        /// The ID of the planned move.
         movement: Index,
-        /// The target.
+        /// The target of the move.
         to: VoterId,
     },
-    /// The group went to another node: serve the flows that are here until they have ended, and take nothing new.
-    /// The report is [`super::core::Core::on_drained`].
+    /// Serves the existing flows of a group that has moved away until they end, and accepts no new
+    /// ones. The driver reports the end through [`crate::core::Core::on_drained`].
     Drain {
-        /// The group.
         group: GroupId,
-        /// The epoch whose flows drain.
+        /// The epoch whose flows are draining.
         epoch: Epoch,
     },
-    /// Stop the group's resources; the gate is closed already.
+    /// Stops the group's resources. The gate is already closed.
     Stop {
-        /// The group.
         group: GroupId,
-        /// The epoch that ended.
+        /// The epoch that has ended.
         epoch: Epoch,
     },
-    /// Keep a node that lost the group from writing to its storage, and verify it. The report is [`super::core::Core::on_fenced`];
-    /// until then it is not asked again. A [`Command::Stop`] calls it off.
+    /// Fences a node that has lost the group from the group's storage, and verifies the result. The
+    /// command is not repeated until the driver has called [`crate::core::Core::on_fenced`]. A
+    /// [`Command::Stop`] cancels it.
     Fence {
-        /// The group.
         group: GroupId,
-        /// The epoch in which this node owns it.
+        /// The epoch in which this node owns the group.
         epoch: Epoch,
-        /// Who may still write. Also what that node begins late, in this epoch, must not reach the storage.
+        /// The node that may still write. Anything that it starts late in its epoch must not reach
+        /// the storage either.
         writer: Writer,
-        /// What the clients of its storage are known by, by resource.
+        /// The names of that node's storage clients, by resource.
         claims: BTreeMap<String, String>,
     },
-    /// The log's answer to what [`super::core::Core::on_ask`] took under this number.
-    Answer {
-        /// The number.
+    /// The response to a request that was passed to [`crate::core::Core::on_storage_request`].
+    StorageResponse {
         number: u64,
-        /// Yes, or why not.
-        answer: Result<(), AskRefused>,
+        /// Whether the request was granted.
+        answer: Result<(), StorageRequestRefused>,
     },
-    /// Announce the group's addresses again (a healed partition may have left stale neighbour caches).
-    Announce {
-        /// The group.
-        group: GroupId,
-    },
-    /// Send to one voter.
-    Send {
-        /// To whom.
-        to: VoterId,
-        /// What.
-        message: Message,
-    },
-    /// Append an entry through the leader. Its fate is seen when it is applied, or by [`super::core::Core::on_proposal_failed`].
+    /// Announces the group's addresses again, because a healed partition may have left stale
+    /// neighbor caches.
+    Announce { group: GroupId },
+    /// Sends a message to one voter.
+    Send { to: VoterId, message: Message },
+    /// Appends an entry through the leader. The core learns the outcome when the entry is applied,
+    /// or through [`crate::core::Core::on_proposal_failed`].
     Propose(Entry),
-    /// Stand for election now.
+    /// Starts a Raft election now.
     Elect,
-    /// Stop being a leader: send no more heartbeats, so that `to` can be elected.
+    /// Stops sending Raft heartbeats, so that `to` can be elected.
     StepAside {
         /// The successor.
         to: VoterId,
     },
-    /// Nobody took the leadership over: be a leader again, if raft still says so.
-    Resume,
-    /// In a cluster of two machines: something about the other one.
+    /// Resumes sending Raft heartbeats because no successor was elected, if this machine is still
+    /// the leader.
+    ResumeLeadership,
+    /// An action that concerns the other node of a two-node cluster.
     Pair(PairCommand),
-    /// A fact for the flight recorder.
-    Record(Fact),
-    /// The agent cannot go on; the text says what happened and what to do.
-    Halt(String),
+    /// Records an event in the flight recorder.
+    Record(ClusterEvent),
+    /// Terminates the agent. The text explains the cause and the remedy.
+    Abort(String),
 }
 
-/// By whom a machine's lease counts (docs/internals/safety.md, rules 1 and 9).
+/// The voters whose acknowledgments count for this machine's lease, and the lease duration
+/// (docs/internals/safety.md, rules 1 and 9).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Electorate {
-    /// The voters, this machine included: bits as of [`VoterId::bit`]. Without any there is no lease.
+    /// The voters as a mask of [`VoterId::bit`]s, including this machine. An empty mask grants no
+    /// lease.
     pub voters: u16,
-    /// The lease, ns.
     pub lease_ns: Nanos,
 }
 
 impl Electorate {
-    /// How many of the others make a majority with this machine; `None`: no number does.
+    /// Returns how many other voters form a majority together with this machine, or `None` if there
+    /// are no voters.
     pub fn others_needed(&self) -> Option<usize> {
         let voters = usize::try_from(self.voters.count_ones()).unwrap_or(0);
         (voters > 0).then(|| majority(voters) - 1)
     }
 }
 
-/// What the gate does with a group's packets (docs/internals/safety.md). Every role but `Closed` needs a valid lease at every packet.
+/// What the gate does with a group's packets (docs/internals/safety.md). In every role except
+/// `Closed`, each packet also needs a valid lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GateRole {
     /// Nothing passes.
     #[default]
     Closed,
-    /// This node owns the group: new flows are accepted here.
+    /// This node owns the group, and accepts new flows.
     Owner {
-        /// Who still serves flows from before the last planned move: what is not known here goes there.
+        /// The node that is still draining after the last planned move. Packets of unknown flows
+        /// are steered to it.
         steer: Option<VoterId>,
     },
-    /// This node owned the group: its flows go on, new ones are forwarded.
+    /// This node has diverted the group. It serves its existing flows, and forwards new ones.
     Drain {
         /// The new owner.
         to: VoterId,
     },
-    /// This node is about to own the group: it accepts new flows only from the owner, which forwards them once it takes none itself.
+    /// This node is the target of a move. It accepts new flows only from the owner, which forwards
+    /// them once it has stopped accepting any itself.
     Receive {
         /// The owner.
         from: VoterId,
     },
 }
 
-/// What the flight recorder gets from the core; the shell adds the time.
+/// An event for the flight recorder. The driver adds the timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fact {
-    /// This voter's hold on `node` ran out.
-    Silent(VoterId),
-    /// The leader began a round about `node`.
+pub enum ClusterEvent {
+    /// This voter's hold for the node has expired.
+    Unreachable(VoterId),
+    /// The leader has begun a round about the node.
     RoundBegan(VoterId, Cause),
-    /// This voter raised its floor for `node`.
+    /// This voter has raised its floor for the node to infinity.
     FloorRaised(VoterId),
-    /// A promise about `node` arrived from the second voter.
+    /// A promise about the first voter has arrived from the second.
     Promised(VoterId, VoterId),
-    /// The leader proposed the conclusion about `node`.
+    /// The leader has proposed the conclusion about the node.
     ConclusionProposed(VoterId),
-    /// A conclusion about `node` was applied here.
+    /// A conclusion about the node has been applied here.
     Concluded(VoterId),
-    /// A group changed owner in the applied state.
-    OwnerChanged {
-        /// The group.
-        group: GroupId,
-        /// Its new epoch.
-        epoch: Epoch,
-        /// The old owner.
-        from: Option<VoterId>,
-        /// The new owner.
-        to: Option<VoterId>,
-        /// Why.
-        cause: Cause,
-    },
-    /// An operator put a node on standby, or ended that.
+    /// A group's owner has changed in the applied state.
+    OwnerChanged { group: GroupId, epoch: Epoch, from: Option<VoterId>, to: Option<VoterId>, cause: Cause },
+    /// An operator has put the node into standby mode (`true`), or taken it out.
     Standby(VoterId, bool),
-    /// An entry was refused by its compare-and-set.
-    Refused(&'static str),
-    /// A group's planned move to `to` began, or its target can receive now.
+    /// The state machine has rejected an entry. The text is [`crate::refusal::Refusal::name`].
+    EntryRejected(&'static str),
+    /// A planned move has begun, or its target has become ready.
     Moving {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
-        /// The target.
         to: VoterId,
-        /// Whether the target can receive.
+        /// Whether the target is ready to receive.
         ready: bool,
-        /// Whether open flows will go on.
+        /// Whether open flows will be preserved.
         steers: bool,
-        /// Why it was begun.
         reason: MoveReason,
     },
-    /// A planned move was given up before the group changed owner.
-    Abandoned {
-        /// The group.
-        group: GroupId,
-        /// Its epoch.
-        epoch: Epoch,
-        /// The target.
-        to: VoterId,
-        /// Why.
-        why: Hindrance,
-    },
-    /// The flows of before a planned move have ended, or their time was over.
+    /// A planned move was aborted before the owner changed.
+    Abandoned { group: GroupId, epoch: Epoch, to: VoterId, why: AbortReason },
+    /// The flows from before a planned move have ended, or the drain has timed out.
     Drained {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
-        /// The node that served them.
+        /// The node that was draining.
         node: VoterId,
-        /// What became of them, if it said so.
+        /// The drain's statistics, if that node has reported them.
         summary: Option<DrainSummary>,
     },
-    /// This node owns a group now, and waits for the fence of the node that had it.
+    /// This node now owns a group, and is waiting for the previous owner to be fenced.
     FenceAwaited {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
-        /// Who may still write to its storage.
+        /// The node that may still write to the group's storage.
         node: VoterId,
     },
-    /// A node that had lost a group can write to its storage no more.
+    /// A node that had lost a group can no longer write to the group's storage.
     Fenced {
-        /// The group.
         group: GroupId,
-        /// Its epoch now.
+        /// The group's current epoch.
         epoch: Epoch,
-        /// The node.
         node: VoterId,
-        /// Who vouches for it.
-        by: Voucher,
+        by: FenceProof,
     },
-    /// A node's replica of a group's storage lacks writes (`true`), or has them all again.
+    /// A node's replica of a group's storage has become outdated (`true`), or has caught up.
     Outdated(GroupId, VoterId, bool),
-    /// An order that another voter forwarded was refused; the text says why.
-    OrderRefused(String),
-    /// An operator switched something on (`true`) or off.
-    Switched(Switch, bool),
-    /// A standing order was given, or is over.
-    Standing(StandingOrder),
-    /// Voters or lease changed by a step, or the last step is settled.
+    /// A request that another voter forwarded was refused. The text gives the reason.
+    RequestRefused(String),
+    /// An operator has set (`true`) or cleared an admin flag.
+    AdminFlagChanged(AdminFlag, bool),
+    /// A directive was issued or has ended.
+    Directive(Directive),
+    /// A step of a change to the membership or the lease duration has been applied.
     Voters(VotersEntry),
-    /// Of two machines one is alone, or both are a pair again.
-    Seat(SeatEntry),
-    /// Leadership was handed over.
+    /// One node of a two-node cluster is now alone, or the two are a pair again.
+    TieBreaker(TieBreakerEntry),
+    /// This leader has stepped aside for the given voter.
     SteppedAside(VoterId),
-    /// A node that this voter had found silent is back.
-    Returned(VoterId),
-    /// This machine's own lease lapsed while it owned something.
-    LeaseLapsed,
-    /// This machine stands for election.
-    Stood,
+    /// A node that this voter had found unreachable is reachable again.
+    Reachable(VoterId),
+    /// This machine's lease has expired while it was running a group.
+    LeaseExpired,
+    /// This machine has started a Raft election.
+    ElectionStarted,
 }

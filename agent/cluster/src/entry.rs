@@ -1,223 +1,184 @@
-//! The entries of the replicated log. Each that changes who serves or may write is a compare-and-set (docs/internals/safety.md,
-//! rules 4 to 7, 9 and 11).
+//! The entries of the replicated log. Every entry that changes who may serve or write is a
+//! compare-and-set (docs/internals/safety.md, rules 4 to 7, 9 and 11).
 
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId};
 
 mod attribute;
+mod directive;
 mod move_reason;
-mod seat;
-mod standing_order;
 mod storage;
+mod tie_breaker;
 mod voters;
 
 pub use attribute::Attribute;
+pub use directive::Directive;
 pub use move_reason::MoveReason;
-pub use seat::SeatEntry;
-pub use standing_order::StandingOrder;
-pub use storage::{StorageEntry, Tenure, Voucher, Writer};
+pub use storage::{FenceProof, StorageEntry, Tenure, Writer};
+pub use tie_breaker::TieBreakerEntry;
 pub use voters::VotersEntry;
 
-/// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// The cluster's voters and groups, as the configuration names them. Groups not named go once nobody owns them.
+    /// The configured voters and groups. A group that is not listed is removed once it has no
+    /// owner.
     Configure {
-        /// The voters of the lease and their roles. Only an empty state takes them from here; later ones must be as they are there
-        /// ([`Entry::Voters`] changes them).
+        /// The voters and their roles. Only an empty state adopts them. After that they must match
+        /// the state, which only [`Entry::Voters`] changes.
         voters: Vec<(VoterId, Role)>,
-        /// The groups that shall exist.
+        /// The groups that should exist.
         groups: Vec<GroupId>,
-        /// The lease that these voters may grant.
+        /// The lease duration, which is adopted or checked like `voters`.
         lease_ns: Nanos,
     },
     /// A voter's first entry in a new incarnation (rule 5).
     Barrier {
-        /// Who started.
         voter: VoterId,
-        /// Its new incarnation; must be larger than the one on record.
+        /// The new incarnation, which must be higher than the one on record.
         incarnation: Incarnation,
     },
     /// Ends a round about a node (rule 4).
     Conclude {
-        /// Whom the round is about.
+        /// The node that the round is about.
         node: VoterId,
-        /// The index of the last conclusion about `node`, 0 if none.
+        /// The index of the last conclusion about `node`, or 0 if there is none.
         last: Index,
-        /// Who promised, and in which incarnation.
+        /// The voters that promised, each with its incarnation.
         promised: Vec<(VoterId, Incarnation)>,
-        /// What was concluded.
         verdict: Verdict,
     },
-    /// The owner gives a group up; its gate for this epoch is closed already (rule 6).
+    /// The owner releases a group. Its gate for this epoch is already closed (rule 6).
     Release {
-        /// The group.
         group: GroupId,
-        /// The epoch given up.
+        /// The epoch that is released.
         epoch: Epoch,
-        /// The owner, and its incarnation: a release must not outlive the agent that closed the gate.
+        /// The owner. Its incarnation is included because a release must not outlive the agent that
+        /// closed the gate.
         node: VoterId,
-        /// The owner's incarnation.
         incarnation: Incarnation,
-        /// Why.
         reason: Cause,
     },
-    /// A release as the leader puts it into the log where it can name the next owner at once: that one has the group as epoch
-    /// + 1 by the same entry.
+    /// A release to which the leader has added the next owner, which owns the group in the next
+    /// epoch.
     ReleaseTo {
-        /// The group.
         group: GroupId,
-        /// The epoch given up.
+        /// The epoch that is released.
         epoch: Epoch,
-        /// The owner.
         node: VoterId,
-        /// The owner's incarnation.
         incarnation: Incarnation,
-        /// Why.
         reason: Cause,
         /// The next owner.
         to: VoterId,
     },
-    /// Gives a group without an owner to a node, as epoch + 1.
+    /// Assigns a group that has no owner to a node, which begins the next epoch.
     Assign {
-        /// The group.
         group: GroupId,
-        /// The epoch that the group has now.
+        /// The group's current epoch.
         epoch: Epoch,
-        /// Its new owner.
         to: VoterId,
-        /// Why.
         cause: Cause,
     },
     /// Begins a planned move (rule 7).
     Prepare {
-        /// The group.
         group: GroupId,
-        /// Its epoch now.
+        /// The group's current epoch.
         epoch: Epoch,
-        /// The node that shall take it.
         to: VoterId,
-        /// The target's incarnation.
         to_incarnation: Incarnation,
-        /// Why.
         #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
         reason: MoveReason,
     },
-    /// The target is ready to receive.
+    /// The target of a move is ready to receive.
     Ready {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
-        /// The move: the index of its `Prepare`.
+        /// The ID of the move, which is the index of its `Prepare`.
         movement: Index,
-        /// The target's incarnation.
         to_incarnation: Incarnation,
-        /// Whether it can steer packets of flows that it does not know back to the owner.
+        /// Whether the target can steer packets of unknown flows back to the owner.
         #[serde(default)]
         steers: bool,
     },
-    /// The owner has closed its gate to new flows (and forwards them, if `steers`): this is the change of owner.
+    /// The owner has stopped accepting new flows, and forwards them if `steers` is set. This entry
+    /// is the change of owner.
     Diverted {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
-        /// The move.
+        /// The ID of the move.
         movement: Index,
         /// The old owner's incarnation.
         from_incarnation: Incarnation,
-        /// Whether the old owner goes on serving its flows: a drain begins.
+        /// Whether the old owner keeps serving its existing flows, which begins a drain.
         #[serde(default)]
         steers: bool,
     },
-    /// Ends a drain: the old owner's flows are over, or it cannot serve them any more.
+    /// Ends a drain, because the old owner's flows have ended or it can no longer serve them.
     Drained {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
         /// The old owner.
         node: VoterId,
-        /// What became of its flows, if it said so itself.
+        /// The drain's statistics, if the old owner proposed this entry itself.
         #[serde(default)]
         summary: Option<DrainSummary>,
     },
-    /// Gives a move up before it was diverted.
+    /// Aborts a move that has not been diverted.
     Abandon {
-        /// The group.
         group: GroupId,
-        /// Its epoch.
         epoch: Epoch,
-        /// The move.
+        /// The ID of the move.
         movement: Index,
-        /// Why.
         #[serde(default)]
-        why: Hindrance,
+        why: AbortReason,
     },
-    /// An operator's order: the node shall own nothing (`true`), or may own groups again.
-    Standby {
-        /// The node.
-        node: VoterId,
-        /// On or off.
-        on: bool,
-    },
-    /// An operator's order: something is switched on or off.
-    Switch {
-        /// What.
-        what: Switch,
-        /// On or off.
-        on: bool,
-    },
-    /// About the storage of a group (rule 11).
-    Storage {
-        /// The group.
-        group: GroupId,
-        /// What is said of it.
-        what: StorageEntry,
-    },
-    /// An operator's standing order.
-    Standing(StandingOrder),
-    /// Changes the voters of the lease, or its length, by one step (rule 9).
+    /// Puts a node into standby mode, in which it should own nothing, or takes it out.
+    Standby { node: VoterId, on: bool },
+    /// Sets or clears an admin flag.
+    #[serde(rename = "Switch")]
+    AdminFlag { what: AdminFlag, on: bool },
+    /// An entry about the storage of a group (rule 11).
+    Storage { group: GroupId, what: StorageEntry },
+    /// Issues or ends a directive.
+    #[serde(rename = "Standing")]
+    Directive(Directive),
+    /// One step of a change to the membership or the lease duration (rule 9).
     Voters {
-        /// The index of the last such step, 0 if there was none.
+        /// The index of the last such step, or 0 if there was none.
         last: Index,
-        /// The step.
         what: VotersEntry,
     },
-    /// What an OCF agent has the cluster remember.
+    /// An attribute that an OCF agent stores in the cluster state.
     Attribute(Attribute),
-    /// In a cluster of two machines: who answers for the third seat (rule 12).
-    Seat(SeatEntry),
+    /// Sets which node of a two-node cluster has the tie-breaker vote (rule 12).
+    #[serde(rename = "Seat")]
+    TieBreaker(TieBreakerEntry),
 }
 
-/// What an operator can switch, and everybody then knows. Off unless the state has it.
+/// A setting that an operator makes through the log. A flag is off unless the state contains it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Switch {
-    /// Nothing is moved, assigned, started again or stopped on anybody's own accord.
+pub enum AdminFlag {
+    /// Nothing is moved, assigned, restarted or stopped automatically.
     Maintenance(Scope),
-    /// The group shall have no owner.
+    /// The group must have no owner.
     Stopped(GroupId),
-    /// A resource of the group that is neither started nor stopped.
+    /// The named resource of the group is neither started nor stopped.
     Unmanaged(GroupId, String),
 }
 
-/// What a maintenance is about.
+/// What maintenance mode applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scope {
-    /// Everything.
     Cluster,
-    /// A node and what it owns.
+    /// A node and the groups that it owns.
     Node(VoterId),
-    /// A group.
     Group(GroupId),
 }
 
-impl Switch {
-    /// The group that it is about, if it is about one.
+impl AdminFlag {
+    /// Returns the group that the flag applies to, if any.
     pub fn group(&self) -> Option<&GroupId> {
         match self {
             Self::Maintenance(Scope::Group(group)) | Self::Stopped(group) | Self::Unmanaged(group, _) => Some(group),
@@ -227,8 +188,9 @@ impl Switch {
 }
 
 impl Entry {
-    /// Whether it is what `proposed` has come to: the same, or a release to which the leader has added the next owner.
-    pub fn comes_of(&self, proposed: &Self) -> bool {
+    /// Whether this entry equals `proposed`, or is that release with the next owner added by the
+    /// leader.
+    pub fn results_from(&self, proposed: &Self) -> bool {
         match (self, proposed) {
             (
                 Self::ReleaseTo { group, epoch, node, incarnation, reason, .. },
@@ -239,90 +201,95 @@ impl Entry {
     }
 }
 
-/// What an old owner saw of its flows while they drained, as far as the kernel can tell.
+/// The statistics of a drain, as far as the old owner's kernel can provide them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainSummary {
-    /// TCP connections that were open when the group moved.
+    /// The number of TCP connections that were open when the group moved.
     pub kept: u64,
-    /// Those of them that were still open when the time was over, and were reset.
+    /// How many of them were still open when the drain timed out, and were reset.
     pub reset: u64,
-    /// New flows that still came here and were forwarded to the new owner.
+    /// The number of new flows that still arrived at the old owner and were forwarded.
     pub forwarded: u64,
-    /// Packets of the old flows that passed here.
+    /// The number of packets of existing flows that passed on the old owner.
     pub packets: u64,
-    /// How long it took, ns.
+    /// The duration of the drain.
     pub lasted_ns: Nanos,
 }
 
-/// What a conclusion says.
+/// The outcome of a round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// The node goes on as it was; the promises are void.
+    /// The node keeps what it has, and the promises are void.
     Alive,
-    /// The node lost its lease: its groups and unfinished moves end.
+    /// The node has lost its lease, and with it its groups and unfinished moves.
     Lost {
-        /// Every group that it owns or moves, the group's epoch now, and the new owner, or none.
+        /// Every group that the node owns or is moving, with its current epoch and its new owner,
+        /// if any.
         moves: Vec<(GroupId, Epoch, Option<VoterId>)>,
-        /// Why.
         cause: Cause,
     },
 }
 
-/// Why a planned move was given up.
+/// Why a planned move was aborted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Hindrance {
-    /// One of the two machines started again meanwhile.
+pub enum AbortReason {
+    /// The agent on one of the two nodes restarted.
     Restart,
-    /// The target was not heard any more.
-    Silent,
-    /// The target's front link went down.
-    FrontDown,
-    /// The group cannot run on the target: a resource failed there, or its storage is outdated.
-    Unfit,
-    /// It took too long.
-    Late,
-    /// The log does not say: an earlier version wrote it, or a later one.
+    /// The target became unreachable.
+    #[serde(rename = "silent")]
+    Unreachable,
+    /// A client-facing interface of the target went down.
+    #[serde(rename = "front_down")]
+    InterfaceDown,
+    /// The group cannot run on the target, because a resource failed there or its replica is
+    /// outdated.
+    #[serde(rename = "unfit")]
+    Ineligible,
+    #[serde(rename = "late")]
+    TimedOut,
+    /// An earlier version wrote no reason, or a later version wrote one that is unknown here.
     #[default]
     #[serde(other)]
-    Unsaid,
+    #[serde(rename = "unsaid")]
+    Unspecified,
 }
 
-impl Hindrance {
-    /// In words, of a target; `None` where its status says more.
+impl AbortReason {
+    /// Describes the reason for a user. Returns `None` if the target's status has more detail.
     pub fn text(self, target: &str) -> Option<String> {
         Some(match self {
             Self::Restart => format!("the agent on {target} or on the owner restarted during the move"),
-            Self::Silent => format!("{target} became unreachable"),
-            Self::FrontDown => format!("a VIP interface on {target} went down"),
-            Self::Late => "one of the two nodes timed out".to_owned(),
-            Self::Unfit | Self::Unsaid => return None,
+            Self::Unreachable => format!("{target} became unreachable"),
+            Self::InterfaceDown => format!("a VIP interface on {target} went down"),
+            Self::TimedOut => "one of the two nodes timed out".to_owned(),
+            Self::Ineligible | Self::Unspecified => return None,
         })
     }
 }
 
-/// Why a group changed its owner. Also the `cause` label of the failover metrics.
+/// Why a group's owner changed. This is also the `cause` label of the failover metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The first owner of a new group, or of one that nobody could own before.
+    /// The group is new, or no node could own it before.
     Initial,
-    /// The owner was silent for longer than the hold.
+    /// The owner was unreachable for longer than the hold.
     Silent,
-    /// The owner said that it holds no lease.
+    /// The owner reported that it holds no lease.
     NoLease,
     /// The owner's agent made no progress.
     Wedged,
-    /// The owner's front link went down.
+    /// A client-facing interface of the owner went down.
     FrontDown,
     /// An operator moved the group.
     Order,
-    /// An operator put the owner on standby.
+    /// An operator put the owner into standby mode.
     Standby,
-    /// The owner's agent was stopped in an orderly way.
+    /// The owner's agent shut down cleanly.
     Shutdown,
     /// A resource of the group failed on its owner.
     Resource,
-    /// The owner restarted and had lost the group meanwhile, or could not start it.
+    /// The owner restarted and had lost the group in the meantime, or could not start it.
     Restart,
 }

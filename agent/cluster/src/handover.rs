@@ -1,56 +1,60 @@
-//! Handing the leadership over: the leader stays off the owners, and goes to whoever reaches the most voters.
+//! Transfers the leadership away from owners, and to the voter that reaches the most peers.
 //!
-//! Raft 0.9 has no transfer: the old leader stops its heartbeats (`StepAside`) and the new one is told to stand.
+//! openraft 0.9 has no leadership transfer. The old leader stops its Raft heartbeats (`StepAside`)
+//! and asks its successor to start an election.
 
 use super::{
-    command::{Command, Fact},
-    election::{Class, class},
+    command::{ClusterEvent, Command},
+    context::Context,
+    election::{LeaderClass, leader_class},
     ids::{MILLISECOND, Nanos, VoterId},
     message::Message,
-    situation::Situation,
-    step_output::Out,
+    step_output::StepOutput,
 };
 
 #[cfg(test)]
 mod tests;
 
-/// How long an owner that leads waits before it hands over.
-const OWNER_WAITS: Nanos = 200 * MILLISECOND;
+/// How long a leader waits before it hands over, if it is an owner or its successor reaches more
+/// voters.
+const URGENT_HANDOVER_DELAY: Nanos = 200 * MILLISECOND;
 /// How long any other leader waits before it hands over to a better one.
-const OTHER_WAITS: Nanos = 1_000 * MILLISECOND;
-/// If nobody took over within this time, the old leader resumes.
+const HANDOVER_DELAY: Nanos = 1_000 * MILLISECOND;
+/// The old leader resumes if no successor is elected within this time.
 const RESUME_AFTER: Nanos = 1_000 * MILLISECOND;
-/// After a failed attempt the leader does not try again for this long.
-const PAUSE: Nanos = 5_000 * MILLISECOND;
-/// One that does not vote can lead to nothing, and tries again after this: its messages bring the others what they miss to win.
-const CATCH_UP: Nanos = 200 * MILLISECOND;
-/// How often the successor stands, and the least pause in between.
-const TRIES: u32 = 25;
-const TRY_AGAIN_MIN: Nanos = 20 * MILLISECOND;
+/// How long the leader waits after a failed handover before it tries again.
+const RETRY_DELAY: Nanos = 5_000 * MILLISECOND;
+/// The shorter wait of a leader that is not a voter and must hand over. While it waits, it
+/// replicates the entries that the others need to win.
+const NON_VOTER_RETRY_DELAY: Nanos = 200 * MILLISECOND;
+/// The number of campaigns that the successor attempts, and the minimum interval between them.
+const CAMPAIGNS_MAX: u32 = 25;
+const CAMPAIGN_INTERVAL_MIN: Nanos = 20 * MILLISECOND;
 
-/// Both sides of a hand-over.
+/// The state of a handover, as the old leader or as the successor.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     better: Option<(VoterId, Nanos)>,
-    aside: Option<Aside>,
-    /// When it last took the lead up again because nobody else did.
+    aside: Option<SteppedAside>,
+    /// When this machine last resumed because no successor was elected.
     resumed_at: Option<Nanos>,
-    /// Who has stepped aside leaves the others time to win. Voters refuse them until their lease for the old leader is over, and an old
-    /// leader that stood right then would win again, and step aside again, for ever.
+    /// Until this time, a leader that has stepped aside does not campaign. Voters reject the other
+    /// candidates until their Raft lease for the old leader expires. If the old leader campaigned
+    /// right then, it would win and step aside again, forever.
     yields_until: Nanos,
-    taking: Option<Taking>,
-    /// When it stood last because it was asked to, the end of the pause after that.
-    asked_until: Nanos,
+    succession: Option<Succession>,
+    /// The end of the pause after this machine's last campaign as a successor.
+    campaign_paused_until: Nanos,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Aside {
+struct SteppedAside {
     term: u64,
     resume_at: Nanos,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Taking {
+struct Succession {
     from: VoterId,
     term: u64,
     tries: u32,
@@ -58,135 +62,139 @@ struct Taking {
 }
 
 impl Handover {
-    /// The leader of `term` asks this machine to take over.
-    pub(super) fn take(&mut self, from: VoterId, term: u64) {
-        if self.taking.is_none_or(|t| t.term < term) {
-            self.taking = Some(Taking { from, term, tries: 0, next: 0 });
+    /// Handles the request of the leader of `term` that this machine succeed it.
+    pub(super) fn on_take_leadership(&mut self, from: VoterId, term: u64) {
+        if self.succession.is_none_or(|t| t.term < term) {
+            self.succession = Some(Succession { from, term, tries: 0, next: 0 });
         }
     }
 
-    /// Until when this machine leaves the election to others, even if nobody leads.
-    pub(super) fn waits_until(&self, situation: &Situation<'_>) -> Nanos {
-        let own = situation.view.raft.log_index;
+    /// Returns the time until which this machine leaves elections to others, even if there is no
+    /// leader.
+    pub(super) fn defers_election_until(&self, ctx: &Context<'_>) -> Nanos {
+        let own = ctx.view.raft.log_index;
         let could_lead = |v: VoterId| {
-            let peer = situation.peer(v).filter(|_| situation.votes(v) && situation.heard(v) && !situation.wedged(v));
+            let peer = ctx.peer(v).filter(|_| ctx.votes(v) && ctx.is_reachable(v) && !ctx.is_hung(v));
             peer.is_some_and(|p| p.log_index >= own)
         };
-        // Raft elects nobody whose log is shorter: without another that is as long, there is nobody to wait for.
-        let yields = if situation.others().any(could_lead) { self.yields_until } else { 0 };
-        yields.max(self.asked_until)
+        // Raft elects no voter with a shorter log. If no other log is as long as this one, there is
+        // no candidate to wait for.
+        let yields = if ctx.others().any(could_lead) { self.yields_until } else { 0 };
+        yields.max(self.campaign_paused_until)
     }
 
-    /// Stands if asked to; steps aside if another makes a better leader and nothing urgent is open.
-    pub(super) fn step(&mut self, situation: &Situation<'_>, busy: bool, leaving: bool, out: &mut Out<'_>) {
-        self.stand(situation, out);
-        let raft = situation.view.raft;
-        if !situation.leads() {
+    /// Campaigns if this machine was asked to. As the leader, steps aside if another voter is more
+    /// suitable and nothing urgent is in progress.
+    pub(super) fn step(&mut self, ctx: &Context<'_>, busy: bool, leaving: bool, out: &mut StepOutput<'_>) {
+        self.campaign_if_asked(ctx, out);
+        let raft = ctx.view.raft;
+        if !ctx.leads() {
             self.aside = None;
             self.better = None;
             return;
         }
         if let Some(aside) = self.aside.filter(|a| a.term == raft.term) {
             out.wake_at(aside.resume_at);
-            if situation.now >= aside.resume_at {
+            if ctx.now >= aside.resume_at {
                 self.aside = None;
-                self.resumed_at = Some(situation.now);
-                out.push(Command::Resume);
+                self.resumed_at = Some(ctx.now);
+                out.push(Command::ResumeLeadership);
             }
             return;
         }
         self.aside = None;
-        let pause = if situation.votes(situation.me()) { PAUSE } else { CATCH_UP };
+        let pause = if ctx.votes(ctx.me()) { RETRY_DELAY } else { NON_VOTER_RETRY_DELAY };
         let paused_until = self.resumed_at.map_or(0, |at| at + pause);
-        // Others are in a later term: this leader's next message ends its time, and only then somebody can win whose log is no
-        // longer than its own. A leader that keeps silent would hold them up for ever.
-        let over = situation.newest_term() > raft.term;
-        let best = if busy || situation.now < paused_until || over { None } else { better(situation, leaving) };
+        // Other voters are in a later term. This leader's next Raft message will depose it, and
+        // only then can a voter win whose log is no longer than this leader's. If it stopped
+        // sending, it would block them forever.
+        let over = ctx.newest_term() > raft.term;
+        let best = if busy || ctx.now < paused_until || over { None } else { better(ctx, leaving) };
         out.wake_at(paused_until);
         let Some(best) = best else {
             self.better = None;
             return;
         };
-        let since = self.better.filter(|(v, _)| *v == best).map_or(situation.now, |(_, since)| since);
+        let since = self.better.filter(|(v, _)| *v == best).map_or(ctx.now, |(_, since)| since);
         self.better = Some((best, since));
         let waits = if leaving {
             0
-        } else if class(situation, situation.me()) == Class::Owner
-            || reach(situation, best) > reach(situation, situation.me())
+        } else if leader_class(ctx, ctx.me()) == LeaderClass::Owner
+            || reachable_voter_count(ctx, best) > reachable_voter_count(ctx, ctx.me())
         {
-            OWNER_WAITS
+            URGENT_HANDOVER_DELAY
         } else {
-            OTHER_WAITS
+            HANDOVER_DELAY
         };
         out.wake_at(since + waits);
-        if situation.now >= since + waits {
+        if ctx.now >= since + waits {
             self.better = None;
-            self.aside = Some(Aside { term: raft.term, resume_at: situation.now + RESUME_AFTER });
-            self.yields_until = situation.now + situation.hold_ns() + 2 * try_again(situation);
-            out.wake_at(situation.now + RESUME_AFTER);
+            self.aside = Some(SteppedAside { term: raft.term, resume_at: ctx.now + RESUME_AFTER });
+            self.yields_until = ctx.now + ctx.hold_ns() + 2 * campaign_interval(ctx);
+            out.wake_at(ctx.now + RESUME_AFTER);
             out.push(Command::StepAside { to: best });
             out.push(Command::Send { to: best, message: Message::TakeLeadership { term: raft.term } });
-            out.record(Fact::SteppedAside(best));
+            out.record(ClusterEvent::SteppedAside(best));
         }
     }
 
-    fn stand(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) {
-        let Some(mut taking) = self.taking else {
+    fn campaign_if_asked(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        let Some(mut succession) = self.succession else {
             return;
         };
-        let raft = situation.view.raft;
-        // The term grows with this machine's own candidacy too: it is over only when somebody leads in a later one.
-        let over = raft.leader.is_some_and(|l| l != taking.from || raft.term > taking.term);
-        if over || taking.tries >= TRIES {
-            self.taking = None;
+        let raft = ctx.view.raft;
+        // This machine's own campaigns increase the term too, so the handover ends only when there
+        // is a new leader.
+        let over = raft.leader.is_some_and(|l| l != succession.from || raft.term > succession.term);
+        if over || succession.tries >= CAMPAIGNS_MAX {
+            self.succession = None;
             return;
         }
-        if situation.now >= taking.next {
-            taking.next = situation.now + try_again(situation);
-            taking.tries += 1;
-            // Each candidacy puts off whoever could win, and the old leader may have put more into its log since it asked.
-            if could_win(situation) {
-                self.asked_until = taking.next;
-                out.record(Fact::Stood);
+        if ctx.now >= succession.next {
+            succession.next = ctx.now + campaign_interval(ctx);
+            succession.tries += 1;
+            // Each campaign delays the voters that could win, and the old leader may have appended
+            // more entries since its request.
+            if could_win(ctx) {
+                self.campaign_paused_until = succession.next;
+                out.record(ClusterEvent::ElectionStarted);
                 out.push(Command::Elect);
             }
         }
-        self.taking = Some(taking);
-        out.wake_at(taking.next);
+        self.succession = Some(succession);
+        out.wake_at(succession.next);
     }
 }
 
-/// The pause between two attempts of a successor.
-fn try_again(situation: &Situation<'_>) -> Nanos {
-    TRY_AGAIN_MIN.max(2 * situation.interval_ns())
+/// Returns the interval between two campaigns of a successor.
+fn campaign_interval(ctx: &Context<'_>) -> Nanos {
+    CAMPAIGN_INTERVAL_MIN.max(2 * ctx.interval_ns())
 }
 
-/// Whether a majority could vote for this machine: raft votes for nobody whose log is shorter than one's own.
-fn could_win(situation: &Situation<'_>) -> bool {
-    let own = situation.view.raft.log_index;
-    let could = |v: &VoterId| {
-        situation.votes(*v) && situation.heard(*v) && situation.peer(*v).is_some_and(|p| p.log_index <= own)
-    };
-    1 + situation.others().filter(could).count() >= situation.majority()
+/// Whether a majority could vote for this machine. In Raft, no voter votes for a candidate with a
+/// shorter log than its own.
+fn could_win(ctx: &Context<'_>) -> bool {
+    let own = ctx.view.raft.log_index;
+    let could = |v: &VoterId| ctx.votes(*v) && ctx.is_reachable(*v) && ctx.peer(*v).is_some_and(|p| p.log_index <= own);
+    1 + ctx.others().filter(could).count() >= ctx.majority()
 }
 
-/// How many voters `voter` hears, by its newest report.
-fn reach(situation: &Situation<'_>, voter: VoterId) -> usize {
+/// Returns how many voters `voter` can reach, according to its latest report.
+fn reachable_voter_count(ctx: &Context<'_>, voter: VoterId) -> usize {
     let silent =
-        if voter == situation.me() { Some(situation.silent_mask()) } else { situation.report(voter).map(|r| r.silent) };
-    silent.map_or(0, |mask| situation.state.voters.keys().filter(|v| mask & v.bit() == 0).count())
+        if voter == ctx.me() { Some(ctx.unreachable_mask()) } else { ctx.report(voter).map(|r| r.unreachable) };
+    silent.map_or(0, |mask| ctx.state.voters.keys().filter(|v| mask & v.bit() == 0).count())
 }
 
-/// Somebody who would make a better leader, is well, and has the whole log.
-fn better(situation: &Situation<'_>, leaving: bool) -> Option<VoterId> {
-    let key = |v: VoterId| (std::cmp::Reverse(reach(situation, v)), class(situation, v));
-    let own = (std::cmp::Reverse(reach(situation, situation.me())), class(situation, situation.me()));
+/// Returns a more suitable leader that is healthy and has the whole log.
+fn better(ctx: &Context<'_>, leaving: bool) -> Option<VoterId> {
+    let key = |v: VoterId| (std::cmp::Reverse(reachable_voter_count(ctx, v)), leader_class(ctx, v));
+    let own = (std::cmp::Reverse(reachable_voter_count(ctx, ctx.me())), leader_class(ctx, ctx.me()));
     let able = |v: &VoterId| {
-        let current = situation.report(*v).is_some_and(|r| r.ready && r.same_configuration);
-        let caught_up = situation.peer(*v).is_some_and(|p| p.log_index >= situation.view.raft.log_index);
-        current && caught_up && situation.heard(*v) && !situation.wedged(*v)
+        let current = ctx.report(*v).is_some_and(|r| r.ready && r.same_configuration);
+        let caught_up = ctx.peer(*v).is_some_and(|p| p.log_index >= ctx.view.raft.log_index);
+        current && caught_up && ctx.is_reachable(*v) && !ctx.is_hung(*v)
     };
-    let candidates =
-        situation.others().filter(|v| situation.votes(*v)).filter(able).filter(|v| leaving || key(*v) < own);
+    let candidates = ctx.others().filter(|v| ctx.votes(*v)).filter(able).filter(|v| leaving || key(*v) < own);
     candidates.min_by_key(|v| (key(*v), *v))
 }

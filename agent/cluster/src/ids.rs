@@ -1,22 +1,24 @@
-//! The names of things in the cluster: voters, groups, incarnations, epochs, instants.
+//! The identifiers and time units of the cluster.
 
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// A time of day that survives reboots: seconds since 1970-01-01, UTC.
-pub type Date = u64;
+/// Wall-clock time in seconds since 1970-01-01 UTC. Unlike [`Nanos`], it survives a reboot.
+pub type UnixSeconds = u64;
 
-/// A voter's number, 1 to [`VoterId::MAX`]; the configuration gives it and it never changes hands.
+/// A voter's ID, from 1 to [`VoterId::MAX`]. It comes from the configuration, and is never reused
+/// for another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VoterId(pub u8);
 
 impl VoterId {
-    /// The largest voter number; the kernel's peer table has this many rows (row 0 is unused).
+    /// The largest voter ID. It is also the last row of the kernel's peer table, whose row 0 is
+    /// unused.
     pub const MAX: u8 = 8;
 
-    /// The bit of this voter in a mask of voters.
+    /// Returns this voter's bit in a mask of voters.
     pub const fn bit(self) -> u16 {
         1 << self.0
     }
@@ -28,13 +30,13 @@ impl fmt::Display for VoterId {
     }
 }
 
-/// A group's name. Names rather than positions, so that an edited configuration never re-labels a group.
+/// A group's name. Groups are identified by name instead of position, so that editing the
+/// configuration never changes a group's identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub Arc<str>);
 
 impl GroupId {
-    /// A group by its name.
     pub fn new(name: &str) -> Self {
         Self(Arc::from(name))
     }
@@ -46,26 +48,28 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// A number that grows at each start of a machine's agent; 0 means "never started".
+/// A counter that increases each time a machine's agent starts. 0 means that it has never started.
 pub type Incarnation = u64;
 
-/// A number that grows by one at every change of a group's owner; 0 means "never owned".
+/// A counter that increases by one at every change of a group's owner. 0 means that the group has
+/// never had an owner.
 pub type Epoch = u64;
 
-/// The index of a log entry; 0 means "none" (raft's first entry has a larger one).
+/// The index of a log entry. 0 means none, because the entries of the state machine have higher
+/// indexes.
 pub type Index = u64;
 
-/// An instant or a span on this machine's CLOCK_BOOTTIME, in nanoseconds. Never compared between machines.
+/// A time or duration in nanoseconds on this machine's `CLOCK_BOOTTIME`. Times are never compared
+/// between machines.
 pub type Nanos = u64;
 
 /// One millisecond in [`Nanos`].
 pub const MILLISECOND: Nanos = 1_000_000;
 
-/// What a machine is in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// May own groups, and votes.
+    /// Votes, and may own groups.
     Node,
     /// Only votes.
     Arbiter,

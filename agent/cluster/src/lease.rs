@@ -1,24 +1,27 @@
-//! The arithmetic of the hold: how long a voter waits before it may promise (docs/internals/safety.md, rules 2 and 5).
+//! Computes the hold, which is the time that a voter waits before it may promise
+//! (docs/internals/safety.md, rules 2 and 5).
 
 use super::{ids::Nanos, mutations::Mutations, timing::Timing};
 
-/// The instants from which a voter's hold for one node counts; the newest counts. All on the voter's own clock.
+/// The times from which a voter's hold for one node counts, all on the voter's clock. The latest
+/// one applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hold {
-    /// R: when this voter last acknowledged the node. Read after the floor was raised.
+    /// R: when this voter last acknowledged the node. It must be read after the floor was raised.
     pub last_acknowledged: Nanos,
-    /// When this core started: an earlier incarnation may have acknowledged until then.
+    /// When this core started. An earlier incarnation may have acknowledged the node until then.
     pub started: Nanos,
-    /// When this voter's own barrier was applied here.
+    /// When this voter's barrier was applied here.
     pub barrier: Nanos,
-    /// When the last conclusion about the node was applied here, so that rounds never chase each other.
+    /// When the last conclusion about the node was applied here. This keeps one round from
+    /// immediately following another.
     pub concluded: Nanos,
 }
 
 impl Hold {
-    /// The instant from which the hold counts.
-    pub fn base(&self, m: &Mutations) -> Nanos {
-        if m.skip_hold_after_barrier {
+    /// Returns the time from which the hold counts.
+    pub fn base(&self, mutations: &Mutations) -> Nanos {
+        if mutations.skip_hold_after_barrier {
             return self.last_acknowledged;
         }
         let restarted = self.started.max(self.barrier);
@@ -26,7 +29,8 @@ impl Hold {
     }
 }
 
-/// The hold for the longest lease that may have been granted: the configured one, or the one in the log.
+/// Returns the hold for the longest lease that may have been granted, which is the configured one
+/// or the one in the log.
 pub fn hold_ns(timing: &Timing, lease_in_log_ns: Nanos) -> Nanos {
     Timing { lease_ns: timing.lease_ns.max(lease_in_log_ns), ..*timing }.hold_ns()
 }
@@ -38,23 +42,24 @@ mod tests {
 
     #[test]
     fn the_newest_instant_counts() {
-        let m = Mutations::default();
+        let mutations = Mutations::default();
         let zero = Hold::default();
-        assert_eq!(zero.base(&m), 0);
+        assert_eq!(zero.base(&mutations), 0);
         for hold in [
             Hold { last_acknowledged: 7, ..zero },
             Hold { started: 7, ..zero },
             Hold { barrier: 7, ..zero },
             Hold { concluded: 7, ..zero },
         ] {
-            assert_eq!(hold.base(&m), 7);
+            assert_eq!(hold.base(&mutations), 7);
         }
     }
 
     #[test]
-    fn the_hold_outlasts_the_slowest_holder() {
-        // The lease on a clock that NTP slows as much as it can (docs/internals/safety.md, rule 2), in parts of a million; and 500 ppm for
-        // what the hardware of the two machines may differ by.
+    fn the_hold_outlasts_the_lease_on_the_slowest_clock() {
+        // The speed of a clock that NTP slows as much as it can, in parts per million
+        // (docs/internals/safety.md, rule 2). The loop adds 500 ppm for the difference between the
+        // two machines' hardware.
         const SLOWEST: u128 = 1_000_000 - 100_000 - 500 - 500 - 125_000;
         for lease in [4, 16, 50, 1000] {
             let lease = lease * MILLISECOND;

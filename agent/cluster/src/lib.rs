@@ -1,23 +1,27 @@
-//! The cluster core: state, lease, detector, conclusion rounds, placement and transitions.
+//! The cluster core: the replicated state, the lease, failure detection, rounds, placement and
+//! group transitions.
 //!
-//! Pure: no I/O, no clock, no tokio. Events and a `now` go in, [`command::Command`]s come out.
-//! The agent, the simulation and the tests all run this very code.
+//! This crate is pure. It has no I/O, no clock and no tokio. It receives events and the current
+//! time, and returns [`command::Command`]s. The agent, the simulation and the tests all run this
+//! code.
 
+mod admin_requests;
 mod backoff;
 pub mod command;
+mod context;
 pub mod core;
 mod detector;
+mod directives;
 mod election;
 pub mod entry;
 mod handover;
 pub mod ids;
 mod leader_duties;
 pub mod lease;
+mod liveness;
 pub mod message;
 pub mod mutations;
 pub mod names;
-mod notices;
-mod orders;
 pub mod pair;
 pub mod placement;
 mod promises;
@@ -26,12 +30,10 @@ pub mod refusal;
 mod reporting;
 mod rounds;
 pub mod settings;
-mod situation;
 pub mod stalls;
-mod standing_orders;
 pub mod state;
 mod step_output;
-pub mod storage_questions;
+pub mod storage_requests;
 pub mod storage_right;
 #[cfg(test)]
 mod test_bench;

@@ -1,9 +1,10 @@
-//! What the voters' cores tell one another over the authenticated channel, outside the log. Losing any of it only delays.
+//! The messages that cores exchange over the authenticated channel, outside the log. A lost message
+//! only causes a delay.
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    entry::{StandingOrder, Switch},
+    entry::{AdminFlag, Directive},
     ids::{GroupId, Incarnation, Index, VoterId},
     protocol::Protocol,
 };
@@ -12,64 +13,72 @@ use super::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "nearly every message is a report")]
 pub enum Message {
-    /// Level, not edge: what the sender sees now. Sent to everybody on change, and repeated at a slow pace.
+    /// The sender's current state. It is sent to all voters when it changes, and repeated slowly.
     Report(Report),
-    /// The leader asks for a promise about `node` (rule 3).
-    AskPromise {
-        /// Whom the round is about.
+    /// The leader requests a promise about `node` (rule 3).
+    #[serde(rename = "AskPromise")]
+    RequestPromise {
+        /// The node that the round is about.
         node: VoterId,
-        /// The last conclusion about `node` in the leader's log.
+        /// The index of the last conclusion about `node` in the leader's log.
         last: Index,
     },
-    /// The sender has raised its floor for `node` to infinity and waited out its hold.
+    /// The sender has raised its floor for `node` to infinity, and its hold has expired.
     Promise {
-        /// Whom it is about.
+        /// The node that the round is about.
         node: VoterId,
-        /// The last conclusion about `node` that the sender has applied.
+        /// The index of the last conclusion about `node` that the sender has applied.
         last: Index,
         /// The sender's incarnation.
         incarnation: Incarnation,
     },
-    /// The leader steps aside: the receiver shall stand for election now.
+    /// The leader is stepping aside, and asks the receiver to start an election now.
     TakeLeadership {
-        /// The term that ends.
+        /// The term that is ending.
         term: u64,
     },
-    /// An operator's order, forwarded to the leader.
-    Order(Order),
+    /// An admin request that is forwarded to the leader.
+    #[serde(rename = "Order")]
+    AdminRequest(AdminRequest),
 }
 
-/// What a voter sees. Masks have bit `1 << id` for voter `id`.
+/// The state that a voter reports to the others. In the masks, voter `id` has the bit `1 << id`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// Grows with each report of the incarnation: reports may overtake one another.
+    /// Increases with each report of an incarnation, because reports may arrive out of order.
     pub sequence: u64,
-    /// Voters whose hold, here, has run out without a new acknowledgement.
-    pub silent: u16,
-    /// Voters about which the sender's floor is infinite because of a promise (asked for or given).
+    /// The voters whose hold has expired on the sender.
+    #[serde(rename = "silent")]
+    pub unreachable: u16,
+    /// The voters for which the sender's floor is infinite because of a requested or given promise.
     pub promising: u16,
-    /// The newest entry that the sender's state reflects.
+    /// The index of the newest entry in the sender's state.
     pub applied: Index,
-    /// Whether the sender's gate reflects its barrier: only then may it take on groups.
+    /// Whether the sender may be assigned groups. Its gate must reflect its barrier, and it must
+    /// not be stopping.
     pub ready: bool,
-    /// Whether every front link of the sender is up. Always true for an arbiter.
-    pub front_up: bool,
-    /// Where not: the groups that need none of those that are down.
+    /// Whether all client-facing interfaces of the sender are up. This is always true for an
+    /// arbiter.
+    #[serde(rename = "front_up")]
+    pub interfaces_up: bool,
+    /// If some interfaces are down, the groups that need none of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub spared: Vec<GroupId>,
-    /// Whether its configuration's digest equals the cluster's.
+    #[serde(rename = "spared")]
+    pub unaffected_groups: Vec<GroupId>,
+    /// Whether the sender's configuration digest equals the cluster's.
     pub same_configuration: bool,
-    /// Groups that the sender refuses to run for now (a resource failed there).
-    pub unfit: Vec<GroupId>,
-    /// Groups whose resources are not ready to be taken over there, each with the reason.
+    /// The groups that the sender currently refuses, for example because a resource failed there.
+    #[serde(rename = "unfit")]
+    pub refused_groups: Vec<GroupId>,
+    /// The groups whose resources are not ready for a takeover on the sender, each with the reason.
     #[serde(default)]
     pub unready: Vec<(GroupId, String)>,
     /// The groups that the sender cannot own because of a health check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vetoes: Vec<(GroupId, Veto)>,
-    /// What the sender's resources want an operator to know. Every member shows it.
+    /// Warnings from the sender's resources. Every member shows them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The peers to which the sender can steer packets.
@@ -78,25 +87,29 @@ pub struct Report {
     /// The groups for which the sender forwards stateful flows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routers: Vec<(GroupId, Routing)>,
-    /// Of the groups that others come after, those whose resources run on the sender.
+    /// The groups that run on the sender and that other groups depend on.
     #[serde(default)]
     pub running: Vec<GroupId>,
-    /// What its program can read.
+    /// The protocol version that the sender supports.
     #[serde(flatten)]
     pub protocol: Protocol,
-    /// What checks that weigh add to the sender's scores, by group; groups of which they say nothing are left out.
+    /// What weighted checks add to the sender's score for each group. Groups with a weight of 0 are
+    /// omitted.
     #[serde(default)]
     pub checks: Vec<(GroupId, i64)>,
-    /// The groups of which such a check comes and goes on the sender, and which.
+    /// The groups with weighted checks that are flapping on the sender, each with a description.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub flapping: Vec<(GroupId, String)>,
-    /// The groups that the sender could not stop in time: it need not be waited for when the next owner fences it.
+    /// The groups that the sender could not stop in time. The next owner need not wait for the
+    /// sender before it fences it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cannot_stop: Vec<GroupId>,
-    /// Whether the sender's log waits for its disk: it agrees to no entry, so it is of no use for a takeover.
+    /// Whether the sender's Raft log is blocked on its disk. It then accepts no entries, and cannot
+    /// help with a failover.
     #[serde(default)]
     pub disk_hangs: bool,
-    /// The cluster keys that the sender takes, as their fingerprints; by the first one it signs. Empty: an earlier version.
+    /// The fingerprints of the cluster keys that the sender accepts. It signs with the first.
+    /// Earlier versions send none.
     #[serde(default)]
     pub keys: Vec<u32>,
     /// See [`crate::settings::Settings::pairs_with`].
@@ -119,7 +132,8 @@ pub struct Report {
     pub withholds_disputed_vips: bool,
 }
 
-/// Why a health check keeps a group from a node. Of several, the greatest is reported.
+/// Why a health check keeps a group off a node. If there are several vetoes, the greatest is
+/// reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Veto {
@@ -135,9 +149,9 @@ pub enum Veto {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Routing {
-    /// They go on, because conntrackd copies their state.
+    /// They continue, because conntrackd replicates their state.
     Replicated,
-    /// The forwarded ones go on, but others end on the router itself.
+    /// Forwarded connections continue, but others terminate on the router itself.
     AlsoServes,
     /// They may break.
     NotReplicated,
@@ -148,65 +162,47 @@ fn is_nobody(mask: &u16) -> bool {
 }
 
 impl Report {
-    /// Whether a front that the group needs is down on the sender.
-    pub fn lacks_front(&self, group: &GroupId) -> bool {
-        !self.front_up && !self.spared.contains(group)
+    /// Whether an interface that the group needs is down on the sender.
+    pub fn has_interface_down(&self, group: &GroupId) -> bool {
+        !self.interfaces_up && !self.unaffected_groups.contains(group)
     }
 
-    /// Whether the voter refuses a group. The core keeps `unfit` sorted.
+    /// Whether the sender refuses a group. The core keeps `refused_groups` sorted.
     pub(crate) fn refuses(&self, group: &GroupId) -> bool {
-        self.unfit.binary_search(group).is_ok()
+        self.refused_groups.binary_search(group).is_ok()
     }
 }
 
-/// An operator's order.
+/// A request from an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
-    /// Move a group to a node.
+pub enum AdminRequest {
+    /// Moves a group to a node.
     Move {
-        /// The group.
         group: GroupId,
-        /// The target.
         to: VoterId,
-        /// End the drain of an earlier move, should one be under way.
+        /// Whether to end the drain of an earlier move that is still in progress.
         #[serde(default)]
         force: bool,
     },
-    /// Put a node on standby, or take it off.
-    Standby {
-        /// The node.
-        node: VoterId,
-        /// On or off.
-        on: bool,
-    },
-    /// A machine does not run: it writes to the storage of a group that it had no more.
-    Off {
-        /// The group.
-        group: GroupId,
-        /// The node.
-        node: VoterId,
-    },
-    /// The writes that a node's replica of a group's storage lacks are given up.
-    Accept {
-        /// The group.
-        group: GroupId,
-        /// The node.
-        node: VoterId,
-    },
-    /// A standing order.
-    Standing(StandingOrder),
-    /// Admit a voter of the configuration, or remove one.
+    /// Puts a node into standby mode, or takes it out.
+    Standby { node: VoterId, on: bool },
+    /// Confirms that a machine is not running, so that it no longer writes to the storage of a
+    /// group that it has lost.
+    #[serde(rename = "Off")]
+    ConfirmOff { group: GroupId, node: VoterId },
+    /// Discards the writes that a node's replica of a group's storage is missing.
+    #[serde(rename = "Accept")]
+    AcceptOutdated { group: GroupId, node: VoterId },
+    /// Issues or ends a directive.
+    #[serde(rename = "Standing")]
+    Directive(Directive),
+    /// Admits a configured member, or removes one.
     Voter {
-        /// Who.
         voter: VoterId,
-        /// Whether it shall vote.
+        /// Whether the member should vote.
         on: bool,
     },
-    /// Switch something on or off.
-    Switch {
-        /// What.
-        what: Switch,
-        /// On or off.
-        on: bool,
-    },
+    /// Sets or clears an admin flag.
+    #[serde(rename = "Switch")]
+    SetFlag { what: AdminFlag, on: bool },
 }

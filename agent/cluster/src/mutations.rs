@@ -1,64 +1,72 @@
-//! Switches that leave out one safety rule each. For the simulation alone: it shows that a missing rule is found.
+//! Flags that each disable one safety rule. The simulation uses them to show that it detects a
+//! missing rule.
 
-/// Which rules the core leaves out. The default, and the only value that the agent uses, leaves out none.
+/// The rules that the core skips. The default skips none, and is the only value that the agent
+/// uses.
 ///
-/// The fields are private to the core, so that nothing but [`Mutations::for_simulation`] can set one.
+/// The fields are private to this crate, so only [`Mutations::for_simulation`] can set one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mutations {
-    /// Rule 2: promise without waiting out the hold.
+    /// Rule 2: promise without waiting for the hold.
     pub(super) skip_hold: bool,
-    /// Rule 2: count the hold by this machine's clock, whatever that has gained.
+    /// Rule 2: measure the hold on this machine's clock, regardless of what that has gained.
     pub(super) trust_clock: bool,
     /// Rule 3: promise without raising the floor.
     pub(super) skip_floor_raise: bool,
     /// Rule 3: compute the hold from the R that was read before the floor was raised.
     pub(super) skip_reread: bool,
-    /// Rule 5: floors are zero, not infinite, until the own barrier is applied.
+    /// Rule 5: floors are zero instead of infinite until the barrier is applied.
     pub(super) floor_zero_after_restart: bool,
-    /// Rule 5: act at once as if the own barrier were applied; promises are taken from any incarnation.
+    /// Rule 5: act as if the barrier were already applied, and accept promises from any
+    /// incarnation.
     pub(super) skip_barrier: bool,
-    /// Rule 5: holds count from R alone, although an earlier incarnation may have acknowledged later.
+    /// Rule 5: holds count only from R, although an earlier incarnation may have acknowledged
+    /// later.
     pub(super) skip_hold_after_barrier: bool,
     /// Rule 5: an owner opens its gates before its barrier is applied.
     pub(super) skip_owner_barrier: bool,
-    /// Rule 4: a promise counts for any round about the node, and a conclusion after any other.
+    /// Rule 4: a promise counts for any round about the node, and a conclusion may follow any
+    /// other.
     pub(super) skip_promise_index_check: bool,
     /// Rule 1: the floor after a conclusion is zero, so a node is acknowledged that has not seen the conclusion.
     pub(super) skip_conclusion_floor: bool,
-    /// Rule 7: `Diverted` changes the owner although its movement has ended.
+    /// Rule 7: `Diverted` changes the owner although its move has ended.
     pub(super) skip_move_check: bool,
-    /// Rule 7: `Diverted` goes out while the owner still accepts new flows.
+    /// Rule 7: `Diverted` is proposed while the owner still accepts new flows.
     pub(super) skip_divert: bool,
-    /// Rule 6: `Release` goes out while the gate stays open.
+    /// Rule 6: `Release` is proposed while the gate stays open.
     pub(super) skip_release_close: bool,
-    /// Rule 6: a group that must not run twice is given up while its resources still run.
+    /// Rule 6: a group that must not run twice is released while its resources are still running.
     pub(super) release_running: bool,
-    /// Rule 6: an epoch that was given up is opened again while the release is in flight.
+    /// Rule 6: a released epoch is opened again while the release is in flight.
     pub(super) reopen_released: bool,
-    /// Rule 9: voters or lease change again although an owner still counts by what was before the last change.
+    /// Rule 9: a change is settled although an owner's lease is still based on the previous voters
+    /// or duration.
     pub(super) skip_settled: bool,
-    /// Rule 9: a change leaves promises and floors as they were.
+    /// Rule 9: a change of the lease duration leaves promises and floors unchanged.
     pub(super) skip_change_conclusion: bool,
-    /// Rule 9: holds are for the new lease at once.
+    /// Rule 9: a shorter lease applies to holds immediately.
     pub(super) shorten_at_once: bool,
     /// Rule 11: an owner starts although another node may still write to the storage.
     pub(super) start_unfenced: bool,
-    /// Rule 11: a node says that it has stopped what it lost before it has.
+    /// Rule 11: a node reports that it has stopped a lost group before it has.
     pub(super) vouch_running: bool,
-    /// Rule 11: whether a replica is outdated is answered from the state that this node has applied.
+    /// Rule 11: a request to outdate a replica is answered from the locally applied state.
     pub(super) answer_from_state: bool,
-    /// Rule 11: a replica counts as up to date whatever has happened since that was seen.
+    /// Rule 11: a replica counts as up to date, regardless of what has happened since it was
+    /// checked.
     pub(super) skip_outdate_index: bool,
-    /// Rule 12: a machine that was fenced, and has only booted since, fences the one that is alone.
+    /// Rule 12: a node that was fenced and has rebooted fences the node that is alone.
     pub(super) fence_unpermitted: bool,
-    /// Rule 12: the permission to fence comes with the other's first heartbeat, before the own barrier.
+    /// Rule 12: the permission to fence comes with the other node's first heartbeat, before the
+    /// barrier.
     pub(super) permit_unstarted: bool,
-    /// Rule 12: one of two machines keeps its own lease although a third one has come.
+    /// Rule 12: a node of a pair keeps renewing its own lease although a third voter has joined.
     pub(super) keep_own_lease: bool,
 }
 
 impl Mutations {
-    /// The names that [`Mutations::for_simulation`] knows.
+    /// The names that [`Mutations::for_simulation`] accepts.
     pub const NAMES: [&'static str; 25] = [
         "skip_hold",
         "trust_clock",
@@ -87,10 +95,11 @@ impl Mutations {
         "keep_own_lease",
     ];
 
-    /// Leaves out the one rule of this name, or `None` if there is no such name. Never called by the agent.
+    /// Disables the rule with this name. Returns `None` for an unknown name. The agent never calls
+    /// this.
     pub fn for_simulation(name: &str) -> Option<Self> {
         let mut m = Self::default();
-        let switch = match name {
+        let flag = match name {
             "skip_hold" => &mut m.skip_hold,
             "trust_clock" => &mut m.trust_clock,
             "skip_floor_raise" => &mut m.skip_floor_raise,
@@ -118,7 +127,7 @@ impl Mutations {
             "keep_own_lease" => &mut m.keep_own_lease,
             _ => return None,
         };
-        *switch = true;
+        *flag = true;
         Some(m)
     }
 }
@@ -128,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_sets_its_own_switch() {
+    fn every_name_sets_a_distinct_flag() {
         let all: Vec<_> = Mutations::NAMES.iter().map(|n| Mutations::for_simulation(n).unwrap()).collect();
         for (i, a) in all.iter().enumerate() {
             assert_ne!(*a, Mutations::default());

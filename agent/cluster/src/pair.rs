@@ -1,17 +1,19 @@
-//! A cluster of two machines: when one of them fences the other, and goes on alone (docs/internals/safety.md, rule 12).
+//! Decides when a node of a two-node cluster fences the other and continues alone
+//! (docs/internals/safety.md, rule 12).
 //!
 //! ```text
-//!  pair ── the other is missed ──► waits ──► fences ── verified ──► takes the seat ── elected, `alone` applied ──► alone
-//!   ▲                                ▲         └ failed: again, after a pause                                        │
-//!   └──────────────────────────────── the other is back and has the whole log: `pair` ◄──────────────────────────────┘
+//! pair ─ contact lost ─► wait ─► fence ─ verified ─► take tie-breaker ─ `alone` applied ─► alone
+//!  ▲                      ▲        │                                                         │
+//!  │                      └────────┘ failed: retry after a pause                             │
+//!  └──────────────── the other node is back and has the whole log: `pair` ◄──────────────────┘
 //! ```
 
 use super::{
     command::Command,
-    entry::{Entry, Scope, SeatEntry, Switch},
+    context::Context,
+    entry::{AdminFlag, Entry, Scope, TieBreakerEntry},
     ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
-    situation::Situation,
-    step_output::Out,
+    step_output::StepOutput,
 };
 
 mod lone_start;
@@ -23,49 +25,50 @@ mod types;
 
 pub use self::{
     lone_start::LoneStart,
-    observations::{ClientSide, FrontProbe},
-    types::{Attempt, PairCommand, PairSettings, SeatView, ThirdVote, VouchRefused},
+    observations::{ClientProbe, ClientSide},
+    types::{ConfirmationRefused, FenceAttempt, PairCommand, PairSettings, ThirdVote, TieBreakerView},
 };
 use self::{observations::Observations, turns::Evidence};
 
-/// The first pause after a fence that failed, and the longest.
+/// The first and the longest pause after a failed fence.
 const RETRY_MIN: Nanos = 1_000 * MILLISECOND;
 const RETRY_MAX: Nanos = 30_000 * MILLISECOND;
-/// So long the other must have been well before both are a pair again: the first time, and at most where it comes and goes.
-const WELL_MIN: Nanos = 250 * MILLISECOND;
-const WELL_MAX: Nanos = 30_000 * MILLISECOND;
-/// A pair that lasts for this long is no flapping one.
-const STEADY: Nanos = 600_000 * MILLISECOND;
-/// After this time without the other its power is switched on, in case that it is off, and again after as long.
-const SWITCH_ON: Nanos = 15_000 * MILLISECOND;
+/// How long the other node must have been healthy before the two are a pair again. The delay grows
+/// from the minimum to the maximum if that node is flapping.
+const REJOIN_DELAY_MIN: Nanos = 250 * MILLISECOND;
+const REJOIN_DELAY_MAX: Nanos = 30_000 * MILLISECOND;
+/// A pair that lasts this long does not count as flapping.
+const STABLE_AFTER: Nanos = 600_000 * MILLISECOND;
+/// After this long without contact, the other node is powered on in case it is off. This repeats at
+/// the same interval.
+const POWER_ON_INTERVAL: Nanos = 15_000 * MILLISECOND;
 
-/// How the groups do on this machine.
+/// The status of this node's groups.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Here {
-    /// It stops, and nothing runs here any more.
+pub(super) struct LocalStatus {
+    /// The agent is shutting down, and nothing runs here any longer.
     pub left: bool,
-    /// Writes to a replicated disk wait until the other is known to be gone.
+    /// Writes to a replicated disk are blocked until the other node is known to be gone.
     pub is_frozen: bool,
 }
 
-/// What one machine of a pair remembers.
+/// The fencing state of one node of a pair.
 #[derive(Debug, Default)]
-pub(super) struct Pairing {
-    /// Since when the other is missed.
-    missed_since: Option<Nanos>,
+pub(super) struct TwoNode {
+    contact_lost_at: Option<Nanos>,
     /// The newest log entry that was applied at the last step.
     applied: Index,
-    attempt: Attempt,
-    /// The number of the last attempt: an answer counts for the request that it answers.
+    attempt: FenceAttempt,
+    /// The number of the last attempt, which matches a result to its request.
     number: u64,
-    /// Why the last fence failed, and when the next one may begin.
+    /// Why the last fence failed.
     failed: Option<String>,
     pause: Nanos,
-    try_at: Nanos,
-    /// By when a seat that is being taken is this machine's, unless it has been lost again.
-    seated_by: Nanos,
+    retry_at: Nanos,
+    /// If this node does not have the tie-breaker by this time, it has lost it again.
+    tie_breaker_deadline: Nanos,
     permit_at: Nanos,
-    seen: Observations,
+    observations: Observations,
     /// When the next fence begins, if one is planned.
     fence_at: Option<Nanos>,
     lone_start: LoneStart,
@@ -73,362 +76,371 @@ pub(super) struct Pairing {
     may_start: bool,
     /// Whether an operator has confirmed that the other node is off. It must stay off then.
     confirmed_off: bool,
-    /// When the other's power is switched on, unless it comes back.
-    switch_on_at: Option<Nanos>,
-    well_since: Option<Nanos>,
-    /// How long it has to be well, and since when the two were a pair.
-    well_for: Nanos,
+    /// When the other node is powered on, unless it returns first.
+    power_on_at: Option<Nanos>,
+    healthy_since: Option<Nanos>,
+    /// How long the other node must be healthy before it rejoins.
+    rejoin_delay: Nanos,
     paired_at: Nanos,
 }
 
-impl Pairing {
-    /// Since when the other is missed.
-    pub(super) const fn missed_since(&self) -> Option<Nanos> {
-        self.missed_since
+impl TwoNode {
+    pub(super) const fn contact_lost_at(&self) -> Option<Nanos> {
+        self.contact_lost_at
     }
 
-    /// Why the last fence failed.
     pub(super) fn failed(&self) -> Option<&str> {
         self.failed.as_deref()
     }
 
-    /// What is being done about the other.
-    pub(super) const fn attempt(&self) -> Attempt {
+    pub(super) const fn attempt(&self) -> FenceAttempt {
         self.attempt
     }
 
-    /// When the next fence begins, if one is planned.
     pub(super) const fn fence_at(&self) -> Option<Nanos> {
         self.fence_at
     }
 
-    /// Whether and why a node that starts alone still waits.
     pub(super) const fn lone_start(&self) -> LoneStart {
         self.lone_start
     }
 
-    /// The latest probe of the client network.
-    pub(super) const fn front(&self) -> Option<FrontProbe> {
-        self.seen.front
+    pub(super) const fn client_probe(&self) -> Option<ClientProbe> {
+        self.observations.client_probe
     }
 
-    /// Whether this node may fence before its regular turn.
-    pub(super) const fn may_be_early(&self) -> bool {
-        self.seen.expects_proof()
+    pub(super) const fn may_fence_early(&self) -> bool {
+        self.observations.expects_proof()
     }
 
-    /// Records the result of a [`PairCommand::ProbeFront`].
-    pub(super) fn front_probed(&mut self, now: Nanos, number: u64, probe: FrontProbe) {
-        self.seen.front_probed(now, number, probe);
+    pub(super) fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
+        self.observations.on_client_probe(now, number, probe);
     }
 
-    /// Records the result of a [`PairCommand::QueryPower`].
-    pub(super) fn power_queried(&mut self, now: Nanos, number: u64, off: bool) {
-        self.seen.power_queried(now, number, off);
+    pub(super) fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
+        self.observations.on_power_state(now, number, off);
     }
 
-    /// The device has answered: the other is off, or why it is not.
-    pub(super) fn power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
-        let Attempt::Fencing(asked, incarnation) = self.attempt else { return };
+    /// Handles the result of a [`PairCommand::Fence`].
+    pub(super) fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
+        let FenceAttempt::Fencing(asked, incarnation) = self.attempt else { return };
         if asked != number {
             return;
         }
         match outcome {
             Ok(()) => {
-                self.attempt = Attempt::Fenced(number, incarnation, false);
+                self.attempt = FenceAttempt::Fenced(number, incarnation, false);
                 (self.failed, self.pause) = (None, 0);
             }
             Err(why) => self.fail(now, why),
         }
     }
 
-    /// An operator vouches for it that the other is off; and, if `forced`, gives up what it may have written alone since this machine was a
-    /// part of the pair.
-    pub(super) fn vouched(&mut self, situation: &Situation<'_>, forced: bool) -> Result<(), VouchRefused> {
-        let seat = &situation.view.seat;
-        if self.missed_since.is_none() {
-            return Err(VouchRefused::Alive);
+    /// Handles an operator's confirmation that the other node is off. With `forced`, anything that
+    /// it may have written alone since this node was last part of the pair is discarded.
+    pub(super) fn on_power_off_confirmed(
+        &mut self,
+        ctx: &Context<'_>,
+        forced: bool,
+    ) -> Result<(), ConfirmationRefused> {
+        let tie_breaker = &ctx.view.tie_breaker;
+        if self.contact_lost_at.is_none() {
+            return Err(ConfirmationRefused::Alive);
         }
-        if seat.mine && self.lone_start == LoneStart::Clear {
-            return Err(VouchRefused::Alone);
+        if tie_breaker.mine && self.lone_start == LoneStart::Clear {
+            return Err(ConfirmationRefused::Alone);
         }
-        if self.seen.front.is_some_and(|probe| probe.vip_answered == Some(true)) {
-            return Err(VouchRefused::Serving);
+        if self.observations.client_probe.is_some_and(|probe| probe.vip_answered == Some(true)) {
+            return Err(ConfirmationRefused::Serving);
         }
-        let behind = !seat.may_fence || seat.alone.is_some();
+        let behind = !tie_breaker.may_fence || tie_breaker.alone.is_some();
         if behind && !forced {
-            return Err(VouchRefused::Behind);
+            return Err(ConfirmationRefused::Behind);
         }
         (self.confirmed_off, self.may_start) = (true, true);
-        if !seat.mine && !matches!(self.attempt, Attempt::Fenced(..) | Attempt::Taking(..)) {
+        if !tie_breaker.mine && !matches!(self.attempt, FenceAttempt::Fenced(..) | FenceAttempt::TakingTieBreaker(..)) {
             self.number += 1;
-            self.attempt = Attempt::Fenced(self.number, seat.other_start, behind);
+            self.attempt = FenceAttempt::Fenced(self.number, tie_breaker.other_incarnation, behind);
         }
         Ok(())
     }
 
-    /// The other has started again since it was fenced.
-    pub(super) fn seat_refused(&mut self, now: Nanos, number: u64, why: String) {
-        if matches!(self.attempt, Attempt::Taking(taking, _) if taking == number) {
+    /// Handles the refusal of the tie-breaker, which means that the other node has restarted since
+    /// it was fenced.
+    pub(super) fn on_tie_breaker_refused(&mut self, now: Nanos, number: u64, why: String) {
+        if matches!(self.attempt, FenceAttempt::TakingTieBreaker(taking, _) if taking == number) {
             self.fail(now, why);
         }
     }
 
     fn fail(&mut self, now: Nanos, why: String) {
-        self.attempt = Attempt::None;
+        self.attempt = FenceAttempt::None;
         self.failed = Some(why);
         self.pause = (2 * self.pause).clamp(RETRY_MIN, RETRY_MAX);
-        self.try_at = now + self.pause;
+        self.retry_at = now + self.pause;
     }
 
-    pub(super) fn step(&mut self, situation: &Situation<'_>, here: Here, out: &mut Out<'_>) {
-        let Some(pair) = situation.pair() else { return self.end(situation, out) };
-        let contact = situation.contact(pair.other);
-        self.keep_permission(situation, pair.other, here.left && contact, out);
-        self.seen.set_contact(contact);
+    pub(super) fn step(&mut self, ctx: &Context<'_>, local: LocalStatus, out: &mut StepOutput<'_>) {
+        let Some(pair) = ctx.pair() else { return self.end(ctx, out) };
+        let contact = ctx.has_contact(pair.other);
+        self.update_permission(ctx, pair.other, local.left && contact, out);
+        self.observations.set_contact(contact);
         self.fence_at = None;
-        let progressed = std::mem::replace(&mut self.applied, situation.state.applied) != situation.state.applied;
+        let progressed = std::mem::replace(&mut self.applied, ctx.state.applied) != ctx.state.applied;
         if contact {
-            (self.missed_since, self.switch_on_at, self.confirmed_off) = (None, None, false);
-            (self.failed, self.pause, self.try_at) = (None, 0, 0);
+            (self.contact_lost_at, self.power_on_at, self.confirmed_off) = (None, None, false);
+            (self.failed, self.pause, self.retry_at) = (None, 0, 0);
         } else {
             if progressed {
                 // An entry needs both nodes, so the other one was there just now. Both restart their turns.
-                self.missed_since = None;
+                self.contact_lost_at = None;
             }
             // It takes a hold to notice the loss.
-            self.missed_since.get_or_insert(situation.now.saturating_sub(situation.hold_ns()));
+            self.contact_lost_at.get_or_insert(ctx.now.saturating_sub(ctx.hold_ns()));
         }
-        if self.check_lone_start(situation, pair, out) {
+        if self.check_lone_start(ctx, pair, out) {
             return;
         }
-        if !situation.view.seat.mine && (!contact || situation.state.owns_any(pair.other)) {
-            self.seen.probe_front(pair, out);
+        if !ctx.view.tie_breaker.mine && (!contact || ctx.state.owns_any(pair.other)) {
+            self.observations.probe_client_network(pair, out);
         }
-        if let Attempt::Fenced(number, incarnation, forced) = self.attempt {
+        if let FenceAttempt::Fenced(number, incarnation, forced) = self.attempt {
             self.may_start = true;
-            (self.attempt, self.seated_by) = (Attempt::Taking(number, forced), situation.now + RETRY_MIN);
-            out.push(Command::Pair(PairCommand::TakeSeat(number, incarnation, forced)));
+            (self.attempt, self.tie_breaker_deadline) =
+                (FenceAttempt::TakingTieBreaker(number, forced), ctx.now + RETRY_MIN);
+            out.push(Command::Pair(PairCommand::TakeTieBreaker(number, incarnation, forced)));
             return;
         }
-        let seat = &situation.view.seat;
-        if matches!(self.attempt, Attempt::Taking(_, false)) && !seat.mine {
-            out.wake_at(self.seated_by);
-            if situation.now >= self.seated_by {
-                // The other came back before this machine was elected. The next time that it is missed takes a fence of its own.
-                self.attempt = Attempt::None;
+        let tie_breaker = &ctx.view.tie_breaker;
+        if matches!(self.attempt, FenceAttempt::TakingTieBreaker(_, false)) && !tie_breaker.mine {
+            out.wake_at(self.tie_breaker_deadline);
+            if ctx.now >= self.tie_breaker_deadline {
+                // The other node returned before this one was elected. The next loss of contact
+                // needs a new fence.
+                self.attempt = FenceAttempt::None;
             }
         }
-        match situation.state.alone {
-            Some(alone) if alone.node == situation.me() => self.while_alone(situation, pair.other, out),
-            _ if seat.mine => {
-                // First of all that is said in the log without the other.
-                if situation.leads() && seat.alone != Some(situation.me()) {
-                    let forced = matches!(self.attempt, Attempt::Taking(_, true));
-                    out.propose(alone(situation.me(), pair.other, seat.other_start, false, forced));
-                } else if seat.third == ThirdVote::Both {
-                    // If the third machine's log is longer, nobody is elected before the other is back.
-                    self.wait_for_other(situation, out);
+        match ctx.state.alone {
+            Some(alone) if alone.node == ctx.me() => self.step_alone(ctx, pair.other, out),
+            _ if tie_breaker.mine => {
+                // `alone` must be the first entry that is committed without the other node.
+                if ctx.leads() && tie_breaker.alone != Some(ctx.me()) {
+                    let forced = matches!(self.attempt, FenceAttempt::TakingTieBreaker(_, true));
+                    out.propose(alone(ctx.me(), pair.other, tie_breaker.other_incarnation, false, forced));
+                } else if tie_breaker.third == ThirdVote::Joint {
+                    // If the third voter's log is longer, no leader can be elected until the other
+                    // node is back.
+                    self.power_on_peer_periodically(ctx, out);
                 }
             }
-            // Until both are a pair again this machine follows, and decides nothing.
-            Some(_) => self.wait_for_other(situation, out),
-            None => self.while_pair(situation, pair, here, out),
+            // Until the two are a pair again, this node is a follower and decides nothing.
+            Some(_) => self.power_on_peer_periodically(ctx, out),
+            None => self.step_paired(ctx, pair, local, out),
         }
     }
 
     /// Returns whether this node is starting alone and has to wait. See [`LoneStart`].
-    fn check_lone_start(&mut self, situation: &Situation<'_>, pair: PairSettings, out: &mut Out<'_>) -> bool {
-        let settings = situation.settings;
-        self.may_start |= situation.started() || !settings.adopted.is_empty();
-        if self.may_start || situation.view.seat.alone != Some(situation.me()) {
+    fn check_lone_start(&mut self, ctx: &Context<'_>, pair: PairSettings, out: &mut StepOutput<'_>) -> bool {
+        let settings = ctx.settings;
+        self.may_start |= ctx.started() || !settings.adopted.is_empty();
+        if self.may_start || ctx.view.tie_breaker.alone != Some(ctx.me()) {
             self.lone_start = LoneStart::Clear;
             return false;
         }
-        let other_leads = situation.peer(pair.other).is_some_and(|peer| peer.leader == Some(pair.other));
-        if self.lone_start == LoneStart::Contested && situation.heard(pair.other) && other_leads {
+        let other_leads = ctx.peer(pair.other).is_some_and(|peer| peer.leader == Some(pair.other));
+        if self.lone_start == LoneStart::Contested && ctx.is_reachable(pair.other) && other_leads {
             // The next start has no permission, so it asks the other node and then learns its log.
             out.push(Command::Pair(PairCommand::Permit(false)));
-            out.push(Command::Halt(
+            out.push(Command::Abort(
                 "the other node continued without this one; the agent must restart to rejoin the cluster".into(),
             ));
             return true;
         }
-        self.lone_start = if self.missed_since.is_some() { self.lone_start.next(&self.seen) } else { LoneStart::Clear };
+        self.lone_start =
+            if self.contact_lost_at.is_some() { self.lone_start.next(&self.observations) } else { LoneStart::Clear };
         self.may_start = self.lone_start == LoneStart::Clear;
         if !self.may_start {
-            self.seen.probe_front(pair, out);
+            self.observations.probe_client_network(pair, out);
             if self.lone_start != LoneStart::Probing {
-                self.seen.query_power(pair, out);
+                self.observations.query_power(pair, out);
             }
         }
         !self.may_start
     }
 
-    /// Forgets the other machine; an answer of its device that is still to come counts for nothing.
-    pub(super) fn forget(&mut self) {
-        self.seen.discard();
-        let seen = std::mem::take(&mut self.seen);
-        *self = Self { number: self.number, permit_at: self.permit_at, seen, ..Self::default() };
+    /// Forgets the other node. A late result from its fence device is ignored.
+    pub(super) fn reset(&mut self) {
+        self.observations.discard();
+        let observations = std::mem::take(&mut self.observations);
+        *self = Self { number: self.number, permit_at: self.permit_at, observations, ..Self::default() };
     }
 
-    /// A third machine votes: nobody needs a fence any more to go on without the other.
-    fn end(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) {
-        if situation.settings.pair.is_none() {
+    /// Ends two-node operation. With a third voter, no node needs a fence to continue without the
+    /// other.
+    fn end(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        if ctx.settings.pair.is_none() {
             return;
         }
-        self.forget();
-        if situation.view.seat.may_fence {
-            self.permit(situation, false, out);
+        self.reset();
+        if ctx.view.tie_breaker.may_fence {
+            self.set_permission(ctx, false, out);
         }
     }
 
-    /// The permission stands for this: what the log here says was agreed on by both, and it was so since the machine booted.
-    fn keep_permission(&mut self, situation: &Situation<'_>, other: VoterId, left: bool, out: &mut Out<'_>) {
-        let m = &situation.settings.mutations;
-        let started = situation.started() || (m.permit_unstarted && situation.contact(other));
+    /// Obtains or drops the permission to fence. The permission means that both nodes have agreed
+    /// on the local log since this machine booted.
+    fn update_permission(&mut self, ctx: &Context<'_>, other: VoterId, left: bool, out: &mut StepOutput<'_>) {
+        let mutations = &ctx.settings.mutations;
+        let started = ctx.started() || (mutations.permit_unstarted && ctx.has_contact(other));
         // A node that stops keeps the permission unless it can tell the other node that it leaves.
-        let wanted = started && !left && situation.state.alone_but(situation.me()).is_none();
-        // An agent that starts again goes on with the permission of before.
-        if situation.view.seat.may_fence == wanted || (!started && !left) {
+        let wanted = started && !left && ctx.state.peer_running_alone(ctx.me()).is_none();
+        // A restarted agent keeps the permission of its predecessor.
+        if ctx.view.tie_breaker.may_fence == wanted || (!started && !left) {
             return;
         }
-        self.permit(situation, wanted, out);
+        self.set_permission(ctx, wanted, out);
     }
 
-    fn permit(&mut self, situation: &Situation<'_>, wanted: bool, out: &mut Out<'_>) {
-        if situation.now >= self.permit_at {
-            self.permit_at = situation.now + RETRY_MIN;
+    fn set_permission(&mut self, ctx: &Context<'_>, wanted: bool, out: &mut StepOutput<'_>) {
+        if ctx.now >= self.permit_at {
+            self.permit_at = ctx.now + RETRY_MIN;
             out.push(Command::Pair(PairCommand::Permit(wanted)));
         }
         out.wake_at(self.permit_at);
     }
 
-    fn while_alone(&mut self, situation: &Situation<'_>, other: VoterId, out: &mut Out<'_>) {
-        let fenced = matches!(self.attempt, Attempt::Taking(..));
-        if std::mem::take(&mut self.attempt) != Attempt::None && fenced && !self.confirmed_off {
-            out.push(Command::Pair(PairCommand::SwitchOn));
+    fn step_alone(&mut self, ctx: &Context<'_>, other: VoterId, out: &mut StepOutput<'_>) {
+        let fenced = matches!(self.attempt, FenceAttempt::TakingTieBreaker(..));
+        if std::mem::take(&mut self.attempt) != FenceAttempt::None && fenced && !self.confirmed_off {
+            out.push(Command::Pair(PairCommand::PowerOn));
         }
-        if !situation.leads() || !has_caught_up(situation, other) {
-            self.well_since = None;
+        if !ctx.leads() || !has_caught_up(ctx, other) {
+            self.healthy_since = None;
             return;
         }
-        let since = *self.well_since.get_or_insert(situation.now);
-        let at = since + self.well_for.max(WELL_MIN);
+        let since = *self.healthy_since.get_or_insert(ctx.now);
+        let at = since + self.rejoin_delay.max(REJOIN_DELAY_MIN);
         out.wake_at(at);
-        if situation.now >= at && situation.view.seat.mine && out.propose(Entry::Seat(SeatEntry::Pair)) {
-            self.paired_at = situation.now;
+        if ctx.now >= at && ctx.view.tie_breaker.mine && out.propose(Entry::TieBreaker(TieBreakerEntry::Pair)) {
+            self.paired_at = ctx.now;
         }
     }
 
-    fn while_pair(&mut self, situation: &Situation<'_>, pair: PairSettings, here: Here, out: &mut Out<'_>) {
-        self.well_since = None;
-        let seat = &situation.view.seat;
-        let Some(since) = self.missed_since else {
-            // The other needs no fence where this machine leaves by itself, and has no permission any more. It says so in its own log first:
-            // an entry that only this one had would keep both from leading.
-            if here.left && !seat.may_fence && situation.view.raft.leader == Some(pair.other) {
-                out.propose(alone(pair.other, situation.me(), situation.incarnation(), true, false));
+    fn step_paired(&mut self, ctx: &Context<'_>, pair: PairSettings, local: LocalStatus, out: &mut StepOutput<'_>) {
+        self.healthy_since = None;
+        let tie_breaker = &ctx.view.tie_breaker;
+        let Some(since) = self.contact_lost_at else {
+            // The other node needs no fence if this one shuts down and has dropped its permission.
+            // The entry must be in the other node's log first. If only this node had it, neither
+            // could become the leader.
+            if local.left && !tie_breaker.may_fence && ctx.view.raft.leader == Some(pair.other) {
+                out.propose(alone(pair.other, ctx.me(), ctx.incarnation(), true, false));
             }
             return;
         };
-        if self.attempt != Attempt::None || seat.alone.is_some() || here.left {
+        if self.attempt != FenceAttempt::None || tie_breaker.alone.is_some() || local.left {
             return;
         }
-        if !seat.may_fence && !situation.settings.mutations.fence_unpermitted {
-            self.wait_for_other(situation, out);
+        if !tie_breaker.may_fence && !ctx.settings.mutations.fence_unpermitted {
+            self.power_on_peer_periodically(ctx, out);
             return;
         }
-        // While a third machine comes, who has fenced the other still needs its vote.
-        let third_is_heard = || situation.others().any(|v| v != pair.other && situation.heard(v));
-        if seat.third == ThirdVote::Both && !third_is_heard() {
+        // While a third voter joins or leaves, a node that has fenced the other still needs the
+        // third vote.
+        let third_is_reachable = || ctx.others().any(|v| v != pair.other && ctx.is_reachable(v));
+        if tie_breaker.third == ThirdVote::Joint && !third_is_reachable() {
             return;
         }
-        if in_maintenance(situation, pair.other) {
+        if in_maintenance(ctx, pair.other) {
             return;
         }
         // Most losses of contact are over before it is worth running a fence agent.
         let query_at = since.saturating_add(pair.early_ns / 4);
         out.wake_at(query_at);
-        if situation.now >= query_at && !situation.heard(pair.other) && self.failed.is_none() {
-            self.seen.query_power(pair, out);
+        if ctx.now >= query_at && !ctx.is_reachable(pair.other) && self.failed.is_none() {
+            self.observations.query_power(pair, out);
         }
-        let evidence = self.evidence(situation, pair, here);
-        let Some(delay) = turns::delay(pair, situation.hold_ns(), evidence) else { return };
-        // An owner that has answered since the backplane failed may merely be stalled now.
-        let answered_at = self.seen.answered_at.filter(|_| !evidence.primary && !evidence.other_is_hung);
-        let silent_at = answered_at.map_or(0, |at| at.saturating_add(pair.early_ns));
-        let at = self.try_at.max(since.saturating_add(delay)).max(silent_at);
+        let evidence = self.evidence(ctx, pair, local);
+        let Some(delay) = turns::delay(pair, ctx.hold_ns(), evidence) else { return };
+        // An owner that has responded since the backplane failed may merely be stalled now.
+        let answered_at = self.observations.answered_at.filter(|_| !evidence.primary && !evidence.other_is_hung);
+        let unanswered_at = answered_at.map_or(0, |at| at.saturating_add(pair.early_ns));
+        let at = self.retry_at.max(since.saturating_add(delay)).max(unanswered_at);
         self.fence_at = Some(at);
         out.wake_at(at);
-        if situation.now >= at {
-            // Where the other comes and goes, it has to be well for longer each time.
-            let steady = situation.now > self.paired_at.saturating_add(STEADY);
-            self.well_for = if steady { WELL_MIN } else { (2 * self.well_for).clamp(WELL_MIN, WELL_MAX) };
+        if ctx.now >= at {
+            // If the other node is flapping, it must be healthy for longer each time.
+            let steady = ctx.now > self.paired_at.saturating_add(STABLE_AFTER);
+            self.rejoin_delay = if steady {
+                REJOIN_DELAY_MIN
+            } else {
+                (2 * self.rejoin_delay).clamp(REJOIN_DELAY_MIN, REJOIN_DELAY_MAX)
+            };
             self.number += 1;
-            self.attempt = Attempt::Fencing(self.number, seat.other_start);
+            self.attempt = FenceAttempt::Fencing(self.number, tie_breaker.other_incarnation);
             out.push(Command::Pair(PairCommand::Fence(self.number)));
         }
     }
 
-    fn evidence(&self, situation: &Situation<'_>, pair: PairSettings, here: Here) -> Evidence {
-        let (mine, theirs) = (situation.state.owned(situation.me()), situation.state.owned(pair.other));
-        let primary = mine > theirs || (mine == theirs && situation.me() < pair.other);
-        let other_may_be_early = situation.reports.get(&pair.other).is_none_or(|report| !report.never_fences_early);
+    fn evidence(&self, ctx: &Context<'_>, pair: PairSettings, local: LocalStatus) -> Evidence {
+        let (mine, theirs) = (ctx.state.owned(ctx.me()), ctx.state.owned(pair.other));
+        let primary = mine > theirs || (mine == theirs && ctx.me() < pair.other);
+        let other_may_be_early = ctx.reports.get(&pair.other).is_none_or(|report| !report.never_fences_early);
         Evidence {
             primary,
-            secondary_may_be_early: if primary { other_may_be_early } else { self.may_be_early() },
-            front: self.seen.front,
-            other_is_off: self.seen.other_is_off,
-            other_is_hung: situation.wedged(pair.other),
-            settled: situation.view.raft.log_index <= situation.state.applied,
-            frozen: here.is_frozen,
+            secondary_may_be_early: if primary { other_may_be_early } else { self.may_fence_early() },
+            client_probe: self.observations.client_probe,
+            other_is_off: self.observations.other_is_off,
+            other_is_hung: ctx.is_hung(pair.other),
+            settled: ctx.view.raft.log_index <= ctx.state.applied,
+            frozen: local.is_frozen,
         }
     }
 
-    /// This machine may do nothing before the other is back: it may be off.
-    fn wait_for_other(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) {
-        let paused = situation.pair().is_some_and(|pair| in_maintenance(situation, pair.other));
-        if self.missed_since.is_none() || self.confirmed_off || paused {
+    /// Powers the other node on at intervals. This node can do nothing until the other is back, and
+    /// the other may be off.
+    fn power_on_peer_periodically(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        let paused = ctx.pair().is_some_and(|pair| in_maintenance(ctx, pair.other));
+        if self.contact_lost_at.is_none() || self.confirmed_off || paused {
             return;
         }
-        let at = *self.switch_on_at.get_or_insert(situation.now + SWITCH_ON);
+        let at = *self.power_on_at.get_or_insert(ctx.now + POWER_ON_INTERVAL);
         out.wake_at(at);
-        if situation.now >= at {
-            self.switch_on_at = Some(situation.now + SWITCH_ON);
-            out.push(Command::Pair(PairCommand::SwitchOn));
+        if ctx.now >= at {
+            self.power_on_at = Some(ctx.now + POWER_ON_INTERVAL);
+            out.push(Command::Pair(PairCommand::PowerOn));
         }
     }
 }
 
 /// Whether the cluster or one of the two nodes is in maintenance. No power is switched automatically then.
-pub(super) fn in_maintenance(situation: &Situation<'_>, other: VoterId) -> bool {
-    let scopes = [Scope::Cluster, Scope::Node(situation.me()), Scope::Node(other)];
-    scopes.into_iter().any(|scope| situation.state.switches.contains(&Switch::Maintenance(scope)))
+pub(super) fn in_maintenance(ctx: &Context<'_>, other: VoterId) -> bool {
+    let scopes = [Scope::Cluster, Scope::Node(ctx.me()), Scope::Node(other)];
+    scopes.into_iter().any(|scope| ctx.state.admin_flags.contains(&AdminFlag::Maintenance(scope)))
 }
 
 fn alone(node: VoterId, other: VoterId, incarnation: Incarnation, left: bool, forced: bool) -> Entry {
-    Entry::Seat(SeatEntry::Alone { node, other, incarnation, left, forced })
+    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left, forced })
 }
 
-/// Whether the other is back, with its barrier in the log and the whole log on its disk.
-fn has_caught_up(situation: &Situation<'_>, other: VoterId) -> bool {
-    let begun = situation.state.incarnation(other);
-    let whole = |p: &super::view::PeerView| {
-        Some(p.incarnation) == begun
-            && p.gate_index >= situation.state.applied
-            && p.log_index >= situation.view.raft.log_index
+/// Whether the other node is back, with its barrier in the log and the whole log on its disk.
+fn has_caught_up(ctx: &Context<'_>, other: VoterId) -> bool {
+    let begun = ctx.state.incarnation(other);
+    let has_whole_log = |p: &super::view::PeerView| {
+        Some(p.incarnation) == begun && p.gate_index >= ctx.state.applied && p.log_index >= ctx.view.raft.log_index
     };
-    situation.contact(other) && situation.peer(other).is_some_and(whole)
+    ctx.has_contact(other) && ctx.peer(other).is_some_and(has_whole_log)
 }
 
-/// Whether an entry may be proposed now. Nothing but the first words of a machine that goes on alone may wait in a log that the other does
-/// not get: what is open there makes both more careful.
-pub(super) fn may_propose(situation: &Situation<'_>, entry: &Entry) -> bool {
-    let Some(pair) = situation.pair() else { return true };
+/// Whether an entry may be proposed now.
+///
+/// Only barriers and tie-breaker entries may wait in a log that the other node does not receive.
+/// Uncommitted entries make the roles uncertain, which delays fencing.
+pub(super) fn may_propose(ctx: &Context<'_>, entry: &Entry) -> bool {
+    let Some(pair) = ctx.pair() else { return true };
     match entry {
-        Entry::Barrier { .. } | Entry::Seat(_) => true,
-        _ if situation.state.alone.is_some_and(|alone| alone.node == situation.me()) => true,
-        _ => !situation.view.seat.mine && situation.contact(pair.other),
+        Entry::Barrier { .. } | Entry::TieBreaker(_) => true,
+        _ if ctx.state.alone.is_some_and(|alone| alone.node == ctx.me()) => true,
+        _ => !ctx.view.tie_breaker.mine && ctx.has_contact(pair.other),
     }
 }

@@ -1,94 +1,97 @@
 //! A voter's floors and promises (docs/internals/safety.md, rules 1, 3 and 5).
 //!
-//! The floor goes up first; then the shell takes a fresh view; only a view that shows the infinite floor may start the
-//! arithmetic of the hold, because only its R is sure to be the last one.
+//! The floor is raised first, and then the driver takes a fresh view. The hold is computed only
+//! from a view that shows the infinite floor, because only that view is certain to contain the
+//! final R.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    command::{Command, Fact},
+    command::{ClusterEvent, Command},
+    context::Context,
     ids::{Index, Nanos, VoterId},
     message::Message,
-    situation::Situation,
     state::State,
-    step_output::Out,
+    step_output::StepOutput,
 };
 
 #[cfg(test)]
 mod tests;
 
-/// What this voter was asked to promise, and what it promises.
+/// The promises that were requested from this voter, and those that it is making.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    /// Requests that the state here does not match yet or that were not looked at yet; one a node.
-    asked: BTreeMap<VoterId, Asked>,
-    given: BTreeMap<VoterId, Given>,
+    /// At most one request per node, which is new or does not match the local state yet.
+    requested: BTreeMap<VoterId, RequestedPromise>,
+    active: BTreeMap<VoterId, ActivePromise>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct RequestedPromise {
     last: Index,
     by: BTreeSet<VoterId>,
 }
 
 #[derive(Debug)]
-struct Given {
+struct ActivePromise {
     last: Index,
-    /// Who waits for the promise.
+    /// The voters that are waiting for the promise.
     by: BTreeSet<VoterId>,
-    /// The end of the hold as it was before the floor went up: only the mutation `skip_reread` uses it.
-    end_when_asked: Nanos,
+    /// The end of the hold as computed before the floor was raised. Only the mutation `skip_reread`
+    /// uses it.
+    hold_end_at_request: Nanos,
 }
 
 impl Promises {
-    /// A leader asks. Kept until the state here matches `last`; it asks again, so nothing is lost by forgetting.
-    pub(super) fn ask(&mut self, by: VoterId, node: VoterId, last: Index) {
-        let asked = self.asked.entry(node).or_insert_with(|| Asked { last, by: BTreeSet::new() });
-        if last > asked.last {
-            *asked = Asked { last, by: BTreeSet::new() };
+    /// Records a leader's request, and keeps it until the local state matches `last`. Leaders
+    /// repeat their requests, so dropping one loses nothing.
+    pub(super) fn request(&mut self, by: VoterId, node: VoterId, last: Index) {
+        let requested = self.requested.entry(node).or_insert_with(|| RequestedPromise { last, by: BTreeSet::new() });
+        if last > requested.last {
+            *requested = RequestedPromise { last, by: BTreeSet::new() };
         }
-        if last == asked.last {
-            asked.by.insert(by);
+        if last == requested.last {
+            requested.by.insert(by);
         }
     }
 
-    /// Whether this voter promises about `node`.
-    pub(super) fn gives(&self, node: VoterId) -> bool {
-        self.given.contains_key(&node)
+    /// Whether this voter is promising about `node`.
+    pub(super) fn is_promising(&self, node: VoterId) -> bool {
+        self.active.contains_key(&node)
     }
 
-    /// The nodes about which this voter promises.
+    /// Returns the nodes about which this voter is promising.
     pub(super) fn mask(&self) -> u16 {
-        self.given.keys().fold(0, |mask, v| mask | v.bit())
+        self.active.keys().fold(0, |mask, v| mask | v.bit())
     }
 
-    /// Brings the floors in line and answers those whose promise is ripe. Returns the promises that this voter makes to
-    /// itself as the leader.
-    pub(super) fn step(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) -> Vec<(VoterId, Index)> {
-        self.take_up(situation);
+    /// Updates the floors, and sends the promises whose hold has expired. Returns the promises that
+    /// this voter makes to itself as the leader.
+    pub(super) fn step(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) -> Vec<(VoterId, Index)> {
+        self.activate_requests(ctx);
         let mut own = Vec::new();
-        for (&node, peer) in &situation.view.peers {
-            if node == situation.me() {
+        for (&node, peer) in &ctx.view.peers {
+            if node == ctx.me() {
                 continue;
             }
-            let floor = self.floor(situation, node);
+            let floor = self.floor(ctx, node);
             if peer.floor != floor {
                 out.push(Command::SetFloor { peer: node, floor });
-                if floor == Index::MAX && self.gives(node) {
-                    out.record(Fact::FloorRaised(node));
+                if floor == Index::MAX && self.is_promising(node) {
+                    out.record(ClusterEvent::FloorRaised(node));
                 }
             }
-            let Some(given) = self.given.get_mut(&node) else {
+            let Some(active) = self.active.get_mut(&node) else {
                 continue;
             };
-            if given.by.is_empty() || !given.is_ripe(situation, node, peer.floor, out) {
+            if active.by.is_empty() || !active.hold_has_expired(ctx, node, peer.floor, out) {
                 continue;
             }
-            for to in std::mem::take(&mut given.by) {
-                if to == situation.me() {
-                    own.push((node, given.last));
+            for to in std::mem::take(&mut active.by) {
+                if to == ctx.me() {
+                    own.push((node, active.last));
                 } else {
-                    let message = Message::Promise { node, last: given.last, incarnation: situation.incarnation() };
+                    let message = Message::Promise { node, last: active.last, incarnation: ctx.incarnation() };
                     out.push(Command::Send { to, message });
                 }
             }
@@ -96,73 +99,77 @@ impl Promises {
         own
     }
 
-    /// Ends promises that a conclusion has overtaken, and turns the requests that match the state into promises.
-    fn take_up(&mut self, situation: &Situation<'_>) {
-        let concluded = |node: &VoterId| situation.state.concluded(*node);
-        self.given.retain(|node, given| concluded(node) == Some(given.last));
-        if !situation.started() {
-            // An earlier incarnation may have acknowledged after what this one knows: it promises nothing (rule 5).
-            self.asked.clear();
+    /// Ends the promises that a conclusion has superseded, and activates the requests that match
+    /// the state.
+    fn activate_requests(&mut self, ctx: &Context<'_>) {
+        let concluded = |node: &VoterId| ctx.state.concluded(*node);
+        self.active.retain(|node, active| concluded(node) == Some(active.last));
+        if !ctx.started() {
+            // An earlier incarnation may have acknowledged later than this one knows, so it
+            // promises nothing yet (rule 5).
+            self.requested.clear();
             return;
         }
-        let matching = |node: &VoterId, asked: &Asked| concluded(node) == Some(asked.last);
-        let due: Vec<VoterId> = self.asked.iter().filter(|(n, a)| matching(n, a)).map(|(n, _)| *n).collect();
+        let matching = |node: &VoterId, requested: &RequestedPromise| concluded(node) == Some(requested.last);
+        let due: Vec<VoterId> = self.requested.iter().filter(|(n, a)| matching(n, a)).map(|(n, _)| *n).collect();
         for node in due {
-            let Some(asked) = self.asked.remove(&node) else {
+            let Some(requested) = self.requested.remove(&node) else {
                 continue;
             };
-            if node == situation.me() {
+            if node == ctx.me() {
                 continue;
             }
-            let end_when_asked = hold_end(situation, node);
-            let fresh = Given { last: asked.last, by: BTreeSet::new(), end_when_asked };
-            self.given.entry(node).or_insert(fresh).by.extend(asked.by);
+            let hold_end_at_request = hold_end(ctx, node);
+            let fresh = ActivePromise { last: requested.last, by: BTreeSet::new(), hold_end_at_request };
+            self.active.entry(node).or_insert(fresh).by.extend(requested.by);
         }
-        self.asked.retain(|node, asked| concluded(node).is_some_and(|c| asked.last > c));
+        self.requested.retain(|node, requested| concluded(node).is_some_and(|c| requested.last > c));
     }
 
-    /// The floor that shall be in force for `node`.
-    fn floor(&self, situation: &Situation<'_>, node: VoterId) -> Index {
-        let m = &situation.settings.mutations;
-        let Some(concluded) = situation.state.concluded(node) else {
+    /// Returns the floor that should be in force for `node`.
+    fn floor(&self, ctx: &Context<'_>, node: VoterId) -> Index {
+        let mutations = &ctx.settings.mutations;
+        let Some(concluded) = ctx.state.concluded(node) else {
             return Index::MAX;
         };
-        if !situation.started() {
-            return if m.floor_zero_after_restart { 0 } else { Index::MAX };
+        if !ctx.started() {
+            return if mutations.floor_zero_after_restart { 0 } else { Index::MAX };
         }
-        if self.gives(node) && !m.skip_floor_raise {
+        if self.is_promising(node) && !mutations.skip_floor_raise {
             return Index::MAX;
         }
-        if m.skip_conclusion_floor { 0 } else { concluded }
+        if mutations.skip_conclusion_floor { 0 } else { concluded }
     }
 }
 
-impl Given {
-    fn is_ripe(&self, situation: &Situation<'_>, node: VoterId, floor: Index, out: &mut Out<'_>) -> bool {
-        let m = &situation.settings.mutations;
-        if floor != Index::MAX && !m.skip_floor_raise {
+impl ActivePromise {
+    fn hold_has_expired(&self, ctx: &Context<'_>, node: VoterId, floor: Index, out: &mut StepOutput<'_>) -> bool {
+        let mutations = &ctx.settings.mutations;
+        if floor != Index::MAX && !mutations.skip_floor_raise {
             return false;
         }
-        let end = if m.skip_reread { self.end_when_asked } else { hold_end(situation, node) };
-        // By the hardware: NTP may hurry this machine's clock. What it gained after the view was taken is not known.
-        let end = if m.trust_clock { end } else { end.saturating_add(situation.view.gained) };
-        let now = if m.trust_clock { situation.now } else { situation.view.now };
-        // A step that comes long after its view is done again with a fresh one.
-        out.wake_at(end.max(situation.now + 1));
-        now >= end || m.skip_hold
+        let end = if mutations.skip_reread { self.hold_end_at_request } else { hold_end(ctx, node) };
+        // The hold is measured on the hardware clock, because NTP may speed up this machine's
+        // clock. The gain is known only up to the time of the view.
+        let end = if mutations.trust_clock { end } else { end.saturating_add(ctx.view.clock_gain) };
+        let now = if mutations.trust_clock { ctx.now } else { ctx.view.now };
+        // A step that runs long after its view was taken is repeated with a fresh view.
+        out.wake_at(end.max(ctx.now + 1));
+        now >= end || mutations.skip_hold
     }
 }
 
-/// The end of the hold by the R of this very view.
-fn hold_end(situation: &Situation<'_>, node: VoterId) -> Nanos {
-    let Some(peer) = situation.peer(node) else {
+/// Returns the end of the hold, based on the R in the current view.
+fn hold_end(ctx: &Context<'_>, node: VoterId) -> Nanos {
+    let Some(peer) = ctx.peer(node) else {
         return Nanos::MAX;
     };
-    let since = situation.detector.hold(node, peer).base(&situation.settings.mutations);
-    situation.deadline(since, situation.hold_ns())
+    let since = ctx.detector.hold(node, peer).base(&ctx.settings.mutations);
+    ctx.deadline(since, ctx.hold_ns())
 }
 
-/// Whether a promise from `voter` in `incarnation` may count: it speaks of the incarnation that the log knows.
-pub(super) fn counts(state: &State, node: VoterId, voter: VoterId, incarnation: u64, any_incarnation: bool) -> bool {
+/// Whether a promise from `voter` may count. It must be about another node, and from the
+/// incarnation on record.
+pub(super) fn is_valid(state: &State, node: VoterId, voter: VoterId, incarnation: u64, any_incarnation: bool) -> bool {
     voter != node && state.incarnation(voter).is_some_and(|i| any_incarnation || (i == incarnation && i != 0))
 }

@@ -1,39 +1,43 @@
-//! Which entries and messages a voter's program can read: one number, which it reports to the others.
+//! The protocol version, which determines the entries and messages that a voter can read.
 //!
-//! An entry that only some voters can read would split their logs' meaning, so nobody proposes it before all have a number that includes
-//! it. The first release has no number in its reports. It says what it can read by a flag a feature, and reads these flags from others;
-//! the wire form here keeps both.
+//! An entry that only some voters can read would make their states diverge, so it is proposed only
+//! once all voters have reported a version that includes it. The first release reports no version.
+//! It sends one flag per feature and expects these flags from others, so the wire format has both.
 
 use serde::{Deserialize, Serialize};
 
-/// The number of a program. Whoever adds an entry or a message that earlier programs cannot read adds a constant above the last one, makes
-/// it [`Protocol::OWN`], and compares with it wherever the new thing is proposed or sent.
+/// A protocol version. To add an entry or message that earlier versions cannot read, add a higher
+/// constant, make it [`Protocol::CURRENT`], and compare with it wherever the addition is proposed
+/// or sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "Wire", into = "Wire")]
 pub struct Protocol(u32);
 
 impl Protocol {
-    /// The first release. The default is less: a program from before it, or a report that says nothing.
+    /// The first release. The default is lower, and stands for an earlier build or a report without
+    /// a version.
     pub const RELEASED: Self = Self(1);
-    /// [`crate::entry::VotersEntry::Vacate`].
+    /// Adds [`crate::entry::VotersEntry::Vacate`].
     pub const VACATE: Self = Self(2);
-    /// The messages between agents that report downtime, name the operator of a move, and carry event histories.
+    /// Adds the messages between agents that report downtime, name the operator of a move, and
+    /// carry event histories.
     pub const EVENTS: Self = Self(3);
-    /// What this program reads.
-    pub const OWN: Self = Self::EVENTS;
+    /// The version of this build.
+    pub const CURRENT: Self = Self::EVENTS;
 }
 
-/// As it stands among the keys of a report.
+/// The fields that represent the version in a report.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Wire {
-    /// Left out by the first release, and by all before it.
+    /// The first release and earlier builds omit this field.
     protocol: u32,
     #[serde(flatten)]
     flags: Flags,
 }
 
-/// What the first release asks for before it uses a feature. All of them come with [`Protocol::RELEASED`].
+/// The flags that the first release checks before it uses a feature. [`Protocol::RELEASED`] implies
+/// all of them.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Flags {
@@ -88,7 +92,7 @@ mod tests {
         message::{Message, Report},
     };
 
-    /// A letter as the first release writes it, key by key.
+    /// A message exactly as the first release writes it.
     const FROM_RELEASED: &str = concat!(
         r#"{"Report":{"incarnation":3,"sequence":41,"silent":4,"promising":0,"applied":17,"ready":true,"front_up":true,"#,
         r#""same_configuration":true,"unfit":["db"],"unready":[["web","it has no haproxy"]],"steers":2,"running":[],"#,
@@ -101,12 +105,12 @@ mod tests {
         Report {
             incarnation: 3,
             sequence: 41,
-            silent: 4,
+            unreachable: 4,
             applied: 17,
             ready: true,
-            front_up: true,
+            interfaces_up: true,
             same_configuration: true,
-            unfit: vec![GroupId::new("db")],
+            refused_groups: vec![GroupId::new("db")],
             unready: vec![(GroupId::new("web"), "it has no haproxy".to_owned())],
             steers: 2,
             protocol: Protocol::RELEASED,
@@ -130,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn a_number_outlives_the_wire_and_says_all_that_came_before() {
-        for protocol in [Protocol::default(), Protocol::OWN, Protocol(Protocol::OWN.0 + 1)] {
+    fn a_version_round_trips_and_implies_the_legacy_flags() {
+        for protocol in [Protocol::default(), Protocol::CURRENT, Protocol(Protocol::CURRENT.0 + 1)] {
             let text = serde_json::to_string(&protocol).unwrap();
             assert_eq!(serde_json::from_str::<Protocol>(&text).unwrap(), protocol);
             let flags: BTreeMap<String, Value> = serde_json::from_str(&text).unwrap();
@@ -141,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_lacks_any_of_the_first_releases_features_is_older() {
+    fn a_missing_legacy_flag_means_a_version_before_the_first_release() {
         let all = serde_json::to_value(Protocol::RELEASED).unwrap();
         for missing in all.as_object().unwrap().keys().filter(|key| *key != "protocol") {
             let mut flags = all.clone();

@@ -1,127 +1,129 @@
-//! Why the state refuses an entry: the premise that no longer holds.
+//! The reasons for which the state machine rejects an entry.
 
 use super::ids::{GroupId, VoterId};
 
-/// Why an entry was refused. Never a fault of the log: somebody was faster, and whoever proposed the entry looks again.
+/// The precondition of an entry that no longer holds. A rejection is not an error of the log.
+/// Another entry came first, and the proposer reevaluates.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// A list of voters that is too short, names one twice, or names a number outside 1 to 8.
+    /// The list of voters is too short, has a duplicate, or has an ID outside 1 to 8.
     #[error(
         "invalid member list (too few members, no node, a duplicate, or an ID outside 1 to 8); correct \
                  the configuration"
     )]
     VotersInvalid,
-    /// Without the voter too few would be left.
+    /// Too few voters would remain without this one.
     #[error(
         "removing {} would leave fewer than three members, or no node; add a member first, or use `baton \
                  member replace`", .0.name()
     )]
     TooFewVoters(VoterId),
-    /// The cluster has other voters than a list of groups came with: only entries of their own change them.
+    /// A `Configure` entry has other voters than the state. Only `Voters` entries change them.
     #[error("the cluster's members or their roles have changed; the leader will retry")]
     VotersDiffer,
-    /// The same of the lease; or one of no length was to become the cluster's.
+    /// A `Configure` entry has another lease duration than the state, or a duration of 0 was
+    /// proposed.
     #[error("the cluster's lease duration has changed; the leader will retry")]
     LeaseDiffers,
-    /// Another change of voters or lease came first, or there is none to be settled.
+    /// Another change of the membership or lease duration came first, or there is no change to
+    /// settle.
     #[error("the members or the lease duration changed in the meantime; the leader will retry")]
     OtherChange,
-    /// Not every owner counts by the last change yet.
+    /// The previous change is not settled yet.
     #[error("the previous change to the members or the lease duration is still in progress; the leader will retry")]
     ChangeOpen,
-    /// The voter that shall be removed has something to do.
+    /// The voter to be removed still owns, moves or drains a group, or is unfenced.
     #[error(
         "{} owns or is moving a group, or may still write to a group's storage; run `baton standby` on \
                  it first (for storage, see `baton fence`)", .0.name()
     )]
     StillNeeded(VoterId),
-    /// No such voter.
     #[error("{} is not in the cluster; check the [[voter]] sections of the configuration", .0.name())]
     UnknownVoter(VoterId),
-    /// No such group.
     #[error("group {0} is not in the cluster; check the [[group]] sections of the configuration")]
     UnknownGroup(GroupId),
-    /// An arbiter, where a node is needed.
+    /// The entry names an arbiter where a node is required.
     #[error("{} is an arbiter and cannot run groups; specify a node", .0.name())]
     NotANode(VoterId),
-    /// The voter has restarted since, or has not yet begun.
+    /// The voter has restarted since, or has no barrier yet.
     #[error("the cluster state records a different start of the agent on {}; the agent must rejoin first", .0.name())]
     StaleIncarnation(VoterId),
-    /// A conclusion about the node came first.
+    /// Another conclusion about the node came first.
     #[error("another failover decision about {} was made first; the leader will retry", .0.name())]
     OtherRound(VoterId),
-    /// A promise that is the node's own or is named twice.
+    /// A promise comes from the node itself, or is listed twice.
     #[error("the failover vote of {} is a duplicate or concerns itself; the leader will retry", .0.name())]
     PromiseNotCounted(VoterId),
-    /// Too few promises.
+    /// There are too few promises.
     #[error("the failover of {} has {promised} of {needed} required votes; the leader will retry", .node.name())]
     NoMajority {
-        /// The node.
         node: VoterId,
-        /// How many promised.
+        /// The number of promises that count.
         promised: usize,
-        /// How many it takes.
+        /// The size of a majority.
         needed: usize,
     },
-    /// The conclusion does not name exactly the groups that the node owns or moves.
+    /// The conclusion does not list exactly the groups that the node owns or is moving.
     #[error("the groups on {} changed in the meantime; the leader will retry", .0.name())]
     OtherGroups(VoterId),
-    /// The group's epoch changed.
+    /// The group's epoch has changed.
     #[error("the ownership of group {0} changed in the meantime (new epoch); the request will be reevaluated")]
     OtherEpoch(GroupId),
-    /// The group's owner is not the one that the entry presumes.
+    /// The group's owner is not the one that the entry assumes.
     #[error("the owner of group {0} changed in the meantime; the request will be reevaluated")]
     OtherOwner(GroupId),
-    /// The group's movement is not the one that the entry presumes.
+    /// The group's move is not the one that the entry assumes.
     #[error("the move of group {0} ended or was replaced in the meantime; the request will be reevaluated")]
     OtherMovement(GroupId),
-    /// Flows of an earlier move still drain on another node, or drain no more.
+    /// An earlier move is still draining on another node, or the drain that the entry refers to has
+    /// ended.
     #[error(
         "connections from the last move of group {0} are still draining on another node, or the drain has \
              just ended; try again later"
     )]
     Draining(GroupId),
-    /// An operator's switch stands against it.
+    /// An admin flag or a stopped cluster forbids the entry.
     #[error(
         "group {0} is stopped, or the group or its node is in maintenance; start the group or end \
              maintenance first"
     )]
     StoppedOrInMaintenance(GroupId),
-    /// The node's replica of the storage lacks writes, or lacks them since another entry than the one that was named.
+    /// The node's replica is outdated, or was marked as outdated by another entry than the one
+    /// named.
     #[error(
         "the storage replica of group {} on {} is outdated; it must catch up with the owner's replica first",
         .0,
         .1.name()
     )]
     Outdated(GroupId, VoterId),
-    /// Somebody else may write to the storage, or nobody is known to need a fence.
+    /// Another node may still write to the storage, or the named node is not unfenced.
     #[error(
         "the storage of group {0} is waiting for fencing, or for a different node to be fenced; the \
                  request will be reevaluated"
     )]
     OtherWriter(GroupId),
-    /// A claim that is too long, or too many.
+    /// A claim is too long, or there are too many claims.
     #[error("the storage of group {0} has too many clients, or a client name is too long; configure fewer resources")]
     ClaimTooLarge(GroupId),
-    /// An attribute that is too long, or too many.
+    /// An attribute is too long, or there are too many attributes.
     #[error(
         "the attribute name or value is too long, or there are too many attributes; resource agents \
                  should delete unused attributes"
     )]
     AttributeTooLarge,
-    /// Of two machines another is alone, or none, or the one that was fenced has started again.
+    /// A different node, or none, is alone, or the fenced node has restarted.
     #[error(
         "the other node restarted after it was fenced, or the surviving node has changed; the request \
                  will be reevaluated"
     )]
-    OtherSeat,
-    /// The target has not said that it can receive.
+    OtherTieBreaker,
+    /// The target of the move has not reported that it is ready.
     #[error("the target node for the move of group {0} is not ready; the owner is waiting for it")]
     NotReady(GroupId),
 }
 
 impl Refusal {
-    /// A short name, the label of the metric and of the flight recorder.
+    /// Returns the label for metrics and the flight recorder.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::VotersInvalid => "voters_invalid",
@@ -149,7 +151,7 @@ impl Refusal {
             Self::OtherWriter(_) => "other_writer",
             Self::ClaimTooLarge(_) => "claim_too_large",
             Self::AttributeTooLarge => "attribute_too_large",
-            Self::OtherSeat => "other_seat",
+            Self::OtherTieBreaker => "other_seat",
         }
     }
 }

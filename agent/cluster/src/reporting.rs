@@ -1,56 +1,58 @@
-//! What the voters report to one another: the newest report of each, and when this one is sent again.
+//! Builds and sends this voter's report, and keeps the newest report of each other voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     command::Command,
+    context::Context,
     ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
     message::{Message, Report},
     promises::Promises,
     protocol::Protocol,
-    situation::Situation,
-    step_output::Out,
+    step_output::StepOutput,
     transition::Transitions,
 };
 
-/// Between two reports that say nothing new: for voters that were not connected when there was news. What is lost on a connection is sent
-/// again by the connection itself.
-const AGAIN: Nanos = 100 * MILLISECOND;
-/// For so long after anything has happened; from then on an idle cluster repeats at this pace.
-const AGAIN_WHEN_IDLE: Nanos = 1_000 * MILLISECOND;
+/// The interval at which an unchanged report is repeated, for voters that were not connected when
+/// it changed. An established connection retransmits lost data by itself.
+const RESEND_INTERVAL: Nanos = 100 * MILLISECOND;
+/// The interval in an idle cluster. A cluster counts as idle after this long without a change.
+const IDLE_RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
 
 /// A voter whose reports have been missing for this long is not connected.
-pub(super) const OVERDUE: Nanos = 5 * AGAIN_WHEN_IDLE / 2;
+pub(super) const OVERDUE: Nanos = 5 * IDLE_RESEND_INTERVAL / 2;
 
-/// When and as what the own report was last sent.
+/// Tracks when this voter's report must be sent again.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
     due: Nanos,
     sequence: u64,
-    /// The last entry applied and the sum of the peers' incarnations, and when either changed or there was news.
+    /// The last applied index and the sum of the peers' incarnations. `latest_at` is when these or
+    /// the report last changed.
     latest: (Index, Incarnation),
     latest_at: Nanos,
 }
 
 impl Reporter {
-    /// Sends the own report if it says something new or is due. Returns what belongs into the table.
-    pub(super) fn step(&mut self, situation: &Situation<'_>, report: Report, out: &mut Out<'_>) -> Report {
-        let known = situation.reports.get(&situation.me());
+    /// Sends this voter's report if it has changed or is due. Returns the report with its sequence
+    /// number.
+    pub(super) fn step(&mut self, ctx: &Context<'_>, report: Report, out: &mut StepOutput<'_>) -> Report {
+        let known = ctx.reports.get(&ctx.me());
         let report = Report { sequence: self.sequence, ..report };
-        // An entry that was applied is no news: the beats carry indices.
-        let news = known.is_none_or(|k| Report { applied: report.applied, ..k.clone() } != report);
-        // A peer that has started anew knows no report.
-        let starts = situation.view.peers.values().fold(0, |sum: Incarnation, peer| sum.wrapping_add(peer.incarnation));
-        if std::mem::replace(&mut self.latest, (report.applied, starts)) != self.latest || news {
-            self.latest_at = situation.now;
-            self.due = self.due.min(situation.now + AGAIN);
+        // A new applied index does not count as a change, because heartbeats carry the indexes.
+        let changed = known.is_none_or(|k| Report { applied: report.applied, ..k.clone() } != report);
+        // A peer that has restarted has lost all reports.
+        let starts = ctx.view.peers.values().fold(0, |sum: Incarnation, peer| sum.wrapping_add(peer.incarnation));
+        if std::mem::replace(&mut self.latest, (report.applied, starts)) != self.latest || changed {
+            self.latest_at = ctx.now;
+            self.due = self.due.min(ctx.now + RESEND_INTERVAL);
         }
-        let report = if news || situation.now >= self.due {
+        let report = if changed || ctx.now >= self.due {
             self.sequence += 1;
-            let is_idle = situation.now >= self.latest_at + AGAIN_WHEN_IDLE;
-            self.due = situation.now + if is_idle { AGAIN_WHEN_IDLE } else { AGAIN };
+            let is_idle = ctx.now >= self.latest_at + IDLE_RESEND_INTERVAL;
+            self.due = ctx.now + if is_idle { IDLE_RESEND_INTERVAL } else { RESEND_INTERVAL };
             let report = Report { sequence: self.sequence, ..report };
-            for to in situation.others() {
+            for to in ctx.others() {
                 out.push(Command::Send { to, message: Message::Report(report.clone()) });
             }
             report
@@ -62,59 +64,62 @@ impl Reporter {
     }
 }
 
-/// What this machine has to say about itself and the others.
-pub(super) fn own(situation: &Situation<'_>, promises: &Promises, transitions: &Transitions, leaving: bool) -> Report {
-    let is_node = situation.settings.role == Role::Node;
-    // Of two machines the one that is alone gives the other nothing before both are a pair again.
-    let follows = situation.state.alone_but(situation.me()).is_some();
+/// Builds this voter's report.
+pub(super) fn own_report(ctx: &Context<'_>, promises: &Promises, transitions: &Transitions, leaving: bool) -> Report {
+    let is_node = ctx.settings.role == Role::Node;
+    // In a two-node cluster, the node that is alone assigns nothing to the other until they are a
+    // pair again.
+    let follows = ctx.state.peer_running_alone(ctx.me()).is_some();
     Report {
         sequence: 0,
-        incarnation: situation.incarnation(),
-        silent: situation.silent_mask(),
+        incarnation: ctx.incarnation(),
+        unreachable: ctx.unreachable_mask(),
         promising: promises.mask(),
-        applied: situation.state.applied,
-        ready: situation.started() && !leaving && !follows,
-        front_up: !is_node || situation.view.front_up,
-        spared: situation.view.spared.clone(),
-        same_configuration: !situation.view.configuration_differs,
-        unfit: if is_node { transitions.unfit(situation) } else { Vec::new() },
-        unready: if is_node { transitions.unready(situation) } else { Vec::new() },
-        vetoes: transitions.vetoes(situation),
-        steers: situation.view.steers,
-        routers: situation.view.routers.clone(),
-        running: awaited(situation, transitions),
-        protocol: Protocol::OWN,
+        applied: ctx.state.applied,
+        ready: ctx.started() && !leaving && !follows,
+        interfaces_up: !is_node || ctx.view.interfaces_up,
+        unaffected_groups: ctx.view.unaffected_groups.clone(),
+        same_configuration: !ctx.view.configuration_differs,
+        refused_groups: if is_node { transitions.refused_groups(ctx) } else { Vec::new() },
+        unready: if is_node { transitions.unready(ctx) } else { Vec::new() },
+        vetoes: transitions.vetoes(ctx),
+        steers: ctx.view.steers,
+        routers: ctx.view.routers.clone(),
+        running: running_dependencies(ctx, transitions),
+        protocol: Protocol::CURRENT,
         checks: if is_node { transitions.checks() } else { Vec::new() },
         flapping: if is_node { transitions.flapping() } else { Vec::new() },
         cannot_stop: if is_node { transitions.cannot_stop() } else { Vec::new() },
-        disk_hangs: situation.view.disk_hangs,
-        keys: situation.settings.keys.clone(),
-        pairs_with: situation.settings.pairs_with,
-        disconnected: situation.disconnected_mask(),
-        cannot_fence: situation.view.cannot_fence | unpermitted(situation),
-        kept_off: situation.view.kept_off,
-        withholds_disputed_vips: situation.view.configuration_differs && situation.view.withholds_disputed_vips,
+        disk_hangs: ctx.view.disk_hangs,
+        keys: ctx.settings.keys.clone(),
+        pairs_with: ctx.settings.pairs_with,
+        disconnected: ctx.disconnected_mask(),
+        cannot_fence: ctx.view.cannot_fence | unpermitted_mask(ctx),
+        kept_off: ctx.view.kept_off,
+        withholds_disputed_vips: ctx.view.configuration_differs && ctx.view.withholds_disputed_vips,
         // The core fills these in.
         warnings: Vec::new(),
         never_fences_early: false,
     }
 }
 
-/// The other node of a pair, if this one has no permission to fence it.
-fn unpermitted(situation: &Situation<'_>) -> u16 {
-    situation.pair().filter(|_| !situation.view.seat.may_fence).map_or(0, |pair| pair.other.bit())
+/// Returns the bit of the other node of a pair, if this node has no permission to fence it.
+fn unpermitted_mask(ctx: &Context<'_>) -> u16 {
+    ctx.pair().filter(|_| !ctx.view.tie_breaker.may_fence).map_or(0, |pair| pair.other.bit())
 }
 
-/// The groups that run here and that others come after: nobody asks about the rest, and a report of them would be one more.
-fn awaited(situation: &Situation<'_>, transitions: &Transitions) -> Vec<GroupId> {
-    let constraints = situation.settings.groups.iter().map(|g| &g.constraints);
-    let awaited: BTreeSet<&GroupId> = constraints.flat_map(|c| c.after.iter().chain(&c.prefer_after)).collect();
-    transitions.running().filter(|id| awaited.contains(id)).cloned().collect()
+/// Returns the running groups that other groups depend on. Nothing needs the rest, and listing them
+/// would cause more reports.
+fn running_dependencies(ctx: &Context<'_>, transitions: &Transitions) -> Vec<GroupId> {
+    let constraints = ctx.settings.groups.iter().map(|g| &g.constraints);
+    let running_dependencies: BTreeSet<&GroupId> =
+        constraints.flat_map(|c| c.after.iter().chain(&c.prefer_after)).collect();
+    transitions.running().filter(|id| running_dependencies.contains(id)).cloned().collect()
 }
 
-/// Keeps the newest report of each voter, whatever order they arrive in.
-pub(super) fn keep(reports: &mut BTreeMap<VoterId, Report>, from: VoterId, mut report: Report) {
-    report.unfit.sort();
+/// Keeps the newest report of each voter, regardless of the order of arrival.
+pub(super) fn keep_newest(reports: &mut BTreeMap<VoterId, Report>, from: VoterId, mut report: Report) {
+    report.refused_groups.sort();
     let age = |r: &Report| (r.incarnation, r.sequence);
     if reports.get(&from).is_none_or(|known| age(known) < age(&report)) {
         reports.insert(from, report);
@@ -137,7 +142,7 @@ mod tests {
             (of(2, 1), of(2, 1)),
             (of(1, 9), of(2, 1)),
         ] {
-            keep(&mut reports, from, report);
+            keep_newest(&mut reports, from, report);
             assert_eq!(reports[&from], kept);
         }
     }

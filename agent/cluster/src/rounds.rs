@@ -1,39 +1,42 @@
-//! The leader's rounds: when it asks for promises about a node, and what it concludes (docs/internals/safety.md, rules 3 and 4).
+//! The leader's rounds: when it requests promises about a node, and what it concludes
+//! (docs/internals/safety.md, rules 3 and 4).
 
 use std::collections::BTreeMap;
 
 use super::{
-    command::{Command, Fact},
+    command::{ClusterEvent, Command},
+    context::Context,
     entry::{Cause, Entry, Verdict},
     ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, VoterId},
     message::Message,
     placement::{
         self, Wait,
-        world::{Failback, Halt},
+        input::{Failback, PinReason},
     },
     promises::{self, Promises},
-    situation::Situation,
     state::GroupState,
-    step_output::Out,
+    step_output::StepOutput,
 };
 
 #[cfg(test)]
 mod tests;
 
-/// An owner that this core has never heard is given this long to come up after the core's start, so that a start of the
-/// whole cluster does not move every group to whoever came up first.
-pub(super) const SETTLE: Nanos = 2_000 * MILLISECOND;
-/// A round that has not got its promises within this many holds is given up if its node is well by then.
-const PATIENCE_HOLDS: u64 = 4;
-/// The least pause between two requests for the same promise.
-const ASK_AGAIN_MIN: Nanos = 5 * MILLISECOND;
+/// After this core starts, an owner that it has never seen gets this long to come up. Otherwise, a
+/// start of the whole cluster would move every group to the first node that is up.
+pub(super) const STARTUP_GRACE: Nanos = 2_000 * MILLISECOND;
+/// A round that lacks its promises after this many holds is concluded as alive, if its node is
+/// healthy by then.
+const TIMEOUT_HOLDS: u64 = 4;
+/// The minimum interval between two requests for the same promise.
+const RESEND_INTERVAL_MIN: Nanos = 5 * MILLISECOND;
 
 /// The rounds that this machine leads.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     open: BTreeMap<VoterId, Round>,
-    /// Promises that no round here asked for, and since when they have been known.
-    strays: BTreeMap<VoterId, Nanos>,
+    /// The nodes with promises that no open round requested, and since when these promises have
+    /// been known.
+    orphaned_promises: BTreeMap<VoterId, Nanos>,
 }
 
 #[derive(Debug)]
@@ -41,130 +44,130 @@ struct Round {
     last: Index,
     cause: Cause,
     began: Nanos,
-    ask_at: Nanos,
+    resend_at: Nanos,
     promised: BTreeMap<VoterId, Incarnation>,
 }
 
 impl Rounds {
-    /// Whether a round is open.
-    pub(super) fn any(&self) -> bool {
+    pub(super) fn any_open(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// A promise arrived. Those of another round, or of an incarnation that the log does not know, are left out.
-    pub(super) fn promise(
+    /// Records a promise. It is ignored if it belongs to another round, or to an incarnation that
+    /// is not on record.
+    pub(super) fn on_promise(
         &mut self,
-        situation: &Situation<'_>,
+        ctx: &Context<'_>,
         voter: VoterId,
         node: VoterId,
         last: Index,
         incarnation: Incarnation,
-    ) -> Option<Fact> {
-        let m = &situation.settings.mutations;
+    ) -> Option<ClusterEvent> {
+        let mutations = &ctx.settings.mutations;
         let round = self.open.get_mut(&node)?;
-        let of_this_round = round.last == last || m.skip_promise_index_check;
-        if !of_this_round || !promises::counts(situation.state, node, voter, incarnation, m.skip_barrier) {
+        let of_this_round = round.last == last || mutations.skip_promise_index_check;
+        if !of_this_round || !promises::is_valid(ctx.state, node, voter, incarnation, mutations.skip_barrier) {
             return None;
         }
         let fresh = round.promised.insert(voter, incarnation) != Some(incarnation);
-        fresh.then_some(Fact::Promised(node, voter))
+        fresh.then_some(ClusterEvent::Promised(node, voter))
     }
 
-    /// Opens, pursues and ends rounds. Does nothing, and forgets everything, while another machine leads.
-    pub(super) fn step(&mut self, situation: &Situation<'_>, promises: &mut Promises, out: &mut Out<'_>) {
-        // Of two machines nobody promises: the other is fenced (rule 12).
-        if !situation.leads() || !situation.started() || situation.state.pair().is_some() {
+    /// Opens, advances and ends rounds. While another machine is the leader, this only discards
+    /// them.
+    pub(super) fn step(&mut self, ctx: &Context<'_>, promises: &mut Promises, out: &mut StepOutput<'_>) {
+        // A two-node cluster uses fencing instead of promises (rule 12).
+        if !ctx.leads() || !ctx.started() || ctx.state.pair().is_some() {
             self.open.clear();
-            self.strays.clear();
+            self.orphaned_promises.clear();
             return;
         }
-        self.open.retain(|node, round| situation.state.concluded(*node) == Some(round.last));
-        let any = situation.settings.mutations.skip_barrier;
+        self.open.retain(|node, round| ctx.state.concluded(*node) == Some(round.last));
+        let any = ctx.settings.mutations.skip_barrier;
         for (node, round) in &mut self.open {
-            // A voter that has restarted since no longer knows of its promise.
-            let counts = |v: &VoterId, i: &Incarnation| promises::counts(situation.state, *node, *v, *i, any);
+            // A voter that has restarted has forgotten its promise.
+            let counts = |v: &VoterId, i: &Incarnation| promises::is_valid(ctx.state, *node, *v, *i, any);
             round.promised.retain(|v, i| counts(v, i));
         }
-        for &node in situation.state.voters.keys() {
+        for &node in ctx.state.voters.keys() {
             if !self.open.contains_key(&node)
-                && let Some(cause) = grounds(situation, node, out)
-                && let Some(last) = situation.state.concluded(node)
+                && let Some(cause) = failure_cause(ctx, node, out)
+                && let Some(last) = ctx.state.concluded(node)
             {
-                let round =
-                    Round { last, cause, began: situation.now, ask_at: situation.now, promised: BTreeMap::new() };
+                let round = Round { last, cause, began: ctx.now, resend_at: ctx.now, promised: BTreeMap::new() };
                 self.open.insert(node, round);
-                out.record(Fact::RoundBegan(node, cause));
+                out.record(ClusterEvent::RoundBegan(node, cause));
             }
         }
         for (&node, round) in &mut self.open {
-            round.pursue(situation, node, promises, out);
+            round.advance(ctx, node, promises, out);
         }
-        self.end_strays(situation, out);
+        self.void_orphaned_promises(ctx, out);
     }
 
-    /// Promises without a round (a former leader's, or a late request) keep floors infinite: once the node is well they are
-    /// made void. If it is not well, there will be grounds for a round.
-    fn end_strays(&mut self, situation: &Situation<'_>, out: &mut Out<'_>) {
-        for &node in situation.state.voters.keys() {
-            if self.open.contains_key(&node) || !situation.promised_about(node) {
-                self.strays.remove(&node);
+    /// Voids promises that belong to no round, such as those made to a former leader or for a late
+    /// request, because they keep floors infinite. This waits until the node is healthy. An
+    /// unhealthy node gets a round instead.
+    fn void_orphaned_promises(&mut self, ctx: &Context<'_>, out: &mut StepOutput<'_>) {
+        for &node in ctx.state.voters.keys() {
+            if self.open.contains_key(&node) || !ctx.promised_about(node) {
+                self.orphaned_promises.remove(&node);
                 continue;
             }
-            let since = *self.strays.entry(node).or_insert(situation.now);
-            let at = since + situation.hold_ns();
+            let since = *self.orphaned_promises.entry(node).or_insert(ctx.now);
+            let at = since + ctx.hold_ns();
             out.wake_at(at);
-            if situation.now >= at && well(situation, node) {
-                conclude_alive(situation, node, out);
+            if ctx.now >= at && is_healthy(ctx, node) {
+                conclude_alive(ctx, node, out);
             }
         }
     }
 }
 
 impl Round {
-    fn pursue(&mut self, situation: &Situation<'_>, node: VoterId, promises: &mut Promises, out: &mut Out<'_>) {
-        let owns = situation.state.owns_any(node);
-        if owns && situation.state.counted(self.promised.keys()) >= situation.state.majority() {
-            if out.propose(self.conclusion(situation, node)) {
-                out.record(Fact::ConclusionProposed(node));
+    fn advance(&mut self, ctx: &Context<'_>, node: VoterId, promises: &mut Promises, out: &mut StepOutput<'_>) {
+        let owns = ctx.state.owns_any(node);
+        if owns && ctx.state.count_votes(self.promised.keys()) >= ctx.state.majority() {
+            if out.propose(self.conclusion(ctx, node)) {
+                out.record(ClusterEvent::ConclusionProposed(node));
             }
             return;
         }
-        let patience_ends = self.began + PATIENCE_HOLDS * situation.hold_ns();
-        out.wake_at(patience_ends);
-        if !owns || (situation.now >= patience_ends && well(situation, node)) {
-            conclude_alive(situation, node, out);
+        let timeout_ends = self.began + TIMEOUT_HOLDS * ctx.hold_ns();
+        out.wake_at(timeout_ends);
+        if !owns || (ctx.now >= timeout_ends && is_healthy(ctx, node)) {
+            conclude_alive(ctx, node, out);
             return;
         }
-        if situation.now >= self.ask_at {
-            self.ask_at = situation.now + ASK_AGAIN_MIN.max(2 * situation.interval_ns());
-            if !self.promised.contains_key(&situation.me()) {
-                promises.ask(situation.me(), node, self.last);
+        if ctx.now >= self.resend_at {
+            self.resend_at = ctx.now + RESEND_INTERVAL_MIN.max(2 * ctx.interval_ns());
+            if !self.promised.contains_key(&ctx.me()) {
+                promises.request(ctx.me(), node, self.last);
             }
-            for to in situation
-                .others()
-                .filter(|v| *v != node && situation.state.counted([v]) > 0 && !self.promised.contains_key(v))
+            for to in
+                ctx.others().filter(|v| *v != node && ctx.state.count_votes([v]) > 0 && !self.promised.contains_key(v))
             {
-                out.push(Command::Send { to, message: Message::AskPromise { node, last: self.last } });
+                out.push(Command::Send { to, message: Message::RequestPromise { node, last: self.last } });
             }
         }
-        out.wake_at(self.ask_at);
+        out.wake_at(self.resend_at);
     }
 
-    /// The conclusion with the new owners in it, so that no second entry is needed.
-    fn conclusion(&self, situation: &Situation<'_>, node: VoterId) -> Entry {
-        // Whoever has another owner, or none, is none of this conclusion's business.
-        let others = |_: &GroupId, g: &GroupState| (g.owner != Some(node)).then_some(Halt::Round);
-        let plan = placement::plan(&placement::gather(situation, Some(node), others, |_| Failback::Off));
+    /// Builds the conclusion. It names the new owners, so that no second entry is needed.
+    fn conclusion(&self, ctx: &Context<'_>, node: VoterId) -> Entry {
+        // Groups that the node does not own are left unchanged.
+        let others = |_: &GroupId, g: &GroupState| (g.owner != Some(node)).then_some(PinReason::Round);
+        let plan = placement::plan(&placement::plan_input(ctx, Some(node), others, |_| Failback::Off));
         let mut given: BTreeMap<GroupId, VoterId> = BTreeMap::new();
         for step in plan.steps.into_iter().filter(|s| s.from.is_none()) {
-            // What has to wait is given to somebody later, by the leader_duties.
+            // A group that has to wait gets no owner here. `LeaderDuties` assigns it later.
             let here = |w: &Wait| matches!(w, Wait::Partner(p) if given.get(p) == step.to.as_ref());
             if let Some(to) = step.to.filter(|_| step.waits.iter().all(here)) {
                 given.insert(step.group, to);
             }
         }
         let mut moves = Vec::new();
-        for (id, group) in situation.state.concerned(node) {
+        for (id, group) in ctx.state.groups_involving(node) {
             let to = if group.owner == Some(node) { given.get(id).copied() } else { group.owner };
             moves.push((id.clone(), group.epoch, to));
         }
@@ -173,45 +176,43 @@ impl Round {
     }
 }
 
-/// The reason to begin a round about `node`, if there is one. A round is begun only where it can end.
-fn grounds(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) -> Option<Cause> {
-    if node == situation.me()
-        || !situation.state.owns_any(node)
-        || situation.reachable(node) < situation.state.majority()
-    {
+/// Returns the reason to begin a round about `node`, if there is one. A round begins only if a
+/// majority is able to promise.
+fn failure_cause(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) -> Option<Cause> {
+    if node == ctx.me() || !ctx.state.owns_any(node) || ctx.possible_promises(node) < ctx.state.majority() {
         return None;
     }
-    let track = situation.detector.track(node);
-    let settled = situation.detector.start + SETTLE;
-    if !track.seen && situation.now < settled {
+    let history = ctx.detector.history(node);
+    let settled = ctx.detector.start + STARTUP_GRACE;
+    if !history.seen && ctx.now < settled {
         out.wake_at(settled);
         return None;
     }
-    if situation.silent(node) && situation.silent_votes(node) >= situation.state.majority() {
+    if ctx.hold_has_expired(node) && ctx.unreachable_votes(node) >= ctx.state.majority() {
         return Some(Cause::Silent);
     }
-    if !situation.heard(node) {
+    if !ctx.is_reachable(node) {
         return None;
     }
-    let due = |at: Nanos, out: &mut Out<'_>| {
+    let due = |at: Nanos, out: &mut StepOutput<'_>| {
         out.wake_at(at);
-        situation.now >= at
+        ctx.now >= at
     };
-    if let Some(at) = situation.wedged_at(node)
+    if let Some(at) = ctx.hung_at(node)
         && due(at, out)
     {
         return Some(Cause::Wedged);
     }
-    if misses_a_takeover(situation, node) {
+    if is_takeover_blocked_by_disk(ctx, node) {
         return Some(Cause::Wedged);
     }
-    if let Some(at) = no_lease_at(situation, node)
+    if let Some(at) = no_lease_at(ctx, node)
         && due(at, out)
     {
         return Some(Cause::NoLease);
     }
-    if let Some(since) = track.unknown_since
-        && due(since + situation.settings.timing.wedge_ns, out)
+    if let Some(since) = history.unknown_incarnation_since
+        && due(since + ctx.settings.timing.wedge_ns, out)
     {
         return Some(Cause::Restart);
     }
@@ -221,32 +222,36 @@ fn grounds(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) -> Optio
 /// Whether `node` was given a group but cannot apply that entry because its disk hangs, while another node could serve the group.
 ///
 /// A disk shows that it hangs only at the next write, which may be this very entry.
-fn misses_a_takeover(situation: &Situation<'_>, node: VoterId) -> bool {
-    let Some(report) = situation.report(node).filter(|report| report.disk_hangs) else { return false };
-    situation.settings.groups.iter().any(|settings| {
-        let group = situation.state.groups.get(&settings.id);
+fn is_takeover_blocked_by_disk(ctx: &Context<'_>, node: VoterId) -> bool {
+    let Some(report) = ctx.report(node).filter(|report| report.disk_hangs) else { return false };
+    ctx.settings.groups.iter().any(|settings| {
+        let group = ctx.state.groups.get(&settings.id);
         group.is_some_and(|group| group.owner == Some(node) && group.since > report.applied)
-            && situation.state.voters.keys().any(|other| placement::fit(situation, settings, *other))
+            && ctx.state.voters.keys().any(|other| placement::is_eligible(ctx, settings, *other))
     })
 }
 
-/// When beats will have said for long enough that `node` holds no lease. A lease that merely lapsed comes back with the next
-/// acknowledged beat, so two beats must say so; and a node that has just become able to earn one gets a lease's time for it.
-pub(super) fn no_lease_at(situation: &Situation<'_>, node: VoterId) -> Option<Nanos> {
-    let track = situation.detector.track(node);
-    let lease_ns = situation.settings.timing.lease_ns;
-    let said = situation.deadline(track.no_lease_since?, (lease_ns / 2).max(2 * situation.interval_ns()));
-    let able = track.able_since? + if track.held_lease { 0 } else { lease_ns };
-    Some(said.max(able).max(track.concluded_at + lease_ns + 2 * situation.interval_ns()))
+/// Returns the time at which `node` will have reported the lack of a lease for long enough.
+///
+/// A lease that has merely expired returns with the next acknowledged heartbeat, so two heartbeats
+/// must report its lack. A node that has only just become able to obtain a lease gets one lease
+/// duration to do so.
+pub(super) fn no_lease_at(ctx: &Context<'_>, node: VoterId) -> Option<Nanos> {
+    let history = ctx.detector.history(node);
+    let lease_ns = ctx.settings.timing.lease_ns;
+    let reported = ctx.deadline(history.no_lease_since?, (lease_ns / 2).max(2 * ctx.interval_ns()));
+    let able = history.lease_possible_since? + if history.held_lease { 0 } else { lease_ns };
+    Some(reported.max(able).max(history.concluded_at + lease_ns + 2 * ctx.interval_ns()))
 }
 
-/// Whether `node` shows nothing that would be grounds for a round, as far as that can be seen while floors are infinite.
-fn well(situation: &Situation<'_>, node: VoterId) -> bool {
-    situation.heard(node) && !situation.wedged(node) && !misses_a_takeover(situation, node)
+/// Whether there is no reason for a round about `node`, as far as that is visible while floors are
+/// infinite.
+fn is_healthy(ctx: &Context<'_>, node: VoterId) -> bool {
+    ctx.is_reachable(node) && !ctx.is_hung(node) && !is_takeover_blocked_by_disk(ctx, node)
 }
 
-fn conclude_alive(situation: &Situation<'_>, node: VoterId, out: &mut Out<'_>) {
-    if let Some(last) = situation.state.concluded(node) {
+fn conclude_alive(ctx: &Context<'_>, node: VoterId, out: &mut StepOutput<'_>) {
+    if let Some(last) = ctx.state.concluded(node) {
         out.propose(Entry::Conclude { node, last, promised: Vec::new(), verdict: Verdict::Alive });
     }
 }

@@ -56,7 +56,8 @@ impl StallHistory {
         }
     }
 
-    /// The instant at which this machine will have run for `span` since `since`, if it does not stall again.
+    /// Returns the time at which this machine will have run for `span` since `since`, if it does
+    /// not stall again.
     pub(crate) fn deadline(&self, since: Nanos, span: Nanos) -> Nanos {
         let since = since.max(self.latest.observing_since);
         let deadline = since.saturating_add(span).saturating_add(self.stalled_after(since));
@@ -67,7 +68,7 @@ impl StallHistory {
         }
     }
 
-    /// The total length of the completed stalls after an instant.
+    /// Returns the total length of the completed stalls after `since`.
     fn stalled_after(&self, since: Nanos) -> Nanos {
         let first = self.recent.get(self.recent.partition_point(|stall| stall.end <= since));
         first.map_or(0, |stall| {

@@ -1,116 +1,127 @@
-//! The replicated state: voters, groups, owners. Every replica applies the same entries and gets the same result.
+//! The replicated state: voters, groups and owners. Every replica applies the same entries and gets
+//! the same result.
 //!
-//! [`State::apply`] is a compare-and-set (docs/internals/safety.md, rules 4 to 7, 9 and 11): an entry whose premises no longer hold is
-//! refused and changes nothing but [`State::applied`]. The state is also the snapshot.
+//! [`State::apply`] is a compare-and-set (docs/internals/safety.md, rules 4 to 7, 9 and 11). An
+//! entry whose preconditions no longer hold is rejected, and changes nothing except
+//! [`State::applied`]. The state is also the Raft snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    entry::{Cause, DrainSummary, Entry, Hindrance, MoveReason, SeatEntry, Switch, VotersEntry, Voucher, Writer},
+    entry::{
+        AbortReason, AdminFlag, Cause, DrainSummary, Entry, FenceProof, MoveReason, TieBreakerEntry, VotersEntry,
+        Writer,
+    },
     ids::{Epoch, GroupId, Incarnation, Index, Nanos, Role, VoterId},
     mutations::Mutations,
     refusal::Refusal,
 };
 
+mod admin_flags;
 pub mod attributes;
 mod conclusion;
+mod directives;
 mod ownership;
-mod seat;
-mod standing_orders;
 mod storage;
-mod switches;
 #[cfg(test)]
 mod tests;
+mod tie_breaker;
 mod voters;
 
+pub use admin_flags::StayReason;
 pub use attributes::Attributes;
-pub use seat::{Alone, Seating};
-pub use standing_orders::{Loan, StandingOrders};
+pub use directives::{Directives, TemporaryMove};
 pub use storage::Storage;
-pub use switches::StayReason;
-pub use voters::{Change, MembershipPhase, Open, VOTERS_MIN};
+pub use tie_breaker::{Alone, TieBreakerState};
+pub use voters::{Change, MembershipPhase, OpenChange, VOTERS_MIN};
 
-/// What the log says.
+/// The result of applying the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// The voters of the lease, one that comes or goes included; see [`State::electorate`].
+    /// The voters, including one that is joining or leaving. See [`State::electorate`].
     pub voters: BTreeMap<VoterId, VoterState>,
-    /// The groups.
     pub groups: BTreeMap<GroupId, GroupState>,
-    /// Epochs of groups that were removed: a group of the same name goes on from there, so that no epoch ever falls.
+    /// The epochs of removed groups. A new group with the same name continues from there, so that
+    /// no epoch ever decreases.
     pub retired: BTreeMap<GroupId, Epoch>,
-    /// The lease by which owners count, in nanoseconds; see [`State::longest_lease_ns`].
+    /// The lease duration that owners use. See [`State::longest_lease_ns`].
     pub lease_ns: Nanos,
-    /// The newest entry that this state reflects.
+    /// The index of the newest applied entry.
     pub applied: Index,
-    /// What operators have switched on.
+    /// The admin flags that are set.
     #[serde(default)]
-    pub switches: BTreeSet<Switch>,
-    /// Groups that lost their owner while it was in maintenance: they wait for that to end.
+    #[serde(rename = "switches")]
+    pub admin_flags: BTreeSet<AdminFlag>,
+    /// The groups that lost their owner while it was in maintenance, each with that node. They wait
+    /// until its maintenance ends.
     #[serde(default)]
     pub waiting: BTreeMap<GroupId, VoterId>,
-    /// The groups whose storage has to be fenced (rule 11). One that was removed stays here while anything about it is open.
+    /// The groups whose storage must be fenced (rule 11). A removed group stays here while it has
+    /// an unfenced node or an outdated replica.
     #[serde(default)]
     pub storage: BTreeMap<GroupId, Storage>,
-    /// Operators' standing orders.
-    #[serde(default, skip_serializing_if = "StandingOrders::is_empty")]
-    pub standing: StandingOrders,
-    /// The last change of voters or lease (rule 9).
+    #[serde(default, skip_serializing_if = "Directives::is_empty")]
+    #[serde(rename = "standing")]
+    pub directives: Directives,
+    /// The last change of the membership or lease duration (rule 9).
     #[serde(default, skip_serializing_if = "Change::is_none")]
     pub change: Change,
-    /// Voters that were removed, with their last incarnation: the number never changes hands.
+    /// The removed voters, each with its last incarnation. An ID is never reused for another
+    /// machine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former: BTreeMap<VoterId, Incarnation>,
-    /// What OCF agents have the cluster remember.
+    /// The attributes that OCF agents have stored.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
-    /// In a cluster of two machines: the one that is alone (rule 12).
+    /// The node of a two-node cluster that is alone (rule 12).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alone: Option<Alone>,
 }
 
-/// What the log says about a voter.
+/// The replicated state of a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoterState {
-    /// Node or arbiter.
     pub role: Role,
-    /// The incarnation of its last barrier, 0 if it never had one.
+    /// The incarnation of the voter's last barrier, or 0 if it never had one.
     pub incarnation: Incarnation,
-    /// The index of its last barrier.
+    /// The index of the voter's last barrier.
     pub barrier: Index,
-    /// The index of the last conclusion about it, 0 if none. It is every voter's floor for it (rule 1).
+    /// The index of the last conclusion about the voter, or 0 if there is none. This is every other
+    /// voter's floor for it (rule 1).
     pub concluded: Index,
-    /// Whether an operator put it on standby: it shall own nothing.
+    /// Whether the voter is in standby mode, and should own nothing.
     pub standby: bool,
 }
 
-/// What the log says about a group.
+/// The replicated state of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupState {
-    /// Grows by one whenever the group gets another owner; a conclusion that finds no successor counts too.
+    /// Increases by one whenever the group gets another owner, or a conclusion leaves it without
+    /// one.
     pub epoch: Epoch,
-    /// Who may serve it.
+    /// The node that may serve the group.
     pub owner: Option<VoterId>,
     /// Why the owner last changed.
     pub cause: Cause,
-    /// Why it was moved, if that was a planned move.
+    /// The reason for the last change of owner, if that was a planned move.
     #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
     pub reason: MoveReason,
-    /// The entry that last changed the owner.
+    /// The index of the entry that last changed the owner.
     pub since: Index,
-    /// The planned move under way.
+    /// The planned move in progress.
     pub movement: Option<Movement>,
-    /// The node that still serves flows from before the last planned move (rule 7); never the owner.
+    /// The node that still serves flows from before the last planned move (rule 7). It is never the
+    /// owner.
     #[serde(default)]
     pub drain: Option<VoterId>,
 }
 
-/// A planned move between its `Prepare` and its `Diverted` or its end (rule 7).
+/// A planned move that has been prepared, and has not yet been diverted or aborted (rule 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Movement {
-    /// The index of its `Prepare`: its name.
+    /// The index of the move's `Prepare` entry.
     pub id: Index,
     /// The owner.
     pub from: VoterId,
@@ -120,18 +131,17 @@ pub struct Movement {
     pub from_incarnation: Incarnation,
     /// The target's incarnation at the `Prepare`.
     pub to_incarnation: Incarnation,
-    /// Whether the target said that it can receive.
+    /// Whether the target has reported that it is ready to receive.
     pub ready: bool,
-    /// Whether the target said that it can steer.
+    /// Whether the target has reported that it can steer.
     #[serde(default)]
     pub steers: bool,
-    /// Why it was begun.
     #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
     pub reason: MoveReason,
 }
 
 impl Movement {
-    /// Whether `voter` is its owner or its target.
+    /// Whether `voter` is the owner or the target of the move.
     pub fn involves(&self, voter: VoterId) -> bool {
         self.from == voter || self.to == voter
     }
@@ -140,68 +150,61 @@ impl Movement {
 /// What an applied entry changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The voters are known now.
+    /// The cluster has been formed.
     Formed,
-    /// A group was created.
     Created(GroupId),
-    /// A group was removed.
     Removed(GroupId),
-    /// A voter's barrier.
+    /// A voter's barrier has been applied.
     Started(VoterId, Incarnation),
-    /// A round about a node ended; whether the node was found lost.
+    /// A round about a node has ended.
     Concluded {
-        /// The node.
         node: VoterId,
-        /// Whether it lost what it owned.
+        /// Whether the node has lost its groups.
         lost: bool,
     },
-    /// A group changed owner.
+    /// A group's owner has changed.
     Owner {
-        /// The group.
         group: GroupId,
-        /// Its epoch now.
+        /// The group's current epoch.
         epoch: Epoch,
-        /// Who owned it.
         from: Option<VoterId>,
-        /// Who owns it.
         to: Option<VoterId>,
-        /// Why.
         cause: Cause,
     },
-    /// A planned move began, or became ready.
+    /// A planned move has begun, or its target has become ready.
     Moving(GroupId),
-    /// A planned move to this node ended without a change of owner.
-    Abandoned(GroupId, VoterId, Hindrance),
-    /// A drain on this node ended.
+    /// A planned move to the node has ended without a change of owner.
+    Abandoned(GroupId, VoterId, AbortReason),
+    /// A drain on the node has ended.
     Drained(GroupId, VoterId, Option<DrainSummary>),
-    /// A node was put on standby (`true`) or taken off.
+    /// A node has been put into standby mode (`true`), or taken out.
     Standby(VoterId, bool),
-    /// Something was switched on (`true`) or off.
-    Switched(Switch, bool),
-    /// A standing order was given, or is over.
-    Standing(super::entry::StandingOrder),
-    /// A node that had lost a group can write to its storage no more, and who vouches for it.
-    Fenced(GroupId, Writer, Voucher),
-    /// A node's replica of a group's storage lacks writes (`true`), or has them all again.
+    /// An admin flag has been set (`true`) or cleared.
+    AdminFlagChanged(AdminFlag, bool),
+    /// A directive has been issued or ended.
+    Directive(super::entry::Directive),
+    /// A node that had lost a group can no longer write to the group's storage.
+    Fenced(GroupId, Writer, FenceProof),
+    /// A node's replica of a group's storage has become outdated (`true`), or has caught up.
     Outdated(GroupId, VoterId, bool),
-    /// Voters or lease changed by a step, or the last step is settled.
+    /// A step of a change to the membership or the lease duration has been applied.
     Voters(VotersEntry),
-    /// A machine of two is alone, or both are a pair again.
-    Seat(SeatEntry),
+    /// One node of a two-node cluster is now alone, or the two are a pair again.
+    TieBreaker(TieBreakerEntry),
 }
 
 impl State {
-    /// Applies the entry at `index`. A refused entry changes nothing but `applied`.
+    /// Applies the entry at `index`. A rejected entry changes nothing except `applied`.
     pub fn apply(&mut self, index: Index, entry: &Entry) -> Result<Vec<Effect>, Refusal> {
         self.apply_with(index, entry, &Mutations::default())
     }
 
-    /// Takes note of an entry that says nothing to this state (raft's blank and membership entries).
+    /// Skips one of Raft's blank or membership entries.
     pub fn skip(&mut self, index: Index) {
         self.applied = index;
     }
 
-    /// As [`State::apply`], with the simulation's switches.
+    /// Like [`State::apply`], with the simulation's mutations.
     pub(super) fn apply_with(&mut self, index: Index, entry: &Entry, m: &Mutations) -> Result<Vec<Effect>, Refusal> {
         self.applied = index;
         match entry {
@@ -218,7 +221,8 @@ impl State {
             Entry::ReleaseTo { group, epoch, node, incarnation, reason, to } => {
                 let mut effects = self.release(index, group, *epoch, *node, *incarnation, *reason)?;
                 self.forget_claims(group);
-                // A switch may stand against the next owner since he was named: then the group is nobody's for now.
+                // An admin flag that was set after the successor was chosen may forbid the
+                // assignment. The group then has no owner for now.
                 effects.extend(self.assign(index, group, *epoch, *to, *reason).unwrap_or_default());
                 Ok(effects)
             }
@@ -237,21 +241,21 @@ impl State {
             Entry::Drained { group, epoch, node, summary } => self.drained(group, *epoch, *node, *summary),
             Entry::Abandon { group, epoch, movement, why } => self.abandon(group, *epoch, *movement, *why),
             Entry::Standby { node, on } => self.standby(*node, *on),
-            Entry::Switch { what, on } => self.switch(what, *on),
-            Entry::Standing(what) => self.stand(what),
-            Entry::Attribute(what) => self.remember(what),
-            Entry::Storage { group, what } => self.of_storage(index, group, what, m),
+            Entry::AdminFlag { what, on } => self.apply_admin_flag(what, *on),
+            Entry::Directive(what) => self.apply_directive(what),
+            Entry::Attribute(what) => self.apply_attribute(what),
+            Entry::Storage { group, what } => self.apply_storage(index, group, what, m),
             Entry::Voters { last, what } => self.change_voters(index, *last, *what, m),
-            Entry::Seat(what) => self.sit(index, *what),
+            Entry::TieBreaker(what) => self.apply_tie_breaker(index, *what),
         }
     }
 
-    /// The index of the last conclusion about `voter`; `None` for an unknown voter.
+    /// Returns the index of the last conclusion about `voter`, or `None` for an unknown voter.
     pub fn concluded(&self, voter: VoterId) -> Option<Index> {
         self.voters.get(&voter).map(|v| v.concluded)
     }
 
-    /// The incarnation on record; `None` for an unknown voter.
+    /// Returns the incarnation on record, or `None` for an unknown voter.
     pub fn incarnation(&self, voter: VoterId) -> Option<Incarnation> {
         self.voters.get(&voter).map(|v| v.incarnation)
     }
@@ -261,13 +265,14 @@ impl State {
         self.groups.values().any(|g| g.owner == Some(voter))
     }
 
-    /// How many groups `voter` owns.
+    /// Returns the number of groups that `voter` owns.
     pub fn owned(&self, voter: VoterId) -> usize {
         self.groups.values().filter(|g| g.owner == Some(voter)).count()
     }
 
-    /// The groups that a conclusion about `node` must name: those that it owns, and those that move from or to it.
-    pub fn concerned(&self, node: VoterId) -> impl Iterator<Item = (&GroupId, &GroupState)> {
+    /// Returns the groups that a conclusion about `node` must list: those that it owns, and those
+    /// that are moving from or to it.
+    pub fn groups_involving(&self, node: VoterId) -> impl Iterator<Item = (&GroupId, &GroupState)> {
         self.groups.iter().filter(move |(_, g)| g.owner == Some(node) || g.movement.is_some_and(|m| m.involves(node)))
     }
 
@@ -304,9 +309,9 @@ impl State {
             if let Some(g) = self.groups.remove(&id) {
                 self.retired.insert(id.clone(), g.epoch);
             }
-            self.forget_switches(&id);
+            self.forget_admin_flags(&id);
             self.forget_storage(&id);
-            self.forget_standing(&id);
+            self.forget_group_directives(&id);
             effects.push(Effect::Removed(id));
         }
         for id in wanted {
@@ -332,7 +337,7 @@ impl State {
     }
 
     fn standby(&mut self, node: VoterId, on: bool) -> Result<Vec<Effect>, Refusal> {
-        self.may_own(node)?;
+        self.check_is_node(node)?;
         let v = self.voters.get_mut(&node).ok_or(Refusal::UnknownVoter(node))?;
         v.standby = on;
         Ok(vec![Effect::Standby(node, on)])
@@ -358,7 +363,7 @@ impl State {
         if on_record == incarnation && incarnation != 0 { Ok(()) } else { Err(Refusal::StaleIncarnation(voter)) }
     }
 
-    fn may_own(&self, voter: VoterId) -> Result<(), Refusal> {
+    fn check_is_node(&self, voter: VoterId) -> Result<(), Refusal> {
         let v = self.voters.get(&voter).ok_or(Refusal::UnknownVoter(voter))?;
         if v.role == Role::Node { Ok(()) } else { Err(Refusal::NotANode(voter)) }
     }

@@ -1,23 +1,24 @@
-//! What one step of the core gathers: commands in order, proposals that are not in flight already, the next wake-up.
+//! Collects the output of one step: the ordered commands, the proposals that are not already in
+//! flight, and the next wake-up.
 
 use std::collections::BTreeMap;
 
 use super::{
-    command::{Command, Fact},
-    entry::{Attribute, Entry, StandingOrder, StorageEntry, Switch, Verdict, VotersEntry},
+    command::{ClusterEvent, Command},
+    entry::{AdminFlag, Attribute, Directive, Entry, StorageEntry, Verdict, VotersEntry},
     ids::{GroupId, Index, MILLISECOND, Nanos, VoterId},
     timing::Timing,
 };
 
-/// How long a proposal of unknown fate is left alone before it is made again, at least.
+/// The minimum time before a proposal with an unknown outcome is repeated.
 const RETRY_MIN: Nanos = 50 * MILLISECOND;
 /// Each proposal in flight beyond the first few extends that time.
 const QUEUE_FREE: usize = 8;
 const RETRY_PER_QUEUED: Nanos = 4 * MILLISECOND;
-/// How long the core waits after a proposal failed, at least.
-const PACE_MIN: Nanos = 5 * MILLISECOND;
+/// The minimum delay after a failed proposal.
+const FAILURE_DELAY_MIN: Nanos = 5 * MILLISECOND;
 
-/// What a proposal is about: at most one a subject is in flight.
+/// What a proposal is about. At most one proposal per subject is in flight.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Configure,
@@ -27,14 +28,14 @@ enum Subject {
         lost: bool,
     },
     Standby(VoterId),
-    Switch(Switch),
-    Standing(StandingOrder),
+    AdminFlag(AdminFlag),
+    Directive(Directive),
     Attribute(Attribute),
     Group(GroupId, Step),
     Voters(Index, VotersEntry),
-    Seat,
-    /// What a node asks of the log, by its number.
-    Ask(VoterId, u64),
+    TieBreaker,
+    /// A node's storage request, with its number.
+    StorageRequest(VoterId, u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,10 +62,10 @@ impl Subject {
                 Self::Conclude { node: *node, lost: matches!(verdict, Verdict::Lost { .. }) }
             }
             Entry::Voters { last, what } => Self::Voters(*last, *what),
-            Entry::Seat(_) => Self::Seat,
+            Entry::TieBreaker(_) => Self::TieBreaker,
             Entry::Standby { node, .. } => Self::Standby(*node),
-            Entry::Switch { what, .. } => Self::Switch(what.clone()),
-            Entry::Standing(what) => Self::Standing(what.clone()),
+            Entry::AdminFlag { what, .. } => Self::AdminFlag(what.clone()),
+            Entry::Directive(what) => Self::Directive(what.clone()),
             Entry::Attribute(what) => Self::Attribute(what.clone()),
             Entry::Release { group: id, .. } | Entry::ReleaseTo { group: id, .. } => group(id, Step::Release),
             Entry::Assign { group: id, .. } => group(id, Step::Assign),
@@ -81,19 +82,20 @@ impl Subject {
                     group(id, Step::UpToDate(*replica))
                 }
                 StorageEntry::Claim { by, number, .. } | StorageEntry::Outdate { by, number, .. } => {
-                    Self::Ask(by.node, *number)
+                    Self::StorageRequest(by.node, *number)
                 }
             },
         }
     }
 }
 
-/// The proposals in flight, so that the level-triggered core does not repeat itself at each step.
+/// The proposals in flight, which keep the level-triggered core from repeating itself at every
+/// step.
 #[derive(Debug)]
 pub(super) struct Proposals {
     in_flight: BTreeMap<Subject, Nanos>,
     retry_ns: Nanos,
-    pace_ns: Nanos,
+    failure_delay_ns: Nanos,
 }
 
 impl Proposals {
@@ -101,51 +103,52 @@ impl Proposals {
         Self {
             in_flight: BTreeMap::new(),
             retry_ns: RETRY_MIN.max(10 * timing.interval_ns),
-            pace_ns: PACE_MIN.max(2 * timing.interval_ns),
+            failure_delay_ns: FAILURE_DELAY_MIN.max(2 * timing.interval_ns),
         }
     }
 
-    /// An entry was applied: the next one about its subject may go at once.
-    pub(super) fn settled(&mut self, entry: &Entry) {
+    /// Records an applied entry. The next proposal about its subject may be sent immediately.
+    pub(super) fn applied(&mut self, entry: &Entry) {
         self.in_flight.remove(&Subject::of(entry));
     }
 
-    /// The proposal's fate is unknown, or there was no leader: again, after a pause.
+    /// Records that there was no leader or that the outcome is unknown. The proposal may be
+    /// repeated after a delay.
     pub(super) fn failed(&mut self, now: Nanos, entry: &Entry) {
         if let Some(retry_at) = self.in_flight.get_mut(&Subject::of(entry)) {
-            *retry_at = now + self.pace_ns;
+            *retry_at = now + self.failure_delay_ns;
         }
     }
 
-    /// An entry was refused. The next one, from what is known by now, goes after a pause: should it be refused as well, the
-    /// log does not fill with refusals.
+    /// Records a rejected entry. The next proposal about its subject is delayed, so that the log
+    /// does not fill up if that is rejected too.
     pub(super) fn refused(&mut self, now: Nanos, entry: &Entry) {
-        self.in_flight.insert(Subject::of(entry), now + self.pace_ns);
+        self.in_flight.insert(Subject::of(entry), now + self.failure_delay_ns);
     }
 
-    /// There is another leader: everything may be proposed again.
-    pub(super) fn forget(&mut self) {
+    /// Allows every proposal to be repeated, after a change of leader.
+    pub(super) fn clear(&mut self) {
         self.in_flight.clear();
     }
 
-    /// Forgets what may be proposed again anyway, so that the table stays small.
+    /// Removes the proposals that may be repeated anyway, which keeps the table small.
     fn expire(&mut self, now: Nanos) {
         self.in_flight.retain(|_, retry_at| *retry_at > now);
     }
 }
 
 /// The output of one step.
-pub(super) struct Out<'a> {
+pub(super) struct StepOutput<'a> {
     pub(super) now: Nanos,
     pub(super) commands: Vec<Command>,
     pub(super) wake: Option<Nanos>,
-    /// The nearest of the instants that each acknowledged beat puts off.
+    /// The earliest of the deadlines that every acknowledged heartbeat postpones.
     pub(super) expiry: Option<Nanos>,
     proposals: &'a mut Proposals,
     has_leader: bool,
 }
 
-impl<'a> Out<'a> {
+impl<'a> StepOutput<'a> {
     pub(super) fn new(now: Nanos, commands: Vec<Command>, proposals: &'a mut Proposals, has_leader: bool) -> Self {
         proposals.expire(now);
         Self { now, commands, wake: None, expiry: None, proposals, has_leader }
@@ -155,25 +158,28 @@ impl<'a> Out<'a> {
         self.commands.push(command);
     }
 
-    pub(super) fn record(&mut self, fact: Fact) {
-        self.push(Command::Record(fact));
+    pub(super) fn record(&mut self, event: ClusterEvent) {
+        self.push(Command::Record(event));
     }
 
-    /// Asks to be stepped at `at`. Instants that have passed are left out: what they are about is done in this very step.
+    /// Requests a step at `at`. A time in the past is ignored, because the current step handles
+    /// what was due then.
     pub(super) fn wake_at(&mut self, at: Nanos) {
         if at > self.now {
             self.wake = Some(self.wake.map_or(at, |w| w.min(at)));
         }
     }
 
-    /// The same for the end of a hold or of the own lease, which comes only if beats stay away.
+    /// Like [`Self::wake_at`], for the expiry of a hold or of the local lease, which is reached
+    /// only if heartbeats stop.
     pub(super) fn wake_at_expiry(&mut self, at: Nanos) {
         if at > self.now {
             self.expiry = Some(self.expiry.map_or(at, |expiry| expiry.min(at)));
         }
     }
 
-    /// Proposes an entry unless one about the same subject is in flight. Returns whether it went out now.
+    /// Proposes an entry, unless one about the same subject is in flight. Returns whether it was
+    /// sent now.
     pub(super) fn propose(&mut self, entry: Entry) -> bool {
         let subject = Subject::of(&entry);
         if let Some(retry_at) = self.proposals.in_flight.get(&subject).copied() {
@@ -181,8 +187,9 @@ impl<'a> Out<'a> {
             return false;
         }
         if !self.has_leader {
-            // Whoever learns of a leader steps the core; the pause covers a missed notice.
-            self.wake_at(self.now + self.proposals.pace_ns);
+            // The driver steps the core when it learns of a leader. This wake-up covers a missed
+            // notification.
+            self.wake_at(self.now + self.proposals.failure_delay_ns);
             return false;
         }
         // Repeating what merely waits behind other proposals would make the queue longer still.

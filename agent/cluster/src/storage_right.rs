@@ -1,13 +1,15 @@
-//! What a node may do with the storage that others could reach, for a fence that has to know at every moment (docs/internals/safety.md, rule 11).
+//! A node's right to shared storage, for a fence that must know it at all times
+//! (docs/internals/safety.md, rule 11).
 
-/// It is as the log and the groups' own stages say; whether the node holds a lease is apart from that.
+/// The right that follows from the log and from the stages of the groups. The lease is checked
+/// separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum StorageRight {
-    /// Nothing here uses any.
+    /// Nothing on this node uses the storage.
     Idle,
-    /// What uses some belongs to groups that this node owns.
+    /// Everything that uses the storage belongs to groups that this node owns.
     Owned,
-    /// Something may still use the storage of a group that this node does not own, or has given up.
+    /// Something may still use the storage of a group that this node does not own, or has released.
     Lost,
 }

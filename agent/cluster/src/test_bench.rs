@@ -1,4 +1,5 @@
-//! For unit tests: one core of a formed cluster of two nodes and an arbiter, and the view that it is shown.
+//! A fixture for unit tests: one core of a formed cluster of two nodes and an arbiter, with its
+//! view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,6 @@ pub(super) const A: VoterId = VoterId(1);
 pub(super) const B: VoterId = VoterId(2);
 pub(super) const ARBITER: VoterId = VoterId(3);
 
-/// The group of the bench.
 pub(super) fn web() -> GroupId {
     GroupId::new("web")
 }
@@ -27,16 +27,16 @@ pub(super) struct Bench {
     pub(super) core: Core,
     pub(super) now: Nanos,
     pub(super) view: View,
-    /// Peers whose beats arrive and are acknowledged at each [`Bench::pass_ms`].
+    /// The peers whose heartbeats arrive and are acknowledged during [`Bench::pass_ms`].
     pub(super) beating: BTreeSet<VoterId>,
-    /// Peers whose beats show no progress.
-    pub(super) wedged: BTreeSet<VoterId>,
+    /// The peers whose heartbeats show no progress.
+    pub(super) hung: BTreeSet<VoterId>,
     me: VoterId,
     sequence: u64,
 }
 
 impl Bench {
-    /// A core that has applied everything up to A's ownership of the group at epoch 1 (log index 5).
+    /// Returns a core that has applied the log up to index 5, where A owns the group in epoch 1.
     pub(super) fn new(me: VoterId) -> Self {
         Self::with(me, Mutations::default())
     }
@@ -56,7 +56,7 @@ impl Bench {
         bench
     }
 
-    /// A core that knows nothing yet.
+    /// Returns a core that has applied nothing.
     pub(super) fn unstarted(me: VoterId, mutations: Mutations) -> Self {
         let voters = vec![(A, Role::Node), (B, Role::Node), (ARBITER, Role::Arbiter)];
         let role = if me == ARBITER { Role::Arbiter } else { Role::Node };
@@ -68,7 +68,7 @@ impl Bench {
             role,
             voters,
             groups: vec![GroupSettings::anywhere("web")],
-            rooms: BTreeMap::new(),
+            capacities: BTreeMap::new(),
             timing: Timing::QUICK,
             incarnation: 1,
             adopted: BTreeMap::new(),
@@ -94,12 +94,12 @@ impl Bench {
         let view = View {
             peers: others.iter().map(|v| (*v, peer)).collect(),
             lease_end: Nanos::MAX,
-            front_up: true,
+            interfaces_up: true,
             raft: RaftView { leader: Some(B), term: 1, log_index: 5 },
             ..View::default()
         };
         let core = Core::new(settings, now);
-        Self { core, now, view, beating: others, wedged: BTreeSet::new(), me, sequence: 0 }
+        Self { core, now, view, beating: others, hung: BTreeSet::new(), me, sequence: 0 }
     }
 
     fn others(&self) -> Vec<VoterId> {
@@ -122,12 +122,12 @@ impl Bench {
         }
     }
 
-    /// The executor says that it stopped the group.
+    /// Reports that the executor has stopped the group.
     pub(super) fn stopped(&mut self, epoch: u64) {
         self.core.on_stopped(self.now, &web(), epoch);
     }
 
-    /// A report of `from`, as it would be in a healthy cluster but for `change`.
+    /// Delivers a healthy report from `from`, after `change` has modified it.
     pub(super) fn report(&mut self, from: VoterId, change: impl FnOnce(&mut Report)) {
         self.sequence += 1;
         let applied = self.core.state().applied;
@@ -137,22 +137,23 @@ impl Bench {
             sequence: self.sequence,
             applied,
             ready: true,
-            front_up: true,
+            interfaces_up: true,
             same_configuration: true,
-            protocol: Protocol::OWN,
+            protocol: Protocol::CURRENT,
             ..Report::default()
         };
         change(&mut report);
         self.core.on_message(self.now, from, Message::Report(report));
     }
 
-    /// One step, with nothing carried out.
+    /// Runs one step without executing its commands.
     pub(super) fn step(&mut self) -> Vec<Command> {
         self.view.now = self.now;
         without_reports(self.core.step(self.now, &self.view))
     }
 
-    /// Steps until nothing comes, carrying out what the view shows. Returns all commands but reports.
+    /// Steps until there are no more commands, and applies new floors to the view. Returns all
+    /// commands except for reports.
     pub(super) fn settle(&mut self) -> Vec<Command> {
         let mut all = Vec::new();
         self.view.now = self.now;
@@ -171,7 +172,8 @@ impl Bench {
         panic!("the core of {} never settles: {all:?}", self.me);
     }
 
-    /// Lets time go by, with beats each millisecond from those that beat; steps only at the core's own deadlines.
+    /// Advances time, with one heartbeat per millisecond from each peer that is sending. The core
+    /// is stepped only at its own deadlines.
     pub(super) fn pass_ms(&mut self, ms: u64) -> Vec<Command> {
         let mut all = Vec::new();
         for _ in 0..ms {
@@ -180,8 +182,8 @@ impl Bench {
             for (id, peer) in &mut self.view.peers {
                 if self.beating.contains(id) {
                     peer.last_seen = now;
-                    if !self.wedged.contains(id) {
-                        peer.token_since = now;
+                    if !self.hung.contains(id) {
+                        peer.progress_changed_at = now;
                     }
                     if peer.gate_index >= peer.floor {
                         peer.last_acknowledged = now;
@@ -196,7 +198,7 @@ impl Bench {
     }
 }
 
-/// The entries that form the bench's cluster.
+/// Returns the entries that form the cluster.
 pub(super) fn formation() -> [Entry; 5] {
     let voters = vec![(A, Role::Node), (B, Role::Node), (ARBITER, Role::Arbiter)];
     let barrier = |voter| Entry::Barrier { voter, incarnation: 1 };
@@ -214,7 +216,7 @@ fn without_reports(commands: Vec<Command>) -> Vec<Command> {
     commands.into_iter().filter(|c| !is_report(c)).collect()
 }
 
-/// The messages among the commands.
+/// Returns the messages among the commands.
 pub(super) fn messages(commands: &[Command]) -> Vec<(VoterId, Message)> {
     let sent = |c: &Command| match c {
         Command::Send { to, message } => Some((*to, message.clone())),
@@ -223,7 +225,7 @@ pub(super) fn messages(commands: &[Command]) -> Vec<(VoterId, Message)> {
     commands.iter().filter_map(sent).collect()
 }
 
-/// The proposals among the commands.
+/// Returns the proposals among the commands.
 pub(super) fn proposals(commands: &[Command]) -> Vec<Entry> {
     let proposed = |c: &Command| match c {
         Command::Propose(entry) => Some(entry.clone()),

@@ -1,35 +1,38 @@
-//! What the core sees of the world at one step: a snapshot of the heartbeat maps and of the host. Level, never edge.
+//! The snapshot of the heartbeat maps and of the host that the core receives at each step. It
+//! describes the current state, never a change.
 
 use std::collections::BTreeMap;
 
 use super::{
-    ids::{Date, GroupId, Incarnation, Index, Nanos, VoterId},
-    pair::SeatView,
+    ids::{GroupId, Incarnation, Index, Nanos, UnixSeconds, VoterId},
+    pair::TieBreakerView,
     stalls::Stalls,
 };
 
-/// The snapshot. All instants are this machine's CLOCK_BOOTTIME.
+/// The snapshot for one step. All times are on this machine's `CLOCK_BOOTTIME`.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// When it was taken: nothing in it is older.
+    /// When the snapshot was begun. Nothing in it is older.
     pub now: Nanos,
-    /// What this machine's clock has gained on its hardware since any instant within the last hold, at most (rule 2).
-    pub gained: Nanos,
-    /// The other voters, as the heartbeats show them.
+    /// The most that this machine's clock has gained on its hardware clock since any time within
+    /// the last hold (rule 2).
+    pub clock_gain: Nanos,
+    /// The other voters, as their heartbeats show them.
     pub peers: BTreeMap<VoterId, PeerView>,
-    /// When this machine's own lease ends (0: never had one).
+    /// When this machine's lease expires, or 0 if it never had one.
     pub lease_end: Nanos,
     /// This machine's own stalls, which extend all timeouts (rule 2).
     pub stalls: Stalls,
-    /// Whether all front links of this node are up.
-    pub front_up: bool,
-    /// Where not: the groups that need none of those that are down.
-    pub spared: Vec<GroupId>,
-    /// The peers to which packets can be steered over the backplane now: bits as of [`VoterId::bit`].
+    /// Whether all client-facing interfaces of this node are up.
+    pub interfaces_up: bool,
+    /// If some interfaces are down, the groups that need none of them.
+    pub unaffected_groups: Vec<GroupId>,
+    /// The peers to which packets can be steered over the backplane now, as [`VoterId::bit`]s.
     pub steers: u16,
     /// The groups for which this node forwards stateful flows. They move without a drain.
     pub routers: Vec<(GroupId, crate::message::Routing)>,
-    /// Whether this machine's configuration digest differs from that of a majority of the voters that are heard.
+    /// Whether this machine's configuration digest differs from that of a majority of the reachable
+    /// voters.
     pub configuration_differs: bool,
     /// Whether this node withholds every VIP that not all nodes have had in the same group.
     pub withholds_disputed_vips: bool,
@@ -37,50 +40,51 @@ pub struct View {
     pub cannot_fence: u16,
     /// The nodes that an operator has powered off, as [`VoterId::bit`]s.
     pub kept_off: u16,
-    /// Whether the log here waits for its disk: this machine acknowledges heartbeats, and agrees to no entry.
+    /// Whether the local Raft log is blocked on its disk. This machine then acknowledges
+    /// heartbeats, but accepts no entries.
     pub disk_hangs: bool,
-    /// The time of day, for orders that end by themselves; nothing else may depend on it.
-    pub today: Date,
-    /// What raft says of itself.
+    /// The wall-clock time, for directives that expire. Nothing else may depend on it.
+    pub wall_clock: UnixSeconds,
     pub raft: RaftView,
-    /// In a cluster of two machines: the third seat.
-    pub seat: SeatView,
+    /// The tie-breaker of a two-node cluster.
+    pub tie_breaker: TieBreakerView,
 }
 
 /// A peer as its heartbeats show it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeerView {
-    /// R: when this machine last acknowledged the peer's lease (0: never). Read after the floor was set.
+    /// R: when this machine last acknowledged a heartbeat of the peer, or 0 for never. It must be
+    /// read after the floor was set.
     pub last_acknowledged: Nanos,
-    /// The floor now in force here for the peer; [`u64::MAX`] is infinity.
+    /// The floor that is in force here for the peer. [`u64::MAX`] means infinity.
     pub floor: Index,
-    /// When any valid heartbeat of the peer last arrived, on any link (0: never).
+    /// When a valid heartbeat of the peer last arrived on any link, or 0 for never.
     pub last_seen: Nanos,
-    /// The incarnation that the newest beat named.
+    /// The incarnation in the newest heartbeat.
     pub incarnation: Incarnation,
-    /// Whether the newest beat said that its sender holds a lease.
+    /// Whether the newest heartbeat reported a lease.
     pub holds_lease: bool,
-    /// The gate index that the newest beat carried.
+    /// The gate index in the newest heartbeat.
     pub gate_index: Index,
-    /// The last log index that the newest beat carried.
+    /// The last log index in the newest heartbeat.
     pub log_index: Index,
-    /// Since when the token of progress has stood still.
-    pub token_since: Nanos,
-    /// The raft leader that the peer knows, and the term.
+    /// When the peer's progress counter last changed.
+    pub progress_changed_at: Nanos,
+    /// The Raft leader that the peer knows.
     pub leader: Option<VoterId>,
-    /// The term that the peer knows.
+    /// The Raft term that the peer knows.
     pub term: u64,
-    /// Whether the newest beat said that this machine is silent there.
-    pub misses_me: bool,
+    /// Whether the newest heartbeat reported this machine as unreachable.
+    pub cannot_reach_me: bool,
 }
 
-/// Raft's own view.
+/// The state of the local Raft node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftView {
     /// The leader that this machine knows.
     pub leader: Option<VoterId>,
     /// The current term.
     pub term: u64,
-    /// The last log index here.
+    /// The last index in the local log.
     pub log_index: Index,
 }

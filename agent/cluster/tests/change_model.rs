@@ -1,8 +1,10 @@
-//! A model of how voters and lease change while a node serves (docs/internals/safety.md, rule 9), explored to the end (docs/internals/model.md).
+//! An exhaustively checked model of changes to the membership and the lease duration while a node
+//! serves (docs/internals/safety.md, rule 9, and docs/internals/model.md).
 //!
-//! `lease_model` has fixed voters and takes rules 1 to 8 apart. Here those are whole steps, and the log also changes who counts: a
-//! fourth machine comes, the arbiter goes, the two nodes become a pair (rule 12), or the lease gets another length.
-//! Node A owns the group; B takes over if A is concluded lost.
+//! `lease_model` has fixed voters, and splits rules 1 to 8 into small steps. Here, those rules are
+//! atomic steps, and the log also changes the electorate: a fourth machine joins, the arbiter
+//! leaves, the two nodes become a pair (rule 12), or the lease duration changes. Node A owns the
+//! group, and B takes over if A is concluded lost.
 
 #![allow(clippy::disallowed_types, reason = "it says how long a search took")]
 
@@ -10,49 +12,57 @@ use std::time::Instant;
 
 use stateright::{Checker, Model, Property};
 
-/// A machine: A, B, the arbiter that goes, the arbiter that comes.
+/// A machine: A, B, the leaving arbiter, or the joining arbiter.
 type Id = usize;
 const A: Id = 0;
 const B: Id = 1;
-const GOES: Id = 2;
-const COMES: Id = 3;
-/// Those that may own the group.
+const LEAVING: Id = 2;
+const JOINING: Id = 3;
+/// The number of machines that may own the group.
 const NODES: usize = 2;
 const MACHINES: usize = 4;
-/// The most entries that any configuration allows.
+/// The maximum number of entries in any configuration.
 const ENTRIES: usize = 5;
-/// The longest lease, in ticks. Older acknowledgements are all alike.
+/// The longest lease in ticks. All older acknowledgments are equivalent.
 const TICKS_MAX: u8 = 2;
 
-/// A part of rule 9 that the model can leave out.
+/// A part of rule 9 that the model can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// A change is settled when the owner's gate reflects it. Without: at any time.
+    /// A change is settled once the owner's gate reflects it. Disabled: at any time.
     OwnerFollows,
-    /// When the voters change, the lease is worked out anew from what they acknowledged. Without: it stays.
+    /// When the voters change, the lease is recomputed from their acknowledgments. Disabled: the
+    /// old lease remains.
     Recount,
-    /// The kernel side is told by whom the lease counts before the gate index is published. Without: some time after.
-    ToldFirst,
-    /// Another lease counts as a conclusion about everybody. Without: what was promised for the earlier one counts on.
+    /// The BPF programs get the electorate before the gate index is published. Disabled: some time
+    /// afterward.
+    ElectorateFirst,
+    /// A new lease duration counts as a conclusion about every voter. Disabled: earlier promises
+    /// still count.
     LeaseConcludes,
-    /// Holds are for the longer lease until the change is settled. Without: for the new one at once.
+    /// Holds use the longer lease until the change is settled. Disabled: they use the new one
+    /// immediately.
     LongerHold,
-    /// Once the third voter vacates no promise of its counts. Without: it does until the change is settled.
+    /// Once the third voter vacates, its promises no longer count. Disabled: they count until the
+    /// change is settled.
     VacateEndsRounds,
-    /// A node closes the gate of what it has lost before it keeps its own lease. Without: in any order.
+    /// A node closes the gate of a lost group before it renews its own lease. Disabled: in any
+    /// order.
     CloseFirst,
 }
 
-/// What a run begins with, and how much may happen.
+/// The initial state and the limits of a run.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
     name: &'static str,
     entries: u8,
-    /// Whether the fourth machine was admitted, and voters change; otherwise the lease does, or, where that stays, the arbiter vacates.
+    /// Whether the fourth machine was admitted, and the voters change. Otherwise, the lease
+    /// duration changes, or the arbiter vacates if both durations are equal.
     voters: bool,
-    /// The lease at first and the one that it may become, in ticks.
+    /// The initial and the new lease duration, in ticks.
     leases: (u8, u8),
-    /// Whether B earns a lease before it has the group, too, as it does in truth. Ten times as many states.
+    /// Whether B also obtains a lease before it owns the group, as a real node does. This
+    /// multiplies the states by ten.
     early: bool,
 }
 
@@ -61,10 +71,10 @@ const LONGER: Bounds = Bounds { name: "a longer lease", entries: 3, voters: fals
 const SHORTER: Bounds = Bounds { name: "a shorter lease", entries: 3, voters: false, leases: (2, 1), early: true };
 const PAIR: Bounds = Bounds { name: "three to two", entries: 3, voters: false, leases: (1, 1), early: true };
 
-/// How far a machine is on its way in or out.
+/// The phase of a machine that is joining or leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum MembershipPhase {
-    /// It acknowledges, and does not count.
+    /// The machine acknowledges, but does not count.
     Joins,
     Comes,
     Leaves,
@@ -72,19 +82,19 @@ enum MembershipPhase {
 
 /// The state after a prefix of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Shared {
+struct LogState {
     owner: Id,
-    /// The last conclusion about each node.
+    /// The index of the last conclusion about each node.
     concluded: [u8; NODES],
-    /// Who is in the list, by bit.
+    /// The voters as a bit mask.
     voters: u8,
-    passing: Option<(Id, MembershipPhase)>,
+    changing_voter: Option<(Id, MembershipPhase)>,
     lease: u8,
-    /// The lease of before the open change; 0 without one.
+    /// The lease duration before the open change, or 0 if no change is open.
     before: u8,
-    /// The last step of a change.
+    /// The index of the last step of a change.
     change: u8,
-    /// Whether A and B are a pair, in which each keeps its own lease.
+    /// Whether A and B are a pair, in which each renews its own lease.
     pair: bool,
 }
 
@@ -95,25 +105,26 @@ enum Entry {
     Vacate,
     Lease(u8),
     Settled,
-    /// A lost its lease, and B has the group.
+    /// A has lost its lease, and B owns the group.
     Lost,
 }
 
-impl Shared {
+impl LogState {
     fn has(&self, machine: Id) -> bool {
         self.voters & 1 << machine != 0
     }
 
-    /// Whether a change is behind it, and none under way.
+    /// Whether a change has completed, and none is open.
     fn is_changed(&self) -> bool {
         self.change != 0 && self.before == 0
     }
 
-    /// Who counts: of the lists with and without the machine that comes or goes, the one with an even number says both.
+    /// Returns the voters that count. Of the lists with and without the changing voter, the one
+    /// with an even length stands for both.
     fn electorate(&self) -> u8 {
-        let Some((machine, passage)) = self.passing else { return self.voters };
+        let Some((machine, phase)) = self.changing_voter else { return self.voters };
         let without = self.voters & !(1 << machine);
-        if passage == MembershipPhase::Joins || without.count_ones().is_multiple_of(2) { without } else { self.voters }
+        if phase == MembershipPhase::Joins || without.count_ones().is_multiple_of(2) { without } else { self.voters }
     }
 
     fn majority(&self) -> usize {
@@ -124,27 +135,28 @@ impl Shared {
         self.lease.max(self.before)
     }
 
-    /// The state after an entry; nothing if it is refused. `promised` are those who promised after the last conclusion about A.
+    /// Returns the state after an entry, or `None` if it is rejected. `promised` holds the voters
+    /// that have promised since the last conclusion about A.
     fn apply(&self, index: u8, entry: Entry, promised: u8, off: Option<Rule>) -> Option<Self> {
         let mut next = Self { change: index, before: self.lease, ..*self };
         let open = self.before != 0;
         match entry {
             Entry::Both => {
-                let (machine, _) = self.passing.filter(|(_, passage)| *passage == MembershipPhase::Joins)?;
-                next.passing = Some((machine, MembershipPhase::Comes));
+                let (machine, _) = self.changing_voter.filter(|(_, phase)| *phase == MembershipPhase::Joins)?;
+                next.changing_voter = Some((machine, MembershipPhase::Comes));
             }
             Entry::Remove(machine) => {
                 if open || !self.has(machine) || self.voters.count_ones() <= 3 {
                     return None;
                 }
-                next.passing = Some((machine, MembershipPhase::Leaves));
+                next.changing_voter = Some((machine, MembershipPhase::Leaves));
             }
             Entry::Vacate if self.pair => return None,
             Entry::Vacate if off == Some(Rule::VacateEndsRounds) => next.pair = true,
             Entry::Vacate => {
                 next = Self {
                     pair: true,
-                    passing: Some((GOES, MembershipPhase::Leaves)),
+                    changing_voter: Some((LEAVING, MembershipPhase::Leaves)),
                     concluded: [index; NODES],
                     ..next
                 };
@@ -159,13 +171,13 @@ impl Shared {
                 }
             }
             Entry::Settled => {
-                if !open || matches!(self.passing, Some((_, MembershipPhase::Joins))) {
+                if !open || matches!(self.changing_voter, Some((_, MembershipPhase::Joins))) {
                     return None;
                 }
-                if let Some((machine, MembershipPhase::Leaves)) = self.passing {
+                if let Some((machine, MembershipPhase::Leaves)) = self.changing_voter {
                     next.voters &= !(1 << machine);
                 }
-                next = Self { passing: None, before: 0, change: self.change, ..next };
+                next = Self { changing_voter: None, before: 0, change: self.change, ..next };
             }
             Entry::Lost => {
                 if self.owner != A || (promised & self.electorate()).count_ones() < self.majority() as u32 {
@@ -179,49 +191,51 @@ impl Shared {
     }
 }
 
-/// A node's kernel side.
+/// The kernel state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Gate {
     open: bool,
-    /// The entry that it reflects.
+    /// The gate index.
     index: u8,
-    /// The entry by whose voters and length the lease counts.
+    /// The index of the entry whose voters and duration the lease is based on.
     counts_by: u8,
-    /// What is left of a lease that other voters gave ([`Rule::Recount`] left out).
+    /// What remains of a lease from the previous voters, if [`Rule::Recount`] is disabled.
     kept: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct State {
     head: u8,
-    /// The state after each entry. Those that nobody needs any more are blank.
-    log: [Shared; ENTRIES + 1],
+    /// The state after each entry. States that no machine needs any longer are blank.
+    log: [LogState; ENTRIES + 1],
     applied: [u8; MACHINES],
-    /// The voters whose floor for A is infinite, by bit.
+    /// The voters whose floor for A is infinite, as a bit mask.
     raised: u8,
-    /// Those who promised after the last conclusion about A. An earlier promise is refused, so it is as good as none.
+    /// The voters that have promised since the last conclusion about A. Earlier promises would be
+    /// rejected, so they are not kept.
     promised: u8,
-    /// Ticks since a voter last acknowledged a node.
+    /// The ticks since each voter last acknowledged each node.
     age: [[u8; MACHINES]; NODES],
     gates: [Gate; NODES],
-    /// The step of a change that was seen at the owner's gate by somebody who leads: it may be settled at any time from now on.
+    /// The step of a change that a leader has seen in the owner's gate index. It may be settled at
+    /// any time from now on.
     followed: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Tick,
-    /// A beat of the node is sent, acknowledged by the voter, and heard.
+    /// The node sends a heartbeat, and receives the voter's acknowledgment.
     Renew(Id, Id),
-    /// The voter, its hold over, raises its floor for A and promises.
+    /// The voter's hold has expired, so it raises its floor for A and promises.
     Promise(Id),
     Apply(Id),
-    /// The node's gate does what its agent has applied.
+    /// The node's gate catches up with what its agent has applied.
     Gate(Id),
-    /// The node's kernel side hears by whom its lease counts ([`Rule::ToldFirst`] left out).
-    Tell(Id),
-    /// It hears so before its gate is set ([`Rule::CloseFirst`] left out).
-    TellEarly(Id),
+    /// The node's BPF programs get the electorate late, if [`Rule::ElectorateFirst`] is disabled.
+    SetElectorate(Id),
+    /// They get it before the gate is set, if [`Rule::CloseFirst`] is disabled.
+    SetElectorateEarly(Id),
     Commit(Entry),
 }
 
@@ -235,17 +249,17 @@ impl State {
     fn initial(bounds: &Bounds) -> Self {
         let lease = bounds.leases.0;
         let first = if bounds.voters {
-            Shared {
+            LogState {
                 voters: 0b1111,
-                passing: Some((COMES, MembershipPhase::Joins)),
+                changing_voter: Some((JOINING, MembershipPhase::Joins)),
                 before: lease,
                 lease,
-                ..Shared::default()
+                ..LogState::default()
             }
         } else {
-            Shared { voters: 0b0111, lease, ..Shared::default() }
+            LogState { voters: 0b0111, lease, ..LogState::default() }
         };
-        let mut log = [Shared::default(); ENTRIES + 1];
+        let mut log = [LogState::default(); ENTRIES + 1];
         log[0] = first;
         let gate = Gate::default();
         Self {
@@ -260,15 +274,16 @@ impl State {
         }
     }
 
-    fn committed(&self) -> &Shared {
+    fn committed(&self) -> &LogState {
         &self.log[usize::from(self.head)]
     }
 
-    fn view(&self, machine: Id) -> &Shared {
+    fn view(&self, machine: Id) -> &LogState {
         &self.log[usize::from(self.applied[machine])]
     }
 
-    /// What is left of a node's lease: it lasts as long as the newest instant since which a majority has acknowledged.
+    /// Returns the remaining lease of a node, counted from the newest time that a majority has
+    /// acknowledged.
     fn lease(&self, node: Id) -> u8 {
         let gate = &self.gates[node];
         let by = &self.log[usize::from(gate.counts_by)];
@@ -291,7 +306,7 @@ impl State {
     fn renews(&self, voter: Id, node: Id, bounds: &Bounds) -> bool {
         let view = self.view(voter);
         let raised = node == A && self.raised & 1 << voter != 0;
-        // A machine that has applied that it does not vote any more acknowledges nobody.
+        // A machine that has applied its own removal acknowledges no node.
         let earns = self.gates[node].open || (bounds.early && node == B);
         earns && view.has(voter) && !raised && self.gates[node].index >= view.concluded[node]
     }
@@ -299,19 +314,19 @@ impl State {
     fn set_gate(&mut self, node: Id, off: Option<Rule>) {
         let (index, open) = (self.applied[node], self.view(node).owner == node);
         self.gates[node] = Gate { open, index, ..self.gates[node] };
-        if off != Some(Rule::ToldFirst) {
-            self.tell(node, off);
+        if off != Some(Rule::ElectorateFirst) {
+            self.set_electorate(node, off);
         }
     }
 
-    fn tell(&mut self, node: Id, off: Option<Rule>) {
+    fn set_electorate(&mut self, node: Id, off: Option<Rule>) {
         if off == Some(Rule::Recount) {
             self.gates[node].kept = self.lease(node);
         }
         self.gates[node].counts_by = self.gates[node].index;
     }
 
-    /// Takes note of what whoever leads can see, and blanks what cannot change anything any more.
+    /// Records what a leader can observe, and clears what can no longer affect anything.
     fn normalize(&mut self, bounds: &Bounds) {
         for machine in 0..MACHINES {
             let view = *self.view(machine);
@@ -327,12 +342,12 @@ impl State {
             }
         }
         if self.committed().owner != A {
-            // Nobody concludes anything any more.
+            // There will be no further conclusion.
             self.promised = 0;
         }
         let counted = self.gates.iter().map(|gate| gate.counts_by);
         let needed = self.applied.iter().copied().chain(counted).min().unwrap_or(0);
-        self.log[..usize::from(needed)].fill(Shared::default());
+        self.log[..usize::from(needed)].fill(LogState::default());
     }
 }
 
@@ -346,7 +361,7 @@ impl Model for Change {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.push(Action::Tick);
-        for machine in 0..if self.bounds.voters { MACHINES } else { COMES } {
+        for machine in 0..if self.bounds.voters { MACHINES } else { JOINING } {
             if state.applied[machine] < state.head {
                 actions.push(Action::Apply(machine));
             }
@@ -362,15 +377,15 @@ impl Model for Change {
             let gate = &state.gates[node];
             if gate.index < state.applied[node] {
                 actions.push(Action::Gate(node));
-                actions.extend((self.off == Some(Rule::CloseFirst)).then_some(Action::TellEarly(node)));
+                actions.extend((self.off == Some(Rule::CloseFirst)).then_some(Action::SetElectorateEarly(node)));
             }
             if gate.counts_by < gate.index {
-                actions.push(Action::Tell(node));
+                actions.push(Action::SetElectorate(node));
             }
         }
         if state.head < self.bounds.entries {
             let entries =
-                [Entry::Both, Entry::Remove(GOES), Entry::Lease(self.bounds.leases.1), Entry::Settled, Entry::Lost];
+                [Entry::Both, Entry::Remove(LEAVING), Entry::Lease(self.bounds.leases.1), Entry::Settled, Entry::Lost];
             actions.extend(entries.map(Action::Commit));
             if !self.bounds.voters && self.bounds.leases.0 == self.bounds.leases.1 {
                 actions.push(Action::Commit(Entry::Vacate));
@@ -400,8 +415,8 @@ impl Model for Change {
                 }
             }
             Action::Gate(node) => next.set_gate(node, self.off),
-            Action::Tell(node) => next.tell(node, self.off),
-            Action::TellEarly(node) => next.gates[node].counts_by = next.applied[node],
+            Action::SetElectorate(node) => next.set_electorate(node, self.off),
+            Action::SetElectorateEarly(node) => next.gates[node].counts_by = next.applied[node],
             Action::Commit(entry) => {
                 let settles = next.committed().pair
                     || next.followed == next.committed().change
@@ -430,21 +445,21 @@ impl Model for Change {
         vec![
             never_two,
             Property::sometimes(REPLACED, |model: &Self, s: &State| {
-                (!model.bounds.voters || !s.committed().has(GOES)) && s.committed().is_changed() && s.serves(A)
+                (!model.bounds.voters || !s.committed().has(LEAVING)) && s.committed().is_changed() && s.serves(A)
             }),
             Property::sometimes(TAKEN_OVER, |_, s: &State| s.committed().is_changed() && s.serves(B)),
-            Property::sometimes(GOES_ON, |_, s: &State| {
+            Property::sometimes(KEEPS_SERVING, |_, s: &State| {
                 s.committed().is_changed() && s.serves(A) && s.gates[A].index == s.head
             }),
         ]
     }
 }
 
-/// The invariant's name, and those of signs that the model is alive.
+/// The names of the invariant, and of the properties that show that the model makes progress.
 const NEVER_TWO: &str = "never two nodes serve";
 const REPLACED: &str = "the first owner serves when all changes are made";
 const TAKEN_OVER: &str = "the other node serves after the change";
-const GOES_ON: &str = "the first owner serves after the change";
+const KEEPS_SERVING: &str = "the first owner serves after the change";
 
 #[test]
 fn never_two_while_voters_and_lease_change() {
@@ -480,11 +495,11 @@ fn explore<const N: usize>(all: [Bounds; N]) {
         assert!(checker.is_done(), "{}: not explored to the end", bounds.name);
         checker.assert_any_discovery(REPLACED);
         checker.assert_any_discovery(TAKEN_OVER);
-        checker.assert_any_discovery(GOES_ON);
+        checker.assert_any_discovery(KEEPS_SERVING);
     }
 }
 
-/// Leaves one part of the rule out, and expects to see two nodes serve.
+/// Disables one part of the rule, and expects two nodes to serve.
 fn break_without(rule: Rule, bounds: Bounds) {
     let checker = Change { bounds, off: Some(rule) }.checker().threads(2).spawn_bfs().join();
     let path = checker.discovery(NEVER_TWO).expect("without this rule two nodes must be able to serve");
@@ -493,18 +508,18 @@ fn break_without(rule: Rule, bounds: Bounds) {
 }
 
 #[test]
-fn two_without_the_owner_following() {
+fn two_without_waiting_for_the_owners_gate() {
     break_without(Rule::OwnerFollows, VOTERS);
 }
 
 #[test]
-fn two_without_counting_the_lease_anew() {
+fn two_without_recomputing_the_lease() {
     break_without(Rule::Recount, VOTERS);
 }
 
 #[test]
-fn two_without_telling_the_kernel_side_first() {
-    break_without(Rule::ToldFirst, VOTERS);
+fn two_without_setting_the_electorate_first() {
+    break_without(Rule::ElectorateFirst, VOTERS);
 }
 
 #[test]

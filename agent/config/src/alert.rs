@@ -1,71 +1,70 @@
-//! `[[this.alert]]`: whom this machine's agent tells when something needs a person.
+//! Parses `[[this.alert]]`: the receivers to which this machine's agent sends alerts.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
 use super::{
     aliases,
     cluster::check_duration,
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     haproxy::absolute,
     kinds::account,
-    reader::{At, Table},
+    reader::{Located, Table},
     resources,
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
-/// What changes within so long of the last message is told in one.
-const PAUSE: Nanos = 60_000 * MILLISECOND;
-const PAUSES: (Nanos, Nanos) = (1_000 * MILLISECOND, 86_400_000 * MILLISECOND);
+/// Changes within this interval after a message are combined into the next message.
+const DEFAULT_MIN_INTERVAL: Nanos = 60_000 * MILLISECOND;
+const MIN_INTERVAL_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 86_400_000 * MILLISECOND);
 
-/// Somebody who is told.
+/// One alert receiver and its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alert {
-    /// How.
-    pub to: AlertTo,
-    /// Of what.
+    pub receiver: AlertReceiver,
+    /// The alert types that are sent to the receiver.
     pub on: BTreeSet<AlertKind>,
-    /// The least time between two messages, ns.
-    pub pause_ns: Nanos,
+    /// The minimum time between two messages, in nanoseconds.
+    pub min_interval_ns: Nanos,
 }
 
-/// The way of an alert.
+/// How an alert is delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AlertTo {
-    /// An HTTP POST, as Alertmanager wants it.
+pub enum AlertReceiver {
+    /// An HTTP POST in the format of Alertmanager.
     Url {
         /// The `http` or `https` URL. It may contain secrets, so it must not be logged.
         url: String,
         /// A PEM file with the certificates to trust instead of the system's trust store.
         ca_file: Option<PathBuf>,
     },
-    /// A program and its arguments.
+    /// An external command.
     Command {
-        /// The program by its whole path, and its arguments.
+        /// The absolute path of the executable, followed by its arguments.
         words: Vec<String>,
-        /// Who it runs as; none: root.
+        /// The user that runs the command, or `None` for root.
         user: Option<String>,
     },
 }
 
-/// What needs a person.
+/// The conditions that raise an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlertKind {
     /// A group is not served, or there is no quorum.
     Outage,
-    /// A group changed hands because something failed.
+    /// A group moved to another node because of a failure.
     Failover,
     /// One more failure would stop a group.
     NoStandby,
     /// A fence device cannot be used.
     FenceDevice,
-    /// A machine has another configuration.
+    /// A member has a different configuration.
     Configuration,
-    /// A group changes hands again and again.
+    /// A group moves between nodes repeatedly.
     Flapping,
 }
 
 impl AlertKind {
-    const WORDS: [(&'static str, Self); 6] = [
+    const NAMES: [(&'static str, Self); 6] = [
         ("outage", Self::Outage),
         ("failover", Self::Failover),
         ("no_standby", Self::NoStandby),
@@ -75,7 +74,7 @@ impl AlertKind {
     ];
 }
 
-pub(super) fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Alert> {
+pub(super) fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Alert> {
     let span = t.span().clone();
     let url = t.string(m, "url");
     let ca_file = t.string(m, "ca_file").map(|file| {
@@ -86,14 +85,15 @@ pub(super) fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Alert> 
     });
     let words = t.any("command").is_some().then(|| resources::command(&mut t, "command", "/usr/local/sbin/page", m));
     let user = account(&mut t, "user", "nobody", m);
-    let on = t.strings(m, "on", "[\"outage\"]").map(|words| kinds(&words, m));
+    let on = t.strings(m, "on", "[\"outage\"]").map(|words| parse_kinds(&words, m));
     let min_interval = t.key_name(m, aliases::MIN_INTERVAL);
-    let pause = t.string(m, min_interval).and_then(|time| check_duration(&time, min_interval, PAUSES, m));
+    let interval =
+        t.string(m, min_interval).and_then(|time| check_duration(&time, min_interval, MIN_INTERVAL_RANGE, m));
     t.finish(m);
     let help = "set `url = \"http://alertmanager:9093/api/v2/alerts\"` or `command = [\"/usr/local/sbin/page\"]`";
     let to = match (url, words) {
-        (Some(url), None) => AlertTo::Url { url: checked(&url, m)?, ca_file },
-        (None, Some(words)) => AlertTo::Command { words: words?, user },
+        (Some(url), None) => AlertReceiver::Url { url: check_url(&url, m)?, ca_file },
+        (None, Some(words)) => AlertReceiver::Command { words: words?, user },
         (Some(_), Some(_)) => {
             m.error(
                 &span,
@@ -107,11 +107,11 @@ pub(super) fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Alert> 
             return None;
         }
     };
-    let on = on.unwrap_or_else(|| AlertKind::WORDS.iter().map(|(_, kind)| *kind).collect());
-    Some(Alert { to, on, pause_ns: pause.unwrap_or(PAUSE) })
+    let on = on.unwrap_or_else(|| AlertKind::NAMES.iter().map(|(_, kind)| *kind).collect());
+    Some(Alert { receiver: to, on, min_interval_ns: interval.unwrap_or(DEFAULT_MIN_INTERVAL) })
 }
 
-fn checked(url: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
+fn check_url(url: &Located<String>, m: &mut Diagnostics<'_>) -> Option<String> {
     let rest = url.value.strip_prefix("http://").or_else(|| url.value.strip_prefix("https://"));
     if rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/') && !rest.contains(char::is_whitespace)) {
         return Some(url.value.clone());
@@ -121,32 +121,32 @@ fn checked(url: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
     None
 }
 
-fn kinds(words: &At<Vec<At<String>>>, m: &mut Mistakes<'_>) -> BTreeSet<AlertKind> {
-    let known = AlertKind::WORDS;
+fn parse_kinds(words: &Located<Vec<Located<String>>>, m: &mut Diagnostics<'_>) -> BTreeSet<AlertKind> {
+    let known = AlertKind::NAMES;
     if words.value.is_empty() {
         m.error(&words.span, "`on` is empty, so no alert is ever sent", "omit `on` to receive all alerts");
     }
-    let mut kinds = BTreeSet::new();
-    for word in &words.value {
-        match known.iter().find(|(known, _)| *known == word.value) {
-            Some((_, kind)) => drop(kinds.insert(*kind)),
+    let mut parse_kinds = BTreeSet::new();
+    for name in &words.value {
+        match known.iter().find(|(known, _)| *known == name.value) {
+            Some((_, kind)) => drop(parse_kinds.insert(*kind)),
             None => {
-                let hint = did_you_mean(&word.value, known.map(|(word, _)| word));
-                let help = format!("use any of {}", known.map(|(word, _)| format!("\"{word}\"")).join(", "));
-                m.error(&word.span, format!("unknown alert type \"{}\"{hint}", word.value.escape_debug()), help);
+                let hint = did_you_mean(&name.value, known.map(|(name, _)| name));
+                let help = format!("use any of {}", known.map(|(name, _)| format!("\"{name}\"")).join(", "));
+                m.error(&name.span, format!("unknown alert type \"{}\"{hint}", name.value.escape_debug()), help);
             }
         }
     }
-    kinds
+    parse_kinds
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::mistakes;
+    use crate::tests::diagnostics;
 
     #[test]
     fn https_urls_are_accepted_with_an_optional_absolute_ca_file() {
-        let errors = |keys: &str| mistakes(&format!("[[this.alert]]\n{keys}\n"));
+        let errors = |keys: &str| diagnostics(&format!("[[this.alert]]\n{keys}\n"));
         assert_eq!(errors("url = \"https://am\""), [""; 0]);
         assert_eq!(errors("url = \"https://am\"\nca_file = \"/etc/ca.pem\""), [""; 0]);
         for (keys, expected) in [

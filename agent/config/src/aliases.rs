@@ -36,7 +36,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::{ClusterKey, Config, ConfigError, check_text, sections, with_own};
+    use crate::{ClusterKey, Config, ConfigError, check_text, sections, with_local_section};
 
     const FILE: &str = r#"
 [cluster]
@@ -82,7 +82,7 @@ fall = 5
     #[test]
     fn both_names_give_the_same_model_and_digests() {
         let new = load(FILE).unwrap();
-        assert_eq!((new.this.starts_at_once, new.this.alerts[0].pause_ns), (4, 300_000_000_000));
+        assert_eq!((new.this.max_concurrent_starts, new.this.alerts[0].min_interval_ns), (4, 300_000_000_000));
         for Alias { name, old_name } in ALL {
             let text = FILE.replace(&format!("\n{name} ="), &format!("\n{old_name} ="));
             assert_ne!(text, FILE);
@@ -104,7 +104,7 @@ fall = 5
             let line = FILE.lines().find(|line| line.starts_with(name)).unwrap();
             let error =
                 load(&FILE.replacen(line, &format!("{line}\n{}", line.replace(name, old_name)), 1)).unwrap_err();
-            let messages: Vec<&str> = error.mistakes().iter().map(|m| m.message.as_str()).collect();
+            let messages: Vec<&str> = error.diagnostics().iter().map(|m| m.message.as_str()).collect();
             assert_eq!(messages, [format!("`{old_name}` is another name for `{name}`, and both are set")]);
         }
     }
@@ -112,7 +112,7 @@ fall = 5
     #[test]
     fn suggestions_use_only_the_new_names() {
         let error = load(&FILE.replace("probe_interface", "interface")).unwrap_err();
-        let [unknown] = error.mistakes() else { panic!("{error:#}") };
+        let [unknown] = error.diagnostics() else { panic!("{error:#}") };
         assert!(unknown.message.ends_with("(did you mean \"interfaces\"?)"), "{error:#}");
         assert!(unknown.help.contains("probe_interface"), "{error:#}");
         assert!(!unknown.help.contains("front") && !unknown.help.contains("asks"), "{error:#}");
@@ -122,8 +122,8 @@ fall = 5
     fn a_local_setting_replaces_the_value_under_either_name() {
         let Alias { name, old_name } = MAX_CONCURRENT_STARTS;
         for (in_file, given) in [(name, old_name), (old_name, name)] {
-            let text = with_own(&FILE.replace(name, in_file), "a", &[(given.to_owned(), "9".to_owned())]);
-            assert_eq!(load(&text).unwrap().this.starts_at_once, 9);
+            let text = with_local_section(&FILE.replace(name, in_file), "a", &[(given.to_owned(), "9".to_owned())]);
+            assert_eq!(load(&text).unwrap().this.max_concurrent_starts, 9);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Checks `[cluster]` and `[this]`: timing, paths, the key.
+//! Validates `[cluster]` and `[this]`: the timing, the paths and the cluster key.
 
 use std::{
     io,
@@ -8,34 +8,31 @@ use std::{
 
 use super::{
     alert::Alert,
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     duration,
     key::{ClusterKey, KeyError},
     raw::{RawCluster, RawThis},
-    reader::At,
+    reader::Located,
 };
 use baton_cluster::{
     ids::{MILLISECOND, Nanos},
     timing::Timing,
 };
 
-/// The profiles and their timing.
 const PROFILES: [(&str, Timing); 3] = [("default", Timing::DEFAULT), ("quick", Timing::QUICK), ("fast", Timing::FAST)];
-/// The bounds of an interval.
-const INTERVAL: (Nanos, Nanos) = (MILLISECOND / 2, 1_000 * MILLISECOND);
-/// The bounds of a lease.
-const LEASE: (Nanos, Nanos) = (2 * MILLISECOND, 10_000 * MILLISECOND);
-/// A lease lasts at least this many intervals: one lost beat must not end it.
-const INTERVALS_MIN: u64 = 3;
-/// The UDP and TCP port on the backplane, unless the file says otherwise.
-const PORT: u16 = 7420;
-/// How many groups with resources start at once, unless the file says otherwise.
-const STARTS_AT_ONCE: usize = 16;
-/// Names are at most this long (as DNS labels are).
+const INTERVAL_RANGE: (Nanos, Nanos) = (MILLISECOND / 2, 1_000 * MILLISECOND);
+const LEASE_RANGE: (Nanos, Nanos) = (2 * MILLISECOND, 10_000 * MILLISECOND);
+/// A lease must span this many heartbeat intervals, so that one lost heartbeat cannot let it
+/// expire.
+const MIN_INTERVALS_PER_LEASE: u64 = 3;
+/// The default UDP and TCP port on the backplane.
+const DEFAULT_PORT: u16 = 7420;
+const DEFAULT_MAX_CONCURRENT_STARTS: usize = 16;
+/// The maximum length of a name, which is that of a DNS label.
 pub(super) const NAME_MAX: usize = 63;
 
-/// The checked `[cluster]`.
-pub(super) struct ClusterPart {
+/// The validated `[cluster]` section.
+pub(super) struct ClusterSection {
     pub name: String,
     pub timing: Timing,
     pub port: u16,
@@ -43,39 +40,40 @@ pub(super) struct ClusterPart {
     pub two_nodes: bool,
 }
 
-/// Checks `[cluster]`. What is missing or wrong gets a harmless stand-in; it is noted in `m`.
+/// Validates `[cluster]`. A missing or invalid value is reported in `m` and replaced by a harmless
+/// default.
 pub(super) fn check_cluster(
     raw: &RawCluster,
     file: &Path,
     key: Option<&ClusterKey>,
-    m: &mut Mistakes<'_>,
-) -> ClusterPart {
+    m: &mut Diagnostics<'_>,
+) -> ClusterSection {
     if let Some(name) = &raw.name {
         check_name(name, "cluster name", m);
     }
-    ClusterPart {
+    ClusterSection {
         name: raw.name.as_ref().map(|n| n.value.clone()).unwrap_or_default(),
         timing: check_timing(raw, m),
-        port: raw.port.as_ref().and_then(|p| u16::try_from(p.value).ok()).unwrap_or(PORT),
+        port: raw.port.as_ref().and_then(|p| u16::try_from(p.value).ok()).unwrap_or(DEFAULT_PORT),
         two_nodes: raw.two_nodes.as_ref().is_some_and(|two| two.value),
         key: raw.key_file.as_ref().and_then(|k| key.cloned().or_else(|| read_key(k, file, m))),
     }
 }
 
-/// Letters, digits, `-`, `_` and `.`, at most [`NAME_MAX`].
-pub(super) fn check_name(name: &At<String>, what: &str, m: &mut Mistakes<'_>) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let good = !name.value.is_empty() && name.value.len() <= NAME_MAX && name.value.chars().all(fits);
-    if !good {
+/// Checks that a name consists of 1 to [`NAME_MAX`] letters, digits, `-`, `_` and `.`.
+pub(super) fn check_name(name: &Located<String>, what: &str, m: &mut Diagnostics<'_>) -> bool {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let valid = !name.value.is_empty() && name.value.len() <= NAME_MAX && name.value.chars().all(is_valid);
+    if !valid {
         let help = format!("use 1 to {NAME_MAX} letters, digits, \"-\", \"_\" and \".\"");
         m.error(&name.span, format!("invalid {what} \"{}\"", name.value.escape_debug()), help);
     }
-    good
+    valid
 }
 
-fn check_timing(raw: &RawCluster, m: &mut Mistakes<'_>) -> Timing {
-    let interval = raw.interval.as_ref().map(|d| check_duration(d, "interval", INTERVAL, m));
-    let lease = raw.lease.as_ref().map(|d| check_duration(d, "lease", LEASE, m));
+fn check_timing(raw: &RawCluster, m: &mut Diagnostics<'_>) -> Timing {
+    let interval = raw.interval.as_ref().map(|d| check_duration(d, "interval", INTERVAL_RANGE, m));
+    let lease = raw.lease.as_ref().map(|d| check_duration(d, "lease", LEASE_RANGE, m));
     if let (Some(profile), Some(other)) = (&raw.profile, raw.interval.as_ref().or(raw.lease.as_ref())) {
         let help = "set either `profile`, or both `interval` and `lease`";
         m.error(
@@ -106,39 +104,39 @@ fn check_timing(raw: &RawCluster, m: &mut Mistakes<'_>) -> Timing {
     let (Some(Some(interval)), Some(Some(lease))) = (interval, lease) else {
         return Timing::DEFAULT;
     };
-    if lease < INTERVALS_MIN * interval
-        && let Some(place) = &raw.lease
+    if lease < MIN_INTERVALS_PER_LEASE * interval
+        && let Some(setting) = &raw.lease
     {
         let message = format!(
-            "the lease of {} is shorter than {INTERVALS_MIN} intervals of {}",
+            "the lease of {} is shorter than {MIN_INTERVALS_PER_LEASE} intervals of {}",
             duration::show(lease),
             duration::show(interval)
         );
         let help = format!(
             "one lost heartbeat would let the lease expire; set `lease` to at least {}, or `interval` to at most {}",
-            duration::show(INTERVALS_MIN * interval),
-            duration::show(lease / INTERVALS_MIN)
+            duration::show(MIN_INTERVALS_PER_LEASE * interval),
+            duration::show(lease / MIN_INTERVALS_PER_LEASE)
         );
-        m.error(&place.span, message, help);
+        m.error(&setting.span, message, help);
     }
     Timing::of(interval, lease)
 }
 
 pub(super) fn check_duration(
-    given: &At<String>,
+    given: &Located<String>,
     key: &str,
     bounds: (Nanos, Nanos),
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> Option<Nanos> {
     let (low, high) = bounds;
     let range = format!("from {} to {}", duration::show(low), duration::show(high));
     let Some(nanos) = duration::parse(&given.value) else {
-        // A number alone: with the unit that makes it possible.
+        // For a bare number, suggest a unit that puts it in range.
         let number = given.value.trim().trim_end_matches(|c: char| !c.is_ascii_digit());
         let units = ["s", "ms", "m", "h"].map(|unit| format!("{number}{unit}"));
-        let fits = |text: &&String| duration::parse(text).is_some_and(|nanos| (low..=high).contains(&nanos));
-        let written = given.value.trim().ends_with("min").then_some(&units[2]).filter(|text| fits(text));
-        let example = written.or_else(|| units.iter().find(fits)).cloned().unwrap_or_else(|| duration::show(low));
+        let is_valid = |text: &&String| duration::parse(text).is_some_and(|nanos| (low..=high).contains(&nanos));
+        let written = given.value.trim().ends_with("min").then_some(&units[2]).filter(|text| is_valid(text));
+        let example = written.or_else(|| units.iter().find(is_valid)).cloned().unwrap_or_else(|| duration::show(low));
         m.error(
             &given.span,
             format!("invalid duration \"{}\" for `{key}`", given.value),
@@ -157,13 +155,14 @@ pub(super) fn check_duration(
     Some(nanos)
 }
 
-/// A relative path starts where the configuration is, not where somebody happens to stand.
-pub(super) fn beside(file: &Path, path: &str) -> PathBuf {
+/// Resolves `path` relative to the directory of the configuration file, not to the working
+/// directory.
+pub(super) fn resolve_relative_to(file: &Path, path: &str) -> PathBuf {
     file.parent().unwrap_or(Path::new("")).join(path)
 }
 
-fn read_key(key_file: &At<String>, file: &Path, m: &mut Mistakes<'_>) -> Option<ClusterKey> {
-    let path = beside(file, &key_file.value);
+fn read_key(key_file: &Located<String>, file: &Path, m: &mut Diagnostics<'_>) -> Option<ClusterKey> {
+    let path = resolve_relative_to(file, &key_file.value);
     match ClusterKey::read(&path) {
         Ok(key) => Some(key),
         Err(KeyError::Unreadable { source, .. }) if source.kind() != io::ErrorKind::NotFound => {
@@ -197,15 +196,15 @@ fn read_key(key_file: &At<String>, file: &Path, m: &mut Mistakes<'_>) -> Option<
     }
 }
 
-/// A restarted agent goes on feeding the watchdog well within the least of these; drivers count whole seconds.
-const WATCHDOG: (Nanos, Nanos) = (5_000 * MILLISECOND, 300_000 * MILLISECOND);
-const WATCHDOG_TIMEOUT: Nanos = 10_000 * MILLISECOND;
-/// The bounds and the default of `shutdown_drain_timeout`.
-const SHUTDOWN_DRAIN: (Nanos, Nanos) = (0, 3_600_000 * MILLISECOND);
-const SHUTDOWN_DRAIN_TIMEOUT: Nanos = 15_000 * MILLISECOND;
+/// A restarted agent resumes feeding the watchdog well within the lower bound. Watchdog drivers
+/// count whole seconds.
+const WATCHDOG_TIMEOUT_RANGE: (Nanos, Nanos) = (5_000 * MILLISECOND, 300_000 * MILLISECOND);
+const DEFAULT_WATCHDOG_TIMEOUT: Nanos = 10_000 * MILLISECOND;
+const SHUTDOWN_DRAIN_TIMEOUT_RANGE: (Nanos, Nanos) = (0, 3_600_000 * MILLISECOND);
+const DEFAULT_SHUTDOWN_DRAIN_TIMEOUT: Nanos = 15_000 * MILLISECOND;
 
-/// The checked `[this]`, without who this machine is.
-pub(super) struct ThisPart {
+/// The validated `[this]` section, without the identity of the member.
+pub(super) struct ThisSection {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     pub status_group: Option<String>,
@@ -213,15 +212,14 @@ pub(super) struct ThisPart {
     pub metrics: Option<SocketAddr>,
     pub unenforced_lease: bool,
     pub realtime: bool,
-    pub starts_at_once: usize,
+    pub max_concurrent_starts: usize,
     pub watchdog: PathBuf,
     pub watchdog_timeout_ns: Nanos,
     pub shutdown_drain_timeout_ns: Nanos,
     pub alerts: Vec<Alert>,
 }
 
-/// Checks `[this]`.
-pub(super) fn check_this(raw: &RawThis, m: &mut Mistakes<'_>) -> ThisPart {
+pub(super) fn check_this(raw: &RawThis, m: &mut Diagnostics<'_>) -> ThisSection {
     let metrics = raw.metrics.as_ref().and_then(|given| {
         let parsed = given.value.parse::<SocketAddr>().ok().filter(|a| a.port() != 0);
         if parsed.is_none() {
@@ -238,7 +236,7 @@ pub(super) fn check_this(raw: &RawThis, m: &mut Mistakes<'_>) -> ThisPart {
             "the node keeps serving its VIPs if the agent hangs; use `unenforced_lease` only for testing",
         );
     }
-    ThisPart {
+    ThisSection {
         data_dir: check_path(raw.data_dir.as_ref(), "data_dir", "/var/lib/baton", m),
         run_dir: check_path(raw.run_dir.as_ref(), "run_dir", super::RUN_DIR, m),
         status_group: raw.status_group.as_ref().map(|group| group.value.clone()),
@@ -246,27 +244,27 @@ pub(super) fn check_this(raw: &RawThis, m: &mut Mistakes<'_>) -> ThisPart {
         metrics,
         unenforced_lease: raw.unenforced_lease.as_ref().is_some_and(|u| u.value),
         realtime: raw.realtime.as_ref().is_none_or(|r| r.value),
-        starts_at_once: raw
-            .starts_at_once
+        max_concurrent_starts: raw
+            .max_concurrent_starts
             .as_ref()
             .and_then(|n| usize::try_from(n.value).ok())
-            .unwrap_or(STARTS_AT_ONCE),
+            .unwrap_or(DEFAULT_MAX_CONCURRENT_STARTS),
         watchdog: check_path(raw.watchdog.as_ref(), "watchdog", "/dev/watchdog", m),
         watchdog_timeout_ns: raw
             .watchdog_timeout
             .as_ref()
-            .and_then(|given| check_duration(given, "watchdog_timeout", WATCHDOG, m))
-            .unwrap_or(WATCHDOG_TIMEOUT),
+            .and_then(|given| check_duration(given, "watchdog_timeout", WATCHDOG_TIMEOUT_RANGE, m))
+            .unwrap_or(DEFAULT_WATCHDOG_TIMEOUT),
         shutdown_drain_timeout_ns: raw
             .shutdown_drain_timeout
             .as_ref()
-            .and_then(|given| check_duration(given, "shutdown_drain_timeout", SHUTDOWN_DRAIN, m))
-            .unwrap_or(SHUTDOWN_DRAIN_TIMEOUT),
+            .and_then(|given| check_duration(given, "shutdown_drain_timeout", SHUTDOWN_DRAIN_TIMEOUT_RANGE, m))
+            .unwrap_or(DEFAULT_SHUTDOWN_DRAIN_TIMEOUT),
         alerts: raw.alerts.clone(),
     }
 }
 
-fn check_path(given: Option<&At<String>>, key: &str, default: &str, m: &mut Mistakes<'_>) -> PathBuf {
+fn check_path(given: Option<&Located<String>>, key: &str, default: &str, m: &mut Diagnostics<'_>) -> PathBuf {
     let Some(given) = given else {
         return PathBuf::from(default);
     };

@@ -1,4 +1,5 @@
-//! Checks what binds groups: `after`, `with`, `apart`, their weak forms and `needs` in `[[group]]`, `capacity` in `[[voter]]`.
+//! Validates placement constraints: `after`, `with`, `apart`, their `prefer_` forms and `needs` in
+//! `[[group]]`, and `capacity` in `[[voter]]`.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -6,49 +7,49 @@ use serde::Serialize;
 use toml::de::DeValue;
 
 use super::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     model::{Group, Voter},
     raw::{RawGroup, read_scores},
-    reader::{At, Table, Value},
+    reader::{Located, Table, Value},
 };
 use baton_cluster::{
     ids::{GroupId, Role, VoterId},
-    placement::{Amount, Constraints, Room, size, text},
+    placement::{Amount, Constraints, NodeCapacity, size, text},
 };
 
-/// The most that may be overcommitted, in thousandths: a hundredfold.
+/// The largest overcommit factor (100), in thousandths.
 const OVERCOMMIT_MAX: u64 = 100_000;
 
-/// What a node has, and by how much it may be promised more than once.
+/// A node's CPUs and memory, and their overcommit factors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Capacity {
-    /// Processors, in thousandths; `None`: as many as are asked for.
+    /// The number of CPUs in thousandths, or `None` for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<u64>,
-    /// Memory in bytes; `None`: as much as is asked for.
+    /// The memory in bytes, or `None` for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
-    /// How often each processor is given away, in thousandths.
+    /// The overcommit factor for CPUs, in thousandths.
     pub cpu_overcommit: u64,
-    /// How often each byte is given away, in thousandths.
+    /// The overcommit factor for memory, in thousandths.
     pub memory_overcommit: u64,
 }
 
 impl Capacity {
-    /// What may be given away in all.
-    pub fn room(&self) -> Room {
+    /// Returns the total that can be allocated to groups, including overcommitment.
+    pub fn allocatable(&self) -> NodeCapacity {
         let times = |of: u64, overcommit: u64| {
             let all = u128::from(of) * u128::from(overcommit) / 1_000;
             u64::try_from(all).unwrap_or(u64::MAX)
         };
-        Room {
+        NodeCapacity {
             cpu: self.cpu.map(|c| times(c, self.cpu_overcommit)),
             memory: self.memory.map(|m| times(m, self.memory_overcommit)),
         }
     }
 }
 
-/// `capacity` in `[[voter]]`
+/// The `capacity` key of a `[[voter]]`.
 #[derive(Debug)]
 pub(super) struct RawCapacity {
     span: Range<usize>,
@@ -56,12 +57,12 @@ pub(super) struct RawCapacity {
 }
 
 impl RawCapacity {
-    pub fn of(voter: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    pub fn read(voter: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let span = voter.any("capacity")?.span;
-        let mut t = voter.table_at(m, "capacity", "{ cpu = 8, memory = \"32GiB\" }")?;
-        let (cpu, memory) = amounts(&mut t, m);
+        let mut t = voter.inline_table(m, "capacity", "{ cpu = 8, memory = \"32GiB\" }")?;
+        let (cpu, memory) = read_amounts(&mut t, m);
         let mut overcommit = |key: &'static str| {
-            let value = t.any(key).and_then(|v| decimal(&v, key, m));
+            let value = t.any(key).and_then(|v| read_thousandths(&v, key, m));
             let low = value.as_ref().filter(|v| !(1_000..=OVERCOMMIT_MAX).contains(&v.value));
             if let Some(v) = low {
                 let message = format!("`{key}` is out of range: {}", text::thousandths(v.value));
@@ -79,8 +80,8 @@ impl RawCapacity {
         Some(Self { span, value })
     }
 
-    /// The capacity of a voter of this role.
-    pub fn check(&self, role: Option<Role>, m: &mut Mistakes<'_>) -> Capacity {
+    /// Returns the capacity, and reports an error if the member is an arbiter.
+    pub fn check(&self, role: Option<Role>, m: &mut Diagnostics<'_>) -> Capacity {
         if role == Some(Role::Arbiter) {
             m.error(&self.span, "an arbiter cannot have `capacity`, because it runs no groups", "remove it");
         }
@@ -88,43 +89,44 @@ impl RawCapacity {
     }
 }
 
-/// What binds a group, in `[[group]]`.
+/// The constraint keys of a `[[group]]`.
 #[derive(Debug)]
 pub(super) struct RawConstraints {
-    after: Vec<At<String>>,
-    with: Vec<At<String>>,
-    apart: Vec<At<String>>,
-    prefer_with: Vec<(At<String>, At<i64>)>,
-    prefer_after: Vec<At<String>>,
-    cpu: Option<At<u64>>,
-    memory: Option<At<u64>>,
+    after: Vec<Located<String>>,
+    with: Vec<Located<String>>,
+    apart: Vec<Located<String>>,
+    prefer_with: Vec<(Located<String>, Located<i64>)>,
+    prefer_after: Vec<Located<String>>,
+    cpu: Option<Located<u64>>,
+    memory: Option<Located<u64>>,
 }
 
 impl RawConstraints {
-    pub fn read(group: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(group: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let mut names = |key| group.strings(m, key, "[\"db\"]").map(|n| n.value).unwrap_or_default();
         let (after, with, apart) = (names("after"), names("with"), names("apart"));
         let prefer_after = names("prefer_after");
         let prefer_with = read_scores(group, m, "prefer_with", "db");
         let (mut cpu, mut memory) = (None, None);
         if group.any("needs").is_some()
-            && let Some(mut t) = group.table_at(m, "needs", "{ cpu = 2, memory = \"4GiB\" }")
+            && let Some(mut t) = group.inline_table(m, "needs", "{ cpu = 2, memory = \"4GiB\" }")
         {
-            (cpu, memory) = amounts(&mut t, m);
+            (cpu, memory) = read_amounts(&mut t, m);
             t.finish(m);
         }
         Self { after, with, apart, prefer_with, prefer_after, cpu, memory }
     }
 
-    /// As they are in the file, sorted, so that the order in it means nothing.
-    pub fn values(&self) -> Constraints {
-        let names = |given: &[At<String>]| {
+    /// Returns the constraints with their names sorted, so that the order in the file has no
+    /// effect.
+    pub fn to_constraints(&self) -> Constraints {
+        let names = |given: &[Located<String>]| {
             let mut names: Vec<GroupId> = given.iter().map(|n| GroupId::new(&n.value)).collect();
             names.sort();
             names.dedup();
             names
         };
-        let value = |given: &Option<At<u64>>| given.as_ref().map_or(0, |v| v.value);
+        let value = |given: &Option<Located<u64>>| given.as_ref().map_or(0, |v| v.value);
         let needs = Amount { cpu: value(&self.cpu), memory: value(&self.memory) };
         Constraints {
             after: names(&self.after),
@@ -141,8 +143,8 @@ impl RawConstraints {
     }
 }
 
-fn amounts(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> (Option<At<u64>>, Option<At<u64>>) {
-    let cpu = t.any("cpu").and_then(|v| decimal(&v, "cpu", m));
+fn read_amounts(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> (Option<Located<u64>>, Option<Located<u64>>) {
+    let cpu = t.any("cpu").and_then(|v| read_thousandths(&v, "cpu", m));
     let memory = t.string(m, "memory").and_then(|given| {
         let bytes = size::parse(&given.value);
         if bytes.is_none() {
@@ -154,8 +156,8 @@ fn amounts(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> (Option<At<u64>>, Opt
     (cpu, memory)
 }
 
-/// A number with up to three decimals, in thousandths.
-fn decimal(v: &Value<'_, '_>, key: &str, m: &mut Mistakes<'_>) -> Option<At<u64>> {
+/// Reads a number with up to three decimals, and returns it in thousandths.
+fn read_thousandths(v: &Value<'_, '_>, key: &str, m: &mut Diagnostics<'_>) -> Option<Located<u64>> {
     let number = match v.value {
         DeValue::Integer(n) => size::thousandths(n.as_str()),
         DeValue::Float(f) => size::thousandths(f.as_str()),
@@ -168,23 +170,23 @@ fn decimal(v: &Value<'_, '_>, key: &str, m: &mut Mistakes<'_>) -> Option<At<u64>
     number.map(|n| v.with(n))
 }
 
-/// Checks the constraints of all groups against one another, and against what the nodes have.
+/// Checks the constraints of all groups against each other and against the nodes' capacity.
 pub(super) fn check(
     raw: &[RawGroup],
     groups: &BTreeMap<GroupId, Group>,
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) {
     if raw.len() > super::groups::GROUPS_MAX {
-        // There are too many to hold them against one another, and that is said already.
+        // The error is already reported, and comparing this many groups would take too long.
         return;
     }
-    // A name that is wrong is no cause for further mistakes.
-    let mut net = Net::default();
+    // Invalid names are left out of the graph, so that they cause no follow-up errors.
+    let mut graph = ConstraintGraph::default();
     for r in raw {
         let Some(name) = &r.name else { continue };
         for (other, _) in &r.constraints.prefer_with {
-            check_name(name, "prefer_with", other, &[], groups, m);
+            check_reference(name, "prefer_with", other, &[], groups, m);
         }
         for (key, given) in [
             ("after", &r.constraints.after),
@@ -193,8 +195,8 @@ pub(super) fn check(
             ("prefer_after", &r.constraints.prefer_after),
         ] {
             for (position, other) in given.iter().enumerate() {
-                if check_name(name, key, other, &given[..position], groups, m) {
-                    net.edges.entry((key, &name.value)).or_default().push(other);
+                if check_reference(name, key, other, &given[..position], groups, m) {
+                    graph.edges.entry((key, &name.value)).or_default().push(other);
                 }
             }
         }
@@ -202,24 +204,24 @@ pub(super) fn check(
     for r in raw {
         let Some(name) = &r.name else { continue };
         for key in ["after", "with"] {
-            net.check_circle(key, name, m);
+            graph.check_cycle(key, name, m);
         }
-        net.check_followed(name, m);
-        net.check_apart(name, m);
-        net.check_leads(name, groups, voters, m);
+        graph.check_after_with_deadlock(name, m);
+        graph.check_apart(name, m);
+        graph.check_colocation_roots(name, groups, voters, m);
         if let Some(group) = groups.get(&GroupId::new(&name.value)) {
             check_needs(&r.constraints, group, voters, m);
         }
     }
 }
 
-fn check_name(
-    name: &At<String>,
+fn check_reference(
+    name: &Located<String>,
     key: &str,
-    other: &At<String>,
-    before: &[At<String>],
+    other: &Located<String>,
+    before: &[Located<String>],
     groups: &BTreeMap<GroupId, Group>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> bool {
     let wanted = &other.value;
     if *wanted == name.value {
@@ -235,59 +237,60 @@ fn check_name(
     } else {
         let names = || groups.keys().map(|g| &*g.0);
         let hint = m.hint(wanted, names());
-        let help = format!("the groups are: {}", m.listed(names()));
+        let help = format!("the groups are: {}", m.join_names(names()));
         m.error(&other.span, format!("unknown group \"{wanted}\"{hint}"), help);
     }
     false
 }
 
-/// Who names whom, by key and name.
+/// The groups that each group refers to, indexed by the constraint key and the group's name.
 #[derive(Default)]
-struct Net<'r> {
-    edges: BTreeMap<(&'static str, &'r String), Vec<&'r At<String>>>,
+struct ConstraintGraph<'r> {
+    edges: BTreeMap<(&'static str, &'r String), Vec<&'r Located<String>>>,
 }
 
-impl<'r> Net<'r> {
-    fn of(&self, key: &'static str, group: &'r String) -> &[&'r At<String>] {
+impl<'r> ConstraintGraph<'r> {
+    fn targets(&self, key: &'static str, group: &'r String) -> &[&'r Located<String>] {
         self.edges.get(&(key, group)).map_or(&[], Vec::as_slice)
     }
 
-    /// All that is reached from a group, and by which way.
-    fn reach(&self, key: &'static str, from: &'r String) -> BTreeMap<&'r String, Vec<&'r String>> {
+    /// Returns every group that is reachable from `from` through `key`, with the path to it.
+    fn reachable_from(&self, key: &'static str, from: &'r String) -> BTreeMap<&'r String, Vec<&'r String>> {
         let mut reached: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
         let mut open = vec![(from, Vec::new())];
-        while let Some((group, way)) = open.pop() {
-            for next in self.of(key, group) {
+        while let Some((group, path)) = open.pop() {
+            for next in self.targets(key, group) {
                 if !reached.contains_key(&next.value) {
-                    let way = [way.clone(), vec![&next.value]].concat();
-                    reached.insert(&next.value, way.clone());
-                    open.push((&next.value, way));
+                    let path = [path.clone(), vec![&next.value]].concat();
+                    reached.insert(&next.value, path.clone());
+                    open.push((&next.value, path));
                 }
             }
         }
         reached
     }
 
-    /// Said once for each circle, at its first group by name.
-    fn check_circle(&self, key: &'static str, name: &'r At<String>, m: &mut Mistakes<'_>) {
-        let reached = self.reach(key, &name.value);
-        let Some(way) = reached.get(&name.value) else {
+    /// Reports a cycle once, at the group whose name sorts first.
+    fn check_cycle(&self, key: &'static str, name: &'r Located<String>, m: &mut Diagnostics<'_>) {
+        let reached = self.reachable_from(key, &name.value);
+        let Some(path) = reached.get(&name.value) else {
             return;
         };
-        if way.iter().any(|g| **g < name.value) {
+        if path.iter().any(|g| **g < name.value) {
             return;
         }
-        if let Some(first) = self.of(key, &name.value).iter().find(|g| Some(&&g.value) == way.first()) {
-            let steps: Vec<&str> = [&name.value].into_iter().chain(way.iter().copied()).map(String::as_str).collect();
+        if let Some(first) = self.targets(key, &name.value).iter().find(|g| Some(&&g.value) == path.first()) {
+            let steps: Vec<&str> = [&name.value].into_iter().chain(path.iter().copied()).map(String::as_str).collect();
             let message = format!("the `{key}` constraints form a cycle: {}", steps.join(" → "));
             m.error(&first.span, message, "remove one of these constraints");
         }
     }
 
-    /// Who comes after its own follower waits for it for ever: the follower waits until it is there.
-    fn check_followed(&self, name: &'r At<String>, m: &mut Mistakes<'_>) {
-        for first in self.of("after", &name.value) {
-            if self.reach("with", &first.value).contains_key(&name.value) {
+    /// Reports a group that starts `after` a group that must run `with` it. Each would wait for the
+    /// other forever.
+    fn check_after_with_deadlock(&self, name: &'r Located<String>, m: &mut Diagnostics<'_>) {
+        for first in self.targets("after", &name.value) {
+            if self.reachable_from("with", &first.value).contains_key(&name.value) {
                 let message =
                     format!("\"{}\" starts `after` \"{}\", which must run `with` it", name.value, first.value);
                 let help = format!(
@@ -299,9 +302,9 @@ impl<'r> Net<'r> {
         }
     }
 
-    fn check_apart(&self, name: &'r At<String>, m: &mut Mistakes<'_>) {
-        let with = |from: &'r String| self.reach("with", from);
-        for other in self.of("apart", &name.value) {
+    fn check_apart(&self, name: &'r Located<String>, m: &mut Diagnostics<'_>) {
+        let with = |from: &'r String| self.reachable_from("with", from);
+        for other in self.targets("apart", &name.value) {
             let here: Vec<&String> = with(&name.value).into_keys().chain([&name.value]).collect();
             let there: Vec<&String> = with(&other.value).into_keys().chain([&other.value]).collect();
             if let Some(both) = here.iter().find(|g| there.contains(g)) {
@@ -314,27 +317,30 @@ impl<'r> Net<'r> {
         }
     }
 
-    /// Whoever is with several groups needs one that they all follow; and all of them need a node that may run them all.
-    fn check_leads(
+    /// Checks that all `with` constraints of a group lead to one root group, and that some node can
+    /// run all the groups involved.
+    fn check_colocation_roots(
         &self,
-        name: &'r At<String>,
+        name: &'r Located<String>,
         groups: &BTreeMap<GroupId, Group>,
         voters: &BTreeMap<VoterId, Voter>,
-        m: &mut Mistakes<'_>,
+        m: &mut Diagnostics<'_>,
     ) {
-        let reached = self.reach("with", &name.value);
-        let (Some(first), Some(own)) = (self.of("with", &name.value).first(), groups.get(&GroupId::new(&name.value)))
+        let reached = self.reachable_from("with", &name.value);
+        let (Some(first), Some(own)) =
+            (self.targets("with", &name.value).first(), groups.get(&GroupId::new(&name.value)))
         else {
             return;
         };
-        let leads: Vec<&str> = reached.keys().filter(|g| self.of("with", g).is_empty()).map(|g| g.as_str()).collect();
-        if leads.len() > 1 {
+        let roots: Vec<&str> =
+            reached.keys().filter(|g| self.targets("with", g).is_empty()).map(|g| g.as_str()).collect();
+        if roots.len() > 1 {
             let message =
-                format!("\"{}\" must run `with` {}, which may be on different nodes", name.value, leads.join(" and "));
+                format!("\"{}\" must run `with` {}, which may be on different nodes", name.value, roots.join(" and "));
             m.error(
                 &first.span,
                 message,
-                format!("colocate those groups too, for example with `with = [\"{}\"]`", leads[0]),
+                format!("colocate those groups too, for example with `with = [\"{}\"]`", roots[0]),
             );
         }
         let mut shared = own.nodes.clone();
@@ -360,26 +366,27 @@ impl<'r> Net<'r> {
     }
 }
 
-/// A need that no node of the group has the room for.
-fn check_needs(raw: &RawConstraints, group: &Group, voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes<'_>) {
+/// Reports `needs` that exceed the capacity of every node of the group.
+fn check_needs(raw: &RawConstraints, group: &Group, voters: &BTreeMap<VoterId, Voter>, m: &mut Diagnostics<'_>) {
     let nodes = || group.nodes.iter().filter_map(|n| voters.get(n));
-    let mut above = |given: &Option<At<u64>>, what: &str, of: fn(Room) -> Option<u64>, show: fn(u64) -> String| {
-        let Some(given) = given else { return };
-        let rooms: Vec<Option<u64>> = nodes().map(|v| v.capacity.and_then(|c| of(c.room()))).collect();
-        let largest = rooms.iter().copied().collect::<Option<Vec<u64>>>().and_then(|r| r.into_iter().max());
-        if let Some(largest) = largest.filter(|l| given.value > *l) {
-            let message = format!(
-                "\"{}\" needs {} {what}, which exceeds the capacity of all its nodes",
-                group.id,
-                show(given.value)
-            );
-            m.error(
-                &given.span,
-                message,
-                format!("the largest capacity is {}, including overcommitment", show(largest)),
-            );
-        }
-    };
-    above(&raw.cpu, "CPU", |r| r.cpu, text::thousandths);
-    above(&raw.memory, "memory", |r| r.memory, text::bytes);
+    let mut check_fits =
+        |given: &Option<Located<u64>>, what: &str, of: fn(NodeCapacity) -> Option<u64>, show: fn(u64) -> String| {
+            let Some(given) = given else { return };
+            let capacities: Vec<Option<u64>> = nodes().map(|v| v.capacity.and_then(|c| of(c.allocatable()))).collect();
+            let largest = capacities.iter().copied().collect::<Option<Vec<u64>>>().and_then(|r| r.into_iter().max());
+            if let Some(largest) = largest.filter(|l| given.value > *l) {
+                let message = format!(
+                    "\"{}\" needs {} {what}, which exceeds the capacity of all its nodes",
+                    group.id,
+                    show(given.value)
+                );
+                m.error(
+                    &given.span,
+                    message,
+                    format!("the largest capacity is {}, including overcommitment", show(largest)),
+                );
+            }
+        };
+    check_fits(&raw.cpu, "CPU", |r| r.cpu, text::thousandths);
+    check_fits(&raw.memory, "memory", |r| r.memory, text::bytes);
 }

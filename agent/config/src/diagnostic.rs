@@ -1,4 +1,5 @@
-//! Mistakes in a configuration file: what is wrong, where, and what would be right; all of them shown at once.
+//! Errors and warnings about a configuration file. Each has a message, a location and a suggested
+//! fix, and all are reported together.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -7,40 +8,38 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use baton_host::{secrets, shown};
+use baton_host::{sanitize, secrets};
 use miette::{Diagnostic, GraphicalReportHandler, LabeledSpan, NamedSource, Severity, SourceCode};
 
-/// More mistakes than this are counted, not shown.
+/// Diagnostics beyond this number are counted but not shown.
 const SHOWN_MAX: usize = 100;
 /// No warning is recorded beyond this number of entries, and no error beyond twice as many.
 const KEPT_MAX: usize = 1000;
 /// A longer message is shortened, and a file with a longer line is not quoted.
 const TEXT_BYTES_MAX: usize = 2000;
 
-/// One mistake (or, in a list of warnings, one doubt).
+/// One error or warning.
 #[derive(Clone, Debug)]
-pub struct Mistake {
-    /// What is wrong.
+pub struct ConfigDiagnostic {
     pub message: String,
-    /// What would be right.
+    /// How to fix the problem.
     pub help: String,
-    /// Where: bytes of the file. `None` when no place in the file is to blame.
+    /// The byte range in the file, or `None` if the problem has no location.
     pub span: Option<Range<usize>>,
-    /// The line of `span`, from 1; 0 without a span.
+    /// The line of `span`, counted from 1, or 0 without a span.
     pub line: usize,
-    /// Whether this is only a warning.
     pub warning: bool,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for ConfigDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Mistake {}
+impl std::error::Error for ConfigDiagnostic {}
 
-impl Diagnostic for Mistake {
+impl Diagnostic for ConfigDiagnostic {
     fn severity(&self) -> Option<Severity> {
         Some(if self.warning { Severity::Warning } else { Severity::Error })
     }
@@ -55,34 +54,34 @@ impl Diagnostic for Mistake {
     }
 }
 
-/// All mistakes of one file.
+/// All diagnostics of one file.
 #[derive(Debug)]
 pub struct ConfigError {
     file: PathBuf,
     source: Box<NamedSource<String>>,
-    mistakes: Vec<Mistake>,
+    diagnostics: Vec<ConfigDiagnostic>,
 }
 
 impl ConfigError {
-    /// The error of a file with this text. The mistakes are sorted by place.
-    pub(super) fn new(file: &Path, text: &str, mut mistakes: Vec<Mistake>) -> Box<Self> {
-        mistakes.sort_by_key(|m| m.span.as_ref().map_or(usize::MAX, |s| s.start));
-        let quoted = shown::masked(text).split('\n').map(hide_secrets).collect::<Vec<_>>().join("\n");
+    /// Creates the error for a file with the given text. The diagnostics are sorted by location.
+    pub(super) fn new(file: &Path, text: &str, mut diagnostics: Vec<ConfigDiagnostic>) -> Box<Self> {
+        diagnostics.sort_by_key(|m| m.span.as_ref().map_or(usize::MAX, |s| s.start));
+        let quoted = sanitize::mask_controls(text).split('\n').map(hide_secrets).collect::<Vec<_>>().join("\n");
         let source = Box::new(NamedSource::new(file.display().to_string(), quoted).with_language("TOML"));
-        Box::new(Self { file: file.to_owned(), source, mistakes })
+        Box::new(Self { file: file.to_owned(), source, diagnostics })
     }
 
-    /// The mistakes, in the order of the file.
-    pub fn mistakes(&self) -> &[Mistake] {
-        &self.mistakes
+    /// Returns the diagnostics in file order.
+    pub fn diagnostics(&self) -> &[ConfigDiagnostic] {
+        &self.diagnostics
     }
 
-    /// A report for people, with the lines of the file; colours only if asked for.
-    pub fn render(&self, colour: bool) -> String {
+    /// Renders a human-readable report that quotes the affected lines.
+    pub fn render(&self, color: bool) -> String {
         if self.source.inner().lines().any(|line| line.len() > TEXT_BYTES_MAX) {
             return format!("{self:#}\n");
         }
-        let theme = if colour { miette::GraphicalTheme::unicode() } else { miette::GraphicalTheme::none() };
+        let theme = if color { miette::GraphicalTheme::unicode() } else { miette::GraphicalTheme::none() };
         let mut out = String::new();
         let handler = GraphicalReportHandler::new_themed(theme).with_width(110).with_links(false).with_context_lines(1);
         match handler.render_report(&mut out, self) {
@@ -93,17 +92,17 @@ impl ConfigError {
 }
 
 impl fmt::Display for ConfigError {
-    /// A head line; then one line a mistake, `file:line: what is wrong; what would be right`, when asked for by `{:#}`.
+    /// Writes a summary line. With `{:#}`, adds one `file:line: message; help` line per diagnostic.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let errors = self.mistakes.iter().filter(|m| !m.warning).count();
-        let warnings = self.mistakes.len() - errors;
+        let errors = self.diagnostics.iter().filter(|m| !m.warning).count();
+        let warnings = self.diagnostics.len() - errors;
         let file = self.file.display();
         match (errors, warnings) {
             (0, n) => write!(f, "{file}: {n} {}", plural(n, "warning"))?,
             (n, _) => write!(f, "{file}: {n} {}", plural(n, "error"))?,
         }
         if f.alternate() {
-            for m in self.mistakes.iter().take(SHOWN_MAX) {
+            for m in self.diagnostics.iter().take(SHOWN_MAX) {
                 write!(f, "\n{file}:{}: {}; {}", m.line, m.message, m.help)?;
             }
         }
@@ -119,12 +118,12 @@ impl Diagnostic for ConfigError {
     }
 
     fn severity(&self) -> Option<Severity> {
-        let only_warnings = self.mistakes.iter().all(|m| m.warning);
+        let only_warnings = self.diagnostics.iter().all(|m| m.warning);
         Some(if only_warnings { Severity::Warning } else { Severity::Error })
     }
 
     fn related<'a>(&'a self) -> Option<Box<dyn Iterator<Item = &'a dyn Diagnostic> + 'a>> {
-        Some(Box::new(self.mistakes.iter().take(SHOWN_MAX).map(|m| m as &dyn Diagnostic)))
+        Some(Box::new(self.diagnostics.iter().take(SHOWN_MAX).map(|m| m as &dyn Diagnostic)))
     }
 }
 
@@ -135,7 +134,7 @@ fn hide_secrets(line: &str) -> String {
     if line.len() > TEXT_BYTES_MAX {
         return line.to_owned();
     }
-    let cleaned = secrets::clean(line);
+    let cleaned = secrets::redact_text(line);
     let secret = line.char_indices().zip(cleaned.chars()).find(|((_, old), new)| old != new).map(|((at, _), _)| at);
     let url_path = line.find("://").and_then(|at| Some(at + 4 + line[at + 3..].find(['/', '?'])?));
     let shown = secret.into_iter().chain(url_path).min().unwrap_or(line.len());
@@ -147,44 +146,39 @@ fn plural(n: usize, word: &str) -> String {
     if n == 1 { word.to_owned() } else { format!("{word}s") }
 }
 
-/// The mistakes found so far in one text.
-pub(super) struct Mistakes<'t> {
+/// Collects the diagnostics of one text.
+pub(super) struct Diagnostics<'t> {
     text: &'t str,
-    list: Vec<Mistake>,
-    /// Where the lines begin, but for the first.
+    list: Vec<ConfigDiagnostic>,
+    /// The byte offset of each line except the first.
     lines: Vec<usize>,
-    /// The places in the list, each with its advice: files with thousands of mistakes are checked too.
-    advised: HashSet<(Range<usize>, String, bool)>,
-    /// The lines in the list.
-    blamed: BTreeSet<usize>,
+    /// The span, help text and severity of each entry, to find duplicates quickly among thousands
+    /// of entries.
+    seen: HashSet<(Range<usize>, String, bool)>,
+    reported_lines: BTreeSet<usize>,
     /// Whether an error was not recorded because the list was full.
     overflowed: bool,
 }
 
-impl<'t> Mistakes<'t> {
-    /// None yet.
+impl<'t> Diagnostics<'t> {
     pub(super) fn new(text: &'t str) -> Self {
         let lines = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at + 1).collect();
-        Self { text, list: Vec::new(), lines, advised: HashSet::new(), blamed: BTreeSet::new(), overflowed: false }
+        Self { text, list: Vec::new(), lines, seen: HashSet::new(), reported_lines: BTreeSet::new(), overflowed: false }
     }
 
-    /// An error at a place.
     pub(super) fn error(&mut self, span: &Range<usize>, message: impl Into<String>, help: impl Into<String>) {
         self.push(Some(span.clone()), message.into(), help.into(), false);
     }
 
-    /// A warning at a place.
     pub(super) fn warning(&mut self, span: &Range<usize>, message: impl Into<String>, help: impl Into<String>) {
         self.push(Some(span.clone()), message.into(), help.into(), true);
     }
 
-    /// A warning that no place in the file is to blame for.
-    pub(super) fn warning_nowhere(&mut self, message: impl Into<String>, help: impl Into<String>) {
+    pub(super) fn warning_without_span(&mut self, message: impl Into<String>, help: impl Into<String>) {
         self.push(None, message.into(), help.into(), true);
     }
 
-    /// An error that no place in the file is to blame for.
-    pub(super) fn error_nowhere(&mut self, message: impl Into<String>, help: impl Into<String>) {
+    pub(super) fn error_without_span(&mut self, message: impl Into<String>, help: impl Into<String>) {
         self.push(None, message.into(), help.into(), false);
     }
 
@@ -193,57 +187,58 @@ impl<'t> Mistakes<'t> {
             return;
         }
         self.overflowed |= self.list.len() >= 2 * KEPT_MAX;
-        // A span may end past the text when the parser blames the end of the file.
+        // A span can end past the text when the parser reports an error at the end of the file.
         let span = span.map(|s| s.start.min(self.text.len())..s.end.min(self.text.len()));
-        // A section that stands for several groups is checked for each: the same advice for the same place is given once.
+        // A section that expands to several groups is checked once per group. Report the same
+        // advice for the same span only once.
         if let Some(span) = &span
-            && !self.advised.insert((span.clone(), help.clone(), warning))
+            && !self.seen.insert((span.clone(), help.clone(), warning))
         {
             return;
         }
         let line = span.as_ref().map_or(0, |s| self.line_of(s.start));
-        self.blamed.insert(line);
-        let (message, help) = (shown::plain(&shortened(message)), shown::plain(&shortened(help)));
-        self.list.push(Mistake { message, help, span, line, warning });
+        self.reported_lines.insert(line);
+        let (message, help) =
+            (sanitize::strip_controls(&abbreviate(message)), sanitize::strip_controls(&abbreviate(help)));
+        self.list.push(ConfigDiagnostic { message, help, span, line, warning });
     }
 
-    /// [`did_you_mean`], while mistakes are still shown: each of thousands would be held against thousands of names.
+    /// Calls [`did_you_mean`] only while new diagnostics are still shown. Otherwise, thousands of
+    /// errors would each be compared with thousands of names.
     pub(super) fn hint<'a>(&self, given: &str, known: impl IntoIterator<Item = &'a str>) -> String {
         if self.list.len() < SHOWN_MAX { did_you_mean(given, known) } else { String::new() }
     }
 
-    /// Names for advice, likewise.
-    pub(super) fn listed<'a>(&self, names: impl Iterator<Item = &'a str>) -> String {
+    /// Joins names for a help text, with the same cutoff as [`Self::hint`].
+    pub(super) fn join_names<'a>(&self, names: impl Iterator<Item = &'a str>) -> String {
         if self.list.len() < SHOWN_MAX { names.collect::<Vec<_>>().join(", ") } else { String::new() }
     }
 
-    /// Whether any of them is more than a warning.
     pub(super) fn any_error(&self) -> bool {
         self.overflowed || self.list.iter().any(|m| !m.warning)
     }
 
-    /// The lines that are blamed already.
+    /// Returns the lines that already have a diagnostic.
     pub(super) fn lines(&self) -> BTreeSet<usize> {
-        self.blamed.clone()
+        self.reported_lines.clone()
     }
 
-    /// How many there are.
     pub(super) fn count(&self) -> usize {
         self.list.len()
     }
 
-    /// The line of a byte, from 1.
+    /// Returns the line of a byte offset, counted from 1.
     fn line_of(&self, at: usize) -> usize {
         1 + self.lines.partition_point(|begin| *begin <= at)
     }
 
-    /// Whether the line in which a span starts is blamed already.
-    pub(super) fn blames_line_of(&self, span: &Range<usize>) -> bool {
-        self.blamed.contains(&self.line_of(span.start))
+    /// Returns whether the line on which `span` starts already has a diagnostic.
+    pub(super) fn has_entry_on_line_of(&self, span: &Range<usize>) -> bool {
+        self.reported_lines.contains(&self.line_of(span.start))
     }
 
-    /// Drops what was found since `from`, keeping what `keep` says.
-    pub(super) fn retain_since(&mut self, from: usize, keep: impl Fn(&Mistake) -> bool) {
+    /// Drops the entries from index `from` onward for which `keep` returns false.
+    pub(super) fn retain_since(&mut self, from: usize, keep: impl Fn(&ConfigDiagnostic) -> bool) {
         let mut at = 0;
         self.list.retain(|m| {
             at += 1;
@@ -251,17 +246,22 @@ impl<'t> Mistakes<'t> {
         });
     }
 
-    /// The list.
-    pub(super) fn into_list(mut self) -> Vec<Mistake> {
+    pub(super) fn into_list(mut self) -> Vec<ConfigDiagnostic> {
         let (message, help) =
             ("too many errors to count".to_owned(), "fix the first errors and check again".to_owned());
-        self.list.extend(self.overflowed.then_some(Mistake { message, help, span: None, line: 0, warning: false }));
+        self.list.extend(self.overflowed.then_some(ConfigDiagnostic {
+            message,
+            help,
+            span: None,
+            line: 0,
+            warning: false,
+        }));
         self.list
     }
 }
 
 /// Keeps the beginning and the end of a text that quotes a huge value.
-fn shortened(text: String) -> String {
+fn abbreviate(text: String) -> String {
     const KEPT_CHARACTERS: usize = 100;
     if text.len() <= TEXT_BYTES_MAX {
         return text;
@@ -270,13 +270,14 @@ fn shortened(text: String) -> String {
     format!("{}…{}", text.chars().take(KEPT_CHARACTERS).collect::<String>(), &text[end..])
 }
 
-/// ` (did you mean "x"?)` when a known name is close to the given one, else nothing.
+/// Returns ` (did you mean "x"?)` if a known name is similar to `given`, and an empty string
+/// otherwise.
 pub fn did_you_mean<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     closest(given, known).map_or_else(String::new, |k| format!(" (did you mean \"{k}\"?)"))
 }
 
-/// What other programs call it, and the name here.
-const ELSEWHERE: [(&str, &str); 10] = [
+/// Key names of other programs, each with its equivalent in Baton.
+const SYNONYMS: [(&str, &str); 10] = [
     ("fronts", "interfaces"),
     ("interface", "device"),
     ("iface", "device"),
@@ -289,29 +290,30 @@ const ELSEWHERE: [(&str, &str); 10] = [
     ("script", "command"),
 ];
 
-/// The known name that is closest to the given one, if any is close: at most a third of the letters differ, one is a short form of the
-/// other, or other programs call it so.
+/// Returns the known name that is most similar to `given`. A name is similar if at most a third of
+/// its letters differ, if `given` is a prefix of it, or if `given` is one of its [`SYNONYMS`].
 fn closest<'a>(given: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let letters = given.chars().count();
+    let length = given.chars().count();
     let known: Vec<&str> = known.into_iter().collect();
-    let near = nearest(given, letters, &known);
-    let short = |k: &&&str| letters >= 3 && k.starts_with(given) && **k != given;
-    let elsewhere = || ELSEWHERE.iter().find(|(word, _)| *word == given).map(|(_, here)| *here);
+    let near = nearest(given, length, &known);
+    let short = |k: &&&str| length >= 3 && k.starts_with(given) && **k != given;
+    let synonym = || SYNONYMS.iter().find(|(word, _)| *word == given).map(|(_, here)| *here);
     near.or_else(|| known.iter().find(short).copied())
-        .or_else(|| known.iter().find(|k| Some(**k) == elsewhere()).copied())
+        .or_else(|| known.iter().find(|k| Some(**k) == synonym()).copied())
 }
 
-fn nearest<'a>(given: &str, letters: usize, known: &[&'a str]) -> Option<&'a str> {
+fn nearest<'a>(given: &str, length: usize, known: &[&'a str]) -> Option<&'a str> {
     known
         .iter()
         .copied()
         .map(|k| (distance(given, k), k))
-        .filter(|(d, k)| *d > 0 && *d * 3 <= letters.max(k.chars().count()).max(3))
+        .filter(|(d, k)| *d > 0 && *d * 3 <= length.max(k.chars().count()).max(3))
         .min()
         .map(|(_, k)| k)
 }
 
-/// Edit distance with swaps of neighbours (optimal string alignment); both words are short.
+/// Returns the edit distance, counting a swap of adjacent letters as one edit (optimal string
+/// alignment).
 fn distance(a: &str, b: &str) -> usize {
     let a: Vec<char> = a.chars().take(64).flat_map(char::to_lowercase).collect();
     let b: Vec<char> = b.chars().take(64).flat_map(char::to_lowercase).collect();
@@ -336,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_close_name_is_proposed_and_a_far_one_is_not() {
+    fn suggests_only_similar_names() {
         let known = ["interval", "lease", "port"];
         assert_eq!(did_you_mean("intervall", known), " (did you mean \"interval\"?)");
         assert_eq!(did_you_mean("laese", known), " (did you mean \"lease\"?)");
@@ -350,14 +352,14 @@ mod tests {
 
     #[test]
     fn lines_count_from_one() {
-        let mistakes = Mistakes::new("a\nb\nc");
-        assert_eq!([0, 1, 2, 4, 99].map(|at| mistakes.line_of(at)), [1, 1, 2, 3, 3]);
+        let diagnostics = Diagnostics::new("a\nb\nc");
+        assert_eq!([0, 1, 2, 4, 99].map(|at| diagnostics.line_of(at)), [1, 1, 2, 3, 3]);
     }
 
     #[test]
-    fn what_a_file_says_moves_no_cursor() {
+    fn control_characters_are_masked_in_reports() {
         let text = "a = \u{1b}[2J\n";
-        let mut m = Mistakes::new(text);
+        let mut m = Diagnostics::new(text);
         m.error(&(4..8), "it is \u{1b}[2J", "write \u{7}less");
         let shown = ConfigError::new(Path::new("x.toml"), text, m.into_list()).render(false);
         assert!(shown.contains("a = ?[2J") && !shown.contains(['\u{1b}', '\u{7}']), "{shown}");
@@ -366,7 +368,7 @@ mod tests {
     #[test]
     fn the_report_of_a_huge_file_is_short() {
         let text = "x".repeat(600_000);
-        let mut m = Mistakes::new(&text);
+        let mut m = Diagnostics::new(&text);
         m.warning(&(0..1), text.clone(), "shorten it");
         (0..100_000).for_each(|n| m.warning(&(n * 6..n * 6 + 1), "no", "maybe"));
         assert!(!m.any_error());

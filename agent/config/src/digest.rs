@@ -1,20 +1,21 @@
-//! The digest by which machines notice that their configurations differ.
+//! The digest with which members detect that their configurations differ.
 
 use blake2::{Blake2b, Digest, digest::consts::U8};
 
-use super::model::Shared;
+use super::model::ClusterConfig;
 
-/// A digest over everything that must be equal on all machines.
+/// Hashes everything that must be equal on all members.
 ///
-/// It is taken over the validated model, voters by id and groups by name, so comments, order and layout do not count.
-pub(super) fn digest(shared: &Shared) -> Result<u64, serde_json::Error> {
+/// The input is the validated model, with voters sorted by ID and groups by name, so comments,
+/// order and layout have no effect.
+pub(super) fn digest(shared: &ClusterConfig) -> Result<u64, serde_json::Error> {
     let mut hash = Blake2b::<U8>::new();
     hash.update(b"baton configuration 1\0");
     hash.update(serde_json::to_vec(shared)?);
     Ok(u64::from_le_bytes(hash.finalize().into()))
 }
 
-/// A short hash of the cluster's name, never 0.
+/// Returns a short, nonzero hash of the cluster name.
 pub(super) fn name_hash(name: &str) -> u32 {
     let mut hash = Blake2b::<U8>::new();
     hash.update(b"baton cluster name 1\0");

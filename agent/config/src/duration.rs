@@ -1,8 +1,8 @@
-//! Durations as people write them: a number and a unit, "10ms".
+//! Parses and formats durations that consist of a number and a unit, such as "10ms".
 
 use baton_cluster::ids::Nanos;
 
-/// The units, longest spelling first so that "ms" is not read as "m" and "s".
+/// Each unit in nanoseconds. Two-letter units come first, so that "ms" is not matched as "s".
 const UNITS: [(&str, u64); 6] = [
     ("ns", 1),
     ("us", 1_000),
@@ -12,7 +12,8 @@ const UNITS: [(&str, u64); 6] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// Reads "10ms", "1.5ms", "500us", "2s", "5m", "1h". `None` for anything else, and for what overflows.
+/// Parses a duration such as "10ms", "1.5ms", "500us", "2s", "5m" or "1h". Returns `None` for
+/// invalid input and on overflow.
 pub fn parse(text: &str) -> Option<Nanos> {
     let (number, scale) = UNITS.iter().find_map(|(unit, scale)| Some((text.strip_suffix(unit)?.trim_end(), *scale)))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
@@ -25,7 +26,7 @@ pub fn parse(text: &str) -> Option<Nanos> {
     whole.parse::<u64>().ok()?.checked_mul(scale)?.checked_add(u64::try_from(below).ok()?)
 }
 
-/// Writes a duration with the largest unit that keeps it readable: "10ms", "1.5ms", "42us".
+/// Formats a duration in the largest suitable unit: "10ms", "1.5ms", "42us".
 pub fn show(nanos: Nanos) -> String {
     let (unit, scale) = match nanos {
         0..1_000 => ("ns", 1),
@@ -41,12 +42,12 @@ pub fn show(nanos: Nanos) -> String {
     }
 }
 
-/// [`show`] to whole microseconds, for what was measured.
+/// Formats a measured duration like [`show`], truncated to whole microseconds.
 pub fn show_micros(nanos: Nanos) -> String {
     show(nanos / 1_000 * 1_000)
 }
 
-/// A measured duration to three digits, for people: "65.5 ms", "412 µs", "2 min 5 s".
+/// Formats a measured duration with three significant digits: "65.5 ms", "412 µs", "2 min 5 s".
 pub fn brief(nanos: Nanos) -> String {
     let (unit, scale) = match nanos {
         0 => return "0".to_owned(),
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_is_read() {
+    fn parses_durations_with_units() {
         assert_eq!(parse("10ms"), Some(10_000_000));
         assert_eq!(parse("1.5ms"), Some(1_500_000));
         assert_eq!(parse("500us"), Some(500_000));
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_measured_has_three_digits() {
+    fn brief_shows_three_significant_digits() {
         for (nanos, text) in [
             (0, "0"),
             (700, "<1 µs"),
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn show_and_parse_round_trip() {
         for n in [0, 7, 999, 1_500, 42_000, 1_500_000, 10_000_000, 2_000_000_000, 61_001_000_000] {
             assert_eq!(parse(&show(n)), Some(n), "{}", show(n));
         }

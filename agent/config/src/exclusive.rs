@@ -1,33 +1,34 @@
-//! What only one group may have: a disk, a guest, a container. Two groups may run on two nodes at once, and both would use it.
+//! Checks that no two groups use the same disk, guest or container. The groups could run on
+//! different nodes and use it at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     kinds::Kind,
     model::{Fence, Group},
     raw::RawGroup,
 };
 use baton_cluster::ids::GroupId;
 
-/// Checks the groups against one another.
-pub(super) fn check(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut Mistakes<'_>) {
+pub(super) fn check(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) {
     let mut taken: BTreeMap<String, Vec<(&Group, &Kind)>> = BTreeMap::new();
-    // One section may stand for many groups.
-    let mut told = BTreeSet::new();
+    // One section can expand to many groups, but is reported only once.
+    let mut reported = BTreeSet::new();
     for r in raw {
         let Some(group) = r.name.as_ref().and_then(|name| groups.get(&GroupId::new(&name.value))) else { continue };
         for resource in &r.resources {
             let Some(kind) = &resource.kind else { continue };
-            let Some(what) = kind.keys().exclusive(group.fence.contains(&Fence::Local)) else { continue };
-            let others = taken.entry(what.clone()).or_default();
-            let meet = |other: &Group| group.nodes.iter().any(|node| other.nodes.contains(node));
-            let same = |other: &Group, has: &Kind| other.id != group.id && kind.keys().is_same(has, meet(other));
+            let Some(object) = kind.keys().exclusive_object(group.fence.contains(&Fence::Local)) else { continue };
+            let others = taken.entry(object.clone()).or_default();
+            let shares_node = |other: &Group| group.nodes.iter().any(|node| other.nodes.contains(node));
+            let same =
+                |other: &Group, has: &Kind| other.id != group.id && kind.keys().is_same_object(has, shares_node(other));
             let other = others.iter().find(|(other, has)| same(other, has));
-            if let Some((other, _)) = other.filter(|_| told.insert(resource.span.start)) {
+            if let Some((other, _)) = other.filter(|_| reported.insert(resource.span.start)) {
                 m.error(
                     &resource.span,
-                    format!("group \"{}\" uses {what}, which group \"{}\" also uses", group.id, other.id),
+                    format!("group \"{}\" uses {object}, which group \"{}\" also uses", group.id, other.id),
                     "the groups could use it on two nodes at the same time; put everything that uses it in one \
                      group, or specify a different one here (`{name}` expands to the group's name)",
                 );

@@ -1,14 +1,15 @@
-//! Checks `fence` of a `[[group]]`: a lease keeps a dead owner off the network, and not off a disk.
+//! Validates `fence` in a `[[group]]`. The lease keeps a failed owner off the network, but does not
+//! keep it from writing to a disk.
 
 use super::{
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     kinds::Kind,
     model::Fence,
-    reader::At,
+    reader::Located,
     resources::RawResource,
 };
 
-const WORDS: [(&str, Fence); 7] = [
+const METHODS: [(&str, Fence); 7] = [
     ("local", Fence::Local),
     ("unsafe", Fence::Unsafe),
     ("drbd", Fence::Drbd),
@@ -18,12 +19,12 @@ const WORDS: [(&str, Fence); 7] = [
     ("watchdog", Fence::Watchdog),
 ];
 
-/// The group's fences. A group that mounts a block device must have one.
+/// Returns the group's fencing methods. A group that mounts a block device must have one.
 pub(super) fn check(
-    given: Option<&At<Vec<At<String>>>>,
+    given: Option<&Located<Vec<Located<String>>>>,
     resources: &[RawResource],
     group: &str,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> Vec<Fence> {
     let Some(given) = given else {
         if let Some((resource, drbd)) = replicated(resources) {
@@ -31,12 +32,12 @@ pub(super) fn check(
             let help = "set `fence = [\"drbd\"]` in the group to stop a failed owner from writing; see \
                  docs/reference/resources/drbd.md for the DRBD settings";
             m.error(&resource.span, message, help);
-        } else if let Some((resource, deed)) = storage(resources) {
-            let (message, help) = unfenced(resource, &deed, group);
+        } else if let Some((resource, action)) = storage(resources) {
+            let (message, help) = missing_fence_message(resource, &action, group);
             m.error(&resource.span, message, help);
-        } else if let Some((resource, deed)) = taken_by_agent(resources) {
-            // A warning: configurations of before, which say nothing of it, go on working.
-            let (message, help) = unfenced(resource, &deed, group);
+        } else if let Some((resource, action)) = taken_by_agent(resources) {
+            // This is only a warning, so that existing configurations without `fence` keep working.
+            let (message, help) = missing_fence_message(resource, &action, group);
             m.warning(&resource.span, message, help);
         } else if let Some((resource, device)) = shared(resources) {
             let message = format!(
@@ -50,19 +51,23 @@ pub(super) fn check(
         return Vec::new();
     };
     let mut fences = Vec::new();
-    for word in &given.value {
-        let Some((_, fence)) = WORDS.iter().find(|(known, _)| *known == word.value) else {
-            let hint = did_you_mean(&word.value, WORDS.map(|(known, _)| known));
+    for method in &given.value {
+        let Some((_, fence)) = METHODS.iter().find(|(known, _)| *known == method.value) else {
+            let hint = did_you_mean(&method.value, METHODS.map(|(known, _)| known));
             let help = "use \"local\", \"drbd\", \"rbd\", \"device\", \"watchdog\", \"manual\" or \"unsafe\"";
-            m.error(&word.span, format!("unknown fencing method \"{}\"{hint}", word.value), help);
+            m.error(&method.span, format!("unknown fencing method \"{}\"{hint}", method.value), help);
             continue;
         };
         if fences.contains(fence) {
-            m.error(&word.span, format!("fencing method \"{}\" is listed twice", word.value), "remove the duplicate");
+            m.error(
+                &method.span,
+                format!("fencing method \"{}\" is listed twice", method.value),
+                "remove the duplicate",
+            );
         } else if !fences.is_empty() {
             let help = "use \"local\" if every node has its own storage; if any storage is shared, use one of \
                 \"drbd\", \"rbd\", \"device\", \"watchdog\", \"manual\" and \"unsafe\"";
-            m.error(&word.span, "a group can have only one fencing method", help);
+            m.error(&method.span, "a group can have only one fencing method", help);
         } else {
             fences.push(*fence);
         }
@@ -79,7 +84,7 @@ pub(super) fn check(
         m.error(&given.span, format!("group \"{group}\" has no resources, so there is nothing to fence"), help);
     }
     check_images(given, &fences, resources, group, m);
-    check_beside(&fences, resources, m);
+    check_unprotected_disks(&fences, resources, m);
     match replicated(resources) {
         None if fences.contains(&Fence::Drbd) => {
             let help = "add the resource of kind \"drbd\" that the other resources depend on, or choose another \
@@ -101,10 +106,10 @@ pub(super) fn check(
     fences
 }
 
-/// What is said where a group takes storage and names no fence.
-fn unfenced(resource: &RawResource, deed: &str, group: &str) -> (String, &'static str) {
+/// Returns the message and the help text for a group that uses exclusive storage without fencing.
+fn missing_fence_message(resource: &RawResource, action: &str, group: &str) -> (String, &'static str) {
     let name = resource.name.as_ref().map_or("?", |n| &n.value);
-    let message = format!("resource \"{name}\" {deed}, but group \"{group}\" has no fencing");
+    let message = format!("resource \"{name}\" {action}, but group \"{group}\" has no fencing");
     let help = "a node that lost its lease can still write to a disk that another node has mounted. Set `fence` in the \
          group: `fence = [\"local\"]` if each node has its own storage (or the application replicates it), [\"rbd\"] \
          for Ceph images, [\"drbd\"] for a group with a DRBD resource, [\"device\"] for shared storage if a \
@@ -113,7 +118,7 @@ fn unfenced(resource: &RawResource, deed: &str, group: &str) -> (String, &'stati
     (message, help)
 }
 
-/// The first OCF agent that is known to take storage of one node at a time, and what it does to it.
+/// Returns the first OCF agent that is known to use exclusive storage, and what it does with it.
 fn taken_by_agent(resources: &[RawResource]) -> Option<(&RawResource, String)> {
     resources.iter().find_map(|resource| match &resource.kind {
         Some(Kind::Ocf(agent)) => Some((resource, agent.takes_storage()?)),
@@ -121,13 +126,13 @@ fn taken_by_agent(resources: &[RawResource]) -> Option<(&RawResource, String)> {
     })
 }
 
-/// Images of Ceph are shared, and their fence is for them alone.
+/// Checks that Ceph images, which are shared storage, and "rbd" fencing are used together.
 fn check_images(
-    given: &At<Vec<At<String>>>,
+    given: &Located<Vec<Located<String>>>,
     fences: &[Fence],
     resources: &[RawResource],
     group: &str,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) {
     let images = || resources.iter().filter(|r| is_image(r));
     let fenced = fences.contains(&Fence::Rbd);
@@ -141,7 +146,8 @@ fn check_images(
             let help = "move the Ceph resources to a separate group with `fence = [\"rbd\"]`";
             m.error(&image.span, message, help);
         } else if fences.contains(&Fence::Unsafe) {
-            // An image is mapped once the log knows the client, and the log keeps none for a group whose fence is not waited for.
+            // An image is mapped only after the Raft log has recorded the client, and the log
+            // records clients only for groups whose fence is awaited.
             let message = format!("group \"{group}\" has a Ceph image, which cannot be mapped without fencing");
             m.error(&image.span, message, help);
         }
@@ -152,9 +158,10 @@ fn check_images(
     }
 }
 
-/// The fences of Ceph and DRBD guard what is on them, and no other disk.
-fn check_beside(fences: &[Fence], resources: &[RawResource], m: &mut Mistakes<'_>) {
-    let (word, on, folder) = match fences {
+/// Warns about other disks in a group with "rbd" or "drbd" fencing, which protects only its own
+/// devices.
+fn check_unprotected_disks(fences: &[Fence], resources: &[RawResource], m: &mut Diagnostics<'_>) {
+    let (method, on, dir) = match fences {
         [Fence::Rbd] if resources.iter().any(is_image) => ("rbd", "a Ceph image", "/dev/rbd"),
         [Fence::Drbd] if replicated(resources).is_some() => ("drbd", "a DRBD device", "/dev/drbd"),
         _ => return,
@@ -162,38 +169,41 @@ fn check_beside(fences: &[Fence], resources: &[RawResource], m: &mut Mistakes<'_
     for resource in resources {
         if let Some(Kind::Filesystem(fs)) = &resource.kind
             && !fs.is_network()
-            && !may_be_on(folder, &fs.device, resources)
+            && !may_be_on(dir, &fs.device, resources)
         {
-            let message = format!("{} is not on {on}, so \"{word}\" fencing does not protect it", fs.device);
+            let message = format!("{} is not on {on}, so \"{method}\" fencing does not protect it", fs.device);
             m.warning(&resource.span, message, "this is safe only if each node has its own copy of this disk");
         }
     }
 }
 
-/// Whether it is an image of Ceph that is written to.
+/// Returns whether a resource is a writable Ceph image.
 fn is_image(resource: &RawResource) -> bool {
     matches!(&resource.kind, Some(Kind::Rbd(image)) if !image.is_read_only())
 }
 
-/// By its name: one in the folder of such devices, of a volume in a group that is activated above it, or a tag, which says nothing.
-fn may_be_on(folder: &str, device: &str, resources: &[RawResource]) -> bool {
+/// Guesses from its name whether `device` can be backed by a device under the given prefix. That is
+/// the case for such a device itself, for a volume of one of the group's volume groups, and for a
+/// tag or mapper name, which reveals nothing.
+fn may_be_on(dir: &str, device: &str, resources: &[RawResource]) -> bool {
     let volume = |kind: &Option<Kind>| match kind {
         Some(Kind::Lvm(volumes)) => device.starts_with(&format!("/dev/{}/", volumes.vg)),
         _ => false,
     };
-    let mapped = [folder, "/dev/mapper/", "/dev/disk/"].iter().any(|folder| device.starts_with(folder));
+    let mapped = [dir, "/dev/mapper/", "/dev/disk/"].iter().any(|dir| device.starts_with(dir));
     mapped || !device.starts_with('/') || resources.iter().any(|r| volume(&r.kind))
 }
 
-/// The first resource that writes to storage of one node at a time, and what it does to it.
+/// Returns the first resource that writes to exclusive storage, and what it does with it.
 fn storage(resources: &[RawResource]) -> Option<(&RawResource, String)> {
     resources.iter().find_map(|r| {
-        let deed = r.kind.as_ref().map_or_else(|| r.likely_storage.clone(), |kind| kind.keys().storage());
-        Some((r, deed?))
+        let action = r.kind.as_ref().map_or_else(|| r.likely_storage.clone(), |kind| kind.keys().exclusive_storage());
+        Some((r, action?))
     })
 }
 
-/// The first network filesystem that may be written to, where the group has something that might, and what it is.
+/// Returns the first writable network filesystem and its device, if the group has a resource that
+/// might write to it.
 fn shared(resources: &[RawResource]) -> Option<(&RawResource, &str)> {
     let writes = |r: &RawResource| r.kind.as_ref().is_some_and(|kind| kind.keys().writes_files());
     resources.iter().any(writes).then(|| {
@@ -204,7 +214,7 @@ fn shared(resources: &[RawResource]) -> Option<(&RawResource, &str)> {
     })?
 }
 
-/// The first resource that is replicated between nodes, and its name for DRBD.
+/// Returns the first resource that is replicated between nodes, and a description of it.
 fn replicated(resources: &[RawResource]) -> Option<(&RawResource, String)> {
     resources.iter().find_map(|r| match r.kind.as_ref()? {
         Kind::Drbd(drbd) => Some((r, format!("DRBD resource \"{}\"", drbd.resource))),

@@ -1,4 +1,5 @@
-//! `[[fence_device]]`: what switches a node off from outside, by a fence agent (`fence_ipmilan`, `fence_redfish`, `fence_virsh`, …).
+//! Validates `[[fence_device]]`: a device that powers off a node through a fence agent, such as
+//! `fence_ipmilan`, `fence_redfish` or `fence_virsh`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,25 +13,25 @@ use toml::de::DeValue;
 
 use super::{
     cluster::{check_duration, check_name},
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     model::{Fence, Group, Voter},
     parameters,
     raw::RawGroup,
-    reader::{At, Table, as_string},
+    reader::{Located, Table, as_string},
 };
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, Role, VoterId};
-use baton_host::secrets::is_telling;
+use baton_host::secrets::is_secret_name;
 
-/// How long one attempt may take, unless the file says otherwise: as long as the agents themselves wait for the slowest machines.
-const TIMEOUT: Nanos = 60_000 * MILLISECOND;
-const TIMEOUTS: (Nanos, Nanos) = (1_000 * MILLISECOND, 600_000 * MILLISECOND);
-/// So often a device that failed is tried again, unless the file says otherwise.
-const RETRIES: u32 = 1;
+/// The default time limit of one attempt, which matches how long fence agents wait for the slowest
+/// machines.
+const DEFAULT_TIMEOUT: Nanos = 60_000 * MILLISECOND;
+const TIMEOUT_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 600_000 * MILLISECOND);
+const DEFAULT_RETRIES: u32 = 1;
 const RETRIES_MAX: i64 = 10;
 const LEVELS_MAX: i64 = 9;
-/// How a secret in systemd's keeping is written.
-const CREDENTIAL: &str = "credential:";
-/// What Baton itself tells an agent, and what to write instead.
+/// The prefix of a secret that is stored as a systemd credential.
+const CREDENTIAL_PREFIX: &str = "credential:";
+/// The parameters that Baton sets itself, each with the help text for a file that sets it.
 const RESERVED: [(&str, &str); 5] = [
     ("action", "remove it; Baton sets the action"),
     ("option", "remove it; Baton sets the action"),
@@ -38,45 +39,47 @@ const RESERVED: [(&str, &str); 5] = [
     ("plug", "set each node's plug with `plugs = { lb1 = \"3\" }`"),
     ("port", "set each node's plug with `plugs = { lb1 = \"3\" }`"),
 ];
-/// Secrets that do not sound like one: the key of IPMI's second version, and the password of SNMP's first.
-const QUIET_SECRETS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
+/// Secrets whose names do not suggest one: the IPMI v2 key and the SNMP v1 community.
+const OTHER_SECRET_PARAMETERS: [&str; 3] = ["hexadecimal_kg", "community", "snmp_community"];
 
-/// A device that switches nodes off.
+/// A device that powers off nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FenceDevice {
-    /// Its name, as no other device has.
+    /// The unique name of the device.
     pub name: String,
-    /// The fence agent: its name, or its path.
+    /// The name or path of the fence agent.
     pub agent: PathBuf,
-    /// Whom it switches off, each with the plugs that all must be off; none where the device is the node's own.
+    /// The nodes that the device can power off, each with the plugs that must all be off. The list
+    /// is empty if the device belongs to the node, as a BMC does.
     pub nodes: BTreeMap<VoterId, Vec<String>>,
-    /// What the agent is told, by its own names.
+    /// The parameters that are passed to the fence agent.
     pub parameters: BTreeMap<String, String>,
-    /// The same, for what must not stand in the file: where it is read when it is needed.
+    /// Parameters that must not be in the file, each with the location from which it is read when
+    /// needed.
     pub secrets: BTreeMap<String, Secret>,
-    /// Devices of the first level are tried first; those of one level must all succeed.
+    /// Lower levels are tried first. All devices of one level must succeed.
     pub level: u32,
-    /// How long one attempt may take, ns.
+    /// The time limit of one attempt, in nanoseconds.
     pub timeout_ns: Nanos,
     /// Whether `timeout_ns` is the default, which is raised to what the agent itself needs.
     #[serde(skip)]
     pub default_timeout: bool,
-    /// How often it is tried again after a failure.
+    /// The number of retries after a failed attempt.
     pub retries: u32,
 }
 
-/// Where a secret is.
+/// The location of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Secret {
-    /// In a file, in its first line.
+    /// The first line of a file.
     File(PathBuf),
-    /// With systemd, under this name (`LoadCredential=` of the unit).
+    /// A systemd credential with this name (`LoadCredential=` in the unit).
     Credential(String),
 }
 
 impl FenceDevice {
-    /// How long one attempt may take.
+    /// Returns the time limit of one attempt.
     pub fn timeout(&self) -> Duration {
         Duration::from_nanos(self.timeout_ns)
     }
@@ -86,19 +89,19 @@ impl FenceDevice {
 #[derive(Debug)]
 pub(super) struct RawFenceDevice {
     span: Range<usize>,
-    name: Option<At<String>>,
-    agent: Option<At<String>>,
-    nodes: Option<At<Vec<At<String>>>>,
-    plugs: Vec<(At<String>, Vec<At<String>>)>,
-    parameters: Vec<(At<String>, At<String>)>,
-    secrets: Vec<(At<String>, At<String>)>,
-    level: Option<At<i64>>,
-    timeout: Option<At<String>>,
-    retries: Option<At<i64>>,
+    name: Option<Located<String>>,
+    agent: Option<Located<String>>,
+    nodes: Option<Located<Vec<Located<String>>>>,
+    plugs: Vec<(Located<String>, Vec<Located<String>>)>,
+    parameters: Vec<(Located<String>, Located<String>)>,
+    secrets: Vec<(Located<String>, Located<String>)>,
+    level: Option<Located<i64>>,
+    timeout: Option<Located<String>>,
+    retries: Option<Located<i64>>,
 }
 
 impl RawFenceDevice {
-    pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
             name: t.required(m, "name", "give the device a unique name, such as `name = \"ipmi-lb1\"`"),
@@ -119,14 +122,14 @@ impl RawFenceDevice {
     }
 }
 
-/// `plugs = { lb1 = "3", lb2 = ["4", "5"] }`
-fn read_plugs(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Vec<(At<String>, Vec<At<String>>)> {
-    let Some(plugs) = t.table_at(m, "plugs", "{ lb1 = \"3\", lb2 = [\"4\", \"5\"] }") else { return Vec::new() };
+/// Reads `plugs = { lb1 = "3", lb2 = ["4", "5"] }`.
+fn read_plugs(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Vec<(Located<String>, Vec<Located<String>>)> {
+    let Some(plugs) = t.inline_table(m, "plugs", "{ lb1 = \"3\", lb2 = [\"4\", \"5\"] }") else { return Vec::new() };
     let mut found = Vec::new();
     for (node, value) in plugs.entries() {
         let given = match value.value {
             DeValue::Array(items) => {
-                let items = items.iter().map(|item| At { value: item.get_ref(), span: item.span() });
+                let items = items.iter().map(|item| Located { value: item.get_ref(), span: item.span() });
                 items.filter_map(|item| as_string(m, "`plugs`", &node.value, &item)).collect()
             }
             _ => as_string(m, "`plugs`", &node.value, &value).into_iter().collect::<Vec<_>>(),
@@ -139,11 +142,11 @@ fn read_plugs(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Vec<(At<String>, V
     found
 }
 
-/// Checks all devices against the voters, and against one another.
+/// Checks all devices against the members and against each other.
 pub(super) fn check(
     raw: &[RawFenceDevice],
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> Vec<FenceDevice> {
     let mut names = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
@@ -153,25 +156,25 @@ pub(super) fn check(
             m.error(&name.span, message, "use a unique name");
         }
     }
-    let devices: Vec<_> = raw.iter().filter_map(|r| Some((r, check_one(r, voters, m)?))).collect();
+    let devices: Vec<_> = raw.iter().filter_map(|r| Some((r, check_fence_device(r, voters, m)?))).collect();
     check_outlets(&devices, voters, m);
     devices.into_iter().map(|(_, device)| device).collect()
 }
 
-/// Each node of a group that is fenced so must have a device.
+/// Checks that every node of a group with "device" fencing has a fence device.
 pub(super) fn check_groups(
     raw: &[RawGroup],
     groups: &BTreeMap<GroupId, Group>,
     devices: &[FenceDevice],
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) {
     for r in raw {
         let group = r.name.as_ref().and_then(|name| groups.get(&GroupId::new(&name.value)));
         let fenced = group.filter(|group| group.fence.contains(&Fence::Device));
         let (Some(group), Some(given)) = (fenced, &r.fence) else { continue };
-        let lacks = group.nodes.iter().find(|node| !devices.iter().any(|device| device.nodes.contains_key(node)));
-        if let Some(name) = lacks.and_then(|node| voters.get(node)).map(|voter| &voter.name) {
+        let unfenceable = group.nodes.iter().find(|node| !devices.iter().any(|device| device.nodes.contains_key(node)));
+        if let Some(name) = unfenceable.and_then(|node| voters.get(node)).map(|voter| &voter.name) {
             let message =
                 format!("group \"{}\" uses \"device\" fencing, but no fence device can power off {name}", group.id);
             let help = format!(
@@ -183,37 +186,41 @@ pub(super) fn check_groups(
     }
 }
 
-fn check_one(r: &RawFenceDevice, voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes<'_>) -> Option<FenceDevice> {
+fn check_fence_device(
+    r: &RawFenceDevice,
+    voters: &BTreeMap<VoterId, Voter>,
+    m: &mut Diagnostics<'_>,
+) -> Option<FenceDevice> {
     let nodes = check_nodes(r, voters, m);
     for (name, value) in &r.parameters {
         check_parameter(name, value, m);
     }
-    let timeout = r.timeout.as_ref().and_then(|t| check_duration(t, "timeout", TIMEOUTS, m));
-    let secrets = r.secrets.iter().filter_map(|(name, place)| {
+    let timeout = r.timeout.as_ref().and_then(|t| check_duration(t, "timeout", TIMEOUT_RANGE, m));
+    let secrets = r.secrets.iter().filter_map(|(name, location)| {
         if r.parameters.iter().any(|(given, _)| given.value == name.value) {
             let message = format!("`{}` is set in both `parameters` and `secrets`", name.value);
             m.error(&name.span, message, "remove one of them");
         }
-        Some((name.value.clone(), check_secret(name, place, m)?))
+        Some((name.value.clone(), check_secret(name, location, m)?))
     });
     let secrets = secrets.collect();
     let agent = r.agent.as_ref()?;
     check_agent(agent, m);
-    let small = |given: &Option<At<i64>>| given.as_ref().and_then(|n| u32::try_from(n.value).ok());
+    let to_u32 = |given: &Option<Located<i64>>| given.as_ref().and_then(|n| u32::try_from(n.value).ok());
     Some(FenceDevice {
         name: r.name.as_ref()?.value.clone(),
         agent: PathBuf::from(&agent.value),
         nodes,
         parameters: r.parameters.iter().map(|(name, value)| (name.value.clone(), value.value.clone())).collect(),
         secrets,
-        level: small(&r.level).unwrap_or(1),
-        timeout_ns: timeout.unwrap_or(TIMEOUT),
+        level: to_u32(&r.level).unwrap_or(1),
+        timeout_ns: timeout.unwrap_or(DEFAULT_TIMEOUT),
         default_timeout: timeout.is_none(),
-        retries: small(&r.retries).unwrap_or(RETRIES),
+        retries: to_u32(&r.retries).unwrap_or(DEFAULT_RETRIES),
     })
 }
 
-fn check_agent(agent: &At<String>, m: &mut Mistakes<'_>) {
+fn check_agent(agent: &Located<String>, m: &mut Diagnostics<'_>) {
     let path = Path::new(&agent.value);
     let named = !agent.value.contains('/') && agent.value.starts_with("fence_");
     if !(named || path.is_absolute()) || agent.value.contains(['\0', '\n']) {
@@ -226,11 +233,11 @@ fn check_agent(agent: &At<String>, m: &mut Mistakes<'_>) {
     }
 }
 
-/// Whom it switches off, by `nodes` and `plugs`.
+/// Returns the nodes that the device powers off, from `nodes` and `plugs`.
 fn check_nodes(
     r: &RawFenceDevice,
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> BTreeMap<VoterId, Vec<String>> {
     let mut nodes = BTreeMap::new();
     let listed = r.nodes.as_ref().map(|n| n.value.as_slice()).unwrap_or_default();
@@ -267,13 +274,13 @@ fn check_nodes(
     nodes
 }
 
-fn check_parameter(name: &At<String>, value: &At<String>, m: &mut Mistakes<'_>) {
+fn check_parameter(name: &Located<String>, value: &Located<String>, m: &mut Diagnostics<'_>) {
     if let Some((_, help)) = RESERVED.iter().find(|(reserved, _)| *reserved == name.value) {
         m.error(&name.span, format!("`{}` is not allowed in `parameters`", name.value), *help);
     } else if is_secret(&name.value) {
         let help = format!(
             "store it in a file that only root can read and set `secrets = {{ {} = \"/etc/baton/NAME\" }}`, or use \
-             \"{CREDENTIAL}NAME\" for a systemd credential. Change the secret if this file was ever shared",
+             \"{CREDENTIAL_PREFIX}NAME\" for a systemd credential. Change the secret if this file was ever shared",
             name.value
         );
         m.error(
@@ -282,37 +289,42 @@ fn check_parameter(name: &At<String>, value: &At<String>, m: &mut Mistakes<'_>) 
             help,
         );
     } else if value.value.chars().any(char::is_control) {
-        // An agent reads a parameter a line.
+        // A fence agent reads one parameter per line.
         let message = format!("parameter `{}` contains a line break or another control character", name.value);
         m.error(&value.span, message, "put the value on one line");
     }
 }
 
-/// Whether a parameter of this name is a secret, and not the place of one.
+/// Returns whether a parameter holds a secret, as opposed to the location of one.
 fn is_secret(name: &str) -> bool {
-    let place = ["_script", "_file", "_path", "-script", "-file", "-path"].iter().any(|end| name.ends_with(end));
-    !place && (is_telling(name) || QUIET_SECRETS.contains(&name))
+    let location = ["_script", "_file", "_path", "-script", "-file", "-path"].iter().any(|end| name.ends_with(end));
+    !location && (is_secret_name(name) || OTHER_SECRET_PARAMETERS.contains(&name))
 }
 
-fn check_secret(name: &At<String>, place: &At<String>, m: &mut Mistakes<'_>) -> Option<Secret> {
+fn check_secret(name: &Located<String>, location: &Located<String>, m: &mut Diagnostics<'_>) -> Option<Secret> {
     let fits = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    match place.value.strip_prefix(CREDENTIAL) {
+    match location.value.strip_prefix(CREDENTIAL_PREFIX) {
         Some(id) if !id.is_empty() && !id.starts_with('.') && id.chars().all(fits) => {
             Some(Secret::Credential(id.to_owned()))
         }
-        None if Path::new(&place.value).is_absolute() => Some(Secret::File(PathBuf::from(&place.value))),
+        None if Path::new(&location.value).is_absolute() => Some(Secret::File(PathBuf::from(&location.value))),
         _ => {
-            // It may be the secret itself: the message must not repeat it.
+            // The value may be the secret itself, so the message must not repeat it.
             let message = format!("invalid location for secret `{}`", name.value);
-            let help = format!("use the absolute path of a file, or \"{CREDENTIAL}NAME\" for a systemd credential");
-            m.error(&place.span, message, help);
+            let help =
+                format!("use the absolute path of a file, or \"{CREDENTIAL_PREFIX}NAME\" for a systemd credential");
+            m.error(&location.span, message, help);
             None
         }
     }
 }
 
-/// One outlet must not stand for two nodes: whoever fences one would switch off the other.
-fn check_outlets(devices: &[(&RawFenceDevice, FenceDevice)], voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes<'_>) {
+/// Checks that no two nodes share an outlet. Fencing one of them would also power off the other.
+fn check_outlets(
+    devices: &[(&RawFenceDevice, FenceDevice)],
+    voters: &BTreeMap<VoterId, Voter>,
+    m: &mut Diagnostics<'_>,
+) {
     let name_of = |id: &VoterId| voters.get(id).map_or("?", |v| &*v.name);
     let mut taken = BTreeMap::new();
     for (raw, device) in devices {
@@ -337,12 +349,12 @@ fn check_outlets(devices: &[(&RawFenceDevice, FenceDevice)], voters: &BTreeMap<V
 
 #[cfg(test)]
 mod tests {
-    use crate::{Secret, tests::mistakes, tests::parsed};
+    use crate::{Secret, tests::diagnostics, tests::parsed};
 
     const DEVICE: &str = "\n[[fence_device]]\nname = \"ipmi-lb1\"\nagent = \"fence_ipmilan\"\n";
 
     #[test]
-    fn a_device_is_read_with_its_plugs_and_the_places_of_its_secrets() {
+    fn device_is_parsed_with_plugs_and_secret_locations() {
         let config = parsed(&format!(
             "{DEVICE}nodes = [\"lb1\"]\nparameters = {{ ip = \"10.9.0.1\", lanplus = true, ipport = 623 }}\n\
              secrets = {{ password = \"/etc/baton/ipmi\" }}\n\
@@ -359,18 +371,21 @@ mod tests {
     }
 
     #[test]
-    fn a_password_in_the_file_is_refused_and_repeated_nowhere() {
+    fn inline_password_is_rejected_without_echoing_it() {
         for line in ["parameters = { password = \"s3cret\" }", "parameters = { hexadecimal_kg = \"s3cret\" }"] {
-            let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\n{line}\n"));
-            assert!(matches!(&told[..], [one] if one.contains("is a secret") && !one.contains("s3cret")), "{told:?}");
+            let errors = diagnostics(&format!("{DEVICE}nodes = [\"lb1\"]\n{line}\n"));
+            assert!(
+                matches!(&errors[..], [one] if one.contains("is a secret") && !one.contains("s3cret")),
+                "{errors:?}"
+            );
         }
-        let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\nsecrets = {{ password = \"s3cret\" }}\n"));
+        let errors = diagnostics(&format!("{DEVICE}nodes = [\"lb1\"]\nsecrets = {{ password = \"s3cret\" }}\n"));
         assert!(
-            matches!(&told[..], [one] if one.contains("invalid location for secret") && !one.contains("s3cret")),
-            "{told:?}"
+            matches!(&errors[..], [one] if one.contains("invalid location for secret") && !one.contains("s3cret")),
+            "{errors:?}"
         );
         assert_eq!(
-            mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\nparameters = {{ password_script = \"/x\" }}\n")),
+            diagnostics(&format!("{DEVICE}nodes = [\"lb1\"]\nparameters = {{ password_script = \"/x\" }}\n")),
             [""; 0]
         );
     }
@@ -380,28 +395,28 @@ mod tests {
         let same = "parameters = { ip = \"10.9.0.1\" }\n";
         let two = |second: &str| {
             let other = DEVICE.replace("ipmi-lb1", "ipmi-lb2");
-            mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\n{same}{other}nodes = [\"lb2\"]\n{second}"))
+            diagnostics(&format!("{DEVICE}nodes = [\"lb1\"]\n{same}{other}nodes = [\"lb2\"]\n{second}"))
         };
-        let told = two(same);
-        assert!(matches!(&told[..], [one] if one.contains("lb1 and lb2 through the same device")), "{told:?}");
+        let errors = two(same);
+        assert!(matches!(&errors[..], [one] if one.contains("lb1 and lb2 through the same device")), "{errors:?}");
         assert_eq!(two("parameters = { ip = \"10.9.0.2\" }\n"), [""; 0]);
-        let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\", \"lb2\"]\n{same}"));
-        assert!(matches!(&told[..], [one] if one.contains("through the same device")), "{told:?}");
-        let told = mistakes(&format!("{DEVICE}plugs = {{ lb1 = \"1\", lb2 = [\"2\", \"1\"] }}\n{same}"));
-        assert!(matches!(&told[..], [one] if one.contains("through the same plug \"1\"")), "{told:?}");
+        let errors = diagnostics(&format!("{DEVICE}nodes = [\"lb1\", \"lb2\"]\n{same}"));
+        assert!(matches!(&errors[..], [one] if one.contains("through the same device")), "{errors:?}");
+        let errors = diagnostics(&format!("{DEVICE}plugs = {{ lb1 = \"1\", lb2 = [\"2\", \"1\"] }}\n{same}"));
+        assert!(matches!(&errors[..], [one] if one.contains("through the same plug \"1\"")), "{errors:?}");
     }
 
     #[test]
     fn a_group_that_is_fenced_by_devices_needs_one_for_each_node() {
         let group = "\n[[group]]\nname = \"db\"\nfence = [\"device\"]\n[[group.resource]]\nname = \"data\"\n\
             kind = \"filesystem\"\ndevice = \"/dev/sdb1\"\nmount = \"/srv\"\ntype = \"ext4\"\n";
-        let told = mistakes(&format!("{DEVICE}nodes = [\"lb1\"]\n{group}"));
-        assert!(matches!(&told[..], [one] if one.contains("no fence device can power off lb2")), "{told:?}");
-        assert_eq!(mistakes(&format!("{DEVICE}plugs = {{ lb1 = \"1\", lb2 = \"2\" }}\n{group}")), [""; 0]);
+        let errors = diagnostics(&format!("{DEVICE}nodes = [\"lb1\"]\n{group}"));
+        assert!(matches!(&errors[..], [one] if one.contains("no fence device can power off lb2")), "{errors:?}");
+        assert_eq!(diagnostics(&format!("{DEVICE}plugs = {{ lb1 = \"1\", lb2 = \"2\" }}\n{group}")), [""; 0]);
     }
 
     #[test]
-    fn what_makes_no_device_is_refused_with_the_way_out() {
+    fn invalid_devices_are_rejected_with_a_reason() {
         for (lines, expected) in [
             ("", "is missing `nodes`"),
             ("nodes = []", "cannot fence any node"),
@@ -412,12 +427,12 @@ mod tests {
             ("nodes = [\"lb1\"]\nparameters = { ip = \"a\\naction=on\" }", "contains a line break"),
             ("nodes = [\"lb1\"]\ntimeout = \"5ms\"", "out of range"),
         ] {
-            let told = mistakes(&format!("{DEVICE}{lines}\n"));
-            assert!(matches!(&told[..], [one] if one.contains(expected)), "{lines}: {told:?}");
+            let errors = diagnostics(&format!("{DEVICE}{lines}\n"));
+            assert!(matches!(&errors[..], [one] if one.contains(expected)), "{lines}: {errors:?}");
         }
-        let told = mistakes(
+        let errors = diagnostics(
             &DEVICE.replace("fence_ipmilan", "stonith:fence_ipmilan").replace("agent", "nodes = [\"lb1\"]\nagent"),
         );
-        assert!(matches!(&told[..], [one] if one.contains("invalid fence agent")), "{told:?}");
+        assert!(matches!(&errors[..], [one] if one.contains("invalid fence agent")), "{errors:?}");
     }
 }

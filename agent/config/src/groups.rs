@@ -1,4 +1,5 @@
-//! Checks `[[group]]` and `[[group.vip]]`: who may run a group, and addresses that overlap nothing.
+//! Validates `[[group]]` and `[[group.vip]]`: the nodes that may run a group, and that no address
+//! is used twice.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -9,51 +10,51 @@ use std::{
 use super::{
     cluster::{check_duration, check_name},
     constraints,
-    diagnostic::{Mistakes, did_you_mean},
-    exclusive, fence,
-    fronts::Fronts,
-    haproxy,
-    model::{ANNOUNCE_INTERVAL, DRAIN_TIMEOUT, FAILURE_TIMEOUT, Group, MIGRATION_THRESHOLD, OnConflict, Vip, Voter},
+    diagnostic::{Diagnostics, did_you_mean},
+    exclusive, fence, haproxy,
+    model::{
+        DEFAULT_ANNOUNCE_INTERVAL, DEFAULT_DRAIN_TIMEOUT, DEFAULT_FAILURE_TIMEOUT, DEFAULT_MIGRATION_THRESHOLD, Group,
+        OnConflict, Vip, Voter,
+    },
     notify,
     raw::{RawByNode, RawGroup, RawVip, SCORE_MAX},
-    reader::At,
+    reader::Located,
+    required_interfaces::RequiredInterfaces,
     resources, routes,
     routes::AddressScope,
     scores, standby_checks, tracks, virtual_mac,
-    voters::{check_device, unusable},
+    voters::{check_interface_name, unusable},
 };
 use baton_cluster::{
     ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
     settings::FAILBACK_AFTER,
 };
 
-/// As many groups as the gate has slots for.
+/// The number of group slots in the gate.
 pub const GROUPS_MAX: usize = 256;
-/// As many VIPs, over all groups, as the gate's map holds.
+/// The number of VIPs, over all groups, that the gate's map can hold.
 pub const VIPS_MAX: usize = 4096;
-/// How long a drain may last: below a second the neighbours may not have learned of the new owner.
-const DRAIN: (Nanos, Nanos) = (1_000 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
+/// After less than a second, the neighbors may not have learned about the new owner yet.
+const DRAIN_TIMEOUT_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
 /// The bounds of `announce_interval`, where 0 means never.
-const ANNOUNCE: (Nanos, Nanos) = (0, 24 * 3_600_000 * MILLISECOND);
-/// How long a better node may have to wait for the group.
-const FAILBACK: (Nanos, Nanos) = (MILLISECOND, 24 * 3_600_000 * MILLISECOND);
-/// How long a failure may be remembered.
-const FAILURE: (Nanos, Nanos) = (1_000 * MILLISECOND, 30 * 24 * 3_600_000 * MILLISECOND);
-/// The score of staying, unless the group says otherwise: as high as scores that people choose without thinking.
-const STICKINESS: i32 = 100;
+const ANNOUNCE_INTERVAL_RANGE: (Nanos, Nanos) = (0, 24 * 3_600_000 * MILLISECOND);
+const FAILBACK_DELAY_RANGE: (Nanos, Nanos) = (MILLISECOND, 24 * 3_600_000 * MILLISECOND);
+const FAILURE_TIMEOUT_RANGE: (Nanos, Nanos) = (1_000 * MILLISECOND, 30 * 24 * 3_600_000 * MILLISECOND);
+/// The default score for staying on the current node. It equals the `prefer` scores that users
+/// typically choose.
+const DEFAULT_STICKINESS: i32 = 100;
 
-/// Who holds an address already, for messages.
-type Taken = HashMap<IpAddr, String>;
+/// A description of what already uses each address, for error messages.
+type UsedAddresses = HashMap<IpAddr, String>;
 
-/// Checks all groups against the voters.
 pub(super) fn check_groups(
     cluster: &str,
     raw: &[RawGroup],
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> BTreeMap<GroupId, Group> {
     if raw.is_empty() {
-        m.warning_nowhere(
+        m.warning_without_span(
             "the file has no [[group]], so Baton has nothing to manage",
             "add a [[group]] with a [[group.vip]]",
         );
@@ -63,18 +64,18 @@ pub(super) fn check_groups(
     }
     let vips: usize = raw.iter().map(|g| g.vips.len()).sum();
     if vips > VIPS_MAX {
-        m.error_nowhere(format!("too many VIPs: {vips}"), format!("the maximum is {VIPS_MAX} per cluster"));
+        m.error_without_span(format!("too many VIPs: {vips}"), format!("the maximum is {VIPS_MAX} per cluster"));
     }
-    let mut taken: Taken = voters
+    let mut taken: UsedAddresses = voters
         .values()
         .flat_map(|v| v.links.iter().map(|l| (l.address, format!("the backplane of \"{}\"", v.name))))
         .collect();
-    let mut run = haproxy::Run::default();
-    let mut taken_routes = routes::Taken::default();
-    let mut macs = virtual_mac::Taken::default();
+    let mut haproxy_files = haproxy::UsedConfigFiles::default();
+    let mut taken_routes = routes::UsedRoutes::default();
+    let mut macs = virtual_mac::UsedMacs::default();
     let mut groups = BTreeMap::new();
     for r in raw {
-        let mut group = check_group(r, voters, &mut taken, &mut run, m);
+        let mut group = check_group(r, voters, &mut taken, &mut haproxy_files, m);
         group.virtual_mac = virtual_mac::check(r, cluster, &mut macs, m);
         (group.routes, group.rules) = routes::check(r, &group, voters, &mut taken_routes, m);
         let Some(name) = &r.name else { continue };
@@ -102,9 +103,9 @@ pub(super) fn check_groups(
 fn check_group(
     r: &RawGroup,
     voters: &BTreeMap<VoterId, Voter>,
-    taken: &mut Taken,
-    run: &mut haproxy::Run,
-    m: &mut Mistakes<'_>,
+    taken: &mut UsedAddresses,
+    haproxy_files: &mut haproxy::UsedConfigFiles,
+    m: &mut Diagnostics<'_>,
 ) -> Group {
     let name = r.name.as_ref().map_or("?", |n| &n.value);
     let nodes = check_nodes(r, voters, m);
@@ -128,10 +129,10 @@ fn check_group(
         m.error(&r.span, format!("group \"{name}\" has no VIP and no resource"), help);
     }
     let vips = check_vips(r, name, &nodes, voters, taken, m);
-    let haproxies = r.haproxies.iter().map(|h| haproxy::check(h, name, &nodes, voters, run, m)).collect();
+    let haproxies = r.haproxies.iter().map(|h| haproxy::check(h, name, &nodes, voters, haproxy_files, m)).collect();
     let resources = resources::check(&r.resources, m);
     let fence = fence::check(r.fence.as_ref(), &r.resources, name, m);
-    let stickiness = r.stickiness.as_ref().and_then(|s| i32::try_from(s.value).ok()).unwrap_or(STICKINESS);
+    let stickiness = r.stickiness.as_ref().and_then(|s| i32::try_from(s.value).ok()).unwrap_or(DEFAULT_STICKINESS);
     debug_assert!(i64::from(stickiness) <= SCORE_MAX);
     Group {
         id: GroupId::new(name),
@@ -142,22 +143,22 @@ fn check_group(
         failback_delay_ns: r
             .failback_delay
             .as_ref()
-            .and_then(|d| check_duration(d, "failback_delay", FAILBACK, m))
+            .and_then(|d| check_duration(d, "failback_delay", FAILBACK_DELAY_RANGE, m))
             .unwrap_or(FAILBACK_AFTER),
         tracks: tracks::check(&r.tracks, m),
         notifies: notify::check(&r.notifies, m),
         drain_timeout_ns: r
             .drain_timeout
             .as_ref()
-            .and_then(|d| check_duration(d, "drain_timeout", DRAIN, m))
-            .unwrap_or(DRAIN_TIMEOUT),
+            .and_then(|d| check_duration(d, "drain_timeout", DRAIN_TIMEOUT_RANGE, m))
+            .unwrap_or(DEFAULT_DRAIN_TIMEOUT),
         announce_interval_ns: r
             .announce_interval
             .as_ref()
-            .and_then(|d| check_duration(d, "announce_interval", ANNOUNCE, m))
-            .unwrap_or(ANNOUNCE_INTERVAL),
+            .and_then(|d| check_duration(d, "announce_interval", ANNOUNCE_INTERVAL_RANGE, m))
+            .unwrap_or(DEFAULT_ANNOUNCE_INTERVAL),
         vips,
-        // They are checked against the rest of the group.
+        // The caller checks routes and rules against the rest of the group.
         routes: Vec::new(),
         rules: Vec::new(),
         haproxies,
@@ -167,22 +168,22 @@ fn check_group(
             .migration_threshold
             .as_ref()
             .and_then(|t| u32::try_from(t.value).ok())
-            .unwrap_or(MIGRATION_THRESHOLD),
+            .unwrap_or(DEFAULT_MIGRATION_THRESHOLD),
         failure_timeout_ns: r
             .failure_timeout
             .as_ref()
-            .and_then(|d| check_duration(d, "failure_timeout", FAILURE, m))
-            .unwrap_or(FAILURE_TIMEOUT),
-        on_conflict: haproxy::choice(&r.on_conflict, "on_conflict", &OnConflict::WORDS, m),
-        // It must differ from those of the other groups.
+            .and_then(|d| check_duration(d, "failure_timeout", FAILURE_TIMEOUT_RANGE, m))
+            .unwrap_or(DEFAULT_FAILURE_TIMEOUT),
+        on_conflict: haproxy::choice(&r.on_conflict, "on_conflict", &OnConflict::NAMES, m),
+        // The caller sets this, because it must differ from those of the other groups.
         virtual_mac: None,
-        fronts: haproxy::choice(&r.fronts, "fronts", &Fronts::WORDS, m),
-        constraints: r.constraints.values(),
+        required_interfaces: haproxy::choice(&r.required_interfaces, "fronts", &RequiredInterfaces::NAMES, m),
+        constraints: r.constraints.to_constraints(),
     }
 }
 
-/// The nodes that may run the group: those named, else all.
-fn check_nodes(r: &RawGroup, voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes<'_>) -> Vec<VoterId> {
+/// Returns the nodes that may run the group: those in `nodes`, or all of them.
+fn check_nodes(r: &RawGroup, voters: &BTreeMap<VoterId, Voter>, m: &mut Diagnostics<'_>) -> Vec<VoterId> {
     let Some(given) = &r.nodes else {
         return voters.values().filter(|v| v.role == Role::Node).map(|v| v.id).collect();
     };
@@ -208,11 +209,12 @@ fn check_nodes(r: &RawGroup, voters: &BTreeMap<VoterId, Voter>, m: &mut Mistakes
     nodes
 }
 
-/// The voter with this name, if it is a node; a mistake otherwise.
+/// Returns the node with this name. Reports an error if the name is unknown or belongs to an
+/// arbiter.
 pub(super) fn node_named<'v>(
-    name: &At<String>,
+    name: &Located<String>,
     voters: &'v BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> Option<&'v Voter> {
     let nodes = || voters.values().filter(|v| v.role == Role::Node).map(|v| &*v.name);
     let help = || format!("the nodes are: {}", nodes().collect::<Vec<_>>().join(", "));
@@ -238,15 +240,15 @@ fn check_vips(
     group: &str,
     nodes: &[VoterId],
     voters: &BTreeMap<VoterId, Voter>,
-    taken: &mut Taken,
-    m: &mut Mistakes<'_>,
+    taken: &mut UsedAddresses,
+    m: &mut Diagnostics<'_>,
 ) -> Vec<Vip> {
     let mut vips: Vec<Vip> = Vec::new();
     for raw in &r.vips {
         let Some(vip) = check_vip(raw, group, nodes, voters, taken, m) else { continue };
         let twice = |known: &&Vip| {
             known.address == vip.address
-                && vip.device.iter().any(|(node, device)| known.device.get(node) == Some(device))
+                && vip.interface.iter().any(|(node, device)| known.interface.get(node) == Some(device))
         };
         if is_link_local(vip.address) && vips.iter().any(|known| twice(&known)) {
             let message = format!("{} is assigned to the same interface twice", vip.address);
@@ -262,21 +264,26 @@ fn check_vip(
     group: &str,
     nodes: &[VoterId],
     voters: &BTreeMap<VoterId, Voter>,
-    taken: &mut Taken,
-    m: &mut Mistakes<'_>,
+    taken: &mut UsedAddresses,
+    m: &mut Diagnostics<'_>,
 ) -> Option<Vip> {
-    let device = check_devices(r.device.as_ref(), &r.span, "VIP", nodes, voters, m);
+    let device = check_interfaces(r.device.as_ref(), &r.span, "VIP", nodes, voters, m);
     let (address, prefix) = check_address(r.address.as_ref()?, group, taken, m)?;
     let label = routes::check_label(r.label.as_ref(), address, m);
-    let scope = haproxy::choice(&r.scope, "scope", &AddressScope::WORDS, m);
-    Some(Vip { address, prefix, device, label, scope })
+    let scope = haproxy::choice(&r.scope, "scope", &AddressScope::NAMES, m);
+    Some(Vip { address, prefix, interface: device, label, scope })
 }
 
 pub(super) fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 
-fn check_address(given: &At<String>, group: &str, taken: &mut Taken, m: &mut Mistakes<'_>) -> Option<(IpAddr, u8)> {
+fn check_address(
+    given: &Located<String>,
+    group: &str,
+    taken: &mut UsedAddresses,
+    m: &mut Diagnostics<'_>,
+) -> Option<(IpAddr, u8)> {
     let text = &given.value;
     let (address, prefix) = text.split_once('/').map_or((text.as_str(), None), |(a, p)| (a, Some(p)));
     let Ok(address) = address.parse::<IpAddr>() else {
@@ -287,14 +294,15 @@ fn check_address(given: &At<String>, group: &str, taken: &mut Taken, m: &mut Mis
         );
         return None;
     };
-    // A router's link-local address goes with it: hosts have learned it as their next hop.
+    // A router's link-local address can be a VIP, because hosts have learned it as their next hop.
     let link_local = is_link_local(address);
     if let Some(why) = unusable(address).filter(|_| !link_local) {
         let help = "choose an unused unicast address in the client network";
         m.error(&given.span, format!("{address} cannot be a VIP: {why}"), help);
     }
     let own = format!("group \"{group}\"");
-    // It means something on its device alone, and routers have the same one on each of theirs.
+    // A link-local address is scoped to its interface, and routers use the same one on each
+    // interface.
     if let Some(owner) = taken.insert(address, own.clone()).filter(|owner| !link_local || *owner != own) {
         m.error(&given.span, format!("VIP {address} is already used by {owner}"), "choose an unused address");
     }
@@ -335,36 +343,36 @@ fn check_address(given: &At<String>, group: &str, taken: &mut Taken, m: &mut Mis
     Some((address, prefix))
 }
 
-/// The device of a VIP or a route (`what`) on each node that may own it.
-pub(super) fn check_devices(
+/// Returns the interface of a VIP or a route (`what`) on each node that may own it.
+pub(super) fn check_interfaces(
     given: Option<&RawByNode>,
     place: &Range<usize>,
     what: &str,
     nodes: &[VoterId],
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> BTreeMap<VoterId, String> {
     let nodes = nodes.iter().filter_map(|id| voters.get(id));
     match given {
-        None => nodes.filter_map(|node| only_front(node, place, what, m)).collect(),
+        None => nodes.filter_map(|node| only_interface(node, place, what, m)).collect(),
         Some(RawByNode::Everywhere(device)) => {
-            check_device(device, m);
-            nodes.map(|node| on_node(node, device, m)).collect()
+            check_interface_name(device, m);
+            nodes.map(|node| check_interface_on_node(node, device, m)).collect()
         }
         Some(RawByNode::PerNode(span, table)) => {
             for (name, device) in table {
-                check_device(device, m);
+                check_interface_name(device, m);
                 node_named(name, voters, m);
             }
             let mut devices = BTreeMap::new();
             for node in nodes {
                 match table.iter().find(|(name, _)| *name.value == *node.name) {
-                    Some((_, device)) => devices.extend([on_node(node, device, m)]),
+                    Some((_, device)) => devices.extend([check_interface_on_node(node, device, m)]),
                     None => {
                         let help = format!(
                             "add `{} = \"…\"` with one of the node's interfaces: {}",
                             node.name,
-                            node.front.join(", ")
+                            node.interfaces.join(", ")
                         );
                         m.error(span, format!("the {what} has no `device` for node \"{}\"", node.name), help);
                     }
@@ -375,15 +383,15 @@ pub(super) fn check_devices(
     }
 }
 
-fn only_front(node: &Voter, place: &Range<usize>, what: &str, m: &mut Mistakes<'_>) -> Option<(VoterId, String)> {
-    if let [only] = node.front.as_slice() {
+fn only_interface(node: &Voter, span: &Range<usize>, what: &str, m: &mut Diagnostics<'_>) -> Option<(VoterId, String)> {
+    if let [only] = node.interfaces.as_slice() {
         return Some((node.id, only.clone()));
     }
-    // A node without any front is a mistake of its own, said already.
-    if !node.front.is_empty() {
-        let help = format!("set `device`; the interfaces of \"{}\" are: {}", node.name, node.front.join(", "));
+    // A node without interfaces has already been reported.
+    if !node.interfaces.is_empty() {
+        let help = format!("set `device`; the interfaces of \"{}\" are: {}", node.name, node.interfaces.join(", "));
         m.error(
-            place,
+            span,
             format!("the {what} needs a `device`, because node \"{}\" has several interfaces", node.name),
             help,
         );
@@ -391,12 +399,14 @@ fn only_front(node: &Voter, place: &Range<usize>, what: &str, m: &mut Mistakes<'
     None
 }
 
-fn on_node(node: &Voter, device: &At<String>, m: &mut Mistakes<'_>) -> (VoterId, String) {
-    if !node.front.is_empty() && !node.front.contains(&device.value) {
-        let hint = did_you_mean(&device.value, node.front.iter().map(String::as_str));
+fn check_interface_on_node(node: &Voter, device: &Located<String>, m: &mut Diagnostics<'_>) -> (VoterId, String) {
+    if !node.interfaces.is_empty() && !node.interfaces.contains(&device.value) {
+        let hint = did_you_mean(&device.value, node.interfaces.iter().map(String::as_str));
         let message = format!("\"{}\" is not in the `interfaces` of node \"{}\"{hint}", device.value, node.name);
-        let help =
-            format!("use one of the node's interfaces ({}), or add this one to `interfaces`", node.front.join(", "));
+        let help = format!(
+            "use one of the node's interfaces ({}), or add this one to `interfaces`",
+            node.interfaces.join(", ")
+        );
         m.error(&device.span, message, help);
     }
     (node.id, device.value.clone())

@@ -1,4 +1,5 @@
-//! Checks `[[group.haproxy]]`: which file on which node, who starts it, and what its death means.
+//! Validates `[[group.haproxy]]`: the configuration file on each node, who starts HAProxy, and what
+//! happens when it exits.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -8,44 +9,51 @@ use std::{
 
 use super::{
     cluster::check_duration,
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     groups::node_named,
-    model::{DrainMode, Haproxy, Managed, OnFailure, Voter},
+    model::{DrainMode, Haproxy, HaproxyFailurePolicy, ManagedBy, Voter},
     raw::{RawByNode, RawHaproxy},
-    reader::At,
+    reader::Located,
 };
 use baton_cluster::ids::{Nanos, VoterId};
 
-const BINARY: &str = "/usr/sbin/haproxy";
-const UNIT: &str = "haproxy.service";
-const BACKENDS_MIN: u32 = 1;
-const RESTARTS: u32 = 3;
-const RESTART_WINDOW: Nanos = 60 * SECOND;
+const DEFAULT_BINARY: &str = "/usr/sbin/haproxy";
+const DEFAULT_UNIT: &str = "haproxy.service";
+const DEFAULT_BACKENDS_MIN: u32 = 1;
+const DEFAULT_RESTARTS: u32 = 3;
+const DEFAULT_RESTART_WINDOW: Nanos = 60 * SECOND;
 const SECOND: Nanos = 1_000_000_000;
-/// A window below holds no restart of a HAProxy that takes a second to start; one above a day forgets nothing.
-const WINDOW_BOUNDS: (Nanos, Nanos) = (SECOND, 86_400 * SECOND);
+/// A shorter window could not hold one restart of an HAProxy that takes a second to start. With
+/// more than a day, restarts would effectively never expire.
+const RESTART_WINDOW_RANGE: (Nanos, Nanos) = (SECOND, 86_400 * SECOND);
 
-/// What runs where already: one HAProxy serves one group.
+/// The group that uses each configuration file on each node. An HAProxy instance belongs to one
+/// group.
 #[derive(Default)]
-pub(super) struct Run(HashMap<(VoterId, PathBuf), String>);
+pub(super) struct UsedConfigFiles(HashMap<(VoterId, PathBuf), String>);
 
-/// Checks one HAProxy of a group.
 pub(super) fn check(
     r: &RawHaproxy,
     group: &str,
     nodes: &[VoterId],
     voters: &BTreeMap<VoterId, Voter>,
-    run: &mut Run,
-    m: &mut Mistakes<'_>,
+    used_files: &mut UsedConfigFiles,
+    m: &mut Diagnostics<'_>,
 ) -> Haproxy {
-    let config = check_config(r, group, nodes, voters, run, m);
+    let config = check_config(r, group, nodes, voters, used_files, m);
     let managed = check_managed(r, m);
-    let on_failure =
-        choice(&r.on_failure, "on_failure", &[("move", OnFailure::Move), ("restart", OnFailure::Restart)], m);
+    let on_failure = choice(
+        &r.on_failure,
+        "on_failure",
+        &[("move", HaproxyFailurePolicy::Move), ("restart", HaproxyFailurePolicy::Restart)],
+        m,
+    );
     let drain = choice(&r.drain, "drain", &[("soft", DrainMode::Soft), ("leave", DrainMode::Leave)], m);
-    let number =
-        |given: &Option<At<i64>>, default| given.as_ref().and_then(|n| u32::try_from(n.value).ok()).unwrap_or(default);
-    let restart_window = r.restart_window.as_ref().and_then(|w| check_duration(w, "restart_window", WINDOW_BOUNDS, m));
+    let number = |given: &Option<Located<i64>>, default| {
+        given.as_ref().and_then(|n| u32::try_from(n.value).ok()).unwrap_or(default)
+    };
+    let restart_window =
+        r.restart_window.as_ref().and_then(|w| check_duration(w, "restart_window", RESTART_WINDOW_RANGE, m));
     let socket = r.socket.as_ref().map(|s| absolute(s, "socket", "/run/haproxy/admin.sock", m));
     if let Some(peers) = r.peers.as_ref().filter(|p| p.value.is_empty() || p.value.contains(char::is_whitespace)) {
         let message = format!("invalid section name \"{}\" for `peers`", peers.value);
@@ -57,26 +65,29 @@ pub(super) fn check(
     }
     Haproxy {
         config,
-        binary: r.binary.as_ref().map_or_else(|| PathBuf::from(BINARY), |b| absolute(b, "binary", BINARY, m)),
+        binary: r
+            .binary
+            .as_ref()
+            .map_or_else(|| PathBuf::from(DEFAULT_BINARY), |b| absolute(b, "binary", DEFAULT_BINARY, m)),
         managed,
         socket,
-        backends_min: number(&r.backends_min, BACKENDS_MIN),
+        backends_min: number(&r.backends_min, DEFAULT_BACKENDS_MIN),
         peers: r.peers.as_ref().map(|p| p.value.clone()),
         on_failure,
-        restarts: number(&r.restarts, RESTARTS),
-        restart_window: restart_window.unwrap_or(RESTART_WINDOW),
+        restarts: number(&r.restarts, DEFAULT_RESTARTS),
+        restart_window: restart_window.unwrap_or(DEFAULT_RESTART_WINDOW),
         drain,
     }
 }
 
-/// The file on each node of the group.
+/// Returns the configuration file on each node of the group.
 fn check_config(
     r: &RawHaproxy,
     group: &str,
     nodes: &[VoterId],
     voters: &BTreeMap<VoterId, Voter>,
-    run: &mut Run,
-    m: &mut Mistakes<'_>,
+    used_files: &mut UsedConfigFiles,
+    m: &mut Diagnostics<'_>,
 ) -> BTreeMap<VoterId, PathBuf> {
     let example = "/etc/haproxy/haproxy.cfg";
     let nodes = nodes.iter().filter_map(|id| voters.get(id));
@@ -109,31 +120,31 @@ fn check_config(
             }
         }
     }
-    let mut said: Vec<Range<usize>> = Vec::new();
+    let mut reported: Vec<Range<usize>> = Vec::new();
     for (node, span) in spans {
         let Some(file) = files.get(&node.id) else { continue };
-        let before = run.0.insert((node.id, file.clone()), group.to_owned());
+        let before = used_files.0.insert((node.id, file.clone()), group.to_owned());
         if let Some(other) = before
-            && !said.contains(&span)
+            && !reported.contains(&span)
         {
             let message = format!("{} is already used by group \"{other}\" on node \"{}\"", file.display(), node.name);
             let help = "an HAProxy instance belongs to one group; put the VIPs in one group, or use a separate file \
                 for this group";
             m.error(&span, message, help);
-            said.push(span);
+            reported.push(span);
         }
     }
     files
 }
 
-fn check_managed(r: &RawHaproxy, m: &mut Mistakes<'_>) -> Managed {
-    let by_systemd = choice_of(&r.managed, "managed", &[("process", false), ("systemd", true)], false, m);
+fn check_managed(r: &RawHaproxy, m: &mut Diagnostics<'_>) -> ManagedBy {
+    let by_systemd = choice_or(&r.managed, "managed", &[("process", false), ("systemd", true)], false, m);
     if !by_systemd {
         if let Some(unit) = &r.unit {
             let help = "add `managed = \"systemd\"` if systemd starts HAProxy, or remove `unit`";
             m.error(&unit.span, "`unit` applies only when systemd manages HAProxy", help);
         }
-        return Managed::Process;
+        return ManagedBy::Process;
     }
     for (given, key) in
         [(r.restarts.as_ref().map(|n| &n.span), "restarts"), (span(&r.restart_window), "restart_window")]
@@ -143,41 +154,41 @@ fn check_managed(r: &RawHaproxy, m: &mut Mistakes<'_>) -> Managed {
             m.error(given, format!("`{key}` has no effect when systemd manages HAProxy"), help);
         }
     }
-    let unit = r.unit.as_ref().map_or(UNIT, |u| u.value.as_str());
+    let unit = r.unit.as_ref().map_or(DEFAULT_UNIT, |u| u.value.as_str());
     let plain = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     if let Some(given) = r.unit.as_ref().filter(|_| !unit.ends_with(".service") || !unit.chars().all(plain)) {
         let message = format!("invalid service name \"{unit}\" for `unit`");
-        m.error(&given.span, message, format!("use the full unit name, such as \"{UNIT}\""));
+        m.error(&given.span, message, format!("use the full unit name, such as \"{DEFAULT_UNIT}\""));
     }
-    Managed::Systemd(unit.to_owned())
+    ManagedBy::Systemd(unit.to_owned())
 }
 
-fn span(given: &Option<At<String>>) -> Option<&Range<usize>> {
+fn span(given: &Option<Located<String>>) -> Option<&Range<usize>> {
     given.as_ref().map(|g| &g.span)
 }
 
-/// One of a few words; the default of its type when it is left out.
+/// Parses a key that has a fixed set of values. Returns the default of `T` if the key is not set.
 pub(super) fn choice<T: Copy + Default>(
-    given: &Option<At<String>>,
+    given: &Option<Located<String>>,
     key: &str,
-    words: &[(&'static str, T)],
-    m: &mut Mistakes<'_>,
+    choices: &[(&'static str, T)],
+    m: &mut Diagnostics<'_>,
 ) -> T {
-    choice_of(given, key, words, T::default(), m)
+    choice_or(given, key, choices, T::default(), m)
 }
 
-fn choice_of<T: Copy>(
-    given: &Option<At<String>>,
+fn choice_or<T: Copy>(
+    given: &Option<Located<String>>,
     key: &str,
-    words: &[(&'static str, T)],
+    choices: &[(&'static str, T)],
     default: T,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> T {
     let Some(given) = given else { return default };
-    match words.iter().find(|(word, _)| *word == given.value) {
+    match choices.iter().find(|(name, _)| *name == given.value) {
         Some((_, meaning)) => *meaning,
         None => {
-            let known = || words.iter().map(|(word, _)| *word);
+            let known = || choices.iter().map(|(name, _)| *name);
             let hint = did_you_mean(&given.value, known());
             let help = known().map(|w| format!("`{key} = \"{w}\"`")).collect::<Vec<_>>().join(" or ");
             m.error(&given.span, format!("invalid value \"{}\" for `{key}`{hint}", given.value), format!("use {help}"));
@@ -186,7 +197,7 @@ fn choice_of<T: Copy>(
     }
 }
 
-pub(super) fn absolute(given: &At<String>, key: &str, example: &str, m: &mut Mistakes<'_>) -> PathBuf {
+pub(super) fn absolute(given: &Located<String>, key: &str, example: &str, m: &mut Diagnostics<'_>) -> PathBuf {
     if !Path::new(&given.value).is_absolute() {
         let message = format!("`{key}` must be an absolute path, but is \"{}\"", given.value);
         m.error(&given.span, message, format!("use a path such as \"{example}\""));

@@ -1,7 +1,8 @@
-//! The cluster key: making it, reading it, and deriving one key a purpose from it.
+//! Generates and reads the cluster key, and derives one key per purpose from it.
 //!
-//! The file has two lines, a header and 64 hexadecimal digits, and may be read by its owner alone. While the key changes there is a
-//! third line, `next` or `old` and the other key, which is accepted as well.
+//! The key file has a header line and a line of 64 hexadecimal digits, and must be accessible only
+//! to its owner. During a key rotation, a third line holds `next` or `old` and a second key, which
+//! is also accepted.
 
 use std::{
     fmt, fs,
@@ -20,94 +21,57 @@ use thiserror::Error;
 
 /// The first line of a key file.
 const HEADER: &str = "baton cluster key 1";
-/// The length of the key in bytes.
 const KEY_BYTES: usize = 32;
-/// No key file is longer than this.
 const FILE_BYTES_MAX: u64 = 1024;
 
-/// What can be wrong with a key file.
+/// An error while reading or writing a key file.
 #[derive(Debug, Error)]
 pub enum KeyError {
-    /// It cannot be opened or read.
     #[error("cannot read the key file {path}")]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// Others than its owner may read or change it.
+    Unreadable { path: PathBuf, source: io::Error },
     #[error(
         "the key file {path} is accessible to other users (mode {mode:04o}); run `chmod 600 {path}`, and rotate the \
          key if they may have read it"
     )]
-    OpenToOthers {
-        /// The file.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
-    /// It belongs to somebody else.
+    OpenToOthers { path: PathBuf, mode: u32 },
     #[error("the key file {path} is owned by user {uid}; run `chown root {path}`")]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-        /// Its owner.
-        uid: u32,
-    },
-    /// It is no key file.
+    WrongOwner { path: PathBuf, uid: u32 },
     #[error(
         "invalid key file {path}: {what}; copy the key from another member, or for a new cluster run `baton keygen \
          {path}` and copy the file to every member"
     )]
-    Format {
-        /// The file.
-        path: PathBuf,
-        /// What does not fit.
-        what: String,
-    },
-    /// A new one cannot be written.
+    Format { path: PathBuf, what: String },
     #[error("cannot write the key file {path}")]
-    Unwritable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It is there already.
+    Unwritable { path: PathBuf, source: io::Error },
     #[error(
         "{path} already exists and was not overwritten; members with different keys cannot form a cluster, so remove \
          the file first only if you intend to replace the key"
     )]
-    Exists {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The kernel gave no random bytes.
+    Exists { path: PathBuf },
     #[error("cannot get random bytes from the kernel: {0}")]
     Random(String),
 }
 
-/// The cluster's key. It is never shown.
+/// The cluster key. Its `Debug` output hides the key material.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey {
     key: [u8; KEY_BYTES],
-    /// While the key changes: the other one, which is accepted as well.
+    /// The second key that is accepted during a rotation.
     other: Option<(OtherKeyRole, [u8; KEY_BYTES])>,
 }
 
-/// What the other key is while the cluster's key changes.
+/// The role of the second key during a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherKeyRole {
-    /// The one that comes.
+    /// The key that will replace the current one.
     Next,
-    /// The one that goes.
+    /// The key that has been replaced.
     Old,
 }
 
 impl OtherKeyRole {
-    /// The word before it in the file.
-    const fn word(self) -> &'static str {
+    /// Returns the label that precedes the key in the file.
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Next => "next",
             Self::Old => "old",
@@ -122,38 +86,39 @@ impl fmt::Debug for ClusterKey {
 }
 
 impl ClusterKey {
-    /// A key from its bytes, for tests and benches that need no file.
+    /// Creates a key without a file, for tests and benchmarks.
     pub const fn from_bytes(bytes: [u8; KEY_BYTES]) -> Self {
         Self { key: bytes, other: None }
     }
 
-    /// While the key changes: the other one, by which others may sign.
+    /// Returns the second key, with which peers may sign during a rotation.
     pub fn other(&self) -> Option<Self> {
         self.other.map(|(_, key)| Self::from_bytes(key))
     }
 
-    /// Whether the other one comes or goes; `None`: the key does not change.
-    pub fn turn(&self) -> Option<OtherKeyRole> {
-        self.other.map(|(turn, _)| turn)
+    /// Returns the role of the second key, or `None` if no rotation is in progress.
+    pub fn other_role(&self) -> Option<OtherKeyRole> {
+        self.other.map(|(role, _)| role)
     }
 
-    /// The same key, which accepts the next one as well.
-    pub fn before(&self, next: &Self) -> Self {
+    /// Returns this key with `next` accepted as well. This is the first step of a rotation.
+    pub fn with_next(&self, next: &Self) -> Self {
         Self { key: self.key, other: Some((OtherKeyRole::Next, next.key)) }
     }
 
-    /// The next key, which accepts this one as well; `None` if there is no next one.
-    pub fn turned(&self) -> Option<Self> {
+    /// Returns the next key with this key still accepted, or `None` if there is no next key.
+    pub fn rotated(&self) -> Option<Self> {
         let (OtherKeyRole::Next, next) = self.other? else { return None };
         Some(Self { key: next, other: Some((OtherKeyRole::Old, self.key)) })
     }
 
-    /// The key alone.
-    pub fn alone(&self) -> Self {
+    /// Returns this key without the second key. This is the last step of a rotation.
+    pub fn without_other(&self) -> Self {
         Self::from_bytes(self.key)
     }
 
-    /// What tells keys apart without telling the keys: of this one, and of the other one that is accepted.
+    /// Returns fingerprints of this key and of the second key, which identify the keys without
+    /// revealing them.
     pub fn fingerprints(&self, cluster: &str) -> Vec<u32> {
         let of = |key: &Self| {
             let [a, b, c, d, ..] = key.derive(b"baton key name 1", cluster);
@@ -162,11 +127,11 @@ impl ClusterKey {
         iter::once(of(self)).chain(self.other().as_ref().map(of)).collect()
     }
 
-    /// Reads a key file and checks that nobody else can.
+    /// Reads a key file, and checks that no other user can access it.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         let unreadable = |source| KeyError::Unreadable { path: path.to_owned(), source };
         let format = |what: &str| KeyError::Format { path: path.to_owned(), what: what.to_owned() };
-        // O_NONBLOCK: opening a FIFO by mistake must not hang.
+        // O_NONBLOCK keeps the call from hanging if the path is a FIFO.
         let file = fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(unreadable)?;
         let meta = file.metadata().map_err(unreadable)?;
         if !meta.is_file() {
@@ -178,43 +143,43 @@ impl ClusterKey {
         }
         let uid = meta.uid();
         if uid != 0 && uid != rustix::process::geteuid().as_raw() {
-            return Err(KeyError::Foreign { path: path.to_owned(), uid });
+            return Err(KeyError::WrongOwner { path: path.to_owned(), uid });
         }
         let mut text = Vec::new();
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text).map_err(unreadable)?;
         parse(&text).map_err(|what| format(&what))
     }
 
-    /// A new random key.
     pub fn random() -> Result<Self, KeyError> {
         let mut key = [0; KEY_BYTES];
         OsRng.try_fill_bytes(&mut key).map_err(|e| KeyError::Random(e.to_string()))?;
         Ok(Self::from_bytes(key))
     }
 
-    /// What stands in its file. Whoever calls this keeps it secret.
+    /// Returns the contents of the key file. The caller must keep the result secret.
     pub fn to_text(&self) -> String {
         let hex = |key: &[u8; KEY_BYTES]| key.iter().map(|b| format!("{b:02x}")).collect::<String>() + "\n";
-        let other = self.other.as_ref().map(|(turn, key)| format!("{} {}", turn.word(), hex(key))).unwrap_or_default();
+        let other =
+            self.other.as_ref().map(|(role, key)| format!("{} {}", role.as_str(), hex(key))).unwrap_or_default();
         format!("{HEADER}\n{}{other}", hex(&self.key))
     }
 
-    /// Reads what stands in a key file; the error says what does not fit.
+    /// Parses the contents of a key file. The error describes what is invalid.
     pub fn from_text(text: &str) -> Result<Self, String> {
         parse(text.as_bytes())
     }
 
-    /// Writes a new random key, mode 0600, and refuses to overwrite anything.
+    /// Writes a new random key with mode 0600. Fails if the file exists.
     pub fn generate(path: &Path) -> Result<Self, KeyError> {
         let key = Self::random()?;
         key.write_new(path)?;
         Ok(key)
     }
 
-    /// Puts this key in the place of the one in a file: whole, or not at all.
+    /// Atomically replaces the key in an existing file with this key.
     pub fn replace(&self, path: &Path) -> Result<(), KeyError> {
         let unwritable = |source| KeyError::Unwritable { path: path.to_owned(), source };
-        // A link stays one.
+        // Resolve symbolic links, so that the target is replaced and not the link.
         let path = &fs::canonicalize(path).map_err(unwritable)?;
         let unfinished = path.with_extension("unfinished");
         match fs::remove_file(&unfinished) {
@@ -222,8 +187,8 @@ impl ClusterKey {
             _ => self.write_new(&unfinished)?,
         }
         fs::rename(&unfinished, path).map_err(unwritable)?;
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(unwritable)
+        let dir = path.parent().unwrap_or(Path::new("/"));
+        fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(unwritable)
     }
 
     fn write_new(&self, path: &Path) -> Result<(), KeyError> {
@@ -234,21 +199,22 @@ impl ClusterKey {
         let mut file =
             fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(unwritable)?;
         let write = |file: &mut fs::File| {
-            // The mode given to open(2) is narrowed by the umask; this also holds with a odd one.
+            // The umask narrows the mode given to open(2), so set the mode explicitly.
             file.set_permissions(fs::Permissions::from_mode(0o600))?;
             file.write_all(self.to_text().as_bytes())?;
             file.sync_all()
         };
         if let Err(source) = write(&mut file) {
-            // Half a key is worse than none; if even this fails the error below says enough.
+            // A partial key file is worse than none. If the removal fails too, the error below is
+            // enough.
             drop(fs::remove_file(path));
             return Err(KeyError::Unwritable { path: path.to_owned(), source });
         }
         Ok(())
     }
 
-    /// The key of the heartbeats' signature (SipHash-2-4), for one cluster.
-    pub fn beat_key(&self, cluster: &str) -> [u64; 2] {
+    /// Derives the SipHash-2-4 key that signs the heartbeats of a cluster.
+    pub fn heartbeat_key(&self, cluster: &str) -> [u64; 2] {
         let bytes = self.derive(b"baton beat 1", cluster);
         let mut words = [0u64; 2];
         for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {
@@ -257,14 +223,16 @@ impl ClusterKey {
         words
     }
 
-    /// The pre-shared key of the RPC channels (Noise NNpsk0), for one cluster.
+    /// Derives the pre-shared key of a cluster's RPC channels (Noise NNpsk0).
     pub fn channel_psk(&self, cluster: &str) -> [u8; 32] {
         self.derive(b"baton channel 1", cluster)
     }
 
-    /// Keyed BLAKE2b with the purpose as its personalization: no two purposes and no two clusters share a key.
+    /// Derives a key using keyed BLAKE2b with `purpose` as the personalization, so that no two
+    /// purposes and no two clusters share a key.
     fn derive(&self, purpose: &[u8], cluster: &str) -> [u8; 32] {
-        // It fails only on keys and purposes that are too long; both are short constants here.
+        // This fails only if the key or the purpose is too long, and both have a short, fixed
+        // length.
         match Blake2bMac::<U32>::new_with_salt_and_personal(&self.key, &[], purpose) {
             Ok(mut mac) => {
                 mac.update(cluster.as_bytes());
@@ -284,7 +252,7 @@ fn parse(text: &[u8]) -> Result<ClusterKey, String> {
     if lines.next().map(str::trim) != Some(HEADER) {
         return Err(format!("its first line is not \"{HEADER}\""));
     }
-    let key = digits(lines.next().unwrap_or_default(), "second")?;
+    let key = parse_hex_key(lines.next().unwrap_or_default(), "second")?;
     let other = match lines.next() {
         Some(line) if !line.trim().is_empty() => Some(other(line)?),
         _ => None,
@@ -300,12 +268,12 @@ fn parse(text: &[u8]) -> Result<ClusterKey, String> {
 
 fn other(line: &str) -> Result<(OtherKeyRole, [u8; KEY_BYTES]), String> {
     let (word, hex) = line.trim().split_once(' ').unwrap_or_default();
-    let turn = [OtherKeyRole::Next, OtherKeyRole::Old].into_iter().find(|turn| turn.word() == word);
-    let turn = turn.ok_or("its third line begins with neither \"next\" nor \"old\"")?;
-    Ok((turn, digits(hex, "third")?))
+    let role = [OtherKeyRole::Next, OtherKeyRole::Old].into_iter().find(|role| role.as_str() == word);
+    let role = role.ok_or("its third line begins with neither \"next\" nor \"old\"")?;
+    Ok((role, parse_hex_key(hex, "third")?))
 }
 
-fn digits(line: &str, which: &str) -> Result<[u8; KEY_BYTES], String> {
+fn parse_hex_key(line: &str, which: &str) -> Result<[u8; KEY_BYTES], String> {
     let hex = line.trim().as_bytes();
     if hex.len() != 2 * KEY_BYTES {
         return Err(format!("its {which} line has {} characters, not {}", hex.len(), 2 * KEY_BYTES));
@@ -343,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn purposes_and_clusters_have_keys_of_their_own() {
+    fn derived_keys_differ_by_purpose_and_cluster() {
         let key = ClusterKey::from_bytes([7; 32]);
         assert_ne!(key.channel_psk("a"), key.channel_psk("b"));
-        assert_ne!(key.beat_key("a"), key.beat_key("b"));
+        assert_ne!(key.heartbeat_key("a"), key.heartbeat_key("b"));
         let psk = key.channel_psk("a");
-        assert_ne!(key.beat_key("a")[0].to_le_bytes(), psk[..8]);
+        assert_ne!(key.heartbeat_key("a")[0].to_le_bytes(), psk[..8]);
         assert_ne!(key.channel_psk("a"), ClusterKey::from_bytes([8; 32]).channel_psk("a"));
         assert_eq!(key.channel_psk("a"), key.clone().channel_psk("a"));
     }
@@ -359,19 +327,19 @@ mod tests {
         let path = dir.path().join("key");
         let old = ClusterKey::generate(&path).unwrap();
         let next = ClusterKey::random().unwrap();
-        let both = old.before(&next);
-        let turned = both.turned().unwrap();
-        for (key, turn) in
-            [(&both, Some(OtherKeyRole::Next)), (&turned, Some(OtherKeyRole::Old)), (&turned.alone(), None)]
+        let both = old.with_next(&next);
+        let turned = both.rotated().unwrap();
+        for (key, role) in
+            [(&both, Some(OtherKeyRole::Next)), (&turned, Some(OtherKeyRole::Old)), (&turned.without_other(), None)]
         {
             key.replace(&path).unwrap();
             assert_eq!(ClusterKey::read(&path).unwrap(), *key);
-            assert_eq!(key.turn(), turn);
+            assert_eq!(key.other_role(), role);
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
         }
-        assert_eq!(turned.alone(), next);
+        assert_eq!(turned.without_other(), next);
         assert!(
-            turned.turned().is_none() && old.turned().is_none(),
+            turned.rotated().is_none() && old.rotated().is_none(),
             "there is no way back, and none without a next key"
         );
         let (a, b) = (old.fingerprints("c")[0], next.fingerprints("c")[0]);

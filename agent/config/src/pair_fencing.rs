@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use serde::Serialize;
 
-use super::{cluster::check_duration, diagnostic::Mistakes, model::Group, raw::RawCluster};
+use super::{cluster::check_duration, diagnostic::Diagnostics, model::Group, raw::RawCluster};
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
@@ -34,7 +34,7 @@ impl PairFencing {
     }
 }
 
-pub(super) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut Mistakes<'_>) -> PairFencing {
+pub(super) fn check(raw: &RawCluster, groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) -> PairFencing {
     let mut fencing = PairFencing::default();
     if let Some(delay) =
         raw.fence_delay.as_ref().and_then(|t| check_duration(t, "fence_delay", (SECOND, 600 * SECOND), m))

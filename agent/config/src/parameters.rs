@@ -1,19 +1,20 @@
-//! Parameters of a program that the configuration hands on: their names are the program's own.
+//! Reads tables of parameters that are passed on to an external agent, which defines their names.
 
 use toml::de::DeValue;
 
 use super::{
-    diagnostic::Mistakes,
-    reader::{At, Table},
+    diagnostic::Diagnostics,
+    reader::{Located, Table},
 };
 
-/// The table of parameters under `key`, each with its value as text. `example` is one, as it would be written.
+/// Reads the table under `key`, and converts each value to text. `example` appears in the help
+/// text.
 pub(crate) fn read(
     t: &mut Table<'_, '_>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
     key: &'static str,
     example: &str,
-) -> Vec<(At<String>, At<String>)> {
+) -> Vec<(Located<String>, Located<String>)> {
     let Some(given) = t.any(key) else { return Vec::new() };
     let DeValue::Table(entries) = given.value else {
         m.error(&given.span, format!("`{key}` must be a table"), format!("use `{key} = {example}`"));

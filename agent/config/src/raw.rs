@@ -1,14 +1,15 @@
-//! The schema of the file: every key, its type and its place. No rule between two keys is checked here.
+//! The schema of the file: every key with its type and its span. Rules that involve several keys
+//! are checked elsewhere.
 
 use super::{
     alert::{self, Alert},
     aliases,
     constraints::{RawCapacity, RawConstraints},
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     fence_device::RawFenceDevice,
-    names,
+    group_templates,
     notify::RawNotify,
-    reader::{At, Table, Value, as_integer, as_string},
+    reader::{Located, Table, Value, as_integer, as_string},
     resources::RawResource,
     routes::{RawRoute, RawRule},
     tracks::RawTrack,
@@ -16,12 +17,12 @@ use super::{
 use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
-/// The largest score of a preference, and of a stickiness.
+/// The largest value of a preference score and of `stickiness`.
 pub(super) const SCORE_MAX: i64 = 1_000_000;
 
 /// The whole file.
 #[derive(Debug, Default)]
-pub(super) struct Raw {
+pub(super) struct RawConfig {
     pub cluster: RawCluster,
     pub this: RawThis,
     pub voters: Vec<RawVoter>,
@@ -32,33 +33,33 @@ pub(super) struct Raw {
 /// `[cluster]`
 #[derive(Debug, Default)]
 pub(super) struct RawCluster {
-    pub name: Option<At<String>>,
-    pub key_file: Option<At<String>>,
-    pub profile: Option<At<String>>,
-    pub interval: Option<At<String>>,
-    pub lease: Option<At<String>>,
-    pub port: Option<At<i64>>,
-    pub two_nodes: Option<At<bool>>,
-    pub fence_delay: Option<At<String>>,
-    pub stall_tolerance: Option<At<String>>,
-    pub probe_targets: Option<At<Vec<At<String>>>>,
+    pub name: Option<Located<String>>,
+    pub key_file: Option<Located<String>>,
+    pub profile: Option<Located<String>>,
+    pub interval: Option<Located<String>>,
+    pub lease: Option<Located<String>>,
+    pub port: Option<Located<i64>>,
+    pub two_nodes: Option<Located<bool>>,
+    pub fence_delay: Option<Located<String>>,
+    pub stall_tolerance: Option<Located<String>>,
+    pub probe_targets: Option<Located<Vec<Located<String>>>>,
 }
 
 /// `[this]`
 #[derive(Debug, Default)]
 pub(super) struct RawThis {
-    pub name: Option<At<String>>,
-    pub data_dir: Option<At<String>>,
-    pub run_dir: Option<At<String>>,
-    pub status_group: Option<At<String>>,
-    pub bpffs: Option<At<String>>,
-    pub metrics: Option<At<String>>,
-    pub unenforced_lease: Option<At<bool>>,
-    pub realtime: Option<At<bool>>,
-    pub starts_at_once: Option<At<i64>>,
-    pub watchdog: Option<At<String>>,
-    pub watchdog_timeout: Option<At<String>>,
-    pub shutdown_drain_timeout: Option<At<String>>,
+    pub name: Option<Located<String>>,
+    pub data_dir: Option<Located<String>>,
+    pub run_dir: Option<Located<String>>,
+    pub status_group: Option<Located<String>>,
+    pub bpffs: Option<Located<String>>,
+    pub metrics: Option<Located<String>>,
+    pub unenforced_lease: Option<Located<bool>>,
+    pub realtime: Option<Located<bool>>,
+    pub max_concurrent_starts: Option<Located<i64>>,
+    pub watchdog: Option<Located<String>>,
+    pub watchdog_timeout: Option<Located<String>>,
+    pub shutdown_drain_timeout: Option<Located<String>>,
     pub alerts: Vec<Alert>,
 }
 
@@ -66,15 +67,15 @@ pub(super) struct RawThis {
 #[derive(Debug)]
 pub(super) struct RawVoter {
     pub span: Range<usize>,
-    pub id: Option<At<i64>>,
-    pub name: Option<At<String>>,
-    pub role: Option<At<String>>,
-    pub backplane: Option<At<Vec<At<String>>>>,
-    pub hook: Option<At<Vec<At<String>>>>,
-    pub front: Option<At<Vec<At<String>>>>,
-    /// Whether there is a `front` at all, be it of a wrong type.
-    pub front_given: bool,
-    pub asks: Option<At<String>>,
+    pub id: Option<Located<i64>>,
+    pub name: Option<Located<String>>,
+    pub role: Option<Located<String>>,
+    pub backplane: Option<Located<Vec<Located<String>>>>,
+    pub hook: Option<Located<Vec<Located<String>>>>,
+    pub interfaces: Option<Located<Vec<Located<String>>>>,
+    /// Whether `interfaces` is present, even if it has the wrong type.
+    pub interfaces_given: bool,
+    pub probe_interface: Option<Located<String>>,
     pub capacity: Option<RawCapacity>,
 }
 
@@ -82,26 +83,26 @@ pub(super) struct RawVoter {
 #[derive(Debug)]
 pub(super) struct RawGroup {
     pub span: Range<usize>,
-    pub name: Option<At<String>>,
-    pub nodes: Option<At<Vec<At<String>>>>,
-    pub prefer: Vec<(At<String>, At<i64>)>,
-    pub stickiness: Option<At<i64>>,
-    pub failback: Option<At<bool>>,
-    pub drain_timeout: Option<At<String>>,
-    pub announce_interval: Option<At<String>>,
+    pub name: Option<Located<String>>,
+    pub nodes: Option<Located<Vec<Located<String>>>>,
+    pub prefer: Vec<(Located<String>, Located<i64>)>,
+    pub stickiness: Option<Located<i64>>,
+    pub failback: Option<Located<bool>>,
+    pub drain_timeout: Option<Located<String>>,
+    pub announce_interval: Option<Located<String>>,
     pub vips: Vec<RawVip>,
     pub routes: Vec<RawRoute>,
     pub rules: Vec<RawRule>,
     pub haproxies: Vec<RawHaproxy>,
     pub resources: Vec<RawResource>,
-    pub migration_threshold: Option<At<i64>>,
-    pub failure_timeout: Option<At<String>>,
+    pub migration_threshold: Option<Located<i64>>,
+    pub failure_timeout: Option<Located<String>>,
     pub constraints: RawConstraints,
-    pub fence: Option<At<Vec<At<String>>>>,
-    pub on_conflict: Option<At<String>>,
-    pub fronts: Option<At<String>>,
-    pub virtual_mac: Option<At<String>>,
-    pub failback_delay: Option<At<String>>,
+    pub fence: Option<Located<Vec<Located<String>>>>,
+    pub on_conflict: Option<Located<String>>,
+    pub required_interfaces: Option<Located<String>>,
+    pub virtual_mac: Option<Located<String>>,
+    pub failback_delay: Option<Located<String>>,
     pub tracks: Vec<RawTrack>,
     pub notifies: Vec<RawNotify>,
 }
@@ -110,42 +111,42 @@ pub(super) struct RawGroup {
 #[derive(Debug)]
 pub(super) struct RawVip {
     pub span: Range<usize>,
-    pub address: Option<At<String>>,
+    pub address: Option<Located<String>>,
     pub device: Option<RawByNode>,
-    pub label: Option<At<String>>,
-    pub scope: Option<At<String>>,
+    pub label: Option<Located<String>>,
+    pub scope: Option<Located<String>>,
 }
 
 /// `[[group.haproxy]]`
 #[derive(Debug)]
 pub(super) struct RawHaproxy {
     pub config: Option<RawByNode>,
-    pub binary: Option<At<String>>,
-    pub managed: Option<At<String>>,
-    pub unit: Option<At<String>>,
-    pub socket: Option<At<String>>,
-    pub backends_min: Option<At<i64>>,
-    pub peers: Option<At<String>>,
-    pub on_failure: Option<At<String>>,
-    pub restarts: Option<At<i64>>,
-    pub restart_window: Option<At<String>>,
-    pub drain: Option<At<String>>,
+    pub binary: Option<Located<String>>,
+    pub managed: Option<Located<String>>,
+    pub unit: Option<Located<String>>,
+    pub socket: Option<Located<String>>,
+    pub backends_min: Option<Located<i64>>,
+    pub peers: Option<Located<String>>,
+    pub on_failure: Option<Located<String>>,
+    pub restarts: Option<Located<i64>>,
+    pub restart_window: Option<Located<String>>,
+    pub drain: Option<Located<String>>,
 }
 
-/// A text for all nodes, or one a node: a VIP's device, a file.
+/// A string that is the same on all nodes or set per node, such as a VIP's interface or a file.
 #[derive(Debug)]
 pub(super) enum RawByNode {
-    Everywhere(At<String>),
-    PerNode(Range<usize>, Vec<(At<String>, At<String>)>),
+    Everywhere(Located<String>),
+    PerNode(Range<usize>, Vec<(Located<String>, Located<String>)>),
 }
 
-impl Raw {
-    /// Reads the schema out of a parsed file; everything that does not fit is noted in `m`.
-    pub fn read(entries: &DeTable<'_>, m: &mut Mistakes<'_>) -> Self {
+impl RawConfig {
+    /// Reads a parsed file, and reports everything that violates the schema in `m`.
+    pub fn read(entries: &DeTable<'_>, m: &mut Diagnostics<'_>) -> Self {
         let mut root = Table::root(entries);
         let cluster = root.table(m, "cluster");
         if cluster.is_none() && root.any("cluster").is_none() {
-            m.error_nowhere("missing section [cluster]", "add [cluster] with at least `name` and `key_file`");
+            m.error_without_span("missing section [cluster]", "add [cluster] with at least `name` and `key_file`");
         }
         let raw = Self {
             cluster: cluster.map(|t| RawCluster::read(t, m)).unwrap_or_default(),
@@ -154,7 +155,7 @@ impl Raw {
             groups: root
                 .tables(m, "group", "group")
                 .into_iter()
-                .flat_map(|t| names::each(t, m, RawGroup::read))
+                .flat_map(|t| group_templates::expand(t, m, RawGroup::read))
                 .collect(),
             fence_devices: root
                 .tables(m, "fence_device", "fence_device")
@@ -168,7 +169,7 @@ impl Raw {
 }
 
 impl RawCluster {
-    fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let raw = Self {
             name: t.required(m, "name", "set the same cluster name on all members, such as `name = \"lb\"`"),
             key_file: t.required(
@@ -191,7 +192,7 @@ impl RawCluster {
 }
 
 impl RawThis {
-    pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let max_concurrent_starts = t.key_name(m, aliases::MAX_CONCURRENT_STARTS);
         let raw = Self {
             name: t.string(m, "name"),
@@ -202,7 +203,7 @@ impl RawThis {
             metrics: t.string(m, "metrics"),
             unenforced_lease: t.boolean(m, "unenforced_lease"),
             realtime: t.boolean(m, "realtime"),
-            starts_at_once: t.integer(m, max_concurrent_starts, 1, 256),
+            max_concurrent_starts: t.integer(m, max_concurrent_starts, 1, 256),
             watchdog: t.string(m, "watchdog"),
             watchdog_timeout: t.string(m, "watchdog_timeout"),
             shutdown_drain_timeout: t.string(m, "shutdown_drain_timeout"),
@@ -214,7 +215,7 @@ impl RawThis {
 }
 
 impl RawVoter {
-    fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let interfaces = t.key_name(m, aliases::INTERFACES);
         let probe_interface = t.key_name(m, aliases::PROBE_INTERFACE);
         let raw = Self {
@@ -228,10 +229,10 @@ impl RawVoter {
             ),
             backplane: t.strings(m, "backplane", "[\"10.0.0.1\"]"),
             hook: t.strings(m, "hook", "[\"auto\"]"),
-            front: t.strings(m, interfaces, "[\"eth0\"]"),
-            front_given: t.any(interfaces).is_some(),
-            asks: t.string(m, probe_interface),
-            capacity: RawCapacity::of(&mut t, m),
+            interfaces: t.strings(m, interfaces, "[\"eth0\"]"),
+            interfaces_given: t.any(interfaces).is_some(),
+            probe_interface: t.string(m, probe_interface),
+            capacity: RawCapacity::read(&mut t, m),
         };
         if t.any("id").is_none() {
             t.missing(m, "id", "give each member a unique ID from 1 to 8, and never reuse an ID for another machine");
@@ -249,7 +250,7 @@ impl RawVoter {
 }
 
 impl RawGroup {
-    fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
             name: t.required(m, "name", "set `name = \"web\"`, or use `names` to define several similar groups"),
@@ -269,7 +270,7 @@ impl RawGroup {
             constraints: RawConstraints::read(&mut t, m),
             fence: t.strings(m, "fence", "[\"local\"]"),
             on_conflict: t.string(m, "on_conflict"),
-            fronts: t.string(m, "fronts"),
+            required_interfaces: t.string(m, "fronts"),
             virtual_mac: t.string(m, "virtual_mac"),
             failback_delay: t.string(m, "failback_delay"),
             tracks: t.tables(m, "track", "group.track").into_iter().map(|t| RawTrack::read(t, m)).collect(),
@@ -280,13 +281,13 @@ impl RawGroup {
     }
 }
 
-/// A table of scores by name; `example` is such a name.
+/// Reads a table of scores by name. `example` is a name for the help text.
 pub(super) fn read_scores(
     t: &mut Table<'_, '_>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
     key: &'static str,
     example: &str,
-) -> Vec<(At<String>, At<i64>)> {
+) -> Vec<(Located<String>, Located<i64>)> {
     let Some(v) = t.any(key) else { return Vec::new() };
     let DeValue::Table(entries) = v.value else {
         m.error(&v.span, format!("`{key}` must be a table of scores"), format!("use `{key} = {{ {example} = 100 }}`"));
@@ -303,7 +304,7 @@ pub(super) fn read_scores(
 }
 
 impl RawVip {
-    fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
             address: t.required(
@@ -321,7 +322,7 @@ impl RawVip {
 }
 
 impl RawHaproxy {
-    fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let example = "/etc/haproxy/haproxy.cfg";
         let raw = Self {
             config: t.any("config").and_then(|v| RawByNode::read(&v, "config", [example, "/etc/haproxy/lb2.cfg"], m)),
@@ -349,12 +350,12 @@ impl RawHaproxy {
 }
 
 impl RawByNode {
-    /// The key `device`.
-    pub fn device(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    /// Reads the `device` key.
+    pub fn device(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         t.any("device").and_then(|v| Self::read(&v, "device", ["eth0", "ens3"], m))
     }
 
-    pub fn read(v: &Value<'_, '_>, key: &str, examples: [&str; 2], m: &mut Mistakes<'_>) -> Option<Self> {
+    pub fn read(v: &Value<'_, '_>, key: &str, examples: [&str; 2], m: &mut Diagnostics<'_>) -> Option<Self> {
         match v.value {
             DeValue::String(s) => Some(Self::Everywhere(v.with(s.to_string()))),
             DeValue::Table(entries) => {

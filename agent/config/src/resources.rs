@@ -1,5 +1,5 @@
-//! Checks `[[group.resource]]`: the keys that all kinds share, and in which order resources start. The rest is the kind's own
-//! (`kinds`).
+//! Validates `[[group.resource]]`: the keys that all kinds share, and the start order. Each kind
+//! reads its other keys itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,43 +9,43 @@ use std::{
 
 use super::{
     cluster::{check_duration, check_name},
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     haproxy::choice,
     kinds::{self, Kind},
-    model::{OnFailed, Resource},
-    reader::{At, Table, as_string},
+    model::{FailurePolicy, Resource},
+    reader::{Located, Table, as_string},
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use toml::de::DeValue;
 
-/// What addresses are called among the resources of a group, for `requires`.
+/// The resource name of a group's VIPs, for use in `requires`.
 pub const ADDRESSES: &str = "vip";
-/// What its HAProxys are called there.
+/// The resource name of a group's HAProxy instances.
 pub const HAPROXY: &str = "haproxy";
-/// As many resources as one group may have: what is longer is better several groups.
+/// The maximum number of resources per group. A longer list should be split into several groups.
 const RESOURCES_MAX: usize = 64;
-const TIMEOUT: (Nanos, Nanos) = (100 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
-const INTERVAL: (Nanos, Nanos) = (100 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
+const TIMEOUT_RANGE: (Nanos, Nanos) = (100 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
+const INTERVAL_RANGE: (Nanos, Nanos) = (100 * MILLISECOND, 24 * 3_600_000 * MILLISECOND);
 
-/// `[[group.resource]]`, its kind's keys read already.
+/// A `[[group.resource]]` section whose kind-specific keys have already been read.
 #[derive(Debug)]
 pub(super) struct RawResource {
     pub(super) span: Range<usize>,
-    pub(super) name: Option<At<String>>,
+    pub(super) name: Option<Located<String>>,
     pub(super) kind: Option<Kind>,
-    /// What it does to storage of one node at a time, as far as that can be told where the rest of it has mistakes.
+    /// What the resource appears to do with exclusive storage, for a section that has other errors.
     pub(super) likely_storage: Option<String>,
-    requires: Option<At<Vec<At<String>>>>,
-    on_failure: Option<At<String>>,
-    start_timeout: Option<At<String>>,
-    stop_timeout: Option<At<String>>,
-    monitor_timeout: Option<At<String>>,
-    monitor_interval: Option<At<String>>,
-    everywhere: Option<At<bool>>,
+    requires: Option<Located<Vec<Located<String>>>>,
+    on_failure: Option<Located<String>>,
+    start_timeout: Option<Located<String>>,
+    stop_timeout: Option<Located<String>>,
+    monitor_timeout: Option<Located<String>>,
+    monitor_interval: Option<Located<String>>,
+    everywhere: Option<Located<bool>>,
 }
 
 impl RawResource {
-    pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let name =
             t.required(m, "name", "give the resource a name that is unique in the group, such as `name = \"data\"`");
         let kind = t.required(m, "kind", "set the resource kind, such as `kind = \"script\"`");
@@ -64,15 +64,16 @@ impl RawResource {
         };
         match &kind {
             Some(kind) => raw.kind = kinds::read(kind, &mut t, m),
-            // Which keys there may be is not known.
-            None => t.ask_all(),
+            // Without a kind, the valid keys are unknown.
+            None => t.allow_unknown_keys(),
         }
         t.finish(m);
         raw
     }
 }
 
-/// So that a mistake in a resource does not hide that its group lacks a fence.
+/// Guesses a resource's use of storage, so that an error in the resource does not hide a missing
+/// fence.
 fn likely_storage(kind: &str, t: &Table<'_, '_>) -> Option<String> {
     let text = |key: &str| t.inner().get(key).and_then(|value| value.get_ref().as_str());
     match kind {
@@ -87,8 +88,8 @@ fn likely_storage(kind: &str, t: &Table<'_, '_>) -> Option<String> {
     }
 }
 
-/// Checks the resources of one group, in the file's order.
-pub(super) fn check(raw: &[RawResource], m: &mut Mistakes<'_>) -> Vec<Resource> {
+/// Validates the resources of one group, and returns them in file order.
+pub(super) fn check(raw: &[RawResource], m: &mut Diagnostics<'_>) -> Vec<Resource> {
     if let Some(surplus) = raw.get(RESOURCES_MAX) {
         let message = format!("too many resources in the group: {}", raw.len());
         m.error(
@@ -113,14 +114,14 @@ pub(super) fn check(raw: &[RawResource], m: &mut Mistakes<'_>) -> Vec<Resource> 
         }
     }
     let mut checked = Vec::new();
-    let mut above: Option<&str> = None;
+    let mut previous: Option<&str> = None;
     for r in raw {
-        let requires = check_requires(r, above, &seen, m);
-        above = r.name.as_ref().map(|n| n.value.as_str());
+        let requires = check_requires(r, previous, &seen, m);
+        previous = r.name.as_ref().map(|n| n.value.as_str());
         let (Some(name), Some(kind)) = (&r.name, &r.kind) else { continue };
-        let usual = kind.keys().times();
-        let time = |given: &Option<At<String>>, key, bounds, usual, m: &mut Mistakes<'_>| {
-            given.as_ref().and_then(|d| check_duration(d, key, bounds, m)).unwrap_or(usual)
+        let defaults = kind.keys().default_timeouts();
+        let time = |given: &Option<Located<String>>, key, bounds, defaults, m: &mut Diagnostics<'_>| {
+            given.as_ref().and_then(|d| check_duration(d, key, bounds, m)).unwrap_or(defaults)
         };
         checked.push(Resource {
             name: name.value.clone(),
@@ -129,25 +130,29 @@ pub(super) fn check(raw: &[RawResource], m: &mut Mistakes<'_>) -> Vec<Resource> 
             on_failure: choice(
                 &r.on_failure,
                 "on_failure",
-                &[("restart", OnFailed::Restart), ("move", OnFailed::Move), ("ignore", OnFailed::Ignore)],
+                &[
+                    ("restart", FailurePolicy::Restart),
+                    ("move", FailurePolicy::Move),
+                    ("ignore", FailurePolicy::Ignore),
+                ],
                 m,
             ),
-            start_timeout_ns: time(&r.start_timeout, "start_timeout", TIMEOUT, usual.start, m),
-            stop_timeout_ns: time(&r.stop_timeout, "stop_timeout", TIMEOUT, usual.stop, m),
-            monitor_timeout_ns: time(&r.monitor_timeout, "monitor_timeout", TIMEOUT, usual.monitor, m),
-            monitor_interval_ns: time(&r.monitor_interval, "monitor_interval", INTERVAL, usual.interval, m),
+            start_timeout_ns: time(&r.start_timeout, "start_timeout", TIMEOUT_RANGE, defaults.start, m),
+            stop_timeout_ns: time(&r.stop_timeout, "stop_timeout", TIMEOUT_RANGE, defaults.stop, m),
+            monitor_timeout_ns: time(&r.monitor_timeout, "monitor_timeout", TIMEOUT_RANGE, defaults.monitor, m),
+            monitor_interval_ns: time(&r.monitor_interval, "monitor_interval", INTERVAL_RANGE, defaults.interval, m),
             everywhere: check_everywhere(r, kind, m),
         });
     }
-    kinds::introduce(checked.iter_mut().map(|resource| &mut resource.kind));
+    kinds::link_siblings(checked.iter_mut().map(|resource| &mut resource.kind));
     check_cycles(raw, &checked, m);
     check_replicas(raw, &checked, m);
     check_migrating(raw, &checked, m);
     checked
 }
 
-/// Whether it runs on every node of its group, which only a plain service can.
-fn check_everywhere(r: &RawResource, kind: &Kind, m: &mut Mistakes<'_>) -> bool {
+/// Returns the value of `everywhere`, which only plain services support.
+fn check_everywhere(r: &RawResource, kind: &Kind, m: &mut Diagnostics<'_>) -> bool {
     let Some(given) = r.everywhere.as_ref().filter(|given| given.value) else { return false };
     let help = match kind {
         _ if kind.keys().may_run_everywhere() => return true,
@@ -159,48 +164,55 @@ fn check_everywhere(r: &RawResource, kind: &Kind, m: &mut Mistakes<'_>) -> bool 
     false
 }
 
-/// What runs on every node cannot stand on what runs on the owner alone.
-fn check_replicas(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_>) {
+/// Checks that a resource that runs on every node requires nothing that runs only on the owner.
+fn check_replicas(raw: &[RawResource], resources: &[Resource], m: &mut Diagnostics<'_>) {
     let replicates = |name: &str| resources.iter().any(|r| r.name == name && r.replicates());
     for r in resources.iter().filter(|r| r.replicates()) {
-        let Some(below) = r.requires.iter().find(|name| !replicates(name)) else { continue };
-        let Some(place) = raw.iter().find(|o| o.name.as_ref().is_some_and(|n| n.value == r.name)) else { continue };
+        let Some(required) = r.requires.iter().find(|name| !replicates(name)) else { continue };
+        let Some(section) = raw.iter().find(|o| o.name.as_ref().is_some_and(|n| n.value == r.name)) else { continue };
         let message = format!(
-            "\"{}\" runs on every node of the group, but requires \"{below}\", which runs only on the owner",
+            "\"{}\" runs on every node of the group, but requires \"{required}\", which runs only on the owner",
             r.name
         );
-        m.error(&place.span, message, "list it first, or set `requires = []`");
+        m.error(&section.span, message, "list it first, or set `requires = []`");
     }
 }
 
-/// What goes along as it runs is on both nodes for a moment, and so must be all that it stands on.
-fn check_migrating(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_>) {
+/// Checks the rules for live migration. A migrating resource is briefly on both nodes, so
+/// everything that it requires must be as well.
+fn check_migrating(raw: &[RawResource], resources: &[Resource], m: &mut Diagnostics<'_>) {
     let mut migrating = resources.iter().filter(|r| r.kind.migrates());
     let Some(first) = migrating.next() else { return };
-    let place = |of: &Resource| raw.iter().find(|r| r.name.as_ref().is_some_and(|n| n.value == of.name));
-    if let Some(place) = migrating.next().and_then(place) {
+    let section = |of: &Resource| raw.iter().find(|r| r.name.as_ref().is_some_and(|n| n.value == of.name));
+    if let Some(section) = migrating.next().and_then(section) {
         let message = format!("`migrate` is set for more than one VM in the group (also for \"{}\")", first.name);
         m.error(
-            &place.span,
+            &section.span,
             message,
             "use one group per VM; otherwise a VM that fails to migrate would block one that has already moved",
         );
     }
-    if let (Some(below), Some(place)) = (first.requires.iter().find(|n| *n != ADDRESSES && *n != HAPROXY), place(first))
+    if let (Some(required), Some(section)) =
+        (first.requires.iter().find(|n| *n != ADDRESSES && *n != HAPROXY), section(first))
     {
         let message = format!(
-            "\"{}\" cannot be live-migrated because it requires \"{below}\", which runs on only one node at a time",
+            "\"{}\" cannot be live-migrated because it requires \"{required}\", which runs on only one node at a time",
             first.name
         );
         let help = "remove `migrate`, so that the VM shuts down for a switchover, or put its disks on storage outside \
             the group that both nodes can access at the same time (NFS, or Ceph through QEMU)";
-        m.error(&place.span, message, help);
+        m.error(&section.span, message, help);
     }
 }
 
-fn check_requires(r: &RawResource, above: Option<&str>, names: &BTreeSet<&str>, m: &mut Mistakes<'_>) -> Vec<String> {
+fn check_requires(
+    r: &RawResource,
+    previous: Option<&str>,
+    names: &BTreeSet<&str>,
+    m: &mut Diagnostics<'_>,
+) -> Vec<String> {
     let Some(given) = &r.requires else {
-        return above.map(str::to_owned).into_iter().collect();
+        return previous.map(str::to_owned).into_iter().collect();
     };
     let mut requires = Vec::new();
     for name in &given.value {
@@ -226,8 +238,8 @@ fn check_requires(r: &RawResource, above: Option<&str>, names: &BTreeSet<&str>, 
     requires
 }
 
-/// Resources that wait for one another would never start.
-fn check_cycles(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_>) {
+/// Reports dependency cycles, whose resources would never start.
+fn check_cycles(raw: &[RawResource], resources: &[Resource], m: &mut Diagnostics<'_>) {
     let mut started: BTreeSet<&str> = BTreeSet::from([ADDRESSES, HAPROXY]);
     loop {
         let before = started.len();
@@ -244,15 +256,15 @@ fn check_cycles(raw: &[RawResource], resources: &[Resource], m: &mut Mistakes<'_
         }
     }
     let stuck: Vec<&str> = resources.iter().map(|r| r.name.as_str()).filter(|n| !started.contains(n)).collect();
-    let place = stuck.first().and_then(|name| raw.iter().find(|r| r.name.as_ref().is_some_and(|n| n.value == *name)));
-    if let Some(place) = place {
+    let section = stuck.first().and_then(|name| raw.iter().find(|r| r.name.as_ref().is_some_and(|n| n.value == *name)));
+    if let Some(section) = section {
         let message = format!("these resources cannot start because of a dependency cycle: {}", stuck.join(", "));
-        m.error(&place.span, message, "remove an entry from `requires` to break the cycle");
+        m.error(&section.span, message, "remove an entry from `requires` to break the cycle");
     }
 }
 
-/// `environment = { NAME = "value" }`.
-pub(super) fn environment(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeMap<String, String> {
+/// Reads `environment = { NAME = "value" }`.
+pub(super) fn environment(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> BTreeMap<String, String> {
     let Some(v) = t.any("environment") else { return BTreeMap::new() };
     let DeValue::Table(entries) = v.value else {
         m.error(&v.span, "`environment` must be a table of strings", "use `environment = { LANG = \"C\" }`");
@@ -280,12 +292,13 @@ pub(super) fn environment(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeM
     environment
 }
 
-/// A command that must be there: the program by its whole path and its arguments, no shell. A single string is the program alone.
+/// Reads a required command: the absolute path of an executable and its arguments. No shell is
+/// involved, and a single string is an executable without arguments.
 pub(super) fn command(
     t: &mut Table<'_, '_>,
     key: &'static str,
     example: &str,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> Option<Vec<String>> {
     let help = format!(
         "list the executable and its arguments (no shell is used), such as `{key} = [\"{example}\", \"--flag\"]`"
@@ -294,50 +307,51 @@ pub(super) fn command(
         t.missing(m, key, &help);
         return None;
     };
-    let words = match v.value {
+    let argv = match v.value {
         DeValue::String(line) if is_command_line(line) => {
             let message = format!(
                 "`{key}` is a command line in a single string, which would be treated as the name of an executable"
             );
-            m.error(&v.span, message, by_words(key, line));
+            m.error(&v.span, message, suggest_argument_list(key, line));
             return None;
         }
         DeValue::String(program) => vec![program.to_string()],
-        _ => t.strings(m, key, &format!("[\"{example}\"]"))?.value.into_iter().map(|word| word.value).collect(),
+        _ => t.strings(m, key, &format!("[\"{example}\"]"))?.value.into_iter().map(|argument| argument.value).collect(),
     };
-    if let [line] = &words[..]
+    if let [line] = &argv[..]
         && is_command_line(line)
     {
         let message = format!(
             "`{key}` is a command line in a single list item, which would be treated as the name of an \
                      executable"
         );
-        m.error(&v.span, message, by_words(key, line));
+        m.error(&v.span, message, suggest_argument_list(key, line));
         return None;
     }
-    let absolute = words.first().is_some_and(|program| Path::new(program).is_absolute());
-    if !absolute || words.iter().any(|word| word.contains('\0')) {
-        let given = words.first().map_or_else(String::new, |program| format!("\"{}\"", program.escape_debug()));
+    let absolute = argv.first().is_some_and(|program| Path::new(program).is_absolute());
+    if !absolute || argv.iter().any(|argument| argument.contains('\0')) {
+        let given = argv.first().map_or_else(String::new, |program| format!("\"{}\"", program.escape_debug()));
         m.error(&v.span, format!("`{key}` must begin with the absolute path of an executable: {given}"), help);
         return None;
     }
-    Some(words)
+    Some(argv)
 }
 
-fn by_words(key: &str, line: &str) -> String {
-    let words: Vec<String> = line.split_whitespace().map(|word| format!("{word:?}")).collect();
-    format!("use one list item per argument: `{key} = [{}]`", words.join(", "))
+fn suggest_argument_list(key: &str, line: &str) -> String {
+    let argv: Vec<String> = line.split_whitespace().map(|argument| format!("{argument:?}")).collect();
+    format!("use one list item per argument: `{key} = [{}]`", argv.join(", "))
 }
 
-/// Whether a string is a program and its arguments, and not a path with a blank in it.
+/// Returns whether a string is an executable with arguments, as opposed to a path that contains a
+/// space.
 fn is_command_line(text: &str) -> bool {
     let Some((program, rest)) = text.trim().split_once(char::is_whitespace) else { return false };
     let next = rest.split_whitespace().next().unwrap_or_default();
-    let goes_on = next.contains('/') && !next.starts_with(['/', '-', '.']) && !next.contains(':');
-    Path::new(program).is_absolute() && !goes_on && !Path::new(text).is_file()
+    let continues_path = next.contains('/') && !next.starts_with(['/', '-', '.']) && !next.contains(':');
+    Path::new(program).is_absolute() && !continues_path && !Path::new(text).is_file()
 }
 
-/// The host and the port of "host:port"; an IPv6 address stands in brackets.
+/// Splits "host:port". An IPv6 address must be in brackets.
 pub(super) fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port > 0 && text.bytes().last().is_some_and(|b| b.is_ascii_digit()))?;
@@ -348,8 +362,8 @@ pub(super) fn split_host_port(text: &str) -> Option<(&str, u16)> {
     good.then_some((host, port))
 }
 
-/// Checks "host:port".
-pub(super) fn host_port(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<String> {
+/// Validates a value of the form "host:port".
+pub(super) fn host_port(given: &Located<String>, key: &str, m: &mut Diagnostics<'_>) -> Option<String> {
     if split_host_port(&given.value).is_none() {
         let message = format!("invalid host and port \"{}\" for `{key}`", given.value.escape_debug());
         m.error(&given.span, message, format!("use the form `{key} = \"127.0.0.1:5432\"` or \"[::1]:5432\""));

@@ -1,5 +1,5 @@
-//! `[[group.route]]` and `[[group.rule]]`: routes and rules of policy routing that go with a group's addresses; and what an address has
-//! beside its number: label and scope.
+//! Validates `[[group.route]]` and `[[group.rule]]`, the routes and policy routing rules that move
+//! with a group's VIPs, as well as a VIP's label and scope.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -10,13 +10,13 @@ use std::{
 use serde::Serialize;
 
 use super::{
-    diagnostic::Mistakes,
-    groups::{check_devices, is_link_local, node_named},
+    diagnostic::Diagnostics,
+    groups::{check_interfaces, is_link_local, node_named},
     haproxy::choice,
     model::{Group, Voter},
     raw::{RawByNode, RawGroup},
-    reader::{At, Table},
-    voters::check_device,
+    reader::{Located, Table},
+    voters::check_interface_name,
 };
 use baton_cluster::ids::VoterId;
 
@@ -24,27 +24,24 @@ use baton_cluster::ids::VoterId;
 const TABLE_MAIN: u32 = 254;
 /// RT_TABLE_LOCAL, the kernel's own (linux/rtnetlink.h).
 const TABLE_LOCAL: i64 = 255;
-/// Before the main table (32,766), as rules of `ip rule` without a priority are.
-const PRIORITY: u32 = 1_000;
-/// IFNAMSIZ - 1, which holds for labels too.
+/// This sorts before the rule for the main table (32,766), like a rule that `ip rule` adds without
+/// a priority.
+const DEFAULT_RULE_PRIORITY: u32 = 1_000;
+/// IFNAMSIZ - 1, which also limits labels.
 const LABEL_MAX: usize = 15;
 
-/// Where an address is valid.
+/// The scope of an address, as in `ip address`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AddressScope {
-    /// Everywhere.
     #[default]
     Global,
-    /// On its link.
     Link,
-    /// On the machine.
     Host,
 }
 
 impl AddressScope {
-    /// The words of the configuration.
-    pub(super) const WORDS: [(&'static str, Self); 3] =
+    pub(super) const NAMES: [(&'static str, Self); 3] =
         [("global", Self::Global), ("link", Self::Link), ("host", Self::Host)];
 
     pub(super) fn is_default(&self) -> bool {
@@ -52,71 +49,71 @@ impl AddressScope {
     }
 }
 
-/// A route that goes with a group.
+/// A route that moves with a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Route {
-    /// Where to.
+    /// The destination network.
     pub to: IpAddr,
-    /// The prefix length.
     pub prefix: u8,
     /// The next hop.
     pub via: Option<IpAddr>,
-    /// The next hop of each node, if they differ.
+    /// The next hop on each node, if it differs between nodes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub via_by_node: BTreeMap<VoterId, IpAddr>,
-    /// The device by which packets leave, for each node; empty where they do not.
-    pub device: BTreeMap<VoterId, String>,
-    /// Whether the kernel chooses the interface that reaches the next hop. `device` is then only the node's single front, as the digest of released versions has it.
+    /// The output interface on each node. The map is empty for a route that discards packets.
+    #[serde(rename = "device")]
+    pub interface: BTreeMap<VoterId, String>,
+    /// Whether the kernel chooses the interface that reaches the next hop. `interface` then lists
+    /// only nodes with a single client interface, which keeps the digest equal to that of released
+    /// versions.
     #[serde(skip)]
-    pub any_device: bool,
-    /// The address that the owner speaks by, unless a program chooses: one of the group's.
+    pub any_interface: bool,
+    /// The preferred source address on the owner. It is one of the group's VIPs.
     pub source: Option<IpAddr>,
-    /// The smaller, the better; `None`: the kernel's default.
+    /// The metric, where lower is better, or `None` for the kernel's default.
     pub metric: Option<u32>,
-    /// The table.
     pub table: u32,
-    /// What becomes of the packets.
     pub kind: RouteKind,
-    /// Whether `via` is a neighbour though no route says so.
+    /// Whether `via` is treated as on-link even if no route covers it.
     pub onlink: bool,
 }
 
 impl Route {
-    /// The next hop on a node.
+    /// Returns the next hop on a node.
     pub fn gateway(&self, node: VoterId) -> Option<IpAddr> {
         self.via.or_else(|| self.via_by_node.get(&node).copied())
     }
 }
 
-/// What becomes of packets that a route matches.
+/// What happens to the packets that match a route.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RouteKind {
-    /// They are sent.
+    /// The packets are forwarded.
     #[default]
     Unicast,
-    /// They are dropped without a word.
+    /// The packets are dropped silently.
     Blackhole,
-    /// They are answered by "host unreachable".
+    /// The sender receives ICMP "host unreachable".
     Unreachable,
-    /// They are answered by "prohibited".
+    /// The sender receives ICMP "administratively prohibited".
     Prohibit,
 }
 
-/// A rule of policy routing that goes with a group.
+/// A policy routing rule that moves with a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Rule {
-    /// Only packets from this prefix.
+    /// Matches packets from this prefix.
     pub from: Option<(IpAddr, u8)>,
-    /// Only packets to this prefix.
+    /// Matches packets to this prefix.
     pub to: Option<(IpAddr, u8)>,
-    /// Only packets that came in by this device.
+    /// Matches packets that arrived on this interface.
     pub iif: Option<String>,
-    /// Only packets with this mark.
+    /// Matches packets with this firewall mark.
     pub mark: Option<u32>,
-    /// The table that is asked.
+    /// The routing table for matching packets.
     pub table: u32,
-    /// Smaller numbers are asked first.
+    /// Rules with lower numbers are evaluated first.
     pub priority: u32,
 }
 
@@ -124,30 +121,30 @@ pub struct Rule {
 #[derive(Debug)]
 pub(super) struct RawRoute {
     span: Range<usize>,
-    to: Option<At<String>>,
+    to: Option<Located<String>>,
     via: Option<RawByNode>,
     device: Option<RawByNode>,
-    source: Option<At<String>>,
-    metric: Option<At<i64>>,
-    table: Option<At<i64>>,
-    kind: Option<At<String>>,
-    onlink: Option<At<bool>>,
+    source: Option<Located<String>>,
+    metric: Option<Located<i64>>,
+    table: Option<Located<i64>>,
+    kind: Option<Located<String>>,
+    onlink: Option<Located<bool>>,
 }
 
 /// `[[group.rule]]`
 #[derive(Debug)]
 pub(super) struct RawRule {
     span: Range<usize>,
-    from: Option<At<String>>,
-    to: Option<At<String>>,
-    iif: Option<At<String>>,
-    mark: Option<At<i64>>,
-    table: Option<At<i64>>,
-    priority: Option<At<i64>>,
+    from: Option<Located<String>>,
+    to: Option<Located<String>>,
+    iif: Option<Located<String>>,
+    mark: Option<Located<i64>>,
+    table: Option<Located<i64>>,
+    priority: Option<Located<i64>>,
 }
 
 impl RawRoute {
-    pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
             to: t.required(m, "to", "set the destination, such as `to = \"10.0.0.0/8\"` or `to = \"default\"`"),
@@ -165,7 +162,7 @@ impl RawRoute {
 }
 
 impl RawRule {
-    pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let raw = Self {
             span: t.span().clone(),
             from: t.string(m, "from"),
@@ -183,26 +180,27 @@ impl RawRule {
     }
 }
 
-/// Which group has a route or a rule already: whoever stopped first would take it from the other.
+/// The group that uses each route and rule. If two groups shared one, the first to stop would
+/// remove it for the other.
 #[derive(Debug, Default)]
-pub(super) struct Taken {
+pub(super) struct UsedRoutes {
     routes: HashMap<(IpAddr, u8, u32, Option<u32>), String>,
     rules: HashMap<String, String>,
 }
 
-/// Checks the routes and rules of a group against the rest of it.
+/// Checks a group's routes and rules against the rest of the group.
 pub(super) fn check(
     r: &RawGroup,
     group: &Group,
     voters: &BTreeMap<VoterId, Voter>,
-    taken: &mut Taken,
-    m: &mut Mistakes<'_>,
+    taken: &mut UsedRoutes,
+    m: &mut Diagnostics<'_>,
 ) -> (Vec<Route>, Vec<Rule>) {
-    if let (true, Some(place)) =
+    if let (true, Some(span)) =
         (r.vips.is_empty(), r.routes.first().map(|r| &r.span).or(r.rules.first().map(|r| &r.span)))
     {
         let help = "add a [[group.vip]], or configure the routing outside Baton";
-        m.error(place, "routes and rules require a VIP, but this group has none", help);
+        m.error(span, "routes and rules require a VIP, but this group has none", help);
     }
     let routes = r.routes.iter().filter_map(|route| check_route(route, group, voters, taken, m)).collect();
     let rules = r.rules.iter().filter_map(|rule| check_rule(rule, group, taken, m)).collect();
@@ -213,8 +211,8 @@ fn check_route(
     r: &RawRoute,
     group: &Group,
     voters: &BTreeMap<VoterId, Voter>,
-    taken: &mut Taken,
-    m: &mut Mistakes<'_>,
+    taken: &mut UsedRoutes,
+    m: &mut Diagnostics<'_>,
 ) -> Option<Route> {
     let kind = choice(
         &r.kind,
@@ -253,14 +251,14 @@ fn check_route(
         m.error(&given.span, format!("{ip} is not a VIP of this group"), help);
     }
     let onlink = r.onlink.as_ref().is_some_and(|o| o.value);
-    // A link-local gateway means nothing without an interface.
+    // A link-local gateway is ambiguous without an interface.
     let link_local = gateways.iter().any(|(_, ip, _)| is_link_local(*ip));
     let any_device = kind == RouteKind::Unicast && r.device.is_none() && via.is_some() && !onlink && !link_local;
     let device = if any_device {
-        let nodes = group.nodes.iter().filter_map(|node| voters.get(node)).filter(|node| node.front.len() == 1);
-        nodes.map(|node| (node.id, node.front.concat())).collect()
+        let nodes = group.nodes.iter().filter_map(|node| voters.get(node)).filter(|node| node.interfaces.len() == 1);
+        nodes.map(|node| (node.id, node.interfaces.concat())).collect()
     } else if kind == RouteKind::Unicast {
-        check_devices(r.device.as_ref(), &r.span, "route", &group.nodes, voters, m)
+        check_interfaces(r.device.as_ref(), &r.span, "route", &group.nodes, voters, m)
     } else {
         if r.device.is_some() || via.is_some() {
             let help = "remove `via` and `device`";
@@ -283,8 +281,8 @@ fn check_route(
         prefix,
         via: gateways.iter().find(|(node, ..)| node.is_none()).map(|(_, ip, _)| *ip),
         via_by_node: gateways.iter().filter_map(|(node, ip, _)| Some(((*node)?, *ip))).collect(),
-        device,
-        any_device,
+        interface: device,
+        any_interface: any_device,
         source: source.map(|(ip, _)| ip),
         metric,
         table,
@@ -293,13 +291,13 @@ fn check_route(
     })
 }
 
-/// The gateways in `via`, each with its node; `None` stands for all nodes.
+/// Returns the gateways in `via`, each with its node. `None` means all nodes.
 fn gateways<'r>(
     via: Option<&'r RawByNode>,
     group: &Group,
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
-) -> Vec<(Option<VoterId>, IpAddr, &'r At<String>)> {
+    m: &mut Diagnostics<'_>,
+) -> Vec<(Option<VoterId>, IpAddr, &'r Located<String>)> {
     match via {
         None => Vec::new(),
         Some(RawByNode::Everywhere(given)) => {
@@ -311,7 +309,7 @@ fn gateways<'r>(
                 let help = format!("add `{} = \"…\"` to `via`", node.name);
                 m.error(span, format!("the route has no gateway for node \"{}\"", node.name), help);
             }
-            let gateway = |(name, given): &'r (At<String>, At<String>)| {
+            let gateway = |(name, given): &'r (Located<String>, Located<String>)| {
                 Some((Some(node_named(name, voters, m)?.id), address(given, "via", m)?, given))
             };
             table.iter().filter_map(gateway).collect()
@@ -319,7 +317,7 @@ fn gateways<'r>(
     }
 }
 
-fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_>) -> Option<Rule> {
+fn check_rule(r: &RawRule, group: &Group, taken: &mut UsedRoutes, m: &mut Diagnostics<'_>) -> Option<Rule> {
     let from = r.from.as_ref().and_then(|from| network(from, "from", m));
     let to = r.to.as_ref().and_then(|to| network(to, "to", m));
     if r.from.is_none() && r.to.is_none() {
@@ -332,16 +330,16 @@ fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_
         m.error(&r.span, "`from` and `to` have different address families", "use separate rules for IPv4 and IPv6");
     }
     if let Some(device) = &r.iif {
-        check_device(device, m);
+        check_interface_name(device, m);
     }
-    let number = |given: &Option<At<i64>>| given.as_ref().and_then(|n| u32::try_from(n.value).ok());
+    let number = |given: &Option<Located<i64>>| given.as_ref().and_then(|n| u32::try_from(n.value).ok());
     let rule = Rule {
         from,
         to,
         iif: r.iif.as_ref().map(|device| device.value.clone()),
         mark: number(&r.mark),
         table: table(r.table.as_ref(), m),
-        priority: number(&r.priority).unwrap_or(PRIORITY),
+        priority: number(&r.priority).unwrap_or(DEFAULT_RULE_PRIORITY),
     };
     from.or(to)?;
     if let Some(other) = taken.rules.insert(format!("{rule:?}"), group.id.to_string()) {
@@ -354,7 +352,7 @@ fn check_rule(r: &RawRule, group: &Group, taken: &mut Taken, m: &mut Mistakes<'_
     Some(rule)
 }
 
-fn table(given: Option<&At<i64>>, m: &mut Mistakes<'_>) -> u32 {
+fn table(given: Option<&Located<i64>>, m: &mut Diagnostics<'_>) -> u32 {
     let Some(given) = given else { return TABLE_MAIN };
     if given.value == TABLE_LOCAL {
         m.error(&given.span, "table 255 is reserved for the kernel", "choose a number from 1 to 252, or above 255");
@@ -362,7 +360,7 @@ fn table(given: Option<&At<i64>>, m: &mut Mistakes<'_>) -> u32 {
     u32::try_from(given.value).unwrap_or(TABLE_MAIN)
 }
 
-fn address(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<IpAddr> {
+fn address(given: &Located<String>, key: &str, m: &mut Diagnostics<'_>) -> Option<IpAddr> {
     let parsed = given.value.parse().ok();
     if parsed.is_none() {
         let message = format!("invalid IP address \"{}\" for `{key}`", given.value);
@@ -375,8 +373,8 @@ fn address(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<IpAddr
     parsed
 }
 
-/// An address, or a network by its first address and its prefix length.
-fn network(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<(IpAddr, u8)> {
+/// Parses an address, or a network address with a prefix length.
+fn network(given: &Located<String>, key: &str, m: &mut Diagnostics<'_>) -> Option<(IpAddr, u8)> {
     let text = given.value.as_str();
     let (ip, prefix) = text.split_once('/').map_or((text, None), |(ip, prefix)| (ip, Some(prefix)));
     let parsed = ip.parse::<IpAddr>().ok().and_then(|ip| {
@@ -389,7 +387,7 @@ fn network(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<(IpAdd
         m.error(&given.span, message, format!("use the form `{key} = \"10.0.0.0/8\"`"));
         return None;
     };
-    let first = first_of(ip, prefix);
+    let first = network_address(ip, prefix);
     if first != ip {
         let message = format!("{ip} is not the network address of its /{prefix} subnet, so the kernel would reject it");
         m.error(&given.span, message, format!("use `{key} = \"{first}/{prefix}\"`"));
@@ -397,7 +395,7 @@ fn network(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<(IpAdd
     Some((ip, prefix))
 }
 
-fn first_of(ip: IpAddr, prefix: u8) -> IpAddr {
+fn network_address(ip: IpAddr, prefix: u8) -> IpAddr {
     match ip {
         IpAddr::V4(v4) => {
             let mask = u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0);
@@ -410,8 +408,8 @@ fn first_of(ip: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
-/// A VIP's label.
-pub(super) fn check_label(given: Option<&At<String>>, address: IpAddr, m: &mut Mistakes<'_>) -> Option<String> {
+/// Validates a VIP's label.
+pub(super) fn check_label(given: Option<&Located<String>>, address: IpAddr, m: &mut Diagnostics<'_>) -> Option<String> {
     let given = given?;
     if address.is_ipv6() {
         m.error(&given.span, "only IPv4 addresses can have a label", "remove `label`");

@@ -1,9 +1,9 @@
-//! Doubts about what a group weighs: settings that never move anything.
+//! Warns about scores and weights that can never move a group.
 
-use super::{diagnostic::Mistakes, model::Group, raw::RawGroup};
+use super::{diagnostic::Diagnostics, model::Group, raw::RawGroup};
 
-/// Checks one group that has no mistakes.
-pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Mistakes<'_>) {
+/// Checks a group that has no errors.
+pub(super) fn check(raw: &RawGroup, group: &Group, m: &mut Diagnostics<'_>) {
     let name = &group.id;
     let stickiness = i64::from(group.stickiness);
     let scores = || group.nodes.iter().map(|node| i64::from(group.prefer.get(node).copied().unwrap_or(0)));

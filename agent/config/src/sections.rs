@@ -1,14 +1,14 @@
-//! Which key differs: a digest for each key that must be equal on all machines, so that two of them can find out without telling
-//! each other what is in their files.
+//! Computes a digest per cluster-wide key, so that two members can find the keys that differ
+//! without exchanging their files.
 
 use std::collections::BTreeMap;
 
 use blake2::{Blake2b, Digest, digest::consts::U4};
 use serde_json::{Map, Value};
 
-use super::model::Shared;
+use super::model::ClusterConfig;
 
-/// Keys whose names in the file are not those of the model.
+/// Model fields whose keys have a different name in the file.
 const NAMES: [(&str, &str); 7] = [
     ("timing", "profile, interval or lease"),
     ("links", "backplane"),
@@ -19,39 +19,39 @@ const NAMES: [(&str, &str); 7] = [
     ("constraints", "after, with, apart or needs"),
 ];
 
-/// The digests by what an operator would call each: "port", "voter lb1: front", "group web: vip".
+/// Digests by human-readable key, such as "port", "voter lb1: front" or "group web: vip".
 pub type Sections = BTreeMap<String, u32>;
 
-/// The digest of each key.
-pub fn sections(shared: &Shared) -> Sections {
+/// Returns the digest of each key.
+pub fn sections(shared: &ClusterConfig) -> Sections {
     let mut found = Sections::new();
-    // It was encoded before, for the digest of the whole.
+    // Serialization cannot fail here, because it succeeded for the overall digest.
     let Ok(Value::Object(all)) = serde_json::to_value(shared) else { return found };
     for (key, value) in &all {
         match (key.as_str(), value) {
             ("voters" | "groups", Value::Object(entries)) => {
                 for entry in entries.values().filter_map(Value::as_object) {
                     let what = if key == "voters" { "voter" } else { "group" };
-                    each(what, entry, &mut found);
+                    add_entry_digests(what, entry, &mut found);
                 }
             }
             _ => {
-                found.insert(called(key), digest(value));
+                found.insert(key_name(key), digest(value));
             }
         }
     }
     found
 }
 
-fn each(what: &str, entry: &Map<String, Value>, found: &mut Sections) {
+fn add_entry_digests(what: &str, entry: &Map<String, Value>, found: &mut Sections) {
     let own = entry.get("name").or_else(|| entry.get("id")).and_then(Value::as_str).unwrap_or("?");
     for (key, value) in entry {
-        found.insert(format!("{what} {own}: {}", called(key)), digest(value));
+        found.insert(format!("{what} {own}: {}", key_name(key)), digest(value));
     }
 }
 
-/// What a field of the model is called in the file.
-fn called(key: &str) -> String {
+/// Returns the name in the file of a model field.
+fn key_name(key: &str) -> String {
     let own = NAMES.iter().find(|(field, _)| *field == key).map(|(_, name)| *name);
     own.unwrap_or(key.strip_suffix("_ns").unwrap_or(key)).to_owned()
 }
@@ -63,7 +63,8 @@ fn digest(value: &Value) -> u32 {
     u32::from_le_bytes(hash.finalize().into())
 }
 
-/// The keys that one has and the other has not, or has otherwise. Of a voter or group that one lacks only the name.
+/// Returns the keys that are missing or different on one side. A member or group that one side
+/// lacks is listed once, by its name.
 pub fn differences(mine: &Sections, theirs: &Sections) -> Vec<String> {
     let differs = |key: &&String| mine.get(*key) != theirs.get(*key);
     let keys: std::collections::BTreeSet<&String> = mine.keys().chain(theirs.keys()).filter(differs).collect();

@@ -1,4 +1,4 @@
-//! Whole files: the shipped example, what does and does not count for the digest, and broken syntax.
+//! Tests with whole files: the shipped example, what affects the digest, and syntax errors.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use baton_cluster::{
 
 const EXAMPLE: &str = include_str!("../../../config/lb-pair.toml");
 
-/// The example with its key file in a directory of its own.
+/// Returns the example configuration with its key file in `dir`.
 fn example(dir: &Path) -> String {
     let key = dir.join("cluster.key");
     if !key.exists() {
@@ -19,18 +19,18 @@ fn example(dir: &Path) -> String {
     EXAMPLE.replace("/etc/baton/cluster.key", key.to_str().unwrap())
 }
 
-/// What is said of a whole file, or of sections that stand below the example.
-pub(super) fn mistakes(text: &str) -> Vec<String> {
+/// Returns the diagnostics of a whole file, or of the example with these sections appended.
+pub(super) fn diagnostics(text: &str) -> Vec<String> {
     let text = if text.contains("[cluster]") { text.to_owned() } else { format!("{EXAMPLE}{text}") };
     let dir = tempfile::tempdir().unwrap();
     let text = text.replace("/etc/baton/cluster.key", example_key(dir.path()).to_str().unwrap());
     match check(&dir.path().join("x.toml"), &text, None) {
         Ok(loaded) => loaded.config.warnings,
-        Err(e) => e.mistakes().iter().map(|m| format!("{}: {}", m.line, m.message)).collect(),
+        Err(e) => e.diagnostics().iter().map(|m| format!("{}: {}", m.line, m.message)).collect(),
     }
 }
 
-/// The example with these sections below it.
+/// Parses the example with these sections appended.
 pub(super) fn parsed(sections: &str) -> Config {
     let dir = tempfile::tempdir().unwrap();
     check(&dir.path().join("x.toml"), &(example(dir.path()) + sections), None).unwrap().config
@@ -52,19 +52,19 @@ fn the_example_is_accepted_without_a_warning() {
     assert!(loaded.warnings.is_none() && config.warnings.is_empty(), "{:?}", config.warnings);
     assert_eq!(config.shared.timing, Timing::DEFAULT);
     assert_eq!(config.this.id, VoterId(1));
-    assert_eq!(config.me().unwrap().front, ["eth0"]);
+    assert_eq!(config.me().unwrap().interfaces, ["eth0"]);
     assert_eq!(config.shared.roles()[2], (VoterId(3), Role::Arbiter));
     let web = &config.shared.groups[&GroupId::new("web")];
     assert_eq!(web.nodes, [VoterId(1), VoterId(2)]);
-    assert_eq!(web.vips[0].device[&VoterId(2)], "ens3");
-    assert_eq!(web.vips[1].device[&VoterId(2)], "ens3", "the only front is the default device");
+    assert_eq!(web.vips[0].interface[&VoterId(2)], "ens3");
+    assert_eq!(web.vips[1].interface[&VoterId(2)], "ens3", "the only front is the default device");
     assert_eq!(config.socket(), Path::new("/run/baton/control.sock"));
     assert_eq!(socket_of(Some(&file)).unwrap(), config.socket());
     assert_eq!(load(&file, Some("lb2")).unwrap().config.this.id, VoterId(2));
 }
 
 #[test]
-fn one_section_stands_for_many_groups() {
+fn names_expands_one_section_to_many_groups() {
     let dir = tempfile::tempdir().unwrap();
     let key = example_key(dir.path());
     let text = include_str!("../../../config/lxc-hosts.toml").replace("/etc/baton/cluster.key", key.to_str().unwrap());
@@ -76,9 +76,9 @@ fn one_section_stands_for_many_groups() {
     let Kind::Lxc(container) = &db.resources[0].kind else { panic!("{db:?}") };
     assert_eq!((container.place.container.as_str(), container.memory), ("db07", Some(8 << 30)));
     let needs: u64 = groups.values().map(|group| group.constraints.needs.memory).sum();
-    let room = loaded.config.me().unwrap().capacity.unwrap().room();
+    let room = loaded.config.me().unwrap().capacity.unwrap().allocatable();
     assert!(room.memory >= Some(needs), "one host has room for all");
-    // It is as good as a section for each.
+    // A section with `names` has the same digest as one section per name.
     let section = |names: &str, after: &str| {
         format!(
             "[[group]]\n{names}\nafter = [{after}]\nvip = []\nresource = [{{ name = \"r\", kind = \"lxc\", container = \"CT\" }}]\n"
@@ -93,7 +93,7 @@ fn one_section_stands_for_many_groups() {
 }
 
 #[test]
-fn the_digest_is_over_what_must_be_equal_and_nothing_else() {
+fn digest_covers_only_cluster_wide_settings() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("baton.toml");
     let text = example(dir.path());
@@ -113,7 +113,7 @@ fn the_digest_is_over_what_must_be_equal_and_nothing_else() {
 }
 
 #[test]
-fn what_binds_groups_counts_for_the_digest_only_where_it_is_used() {
+fn constraints_affect_the_digest_only_when_set() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("baton.toml");
     let group = |name: &str, address: u8| {
@@ -135,27 +135,27 @@ fn what_binds_groups_counts_for_the_digest_only_where_it_is_used() {
     let capacity = "capacity = { cpu = 2, memory = \"4GiB\", cpu_overcommit = 1.5, memory_overcommit = 2 }\n";
     let roomy = config(&text.replacen(node, &format!("{node}{capacity}"), 1));
     assert_ne!(roomy.digest, plain.digest);
-    let room = roomy.me().unwrap().capacity.unwrap().room();
+    let room = roomy.me().unwrap().capacity.unwrap().allocatable();
     assert_eq!((room.cpu, room.memory), (Some(3_000), Some(8 << 30)));
 }
 
 #[test]
-fn broken_syntax_does_not_hide_the_other_mistakes() {
+fn syntax_error_does_not_hide_other_errors() {
     let text = EXAMPLE.replace("port = 7420", "port = = 7420").replace("stickiness = 100", "stickyness = 100");
-    let found = mistakes(&text);
+    let found = diagnostics(&text);
     let line = 1 + EXAMPLE.lines().position(|line| line == "port = 7420").unwrap();
     assert!(found.iter().any(|m| m.starts_with(&format!("{line}: invalid TOML"))), "{found:#?}");
     assert!(found.iter().any(|m| m.contains("`stickyness` in [[group]] (did you mean \"stickiness\"?)")), "{found:#?}");
 }
 
 #[test]
-fn all_mistakes_come_at_once_and_in_the_order_of_the_file() {
+fn all_errors_are_reported_in_file_order() {
     let text = EXAMPLE
         .replace("profile = \"default\"", "profile = \"quik\"")
         .replace("role = \"arbiter\"", "role = \"arbitre\"")
         .replace("192.0.2.10/24", "10.0.0.1/24")
         .replace("lb1 = 100", "lbl = 100");
-    let found = mistakes(&text);
+    let found = diagnostics(&text);
     let expected = [
         "unknown profile \"quik\" (did you mean \"quick\"?)",
         "unknown role \"arbitre\" (did you mean \"arbiter\"?)",
@@ -169,16 +169,16 @@ fn all_mistakes_come_at_once_and_in_the_order_of_the_file() {
 }
 
 #[test]
-fn a_link_local_vip_may_stand_on_several_devices_of_its_group() {
+fn link_local_vip_may_be_on_several_interfaces() {
     let vip = |device: &str| format!("[[group.vip]]\naddress = \"fe80::1/64\"\ndevice = \"{device}\"\n\n");
     let with = |devices: [&str; 2]| {
         let text = EXAMPLE.replace("interfaces = [\"eth0\"]", "interfaces = [\"eth0\", \"eth1\"]");
         let text = text.replace("interfaces = [\"ens3\"]", "interfaces = [\"eth0\", \"eth1\"]");
-        // Its VIPs need a device then.
+        // With several interfaces, every VIP needs a `device`.
         let text: String =
             text.lines().filter(|line| !line.starts_with("device")).map(|line| format!("{line}\n")).collect();
         let text = text.replace("address = ", "device = \"eth0\"\naddress = ");
-        mistakes(&text.replacen("[[group.vip]]", &format!("{}{}[[group.vip]]", vip(devices[0]), vip(devices[1])), 1))
+        diagnostics(&text.replacen("[[group.vip]]", &format!("{}{}[[group.vip]]", vip(devices[0]), vip(devices[1])), 1))
     };
     assert_eq!(with(["eth0", "eth1"]), Vec::<String>::new());
     let twice = with(["eth1", "eth1"]);
@@ -202,8 +202,8 @@ fn thousands_of_wrong_names_are_refused_quickly() {
     let resources = format!("[[group]]\nname = \"g\"\n{}", (0..4_000).map(resource).collect::<String>());
     for text in [after, many, resources] {
         let begin = std::time::Instant::now();
-        assert!(!mistakes(&text).is_empty());
-        // Each name was held against all others: minutes.
+        assert!(!diagnostics(&text).is_empty());
+        // Comparing each name with all the others would take minutes.
         assert!(begin.elapsed() < std::time::Duration::from_secs(20), "{:?}", begin.elapsed());
     }
 }
@@ -236,7 +236,7 @@ fn the_key_that_differs_is_named() {
 }
 
 #[test]
-fn a_database_on_a_network_filesystem_without_a_fence_is_warned_of() {
+fn unfenced_database_on_nfs_warns() {
     let text = |fence: &str, options: &str| {
         EXAMPLE.to_owned()
             + &format!(
@@ -245,35 +245,38 @@ fn a_database_on_a_network_filesystem_without_a_fence_is_warned_of() {
                  \"postgresql.service\"\n"
             )
     };
-    let told = mistakes(&text("", ""));
+    let warnings = diagnostics(&text("", ""));
     assert!(
-        matches!(&told[..], [one] if one.contains("nas:/db") && one.contains("a failed owner could keep writing")),
-        "{told:?}"
+        matches!(&warnings[..], [one] if one.contains("nas:/db") && one.contains("a failed owner could keep writing")),
+        "{warnings:?}"
     );
-    assert_eq!(mistakes(&text("fence = [\"manual\"]", "")), [""; 0]);
-    assert_eq!(mistakes(&text("", "options = \"ro\"")), [""; 0]);
+    assert_eq!(diagnostics(&text("fence = [\"manual\"]", "")), [""; 0]);
+    assert_eq!(diagnostics(&text("", "options = \"ro\"")), [""; 0]);
 }
 
 #[test]
-fn an_agent_that_takes_storage_without_a_fence_is_warned_of() {
-    let told = |agent: &str, parameters: &str| {
+fn unfenced_ocf_storage_agent_warns() {
+    let warnings = |agent: &str, parameters: &str| {
         let resource =
             format!("name = \"x\"\nkind = \"ocf\"\nagent = \"ocf:heartbeat:{agent}\"\nparameters = {{ {parameters} }}");
-        mistakes(&format!("{EXAMPLE}\n[[group]]\nname = \"db\"\n\n[[group.resource]]\n{resource}\n"))
+        diagnostics(&format!("{EXAMPLE}\n[[group]]\nname = \"db\"\n\n[[group.resource]]\n{resource}\n"))
     };
-    let filesystem = |more: &str| told("Filesystem", &format!("directory = \"/srv\", {more}"));
-    for (told, deed) in [
+    let filesystem = |more: &str| warnings("Filesystem", &format!("directory = \"/srv\", {more}"));
+    for (warnings, action) in [
         (filesystem("device = \"/dev/sdb\", fstype = \"ext4\""), "mounts /dev/sdb"),
-        (told("ZFS", "pool = \"tank\""), "imports the pool tank"),
-        (told("LVM-activate", "vgname = \"vg\", vg_access_mode = \"system_id\""), "activates the volume group vg"),
-        (told("VirtualDomain", "config = \"/etc/web.xml\""), "defined in /etc/web.xml"),
+        (warnings("ZFS", "pool = \"tank\""), "imports the pool tank"),
+        (warnings("LVM-activate", "vgname = \"vg\", vg_access_mode = \"system_id\""), "activates the volume group vg"),
+        (warnings("VirtualDomain", "config = \"/etc/web.xml\""), "defined in /etc/web.xml"),
     ] {
-        assert!(matches!(&told[..], [one] if one.contains(deed) && one.contains("has no fencing")), "{told:?}");
+        assert!(
+            matches!(&warnings[..], [one] if one.contains(action) && one.contains("has no fencing")),
+            "{warnings:?}"
+        );
     }
     for free in [
         filesystem("device = \"nas:/srv\", fstype = \"nfs\""),
         filesystem("device = \"/data/srv\", fstype = \"none\", options = \"bind\""),
-        told("IPaddr2", "ip = \"192.0.2.30\""),
+        warnings("IPaddr2", "ip = \"192.0.2.30\""),
     ] {
         assert_eq!(free, [""; 0]);
     }
@@ -285,9 +288,9 @@ fn parsers_take_any_input() {
 }
 
 #[test]
-fn an_alert_goes_one_way_and_knows_its_kinds() {
+fn alert_needs_one_receiver_and_known_types() {
     let with =
-        |alert: &str| mistakes(&EXAMPLE.replacen("[[voter]]", &format!("[[this.alert]]\n{alert}\n[[voter]]"), 1));
+        |alert: &str| diagnostics(&EXAMPLE.replacen("[[voter]]", &format!("[[this.alert]]\n{alert}\n[[voter]]"), 1));
     assert_eq!(
         with("url = \"http://am:9093/api/v2/alerts\"\non = [\"outage\", \"flapping\"]\npause = \"5m\""),
         [""; 0]

@@ -1,4 +1,5 @@
-//! `[[group.track]]`: checks that weigh. One that does not hold on a node makes the node less preferred, and vetoes nothing.
+//! Validates `[[group.track]]`: weighted checks. A failing one lowers the node's score, but never
+//! makes the node ineligible.
 
 use std::collections::BTreeSet;
 
@@ -6,24 +7,24 @@ use serde::Serialize;
 
 use super::{
     cluster::check_name,
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     kinds::{Check, FALL, INTERVAL, RISE, Scope, read_count, read_probe, read_times, read_user},
     raw::SCORE_MAX,
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
-/// A check that weighs.
+/// A weighted check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Track {
-    /// Its name, as no other of its group has.
+    /// The name, which is unique within the group.
     pub name: String,
-    /// What is asked, once a look.
+    /// The check, which runs one attempt per interval.
     pub check: Check,
-    /// What a node loses of its score while it does not hold there.
+    /// The score that a node loses while the check fails there.
     pub weight: i64,
-    /// So many good looks in a row end that.
+    /// The number of consecutive successes after which the check passes again.
     pub rise: u32,
-    /// So many bad ones begin it.
+    /// The number of consecutive failures after which the check fails.
     pub fall: u32,
 }
 
@@ -31,12 +32,12 @@ pub struct Track {
 #[derive(Debug)]
 pub(super) struct RawTrack {
     pub(super) span: std::ops::Range<usize>,
-    name: Option<At<String>>,
+    name: Option<Located<String>>,
     track: Option<Track>,
 }
 
 impl RawTrack {
-    pub fn read(mut t: Table<'_, '_>, m: &mut Mistakes<'_>) -> Self {
+    pub fn read(mut t: Table<'_, '_>, m: &mut Diagnostics<'_>) -> Self {
         let name =
             t.required(m, "name", "give the check a name that is unique in the group, such as `name = \"uplink\"`");
         let probe = read_probe(&mut t, m);
@@ -72,8 +73,8 @@ impl RawTrack {
     }
 }
 
-/// Checks those of one group.
-pub(super) fn check(raw: &[RawTrack], m: &mut Mistakes<'_>) -> Vec<Track> {
+/// Validates the weighted checks of one group.
+pub(super) fn check(raw: &[RawTrack], m: &mut Diagnostics<'_>) -> Vec<Track> {
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for name in raw.iter().filter_map(|r| r.name.as_ref()) {
         check_name(name, "check name", m);

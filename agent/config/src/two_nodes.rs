@@ -1,22 +1,23 @@
-//! `[cluster] two_nodes`: two machines without an arbiter, of which each can switch the other's power off.
+//! Validates `[cluster] two_nodes`: two nodes without an arbiter, each of which can power off the
+//! other.
 
 use std::collections::BTreeMap;
 
 use super::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     fence_device::FenceDevice,
     model::{Fence, Group, Voter},
     raw::{RawGroup, RawVoter},
-    reader::At,
+    reader::Located,
 };
 use baton_cluster::ids::{GroupId, VoterId};
 
-/// What a third vote costs.
+/// Describes the alternative to two-node mode, for help texts.
 const ARBITER: &str = "an arbiter, which is a [[voter]] with `role = \"arbiter\"` on any third Linux machine that both \
     nodes can reach, such as a small cloud VM";
 
-/// The number of voters, where the file says that there are two.
-pub(super) fn check_count(two: &At<bool>, voters: &[RawVoter], m: &mut Mistakes<'_>) {
+/// Checks that a two-node cluster has exactly two members and no arbiter.
+pub(super) fn check_count(two: &Located<bool>, voters: &[RawVoter], m: &mut Diagnostics<'_>) {
     if voters.len() != 2 {
         let message = format!("`two_nodes` requires exactly 2 members, but there are {}", voters.len());
         m.error(&two.span, message, "remove `two_nodes`; it is for two nodes without an arbiter");
@@ -27,8 +28,9 @@ pub(super) fn check_count(two: &At<bool>, voters: &[RawVoter], m: &mut Mistakes<
     }
 }
 
-/// A watchdog resets the node that has lost the others. Each of two machines keeps its own lease, and would feed its watchdog for ever.
-pub(super) fn check_fences(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut Mistakes<'_>) {
+/// Rejects "watchdog" fencing. It resets a node that has lost its lease, but in a two-node cluster
+/// each node keeps its own lease and would feed its watchdog forever.
+pub(super) fn check_fences(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, m: &mut Diagnostics<'_>) {
     for group in raw {
         let Some(name) = &group.name else { continue };
         if groups.get(&GroupId::new(&name.value)).is_some_and(|group| group.fence.contains(&Fence::Watchdog)) {
@@ -43,12 +45,13 @@ pub(super) fn check_fences(raw: &[RawGroup], groups: &BTreeMap<GroupId, Group>, 
     }
 }
 
-/// Each of the two needs a device: nothing else tells a machine that is dead from one that cannot be reached.
+/// Checks that both nodes have a fence device. Nothing else can distinguish a dead node from an
+/// unreachable one.
 pub(super) fn check_devices(
-    two: Option<&At<bool>>,
+    two: Option<&Located<bool>>,
     voters: &BTreeMap<VoterId, Voter>,
     devices: &[FenceDevice],
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) {
     let Some(two) = two.filter(|two| two.value) else { return };
     for voter in voters.values().filter(|voter| !devices.iter().any(|device| device.nodes.contains_key(&voter.id))) {
@@ -64,7 +67,7 @@ pub(super) fn check_devices(
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::mistakes;
+    use crate::tests::diagnostics;
 
     const KEY: &str = "[cluster]\nname = \"c\"\nkey_file = \"/etc/baton/cluster.key\"\n";
     const VOTERS: &str = "[this]\nname = \"lb1\"\n\
@@ -81,21 +84,22 @@ mod tests {
     #[test]
     fn two_machines_need_a_device_each() {
         let (lb1, lb2) = (device("lb1", "10.9.0.1"), device("lb2", "10.9.0.2"));
-        assert_eq!(mistakes(&format!("{KEY}two_nodes = true\n{VOTERS}{lb1}{lb2}")), [""; 0]);
-        let told = mistakes(&format!("{KEY}two_nodes = true\n{VOTERS}{lb1}"));
-        assert!(matches!(&told[..], [one] if one.contains("no fence device can power off lb2")), "{told:?}");
-        let told = mistakes(&format!("{KEY}{VOTERS}{lb1}{lb2}"));
-        assert!(matches!(&told[..], [one] if one.contains("too few members: 2")), "{told:?}");
+        assert_eq!(diagnostics(&format!("{KEY}two_nodes = true\n{VOTERS}{lb1}{lb2}")), [""; 0]);
+        let errors = diagnostics(&format!("{KEY}two_nodes = true\n{VOTERS}{lb1}"));
+        assert!(matches!(&errors[..], [one] if one.contains("no fence device can power off lb2")), "{errors:?}");
+        let errors = diagnostics(&format!("{KEY}{VOTERS}{lb1}{lb2}"));
+        assert!(matches!(&errors[..], [one] if one.contains("too few members: 2")), "{errors:?}");
         let third = "[[voter]]\nid = 3\nname = \"arb\"\nrole = \"arbiter\"\nbackplane = [\"10.0.0.3\"]\n";
-        let told = mistakes(&format!("{KEY}two_nodes = true\n{VOTERS}{third}{lb1}{lb2}"));
-        assert!(told.iter().any(|one| one.contains("exactly 2 members, but there are 3")), "{told:?}");
+        let errors = diagnostics(&format!("{KEY}two_nodes = true\n{VOTERS}{third}{lb1}{lb2}"));
+        assert!(errors.iter().any(|one| one.contains("exactly 2 members, but there are 3")), "{errors:?}");
     }
 
     #[test]
     fn two_machines_are_not_fenced_by_their_watchdogs() {
         let (lb1, lb2) = (device("lb1", "10.9.0.1"), device("lb2", "10.9.0.2"));
         let check = "fence = [\"watchdog\"]\n[[group.resource]]\nname = \"up\"\nkind = \"check\"\nping = \"10.9.0.9\"\n[[group.vip]]";
-        let told = mistakes(&format!("{KEY}two_nodes = true\n{}{lb1}{lb2}", VOTERS.replace("[[group.vip]]", check)));
-        assert!(matches!(&told[..], [one] if one.contains("uses \"watchdog\" fencing")), "{told:?}");
+        let errors =
+            diagnostics(&format!("{KEY}two_nodes = true\n{}{lb1}{lb2}", VOTERS.replace("[[group.vip]]", check)));
+        assert!(matches!(&errors[..], [one] if one.contains("uses \"watchdog\" fencing")), "{errors:?}");
     }
 }

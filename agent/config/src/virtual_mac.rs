@@ -1,26 +1,27 @@
-//! Checks `virtual_mac`: the Ethernet address that goes with a group's VIPs, given or made of the names of cluster and group.
+//! Validates `virtual_mac`, the MAC address that moves with a group's VIPs. The address is either
+//! given or derived from the cluster and group names.
 
 use std::collections::HashMap;
 
 use blake2::{Blake2b, Digest, digest::consts::U8};
 
-use super::{diagnostic::Mistakes, raw::RawGroup};
+use super::{diagnostic::Diagnostics, raw::RawGroup};
 
-/// The word for an address that is made up.
+/// The value that requests a derived address.
 const AUTO: &str = "auto";
-/// In an Ethernet address's first byte: for many receivers; given locally (IEEE 802, 8.2).
-const GROUP: u8 = 0x01;
-const LOCAL: u8 = 0x02;
+/// The multicast and locally administered bits in the first byte of a MAC address (IEEE 802, 8.2).
+const MULTICAST_BIT: u8 = 0x01;
+const LOCAL_BIT: u8 = 0x02;
 
-/// Which group has an address, for messages.
-pub(super) type Taken = HashMap<[u8; 6], String>;
+/// The group that uses each address, for error messages.
+pub(super) type UsedMacs = HashMap<[u8; 6], String>;
 
-/// The address that goes with a group.
-pub(super) fn check(r: &RawGroup, cluster: &str, taken: &mut Taken, m: &mut Mistakes<'_>) -> Option<[u8; 6]> {
+/// Returns the group's virtual MAC address.
+pub(super) fn check(r: &RawGroup, cluster: &str, taken: &mut UsedMacs, m: &mut Diagnostics<'_>) -> Option<[u8; 6]> {
     let given = r.virtual_mac.as_ref()?;
     let group = r.name.as_ref().map_or("?", |name| &name.value);
-    let mac = if given.value == AUTO { made_of(cluster, group) } else { parse(&given.value).unwrap_or_default() };
-    if mac == [0; 6] || mac[0] & GROUP != 0 {
+    let mac = if given.value == AUTO { derive_mac(cluster, group) } else { parse(&given.value).unwrap_or_default() };
+    if mac == [0; 6] || mac[0] & MULTICAST_BIT != 0 {
         m.error(
             &given.span,
             format!("invalid unicast MAC address \"{}\" for `virtual_mac`", given.value),
@@ -42,18 +43,19 @@ pub(super) fn check(r: &RawGroup, cluster: &str, taken: &mut Taken, m: &mut Mist
     Some(mac)
 }
 
-/// The same on all nodes, and another one for each group of each cluster: two clusters may share a network.
-fn made_of(cluster: &str, group: &str) -> [u8; 6] {
+/// Derives an address that is equal on all nodes and differs per group and cluster, because two
+/// clusters may share a network.
+fn derive_mac(cluster: &str, group: &str) -> [u8; 6] {
     let mut hash = Blake2b::<U8>::new();
     hash.update(b"baton virtual mac 1\0");
     hash.update(cluster.as_bytes());
     hash.update([0]);
     hash.update(group.as_bytes());
     let [a, b, c, d, e, f, ..] = <[u8; 8]>::from(hash.finalize());
-    [a & !GROUP | LOCAL, b, c, d, e, f]
+    [a & !MULTICAST_BIT | LOCAL_BIT, b, c, d, e, f]
 }
 
-/// Six bytes in hexadecimal, with colons or hyphens between them.
+/// Parses six hexadecimal bytes that are separated by colons or hyphens.
 fn parse(text: &str) -> Option<[u8; 6]> {
     let mut mac = [0; 6];
     let mut parts = text.split([':', '-']);
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_people_write_them() {
+    fn parses_colon_and_hyphen_notation() {
         assert_eq!(parse("00:00:5e:00:01:33"), Some([0, 0, 0x5e, 0, 1, 0x33]));
         assert_eq!(parse("00-00-5E-00-01-33"), Some([0, 0, 0x5e, 0, 1, 0x33]));
         for wrong in
@@ -80,10 +82,10 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_made_up_is_local_and_a_groups_own() {
-        let mac = made_of("lb", "web");
-        assert_eq!(mac, made_of("lb", "web"));
-        assert_eq!(mac[0] & (LOCAL | GROUP), LOCAL);
-        assert!(mac != made_of("lb", "db") && mac != made_of("lbw", "eb"));
+    fn derived_mac_is_local_unicast_and_unique_per_group() {
+        let mac = derive_mac("lb", "web");
+        assert_eq!(mac, derive_mac("lb", "web"));
+        assert_eq!(mac[0] & (LOCAL_BIT | MULTICAST_BIT), LOCAL_BIT);
+        assert!(mac != derive_mac("lb", "db") && mac != derive_mac("lbw", "eb"));
     }
 }

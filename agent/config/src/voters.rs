@@ -1,4 +1,5 @@
-//! Checks `[[voter]]`: numbers, names, roles, backplane links and fronts; and which of them this machine is.
+//! Validates `[[voter]]` (IDs, names, roles, backplane links and client interfaces), and determines
+//! which member this machine is.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -8,23 +9,27 @@ use std::{
 
 use super::{
     cluster::check_name,
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     model::{Hook, Link, Voter},
     raw::{RawThis, RawVoter},
-    reader::At,
+    reader::Located,
     two_nodes,
 };
 use baton_cluster::ids::{Role, VoterId};
 
-/// The lease needs a majority that survives one death.
+/// The lease needs a majority that survives one failure.
 const VOTERS_MIN: usize = 3;
-/// At most this many backplane links.
 pub(super) const LINKS_MAX: usize = 4;
-/// IFNAMSIZ of linux/if.h without the final zero.
-const DEVICE_MAX: usize = 15;
+/// IFNAMSIZ (linux/if.h) without the terminating NUL.
+const INTERFACE_NAME_MAX: usize = 15;
 
-/// Checks all voters. Those with a usable number, name and role are returned, also when other things are wrong with them.
-pub(super) fn check_voters(raw: &[RawVoter], two: Option<&At<bool>>, m: &mut Mistakes<'_>) -> BTreeMap<VoterId, Voter> {
+/// Validates all members. Every member with a usable ID and name is returned, even if it has other
+/// errors.
+pub(super) fn check_voters(
+    raw: &[RawVoter],
+    two: Option<&Located<bool>>,
+    m: &mut Diagnostics<'_>,
+) -> BTreeMap<VoterId, Voter> {
     match two.filter(|two| two.value) {
         Some(two) => two_nodes::check_count(two, raw, m),
         None => check_count(raw, m),
@@ -41,22 +46,22 @@ pub(super) fn check_voters(raw: &[RawVoter], two: Option<&At<bool>>, m: &mut Mis
             }
         }
         let role = r.role.as_ref().and_then(|role| check_role(role, m));
-        let front = check_front(r, role, m);
+        let interfaces = check_client_interfaces(r, role, m);
         let links = check_addresses(r, &mut addresses, m);
         let (Some(id), Some(name)) = (&r.id, &r.name) else {
             continue;
         };
         let number = VoterId(u8::try_from(id.value).unwrap_or(0));
-        // A role that cannot be read is guessed by the front, so that it is not the cause of further mistakes.
-        let guess = if front.is_empty() { Role::Arbiter } else { Role::Node };
+        // Guess an invalid role from the interfaces, so that it causes no follow-up errors.
+        let guess = if interfaces.is_empty() { Role::Arbiter } else { Role::Node };
         let capacity = r.capacity.as_ref().map(|c| c.check(role, m));
         let voter = Voter {
             id: number,
             name: Arc::from(name.value.as_str()),
             role: role.unwrap_or(guess),
             links,
-            front,
-            asks: check_asks(r.asks.as_ref(), role, m),
+            interfaces,
+            probe_interface: check_probe_interface(r.probe_interface.as_ref(), role, m),
             capacity,
         };
         if let Some(first) = voters.get(&number).map(|v: &Voter| v.name.clone()) {
@@ -71,10 +76,10 @@ pub(super) fn check_voters(raw: &[RawVoter], two: Option<&At<bool>>, m: &mut Mis
     voters
 }
 
-fn check_count(raw: &[RawVoter], m: &mut Mistakes<'_>) {
+fn check_count(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
     let count = raw.len();
     let Some(last) = raw.last() else {
-        m.error_nowhere("the file has no [[voter]]", "define at least three members: two nodes and an arbiter");
+        m.error_without_span("the file has no [[voter]]", "define at least three members: two nodes and an arbiter");
         return;
     };
     if count < VOTERS_MIN {
@@ -105,7 +110,7 @@ fn check_count(raw: &[RawVoter], m: &mut Mistakes<'_>) {
     }
 }
 
-fn check_role(role: &At<String>, m: &mut Mistakes<'_>) -> Option<Role> {
+fn check_role(role: &Located<String>, m: &mut Diagnostics<'_>) -> Option<Role> {
     match role.value.as_str() {
         "node" => Some(Role::Node),
         "arbiter" => Some(Role::Arbiter),
@@ -117,19 +122,23 @@ fn check_role(role: &At<String>, m: &mut Mistakes<'_>) -> Option<Role> {
     }
 }
 
-fn check_front(r: &RawVoter, role: Option<Role>, m: &mut Mistakes<'_>) -> Vec<String> {
-    let mut front: Vec<String> = Vec::new();
-    for device in r.front.iter().flat_map(|f| &f.value) {
-        check_device(device, m);
-        if front.contains(&device.value) {
-            m.error(&device.span, format!("interface \"{}\" is listed twice", device.value), "remove the duplicate");
+fn check_client_interfaces(r: &RawVoter, role: Option<Role>, m: &mut Diagnostics<'_>) -> Vec<String> {
+    let mut interfaces: Vec<String> = Vec::new();
+    for interface in r.interfaces.iter().flat_map(|f| &f.value) {
+        check_interface_name(interface, m);
+        if interfaces.contains(&interface.value) {
+            m.error(
+                &interface.span,
+                format!("interface \"{}\" is listed twice", interface.value),
+                "remove the duplicate",
+            );
         } else {
-            front.push(device.value.clone());
+            interfaces.push(interface.value.clone());
         }
     }
     let name = r.name.as_ref().map_or("?", |n| &n.value);
-    match (role, &r.front) {
-        (Some(Role::Node), None) if !r.front_given => {
+    match (role, &r.interfaces) {
+        (Some(Role::Node), None) if !r.interfaces_given => {
             m.error(
                 &r.span,
                 format!("node \"{name}\" is missing `interfaces`"),
@@ -152,34 +161,43 @@ fn check_front(r: &RawVoter, role: Option<Role>, m: &mut Mistakes<'_>) -> Vec<St
         }
         _ => (),
     }
-    front
+    interfaces
 }
 
-/// A node asks by its fronts.
-fn check_asks(device: Option<&At<String>>, role: Option<Role>, m: &mut Mistakes<'_>) -> Option<String> {
-    let device = device?;
-    check_device(device, m);
+/// Validates `probe_interface`, which applies only to arbiters. A node probes through its client
+/// interfaces.
+fn check_probe_interface(
+    interface: Option<&Located<String>>,
+    role: Option<Role>,
+    m: &mut Diagnostics<'_>,
+) -> Option<String> {
+    let interface = interface?;
+    check_interface_name(interface, m);
     if role == Some(Role::Node) {
         m.error(
-            &device.span,
+            &interface.span,
             "`probe_interface` applies only to arbiters; a node probes through its `interfaces`",
             "remove it",
         );
     }
-    Some(device.value.clone())
+    Some(interface.value.clone())
 }
 
-/// What the kernel takes as a device's name (dev_valid_name in net/core/dev.c).
-pub(super) fn check_device(device: &At<String>, m: &mut Mistakes<'_>) {
-    let name = &device.value;
+/// Applies the kernel's rules for interface names (`dev_valid_name` in net/core/dev.c).
+pub(super) fn check_interface_name(interface: &Located<String>, m: &mut Diagnostics<'_>) {
+    let name = &interface.value;
     let bad = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
-    if name.is_empty() || name.len() > DEVICE_MAX || name == "." || name == ".." || name.contains(bad) {
+    if name.is_empty() || name.len() > INTERFACE_NAME_MAX || name == "." || name == ".." || name.contains(bad) {
         let message = format!("invalid interface name \"{}\"", name.escape_debug());
-        m.error(&device.span, message, format!("use a name that `ip link` shows (1 to {DEVICE_MAX} characters)"));
+        m.error(
+            &interface.span,
+            message,
+            format!("use a name that `ip link` shows (1 to {INTERFACE_NAME_MAX} characters)"),
+        );
     }
 }
 
-fn check_addresses(r: &RawVoter, taken: &mut HashMap<IpAddr, String>, m: &mut Mistakes<'_>) -> Vec<Link> {
+fn check_addresses(r: &RawVoter, taken: &mut HashMap<IpAddr, String>, m: &mut Diagnostics<'_>) -> Vec<Link> {
     let name = r.name.as_ref().map_or_else(|| "?".to_owned(), |n| n.value.clone());
     let hooks = check_hooks(r, m);
     let mut links = Vec::new();
@@ -211,7 +229,7 @@ fn check_addresses(r: &RawVoter, taken: &mut HashMap<IpAddr, String>, m: &mut Mi
     links
 }
 
-fn check_hooks(r: &RawVoter, m: &mut Mistakes<'_>) -> Vec<Hook> {
+fn check_hooks(r: &RawVoter, m: &mut Diagnostics<'_>) -> Vec<Hook> {
     let Some(given) = &r.hook else {
         return Vec::new();
     };
@@ -244,7 +262,7 @@ fn check_hooks(r: &RawVoter, m: &mut Mistakes<'_>) -> Vec<Hook> {
     hooks
 }
 
-/// Why an address can be nobody's own on a network, if so.
+/// Returns the reason why an address cannot be assigned to a host, if there is one.
 pub(super) fn unusable(address: IpAddr) -> Option<&'static str> {
     if address.is_unspecified() {
         return Some("it is the unspecified address");
@@ -264,8 +282,9 @@ pub(super) fn unusable(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// The number of links is the same on all voters, and each link speaks one protocol.
-fn check_links(raw: &[RawVoter], m: &mut Mistakes<'_>) {
+/// Checks that all members have the same number of links, and that each link uses one address
+/// family.
+fn check_links(raw: &[RawVoter], m: &mut Diagnostics<'_>) {
     let lists: Vec<_> = raw.iter().filter_map(|r| r.backplane.as_ref().map(|b| (r, b))).collect();
     for (r, list) in &lists {
         let name = r.name.as_ref().map_or("?", |n| &n.value);
@@ -318,12 +337,13 @@ fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// Which voter this machine is: `--name`, else `[this] name`, else the host name.
-pub(super) fn who_am_i(
+/// Determines which member this machine is, from `--name`, `[this] name` or the host name, in that
+/// order.
+pub(super) fn identify_local_member(
     raw: &RawThis,
     given: Option<&str>,
     voters: &BTreeMap<VoterId, Voter>,
-    m: &mut Mistakes<'_>,
+    m: &mut Diagnostics<'_>,
 ) -> Option<VoterId> {
     let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     let (name, how) = match (given, &raw.name) {
@@ -332,7 +352,7 @@ pub(super) fn who_am_i(
         (None, None) => (host(), "its host name"),
     };
     let found = voters.values().find(|v| *v.name == *name).map(|v| v.id);
-    // Without any voter there are louder mistakes already.
+    // If there are no members, a more important error has already been reported.
     if found.is_none() && !voters.is_empty() {
         let names: Vec<&str> = voters.values().map(|v| &*v.name).collect();
         let message = format!(
@@ -342,8 +362,8 @@ pub(super) fn who_am_i(
         );
         let help = format!("set `name` in [this], or pass `--name`, with one of: {}", names.join(", "));
         match (&raw.name, given) {
-            (Some(place), None) => m.error(&place.span, message, help),
-            _ => m.error_nowhere(message, help),
+            (Some(setting), None) => m.error(&setting.span, message, help),
+            _ => m.error_without_span(message, help),
         }
     }
     found

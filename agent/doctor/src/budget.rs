@@ -1,100 +1,106 @@
-//! From a measurement to an interval and a lease: how long a stall is exceeded so many times a year?
+//! Derives a heartbeat interval and a lease duration from measured stalls.
 //!
-//! Peaks over a threshold: of rare values far out, those above a threshold `u` exceed it by amounts that are distributed nearly
-//! exponentially (Pickands 1975, with shape 0). If `n` of them were seen in the time `T`, with a mean excess `e`, then a stall of
+//! The model is peaks over threshold: the amounts by which rare values exceed a high threshold `u`
+//! are distributed almost exponentially (Pickands 1975, with shape 0). If `n` such values were
+//! observed in the time `T`, with a mean excess `e`, then a stall of
 //!
 //! ```text
-//!     x = u + e * ln(n / T * year / budget)
+//! x = u + e * ln(n / T * year / budget)
 //! ```
-//! comes `budget` times a year. Example: 60 wake-ups in a minute later than 0.2 ms, by 0.1 ms in the mean, are 31.6 million a year; with a
-//! budget of 1 the logarithm is 17.3, and x = 0.2 + 17.3 * 0.1 = 1.9 ms. The lease has to outlast x, a round trip, and the interval since the last
-//! beat that was acknowledged. docs/operations/tune-timing.md says what no measurement can foresee.
+//!
+//! occurs `budget` times per year. For example, 60 wake-ups per minute that are more than 0.2 ms
+//! late, by 0.1 ms on average, amount to 31.6 million per year. With a budget of 1, the logarithm
+//! is 17.3 and x = 0.2 + 17.3 * 0.1 = 1.9 ms. The lease must outlast x, one round trip, and the
+//! interval since the last acknowledged heartbeat. docs/operations/tune-timing.md lists the stalls
+//! that no measurement can predict.
 
 use serde::{Deserialize, Serialize};
 
-use super::pulse::Measured;
+use super::latency::Measurement;
 use baton_cluster::{
     ids::{MILLISECOND, Nanos},
     timing::Timing,
 };
 
-/// A year, ns.
+/// One year in nanoseconds.
 const YEAR: f64 = 365.25 * 86_400e9;
-/// The part of a lease that is left for a stall: the rest is the interval since the last beat that was acknowledged.
-const SHARE: f64 = 0.8;
-/// A lease is so many intervals.
-const INTERVALS: Nanos = 5;
+/// The share of a lease that a stall may use. The rest is the interval since the last acknowledged
+/// heartbeat.
+const STALL_SHARE: f64 = 0.8;
+const INTERVALS_PER_LEASE: Nanos = 5;
 
-/// How often a lease may lapse without need, and how long was measured.
+/// The acceptable rate of false failovers, and the duration of the measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// False failovers a year.
+    /// The number of false failovers per year.
     pub false_failovers: f64,
-    /// For how long was measured, ns.
-    pub time: Nanos,
+    /// The duration of the measurement.
+    pub duration: Nanos,
 }
 
-/// The longest of what was measured.
+/// The tail of a latency distribution.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tail {
-    /// The threshold `u`, ns.
+    /// The threshold `u`.
     pub threshold: Nanos,
-    /// How many were above it.
+    /// The number of samples above the threshold.
     pub above: u64,
-    /// By how much, in the mean, ns.
+    /// The mean amount by which those samples exceed the threshold.
     pub excess: Nanos,
-    /// The longest of all, ns.
+    /// The largest sample.
     pub longest: Nanos,
 }
 
 impl Budget {
-    /// The stall that one source exceeds as often as the budget allows, ns; never less than the longest that was seen.
-    pub fn reach(&self, tail: &Tail) -> Nanos {
-        let a_year = tail.above as f64 * YEAR / self.time.max(1) as f64;
-        let factor = (a_year / self.false_failovers.max(f64::MIN_POSITIVE)).ln().max(0.0);
-        // A float that is too large becomes the largest integer.
-        let reach = tail.threshold as f64 + tail.excess as f64 * factor;
-        (reach as Nanos).max(tail.longest)
+    /// Returns the stall that one source exceeds as often as the budget allows. The result is never
+    /// less than the longest observed stall.
+    pub fn predicted_stall(&self, tail: &Tail) -> Nanos {
+        let per_year = tail.above as f64 * YEAR / self.duration.max(1) as f64;
+        let factor = (per_year / self.false_failovers.max(f64::MIN_POSITIVE)).ln().max(0.0);
+        // The cast saturates if the value is too large.
+        let predicted = tail.threshold as f64 + tail.excess as f64 * factor;
+        (predicted as Nanos).max(tail.longest)
     }
 
-    /// The stall that a lease has to outlast, ns: the worst source, and the way there and back.
-    pub fn stall(&self, measured: &[Measured]) -> Nanos {
-        measured.iter().map(|m| self.reach(&m.tail).saturating_add(m.round_trip)).max().unwrap_or(0)
+    /// Returns the stall that a lease must outlast: that of the worst source, plus its round trip.
+    pub fn worst_stall(&self, measured: &[Measurement]) -> Nanos {
+        measured.iter().map(|m| self.predicted_stall(&m.tail).saturating_add(m.round_trip)).max().unwrap_or(0)
     }
 }
 
-/// What to write under `[cluster]`.
+/// The proposed timing settings for `[cluster]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The stall that it outlasts, ns.
+    /// The stall that these settings tolerate.
     pub stall: Nanos,
-    /// The profile that does, if there is one.
+    /// The name of the matching timing profile, if there is one.
     pub profile: Option<String>,
-    /// Between two heartbeats, ns.
+    /// The heartbeat interval.
     pub interval: Nanos,
-    /// The lease, ns.
+    /// The lease duration.
     pub lease: Nanos,
-    /// After how long without a heartbeat a takeover begins, ns.
+    /// The time without heartbeats after which a failover begins.
     pub takeover: Nanos,
 }
 
 impl Proposal {
-    /// The shortest profile that outlasts a stall; beyond the longest of them an interval and a lease of their own.
-    pub fn of(stall: Nanos) -> Self {
+    /// Returns the fastest profile that tolerates `stall`, or a custom interval and lease if none
+    /// does.
+    pub fn for_stall(stall: Nanos) -> Self {
         let profiles = [("fast", Timing::FAST), ("quick", Timing::QUICK), ("default", Timing::DEFAULT)];
-        let bears = |t: &Timing| stall <= t.lease_ns - t.interval_ns;
-        let (profile, timing) = match profiles.into_iter().find(|(_, t)| bears(t)) {
+        let tolerates = |t: &Timing| stall <= t.lease_ns - t.interval_ns;
+        let (profile, timing) = match profiles.into_iter().find(|(_, t)| tolerates(t)) {
             Some((name, timing)) => (Some(name.to_owned()), timing),
             None => {
-                let lease = round_up((stall as f64 / SHARE) as Nanos);
-                (None, Timing::of(lease / INTERVALS, lease))
+                let lease = round_up((stall as f64 / STALL_SHARE) as Nanos);
+                (None, Timing::of(lease / INTERVALS_PER_LEASE, lease))
             }
         };
         Self { stall, profile, interval: timing.interval_ns, lease: timing.lease_ns, takeover: timing.hold_ns() }
     }
 }
 
-/// To a whole number of ten milliseconds, so that a fifth of it is one of two.
+/// Rounds up to a multiple of 10 ms, so that the interval (a fifth) is a multiple of 2 ms.
 fn round_up(nanos: Nanos) -> Nanos {
     nanos.div_ceil(10 * MILLISECOND).saturating_mul(10 * MILLISECOND)
 }
@@ -103,24 +109,24 @@ fn round_up(nanos: Nanos) -> Nanos {
 mod tests {
     use super::*;
 
-    const MINUTE: Budget = Budget { false_failovers: 1.0, time: 60_000 * MILLISECOND };
+    const MINUTE: Budget = Budget { false_failovers: 1.0, duration: 60_000 * MILLISECOND };
 
     #[test]
-    fn the_reach_is_the_formula_of_the_docs() {
-        // 60 in a minute, 1 ms too long in the mean: 31.6 million a year, whose logarithm is 17.3.
+    fn predicted_stall_matches_documented_formula() {
+        // 60 stalls per minute are 31.6 million per year, and the logarithm of that is 17.3.
         let tail = Tail { threshold: MILLISECOND, above: 60, excess: MILLISECOND, longest: 5 * MILLISECOND };
-        let reach = MINUTE.reach(&tail);
-        assert!((18_200_000..18_300_000).contains(&reach), "{reach}");
-        // Ten times the budget buys 2.3 mean excesses.
-        let lax = Budget { false_failovers: 10.0, ..MINUTE }.reach(&tail);
-        assert!((2_300_000..2_305_000).contains(&(reach - lax)), "{lax}");
-        // What was seen is never denied.
-        assert_eq!(MINUTE.reach(&Tail { longest: 900 * MILLISECOND, ..tail }), 900 * MILLISECOND);
-        assert_eq!(MINUTE.reach(&Tail::default()), 0);
+        let predicted = MINUTE.predicted_stall(&tail);
+        assert!((18_200_000..18_300_000).contains(&predicted), "{predicted}");
+        // A tenfold budget lowers the prediction by 2.3 times the mean excess.
+        let lax = Budget { false_failovers: 10.0, ..MINUTE }.predicted_stall(&tail);
+        assert!((2_300_000..2_305_000).contains(&(predicted - lax)), "{lax}");
+        // The prediction is never below an observed stall.
+        assert_eq!(MINUTE.predicted_stall(&Tail { longest: 900 * MILLISECOND, ..tail }), 900 * MILLISECOND);
+        assert_eq!(MINUTE.predicted_stall(&Tail::default()), 0);
     }
 
     #[test]
-    fn the_shortest_timing_that_bears_it_is_proposed() {
+    fn proposes_shortest_timing_that_tolerates_the_stall() {
         for (stall, profile, interval, lease) in [
             (3, Some("fast"), 1, 4),
             (4, Some("quick"), 4, 16),
@@ -129,7 +135,7 @@ mod tests {
             (41, None, 12, 60),
             (200, None, 50, 250),
         ] {
-            let p = Proposal::of(stall * MILLISECOND);
+            let p = Proposal::for_stall(stall * MILLISECOND);
             assert_eq!(
                 (p.profile.as_deref(), p.interval, p.lease),
                 (profile, interval * MILLISECOND, lease * MILLISECOND),

@@ -1,4 +1,4 @@
-//! The kernel, its clock, and what it grants: BPF, realtime, locked memory.
+//! Checks the kernel's clock and its support for BPF, real-time scheduling and locked memory.
 
 use std::{fs, path::Path, thread};
 
@@ -7,144 +7,154 @@ use baton_host::causes::causes;
 use baton_host::realtime;
 use baton_kernel::{
     Features,
-    probe::{self, Obstacle},
+    probe::{self, BpfProblem},
 };
 
 const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
-/// Clocks that are read by a slow device access, at every packet and heartbeat.
+/// Clock sources that are slow to read. The clock is read for every packet and heartbeat.
 const SLOW_CLOCKS: [&str; 3] = ["hpet", "acpi_pm", "jiffies"];
 
-/// `needed`: whether this machine must enforce a lease; an arbiter answers heartbeats without BPF as well.
+/// `needed` is true if this machine must enforce a lease. An arbiter can acknowledge heartbeats
+/// without BPF.
 pub(super) fn findings(needed: bool, bpffs: &Path, wants_realtime: bool) -> Vec<Finding> {
-    let mut found = vec![kernel().if_needed(needed), jit(), pins(bpffs).if_needed(needed), clock(), clock_source()];
+    let mut found = vec![
+        check_kernel().downgrade_unless(needed),
+        check_jit(),
+        check_bpffs(bpffs).downgrade_unless(needed),
+        check_time_namespace(),
+        check_clock_source(),
+    ];
     if wants_realtime {
-        found.push(scheduler());
-        found.push(memory());
+        found.push(check_scheduler());
+        found.push(check_memory_lock());
     }
     found
 }
 
-/// The programs themselves are the test of the kernel's BPF.
-fn kernel() -> Finding {
+/// Tests the kernel's BPF support by loading the actual programs.
+fn check_kernel() -> Finding {
     let uname = rustix::system::uname();
-    let thing = format!("Linux {}", uname.release().to_string_lossy());
-    let newer = "use Linux 5.10 or later";
-    match probe::obstacle() {
-        Some(Obstacle::Forbidden) => {
+    let subject = format!("Linux {}", uname.release().to_string_lossy());
+    let upgrade_hint = "use Linux 5.10 or later";
+    match probe::bpf_problem() {
+        Some(BpfProblem::PermissionDenied) => {
             return Finding::bad(
-                thing,
+                subject,
                 "this process is not permitted to load BPF programs",
                 "run this command as root",
             );
         }
-        Some(Obstacle::Absent) => {
-            let next = "use a kernel built with CONFIG_BPF_SYSCALL and CONFIG_NET_CLS_BPF";
-            return Finding::bad(thing, "the kernel was built without BPF networking support", next);
+        Some(BpfProblem::Unsupported) => {
+            let remedy = "use a kernel built with CONFIG_BPF_SYSCALL and CONFIG_NET_CLS_BPF";
+            return Finding::bad(subject, "the kernel was built without BPF networking support", remedy);
         }
-        Some(Obstacle::NoClock) => {
-            return Finding::bad(thing, "BPF programs cannot read the clock that leases use", newer);
+        Some(BpfProblem::NoBootClock) => {
+            return Finding::bad(subject, "BPF programs cannot read the clock that leases use", upgrade_hint);
         }
         None => {}
     }
-    match probe::programs() {
-        Ok(()) => taken(thing, Features::of_kernel()),
-        Err(error) => Finding::bad(thing, format!("cannot load Baton's BPF programs: {}", causes(&error)), newer),
+    match probe::load_programs() {
+        Ok(()) => check_features(subject, Features::detect()),
+        Err(error) => {
+            Finding::bad(subject, format!("cannot load Baton's BPF programs: {}", causes(&error)), upgrade_hint)
+        }
     }
 }
 
-/// What a kernel cannot do that takes the gate's programs.
-fn taken(thing: String, features: Features) -> Finding {
-    if !features.exchange {
+/// Reports the optional features that are missing from a kernel that accepts the gate programs.
+fn check_features(subject: String, features: Features) -> Finding {
+    if !features.atomic_exchange {
         return Finding::doubtful(
-            thing,
+            subject,
             "the kernel enforces the lease but cannot answer heartbeats, so switchovers break open connections \
              and reloading the agent moves its groups",
             "use Linux 5.12 or later to avoid these limits",
         );
     }
     let xdp = if features.xdp { "" } else { "; `hook = \"xdp\"` requires Linux 5.18, so tc is used instead" };
-    Finding::good(thing, format!("Baton's BPF programs load{xdp}"))
+    Finding::good(subject, format!("Baton's BPF programs load{xdp}"))
 }
 
-fn jit() -> Finding {
-    let thing = "net.core.bpf_jit_enable";
+fn check_jit() -> Finding {
+    let subject = "net.core.bpf_jit_enable";
     match fs::read_to_string("/proc/sys/net/core/bpf_jit_enable") {
         Ok(text) if text.trim() == "0" => Finding::doubtful(
-            thing,
+            subject,
             "the BPF JIT is disabled, which makes packet processing much slower",
             "sysctl -w net.core.bpf_jit_enable=1",
         ),
-        // Where the JIT is always on, the setting may be missing.
-        _ => Finding::good(thing, "the BPF JIT is enabled"),
+        // The sysctl may not exist if the JIT is always on.
+        _ => Finding::good(subject, "the BPF JIT is enabled"),
     }
 }
 
-fn pins(bpffs: &Path) -> Finding {
-    let thing = format!("bpffs {}", bpffs.display());
+fn check_bpffs(bpffs: &Path) -> Finding {
+    let subject = format!("bpffs {}", bpffs.display());
     match probe::is_bpffs(bpffs) {
-        Ok(true) => Finding::good(thing, "mounted"),
+        Ok(true) => Finding::good(subject, "mounted"),
         Ok(false) => Finding::doubtful(
-            &thing,
+            &subject,
             "not mounted; the agent mounts it at startup if it has permission",
             format!("mount -t bpf bpf {}", bpffs.display()),
         ),
         Err(error) => Finding::doubtful(
-            thing,
+            subject,
             format!("cannot access the directory: {error}; the agent creates and mounts it if it has permission"),
             "check `bpffs` in [this]",
         ),
     }
 }
 
-fn clock() -> Finding {
-    let thing = "time namespace";
-    match probe::clock() {
-        Ok(()) => Finding::good(thing, "this process and the kernel use the same clock"),
-        Err(error) => Finding::bad(thing, causes(&error), "start the agent outside the time namespace"),
+fn check_time_namespace() -> Finding {
+    let subject = "time namespace";
+    match probe::check_clock() {
+        Ok(()) => Finding::good(subject, "this process and the kernel use the same clock"),
+        Err(error) => Finding::bad(subject, causes(&error), "start the agent outside the time namespace"),
     }
 }
 
-fn clock_source() -> Finding {
+fn check_clock_source() -> Finding {
     let Ok(source) = fs::read_to_string(CLOCK_SOURCE) else {
         return Finding::good("clock source", "not reported by the kernel");
     };
     let source = source.trim();
-    let thing = format!("clock source {source}");
+    let subject = format!("clock source {source}");
     if SLOW_CLOCKS.contains(&source) {
         let cause = "slow; reading it adds about a microsecond to every packet";
-        return Finding::doubtful(thing, cause, "use a stable TSC; the kernel log shows why it is not in use");
+        return Finding::doubtful(subject, cause, "use a stable TSC; the kernel log shows why it is not in use");
     }
-    Finding::good(thing, "fast")
+    Finding::good(subject, "fast")
 }
 
-/// Asks for what the pulse thread asks for.
-fn scheduler() -> Finding {
-    let thing = "real-time scheduling";
-    let asked = thread::Builder::new().name("doctor".into()).spawn(|| realtime::become_fifo(realtime::PULSE_PRIORITY));
+/// Requests the same priority as the heartbeat thread.
+fn check_scheduler() -> Finding {
+    let subject = "real-time scheduling";
+    let probe =
+        thread::Builder::new().name("doctor".into()).spawn(|| realtime::become_fifo(realtime::HEARTBEAT_PRIORITY));
     let budget = fs::read_to_string("/proc/sys/kernel/sched_rt_runtime_us").unwrap_or_default();
-    match asked.map(|thread| thread.join()) {
+    match probe.map(|thread| thread.join()) {
         Ok(Ok(Ok(()))) if budget.trim() == "0" => Finding::bad(
-            thing,
+            subject,
             "kernel.sched_rt_runtime_us is 0, so real-time threads never run",
             "set it to 950000 or -1",
         ),
-        Ok(Ok(Ok(()))) => Finding::good(thing, "available"),
+        Ok(Ok(Ok(()))) => Finding::good(subject, "available"),
         Ok(Ok(Err(error))) => Finding::bad(
-            thing,
+            subject,
             causes(&error),
             "run this command as root; with cgroup v1 and CONFIG_RT_GROUP_SCHED, set cpu.rt_runtime_us for the \
              agent's cgroup",
         ),
-        Ok(Err(_)) | Err(_) => Finding::bad(thing, "cannot start a test thread", "free some memory"),
+        Ok(Err(_)) | Err(_) => Finding::bad(subject, "cannot start a test thread", "free some memory"),
     }
 }
 
-fn memory() -> Finding {
-    let thing = "locked memory";
+fn check_memory_lock() -> Finding {
+    let subject = "locked memory";
     match realtime::lock_memory() {
-        Ok(()) => Finding::good(thing, "available"),
+        Ok(()) => Finding::good(subject, "available"),
         Err(error) => Finding::bad(
-            thing,
+            subject,
             causes(&error),
             "run this command as root; the systemd unit needs LimitMEMLOCK=infinity",
         ),
@@ -157,10 +167,10 @@ mod tests {
     use crate::Verdict;
 
     #[test]
-    fn what_a_kernel_lacks_is_said_in_plain_words() {
-        let of = |exchange, xdp| taken("Linux".into(), Features { exchange, xdp });
+    fn missing_kernel_features_name_the_required_version() {
+        let of = |exchange, xdp| check_features("Linux".into(), Features { atomic_exchange: exchange, xdp });
         assert_eq!(of(true, true).cause, "Baton's BPF programs load");
         assert!(of(true, false).verdict == Verdict::Good && of(true, false).cause.contains("Linux 5.18"));
-        assert!(of(false, false).verdict == Verdict::Doubtful && of(false, false).next.contains("Linux 5.12"));
+        assert!(of(false, false).verdict == Verdict::Doubtful && of(false, false).remedy.contains("Linux 5.12"));
     }
 }

@@ -1,15 +1,15 @@
-//! `baton doctor`: is this machine fit for Baton, and how short may its lease be?
+//! `baton doctor`: checks whether this machine can run Baton, and how short its lease can be.
 //!
-//! Each check finds out something real (it loads the programs, syncs a file, asks for realtime) and leaves nothing behind. It works
-//! beside a running agent and without one.
+//! Each check performs the real operation (loading the programs, syncing a file, requesting
+//! real-time priority) and cleans up afterward. The checks work with or without a running agent.
 
 mod budget;
 mod disk;
-mod guests;
+mod drbd;
 mod host;
+mod latency;
+mod migration;
 mod network;
-mod pulse;
-mod replication;
 
 use std::time::Duration;
 
@@ -20,82 +20,83 @@ use baton_config::Config;
 
 pub use self::{
     budget::{Budget, Proposal, Tail},
-    pulse::{Measured, Source},
+    latency::{Measurement, Source},
 };
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Good,
-    /// It works, and could be better.
+    /// Baton works, but the setup should be improved.
     Doubtful,
-    /// Baton cannot do its work with it.
+    /// Baton cannot work with this setup.
     Bad,
 }
 
-/// One finding.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// How bad it is.
     pub verdict: Verdict,
-    /// What was looked at.
-    pub thing: String,
-    /// What was found, and what it means.
+    /// The object that was checked.
+    #[serde(rename = "thing")]
+    pub subject: String,
+    /// The observation and its consequence.
     pub cause: String,
     /// The fix, or an optional improvement if the verdict is good. Empty if there is nothing to do.
-    pub next: String,
+    #[serde(rename = "next")]
+    pub remedy: String,
 }
 
-/// What to do where the agent does it.
-pub const BY_ITSELF: &str = "none needed; the agent sets this at startup";
+/// The remedy for a setting that the agent applies automatically.
+pub const SET_AT_STARTUP: &str = "none needed; the agent sets this at startup";
 
 impl Finding {
-    fn good(thing: impl Into<String>, cause: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Good, thing: thing.into(), cause: cause.into(), next: String::new() }
+    fn good(subject: impl Into<String>, cause: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Good, subject: subject.into(), cause: cause.into(), remedy: String::new() }
     }
 
     /// A valid setup with an optional improvement. It is not a warning.
-    fn note(thing: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { next: next.into(), ..Self::good(thing, cause) }
+    fn note(subject: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { remedy: remedy.into(), ..Self::good(subject, cause) }
     }
 
-    fn doubtful(thing: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Doubtful, thing: thing.into(), cause: cause.into(), next: next.into() }
+    fn doubtful(subject: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Doubtful, subject: subject.into(), cause: cause.into(), remedy: remedy.into() }
     }
 
-    fn bad(thing: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Bad, thing: thing.into(), cause: cause.into(), next: next.into() }
+    fn bad(subject: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Bad, subject: subject.into(), cause: cause.into(), remedy: remedy.into() }
     }
 
-    /// The same, where its thing is of use and not needed.
-    fn if_needed(self, needed: bool) -> Self {
-        let verdict = if needed { self.verdict } else { self.verdict.min(Verdict::Doubtful) };
+    /// Downgrades a failure to a warning unless the checked feature is required.
+    fn downgrade_unless(self, required: bool) -> Self {
+        let verdict = if required { self.verdict } else { self.verdict.min(Verdict::Doubtful) };
         Self { verdict, ..self }
     }
 }
 
-/// Looks at the machine. Without a configuration, which may be what is wrong, only at what is the same for every one.
-pub fn examine(config: Option<&Config>) -> Vec<Finding> {
+/// Runs all checks. Without a configuration (which may be invalid), only the checks that do not
+/// depend on one are run.
+pub fn run_checks(config: Option<&Config>) -> Vec<Finding> {
     let is_node = config.and_then(Config::me).is_none_or(|me| me.role == Role::Node);
     let bpffs = config.map_or_else(|| "/sys/fs/bpf".into(), |c| c.this.bpffs.clone());
-    let mut found = host::findings(is_node, &bpffs, config.is_none_or(|c| c.this.realtime));
+    let mut findings = host::findings(is_node, &bpffs, config.is_none_or(|c| c.this.realtime));
     if let Some(config) = config {
-        found.extend(disk::findings(config));
-        found.extend(network::findings(config));
-        found.extend(guests::findings(config));
-        found.extend(replication::findings(config));
+        findings.extend(disk::findings(config));
+        findings.extend(network::findings(config));
+        findings.extend(migration::findings(config));
+        findings.extend(drbd::findings(config));
     }
-    found
+    findings
 }
 
-/// Measures for `time`, and proposes an interval and a lease. `None` where no thread could be started.
-///
-/// `false_failovers` is how many there may be in a year.
-pub fn measure(config: &Config, time: Duration, false_failovers: f64) -> Option<(Vec<Measured>, Proposal)> {
-    let measured = pulse::measure(config, time)?;
-    let budget = Budget { false_failovers, time: u64::try_from(time.as_nanos()).unwrap_or(Nanos::MAX) };
-    let needed = budget.stall(&measured);
-    Some((measured, Proposal::of(needed)))
+/// Measures latencies for `time` and proposes an interval and a lease that cause at most
+/// `false_failovers` per year. Returns `None` if the measuring thread cannot be started.
+pub fn measure(config: &Config, time: Duration, false_failovers: f64) -> Option<(Vec<Measurement>, Proposal)> {
+    let measured = latency::measure(config, time)?;
+    let budget = Budget { false_failovers, duration: u64::try_from(time.as_nanos()).unwrap_or(Nanos::MAX) };
+    let required = budget.worst_stall(&measured);
+    Some((measured, Proposal::for_stall(required)))
 }

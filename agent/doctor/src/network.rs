@@ -1,10 +1,11 @@
-//! The devices: are they there and up, is the backplane as wide as the front, and what of others' sits before the gate?
+//! Checks the network interfaces: their state, MTU, qdisc, offloads, sysctls and third-party XDP
+//! programs.
 
-use super::{BY_ITSELF, Finding};
+use super::{Finding, SET_AT_STARTUP};
 use baton_config::Config;
 use baton_host::causes::causes;
 use baton_kernel::interfaces::Interfaces;
-use baton_kernel::{Device, probe};
+use baton_kernel::{Interface, probe};
 use baton_netlink::{
     RequestSocket,
     link::{self, Link},
@@ -15,27 +16,28 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     let interfaces = match Interfaces::find(config) {
         Ok(interfaces) => interfaces,
         Err(error) => {
-            let next = "bring the interface up, or correct `backplane`, `interfaces` or `name` in the configuration";
-            return vec![Finding::bad("network interfaces", format!("{error:#}"), next)];
+            let remedy = "bring the interface up, or correct `backplane`, `interfaces` or `name` in the configuration";
+            return vec![Finding::bad("network interfaces", format!("{error:#}"), remedy)];
         }
     };
     let mut found = Vec::new();
-    let fronts: Vec<Link> = interfaces.fronts.iter().filter_map(|d| look(d, "interface", &mut found)).collect();
-    let backplane: Vec<Link> = interfaces.links.iter().filter_map(|d| look(d, "backplane", &mut found)).collect();
-    found.extend(width(&fronts, &backplane));
-    for device in &interfaces.fronts {
-        found.push(before_the_gate(device));
-        found.extend(merging(device));
-        found.extend(settings(&sysctl::FRONT, device, BY_ITSELF));
+    let client_links: Vec<Link> =
+        interfaces.client_interfaces.iter().filter_map(|d| check_link(d, "interface", &mut found)).collect();
+    let backplane: Vec<Link> = interfaces.links.iter().filter_map(|d| check_link(d, "backplane", &mut found)).collect();
+    found.extend(check_mtu(&client_links, &backplane));
+    for interface in &interfaces.client_interfaces {
+        found.push(check_xdp(interface));
+        found.extend(check_lro(interface));
+        found.extend(check_sysctls(&sysctl::CLIENT_INTERFACE, interface, SET_AT_STARTUP));
     }
     found.extend(interfaces.links.iter().filter_map(queueing));
-    found.extend(spares(config));
-    if !fronts.is_empty() {
-        // Without a front nothing is steered.
-        for device in &interfaces.links {
-            found.extend(settings(
+    found.extend(check_redundancy(config));
+    if !client_links.is_empty() {
+        // A member without client-facing interfaces never steers packets.
+        for interface in &interfaces.links {
+            found.extend(check_sysctls(
                 &sysctl::BACKPLANE,
-                device,
+                interface,
                 "set it with sysctl, and make it persistent in /etc/sysctl.d",
             ));
         }
@@ -43,28 +45,28 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     found
 }
 
-fn look(device: &Device, what: &str, found: &mut Vec<Finding>) -> Option<Link> {
-    let thing = format!("{what} {}", device.name);
-    let link = RequestSocket::open().and_then(|mut socket| link::by_name(&mut socket, &device.name));
+fn check_link(interface: &Interface, role: &str, found: &mut Vec<Finding>) -> Option<Link> {
+    let subject = format!("{role} {}", interface.name);
+    let link = RequestSocket::open().and_then(|mut socket| link::by_name(&mut socket, &interface.name));
     match link {
         Ok(link) => {
-            found.push(match link.complaint() {
-                Some(complaint) => Finding::bad(thing, complaint, format!("ip -brief link show {}", device.name)),
-                None => Finding::good(thing, format!("up, MTU {}", link.mtu)),
+            found.push(match link.problem() {
+                Some(problem) => Finding::bad(subject, problem, format!("ip -brief link show {}", interface.name)),
+                None => Finding::good(subject, format!("up, MTU {}", link.mtu)),
             });
             Some(link)
         }
         Err(error) => {
-            found.push(Finding::bad(thing, causes(&error), "see `ip -brief link`"));
+            found.push(Finding::bad(subject, causes(&error), "see `ip -brief link`"));
             None
         }
     }
 }
 
-/// Whole packets of the front have to pass the backplane, or a planned move breaks connections.
-fn width(fronts: &[Link], backplane: &[Link]) -> Vec<Finding> {
-    let Some(front) = fronts.iter().max_by_key(|l| l.mtu) else { return Vec::new() };
-    let narrow = backplane.iter().filter(|link| link.mtu < front.mtu);
+/// Full-size client packets must fit through the backplane, or a switchover breaks connections.
+fn check_mtu(client_links: &[Link], backplane: &[Link]) -> Vec<Finding> {
+    let Some(client_link) = client_links.iter().max_by_key(|l| l.mtu) else { return Vec::new() };
+    let narrow = backplane.iter().filter(|link| link.mtu < client_link.mtu);
     narrow
         .map(|link| {
             Finding::doubtful(
@@ -72,41 +74,41 @@ fn width(fronts: &[Link], backplane: &[Link]) -> Vec<Finding> {
                 format!(
                     "{} is smaller than the MTU of interface {} ({}), so switchovers cannot forward \
                      connections over this link",
-                    link.mtu, front.name, front.mtu
+                    link.mtu, client_link.name, client_link.mtu
                 ),
                 format!(
                     "ip link set {} mtu {} (on both nodes; also raise the MTU on the switch)",
-                    link.name, front.mtu
+                    link.name, client_link.mtu
                 ),
             )
         })
         .collect()
 }
 
-/// Queues that share a link fairly, whatever a packet's priority.
-const FAIR: [&str; 4] = ["fq_codel", "fq", "sfq", "cake"];
+/// Qdiscs that share a link fairly and ignore packet priorities.
+const FAIR_QDISCS: [&str; 4] = ["fq_codel", "fq", "sfq", "cake"];
 
-/// Storage traffic on the backplane must not hold up heartbeats.
-fn queueing(device: &Device) -> Option<Finding> {
-    let queueing = RequestSocket::open().and_then(|mut socket| link::queueing(&mut socket, &device.name)).ok()??;
-    late(&device.name, &queueing)
+/// Storage traffic on the backplane must not delay heartbeats.
+fn queueing(interface: &Interface) -> Option<Finding> {
+    let queueing = RequestSocket::open().and_then(|mut socket| link::qdisc(&mut socket, &interface.name)).ok()??;
+    check_qdisc_kind(&interface.name, &queueing)
 }
 
-fn late(device: &str, queueing: &str) -> Option<Finding> {
-    FAIR.contains(&queueing).then(|| {
+fn check_qdisc_kind(interface: &str, queueing: &str) -> Option<Finding> {
+    FAIR_QDISCS.contains(&queueing).then(|| {
         Finding::doubtful(
-            format!("qdisc of backplane {device}"),
+            format!("qdisc of backplane {interface}"),
             format!(
                 "{queueing} does not prioritize heartbeats, so leases may expire if replication or backups \
                  saturate the link"
             ),
-            format!("tc qdisc replace dev {device} root pfifo_fast"),
+            format!("tc qdisc replace dev {interface} root pfifo_fast"),
         )
     })
 }
 
-/// What there is one of, and two would be better.
-fn spares(config: &Config) -> Vec<Finding> {
+/// Reports missing redundancy.
+fn check_redundancy(config: &Config) -> Vec<Finding> {
     let mut found = Vec::new();
     let voters = config.shared.voters.values();
     if voters.clone().count() > 1 && voters.clone().all(|voter| voter.links.len() < 2) {
@@ -117,28 +119,30 @@ fn spares(config: &Config) -> Vec<Finding> {
              client-facing network will do",
         ));
     }
-    let on_the_front = voters.filter(|voter| !voter.front.is_empty() || voter.asks.is_some()).count();
-    if on_the_front == 2 && !config.shared.groups.is_empty() {
-        // As the nodes call it, which is a guess.
-        let device = config.shared.voters.values().find_map(|voter| voter.front.first()).map_or("eth0", String::as_str);
+    let on_client_network =
+        voters.filter(|voter| !voter.interfaces.is_empty() || voter.probe_interface.is_some()).count();
+    if on_client_network == 2 && !config.shared.groups.is_empty() {
+        // Guess the arbiter's interface name from the name that the nodes use.
+        let interface =
+            config.shared.voters.values().find_map(|voter| voter.interfaces.first()).map_or("eth0", String::as_str);
         found.push(Finding::note(
             "VIP reachability probe",
             "the two nodes probe each other; while one is down, VIP reachability is not verified",
             format!(
                 "to let an arbiter probe, connect it to the client-facing network and set `probe_interface = \
-                 \"{device}\"` in its [[voter]] section"
+                 \"{interface}\"` in its [[voter]] section"
             ),
         ));
     }
     found
 }
 
-fn before_the_gate(device: &Device) -> Finding {
-    let thing = format!("XDP on interface {}", device.name);
-    match probe::xdp_program(device.ifindex) {
-        // Baton itself attaches none to a front.
+fn check_xdp(interface: &Interface) -> Finding {
+    let subject = format!("XDP on interface {}", interface.name);
+    match probe::xdp_program(interface.ifindex) {
+        // Baton never attaches an XDP program to a client-facing interface.
         Ok(Some(program)) => Finding::doubtful(
-            thing,
+            subject,
             format!(
                 "third-party XDP program {program} runs before Baton's gate; packets that it answers or \
                  redirects bypass the gate"
@@ -148,33 +152,33 @@ fn before_the_gate(device: &Device) -> Finding {
                  traffic"
             ),
         ),
-        Ok(None) => Finding::good(thing, "no other XDP program is attached"),
-        Err(error) => Finding::doubtful(thing, format!("cannot query XDP programs: {error}"), "bpftool net"),
+        Ok(None) => Finding::good(subject, "no other XDP program is attached"),
+        Err(error) => Finding::doubtful(subject, format!("cannot query XDP programs: {error}"), "bpftool net"),
     }
 }
 
-fn merging(device: &Device) -> Option<Finding> {
-    // A driver that does not say has none.
-    let merges = offload::merges_received(&device.name).unwrap_or(false);
-    merges.then(|| {
+fn check_lro(interface: &Interface) -> Option<Finding> {
+    // A driver that does not report the flag has no LRO.
+    let lro_enabled = offload::lro_enabled(&interface.name).unwrap_or(false);
+    lro_enabled.then(|| {
         Finding::doubtful(
-            format!("offloads of interface {}", device.name),
+            format!("offloads of interface {}", interface.name),
             "large receive offload (LRO) is on; merged packets cannot be forwarded, so switchovers may break \
              connections",
-            format!("ethtool -K {} lro off", device.name),
+            format!("ethtool -K {} lro off", interface.name),
         )
     })
 }
 
-fn settings(requirements: &'static [sysctl::Requirement], device: &Device, next: &str) -> Vec<Finding> {
-    match sysctl::check(requirements, &device.name) {
+fn check_sysctls(requirements: &'static [sysctl::Requirement], interface: &Interface, remedy: &str) -> Vec<Finding> {
+    match sysctl::check(requirements, &interface.name) {
         Ok(found) => found
             .iter()
-            .map(|f| Finding::doubtful(format!("sysctls of {}", device.name), f.to_string(), next))
+            .map(|f| Finding::doubtful(format!("sysctls of {}", interface.name), f.to_string(), remedy))
             .collect(),
         Err(error) => {
             vec![Finding::doubtful(
-                format!("sysctls of {}", device.name),
+                format!("sysctls of {}", interface.name),
                 causes(&error),
                 "check that /proc/sys/net is readable",
             )]
@@ -187,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backplane_that_is_narrower_than_the_front_is_found() {
+    fn backplane_with_smaller_mtu_is_reported() {
         let link = |name: &str, mtu| Link {
             index: 1,
             name: name.into(),
@@ -197,16 +201,18 @@ mod tests {
             running: true,
             ..Link::default()
         };
-        let found = width(&[link("eth0", 9000)], &[link("eth1", 1500), link("eth2", 9000)]);
+        let found = check_mtu(&[link("eth0", 9000)], &[link("eth1", 1500), link("eth2", 9000)]);
         assert_eq!(found.len(), 1);
-        assert!(found[0].next.starts_with("ip link set eth1 mtu 9000"), "{found:?}");
-        assert_eq!(width(&[], &[link("eth1", 1500)]), []);
+        assert!(found[0].remedy.starts_with("ip link set eth1 mtu 9000"), "{found:?}");
+        assert_eq!(check_mtu(&[], &[link("eth1", 1500)]), []);
     }
 
     #[test]
-    fn a_queue_without_priorities_is_found() {
-        assert!(late("eth1", "fq_codel").is_some_and(|found| found.next.contains("eth1 root pfifo_fast")));
-        // Of a NIC with several queues the kernel tells no more.
-        assert!(["pfifo_fast", "mq", "noqueue"].iter().all(|well| late("eth1", well).is_none()));
+    fn qdisc_without_priorities_is_reported() {
+        assert!(
+            check_qdisc_kind("eth1", "fq_codel").is_some_and(|found| found.remedy.contains("eth1 root pfifo_fast"))
+        );
+        // For a multi-queue NIC, the kernel reports only "mq".
+        assert!(["pfifo_fast", "mq", "noqueue"].iter().all(|qdisc| check_qdisc_kind("eth1", qdisc).is_none()));
     }
 }

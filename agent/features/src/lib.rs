@@ -1,1 +1,1 @@
-//! Nothing: this crate is there for its dependencies (see Cargo.toml).
+//! This crate has no code. It exists to unify the features of dependencies (see Cargo.toml).

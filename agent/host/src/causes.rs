@@ -1,8 +1,8 @@
-//! What an error came from.
+//! Formatting of error chains.
 
 use std::error::Error;
 
-/// An error with its causes, in one line.
+/// Formats an error and all of its sources on one line.
 pub fn causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

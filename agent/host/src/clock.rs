@@ -1,27 +1,29 @@
-//! The one clock of Baton: CLOCK_BOOTTIME, which the BPF programs read by `bpf_ktime_get_boot_ns` and which counts suspend.
-//! Where NTP must not hurry it, it is held against the hardware's own count.
+//! Baton measures time with `CLOCK_BOOTTIME`, which includes suspend and which the BPF programs
+//! read through `bpf_ktime_get_boot_ns`. Code that must not be sped up by NTP compares it with the
+//! raw hardware clock.
 
 use rustix::time::{ClockId, clock_gettime};
 
-use baton_cluster::ids::{Date, Nanos};
+use baton_cluster::ids::{Nanos, UnixSeconds};
 
-/// The time of day, in seconds since 1970 (clock_gettime(2), CLOCK_REALTIME): for people alone, since anybody may set it.
-pub fn today() -> Date {
+/// Returns the wall-clock time in seconds since 1970. Use it only for display, because it can be
+/// set arbitrarily.
+pub fn unix_time() -> UnixSeconds {
     u64::try_from(clock_gettime(ClockId::Realtime).tv_sec).unwrap_or(0)
 }
 
-/// How long the machine has been suspended since its boot: what CLOCK_BOOTTIME counts and CLOCK_MONOTONIC leaves out.
-pub fn slept() -> Nanos {
+/// Returns the total time that the machine has been suspended since boot.
+pub fn suspended_time() -> Nanos {
     let running = nanos(ClockId::Monotonic);
     now().saturating_sub(running)
 }
 
-/// Now, in nanoseconds since boot (clock_gettime(2), CLOCK_BOOTTIME).
+/// Returns the time since boot (`CLOCK_BOOTTIME`).
 pub fn now() -> Nanos {
     nanos(ClockId::Boottime)
 }
 
-/// What the hardware has counted since boot (CLOCK_MONOTONIC_RAW): NTP does not bend it, and a suspend stops it.
+/// Returns `CLOCK_MONOTONIC_RAW`, which NTP does not adjust and which stops during suspend.
 pub fn raw() -> Nanos {
     nanos(ClockId::MonotonicRaw)
 }

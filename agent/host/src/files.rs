@@ -1,4 +1,4 @@
-//! Files that are on disk, whole or not at all, when a call returns.
+//! Durable and atomic file operations.
 
 use std::{
     fs::{self, File},
@@ -7,41 +7,42 @@ use std::{
     path::Path,
 };
 
-/// Makes a folder, with those above it where they are missing. A new one is its owner's alone; one that is there stays as it is.
-pub fn make_private(folder: &Path) -> io::Result<()> {
-    let above = folder.parent().map_or(Ok(()), fs::create_dir_all);
-    match above.and_then(|()| fs::DirBuilder::new().mode(0o700).create(folder)) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => Ok(()),
-        made => made,
+/// Creates a directory with mode 0700, along with missing parents. An existing directory keeps its
+/// mode.
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
+    let parent = dir.parent().map_or(Ok(()), fs::create_dir_all);
+    match parent.and_then(|()| fs::DirBuilder::new().mode(0o700).create(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
+        result => result,
     }
 }
 
-/// Whether a folder takes so many bytes more: they are written, and removed again.
-pub fn takes(folder: &Path, bytes: usize) -> io::Result<()> {
-    let trial = folder.join("space.new");
+/// Checks that a directory has room for `bytes` by writing and removing a file of that size.
+pub fn check_free_space(dir: &Path, bytes: usize) -> io::Result<()> {
+    let probe_path = dir.join("space.new");
     let write = || -> io::Result<()> {
-        let mut file = File::create(&trial)?;
+        let mut file = File::create(&probe_path)?;
         file.write_all(&vec![0; bytes])?;
         file.sync_all()
     };
     let written = write();
-    fs::remove_file(&trial).or_else(|error| if written.is_err() { Ok(()) } else { Err(error) })?;
+    fs::remove_file(&probe_path).or_else(|error| if written.is_err() { Ok(()) } else { Err(error) })?;
     written
 }
 
-/// Makes the names in a folder durable: those made, renamed and removed before.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+/// Makes earlier creations, renames and removals in a directory durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
-/// Puts bytes in the place of a file: whole, or not at all. They are on disk when this returns.
+/// Replaces a file atomically. The new contents are durable when this function returns.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let unfinished = path.with_extension("new");
-    let mut file = File::create(&unfinished)?;
+    let temp_path = path.with_extension("new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&unfinished, path)?;
-    path.parent().map_or(Ok(()), sync_folder)
+    fs::rename(&temp_path, path)?;
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 #[cfg(test)]
@@ -51,27 +52,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_folder_is_private_and_an_old_one_stays_as_it_is() {
+    fn new_dir_is_private_and_existing_dir_keeps_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         let new = dir.path().join("above/data");
-        make_private(&new).unwrap();
+        create_private_dir(&new).unwrap();
         assert_eq!(mode(&new), 0o700);
         fs::set_permissions(&new, fs::Permissions::from_mode(0o750)).unwrap();
-        make_private(&new).unwrap();
+        create_private_dir(&new).unwrap();
         assert_eq!(mode(&new), 0o750);
         fs::write(dir.path().join("file"), "").unwrap();
-        assert!(make_private(&dir.path().join("file")).is_err());
+        assert!(create_private_dir(&dir.path().join("file")).is_err());
     }
 
     #[test]
-    fn a_full_disk_is_noticed_and_nothing_is_left() {
+    fn full_disk_is_detected_and_probe_file_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        takes(dir.path(), 4_096).unwrap();
+        check_free_space(dir.path(), 4_096).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-        // Every write to it ends in ENOSPC.
+        // Every write to /dev/full fails with ENOSPC.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("space.new")).unwrap();
-        assert_eq!(takes(dir.path(), 4_096).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(check_free_space(dir.path(), 4_096).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! What a Linux machine gives Baton: its clock, scheduling, processes and files.
+//! Linux facilities that Baton uses: clocks, scheduling, processes and files.
 
 pub mod causes;
 pub mod clock;
@@ -7,7 +7,7 @@ pub mod process;
 pub mod rcu;
 pub mod realtime;
 pub mod repeats;
+pub mod sanitize;
 pub mod secrets;
-pub mod shown;
 pub mod trusted;
 pub mod version;

@@ -1,9 +1,10 @@
-//! Short waits in the kernel while a group with storage is taken over.
+//! Shortens RCU grace periods during the takeover of a group with storage.
 //!
-//! Ending a connection of DRBD, making its device primary, mounting, and moving a process between control groups each wait until no
-//! CPU reads what is replaced (a grace period of RCU), for milliseconds to tens of them. `/sys/kernel/rcu_expedited` has the kernel
-//! interrupt all CPUs instead, which takes microseconds (Documentation/admin-guide/kernel-parameters.txt, `rcupdate.rcu_expedited`).
-//! That disturbs others, so it lasts for seconds only, however long a start takes.
+//! Disconnecting DRBD, promoting it, mounting, and moving a process between cgroups each wait for
+//! an RCU grace period, which takes up to tens of milliseconds. `/sys/kernel/rcu_expedited` makes
+//! the kernel interrupt all CPUs instead, which takes microseconds (see `rcupdate.rcu_expedited` in
+//! kernel-parameters.txt). Because that disturbs other workloads, it is enabled for only a few
+//! seconds, however long the start takes.
 
 use std::{
     fs, io,
@@ -14,52 +15,53 @@ use std::{
 
 use tracing::debug;
 
-const SWITCH: &str = "/sys/kernel/rcu_expedited";
-/// Any number but 0 means yes. By this one an agent knows what an earlier one has left.
-const OURS: &str = "2";
+const SYSFS_PATH: &str = "/sys/kernel/rcu_expedited";
+/// Any nonzero value enables the setting. This value lets an agent recognize what an earlier agent
+/// left behind.
+const ON_BY_BATON: &str = "2";
 const OFF: &str = "0";
 
-/// How long it lasts: most takeovers are over by then.
-const LASTS: Duration = Duration::from_secs(3);
+/// Most takeovers finish within this time.
+const DURATION: Duration = Duration::from_secs(3);
 
-/// How many [`Expedited`] there are.
+/// The number of live [`Expedited`] guards.
 static COUNT: Mutex<u32> = Mutex::new(0);
 
-/// While there is one of these, grace periods are short.
+/// Grace periods are expedited while one of these guards exists.
 struct Expedited;
 
-/// Makes grace periods short for the next seconds; to be called within a runtime. What an operator has set stays as it is, and a kernel
-/// without the switch waits as ever.
+/// Expedites grace periods for the next few seconds. Requires a tokio runtime. Does nothing if an
+/// operator has enabled the setting or the kernel lacks it.
 pub fn expedite() {
-    change(1);
+    adjust_count(1);
     let expedited = Expedited;
     tokio::spawn(async move {
-        tokio::time::sleep(LASTS).await;
+        tokio::time::sleep(DURATION).await;
         drop(expedited);
     });
 }
 
 impl Drop for Expedited {
     fn drop(&mut self) {
-        change(-1);
+        adjust_count(-1);
     }
 }
 
-/// Ends what an agent before this one may have left.
+/// Resets the setting if an earlier agent left it enabled.
 pub fn clean_up() {
-    change(0);
+    adjust_count(0);
 }
 
-fn change(by: i32) {
+fn adjust_count(delta: i32) {
     let mut count = COUNT.lock().unwrap_or_else(PoisonError::into_inner);
-    *count = count.saturating_add_signed(by);
-    if let Err(error) = switch(Path::new(SWITCH), *count > 0) {
+    *count = count.saturating_add_signed(delta);
+    if let Err(error) = set_expedited(Path::new(SYSFS_PATH), *count > 0) {
         debug!(%error, "grace periods are as long as ever");
     }
 }
 
-fn switch(file: &Path, on: bool) -> io::Result<()> {
-    let (from, to) = if on { (OFF, OURS) } else { (OURS, OFF) };
+fn set_expedited(file: &Path, on: bool) -> io::Result<()> {
+    let (from, to) = if on { (OFF, ON_BY_BATON) } else { (ON_BY_BATON, OFF) };
     if fs::read_to_string(file)?.trim() == from { fs::write(file, to) } else { Ok(()) }
 }
 
@@ -68,14 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_baton_has_set_is_taken_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("switch");
+    fn operator_setting_is_left_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("switch");
         for (before, on, after) in
             [("0\n", true, "2"), ("2", false, "0"), ("1\n", true, "1\n"), ("1\n", false, "1\n"), ("0", false, "0")]
         {
             fs::write(&file, before).unwrap();
-            switch(&file, on).unwrap();
+            set_expedited(&file, on).unwrap();
             assert_eq!(fs::read_to_string(&file).unwrap(), after, "{before:?} {on}");
         }
     }

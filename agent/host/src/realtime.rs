@@ -1,44 +1,41 @@
-//! Realtime scheduling and locked memory: what keeps a loaded machine from being taken for a dead one.
+//! Real-time scheduling and locked memory, which keep an overloaded machine from being mistaken for
+//! a dead one.
 
 use std::{io, marker::PhantomData};
 
 use thiserror::Error;
 
-/// SCHED_FIFO priority of the pulse thread; above everything else of Baton's.
-pub const PULSE_PRIORITY: i32 = 60;
-/// SCHED_FIFO priority of the thread that answers heartbeats where no BPF program does.
+/// The SCHED_FIFO priority of the heartbeat thread, the highest in Baton.
+pub const HEARTBEAT_PRIORITY: i32 = 60;
+/// The SCHED_FIFO priority of the thread that acknowledges heartbeats when BPF does not.
 pub const RESPONDER_PRIORITY: i32 = 59;
-/// SCHED_FIFO priority of the core thread: detector, raft, RPC.
+/// The SCHED_FIFO priority of the core thread, which runs the detector, Raft and RPC.
 pub const CORE_PRIORITY: i32 = 50;
-/// SCHED_FIFO priority of the log writer and of the executor.
+/// The SCHED_FIFO priority of the Raft log writer and the executor.
 pub const WORKER_PRIORITY: i32 = 49;
-/// SCHED_FIFO priority of the main thread while the agent starts: above all ordinary work, below all that keeps time.
+/// The SCHED_FIFO priority of the main thread during startup: above normal threads, below all
+/// time-critical ones.
 const START_PRIORITY: i32 = 1;
-/// SCHED_FIFO priority of the thread that writes log lines: the journal stamps a line when it gets it.
+/// The SCHED_FIFO priority of the thread that writes log lines. The journal timestamps a line when
+/// it arrives.
 pub const STDERR_PRIORITY: i32 = 2;
 
-/// Blocks of this size and more go back to the kernel when they are freed.
+/// Allocations of at least this size are returned to the kernel when they are freed.
 #[cfg(target_env = "gnu")]
-const RETURNED_FROM_BYTES: libc::c_int = 512 << 10;
+const MMAP_THRESHOLD_BYTES: libc::c_int = 512 << 10;
 
-/// Why realtime could not be had.
 #[derive(Debug, Error)]
 pub enum RealtimeError {
-    /// The scheduler refused.
     #[error(
         "cannot run thread {thread} with SCHED_FIFO priority {priority}; grant the service CAP_SYS_NICE \
                  (LimitRTPRIO= in the unit), or set `realtime = false` and accept false failovers under load"
     )]
     Scheduler {
-        /// The thread's name.
         thread: String,
-        /// The priority asked for.
         priority: i32,
-        /// The kernel's answer.
         #[source]
         source: io::Error,
     },
-    /// Memory could not be locked.
     #[error(
         "cannot lock the agent's memory (mlockall); set LimitMEMLOCK=infinity in the unit, or set \
                  `realtime = false`"
@@ -46,31 +43,29 @@ pub enum RealtimeError {
     Lock(#[source] io::Error),
 }
 
-/// Gives the calling thread a SCHED_FIFO priority (sched_setscheduler(2)); its children start as ordinary threads.
+/// Gives the calling thread a SCHED_FIFO priority. Threads and processes that it starts do not
+/// inherit it.
 pub fn become_fifo(priority: i32) -> Result<(), RealtimeError> {
     let parameters = libc::sched_param { sched_priority: priority };
-    // SAFETY: pid 0 is the calling thread, and the parameters outlive the call.
-    let answer =
+    // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
+    let result =
         unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK, &raw const parameters) };
-    if answer == 0 {
+    if result == 0 {
         return Ok(());
     }
     let thread = std::thread::current().name().unwrap_or("?").to_owned();
     Err(RealtimeError::Scheduler { thread, priority, source: io::Error::last_os_error() })
 }
 
-/// While there is one of these, the thread that made it goes before all ordinary ones of the machine. Threads that it starts do not.
+/// A guard that runs the current thread ahead of all normal threads. Threads that it starts do not
+/// inherit the priority.
 #[derive(Debug)]
 pub struct PriorityBoost {
-    /// A thread has its own priority.
+    /// The priority belongs to the thread that created the guard.
     _not_send: PhantomData<*const ()>,
 }
 
 impl PriorityBoost {
-    /// Begins it.
-    ///
-    /// # Errors
-    /// [`RealtimeError::Scheduler`].
     pub fn begin() -> Result<Self, RealtimeError> {
         become_fifo(START_PRIORITY).map(|()| Self { _not_send: PhantomData })
     }
@@ -79,32 +74,35 @@ impl PriorityBoost {
 impl Drop for PriorityBoost {
     fn drop(&mut self) {
         let parameters = libc::sched_param { sched_priority: 0 };
-        // Nobody is refused an ordinary priority, but to take the flag back needs a privilege.
+        // Returning to normal priority is always allowed, but clearing SCHED_RESET_ON_FORK needs a
+        // privilege.
         let policy = libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK;
-        // SAFETY: pid 0 is the calling thread, and the parameters outlive the call.
+        // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
         unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) };
     }
 }
 
-/// Locks what is mapped now, and later mappings as they are touched, so that no page fault waits for a disk (mlockall(2)).
+/// Locks current and future mappings as they are touched, so that no page fault waits for a disk
+/// (mlockall(2)).
 pub fn lock_memory() -> Result<(), RealtimeError> {
-    // By itself glibc raises this bound to the largest block that was ever freed, and keeps all below it: a log's segment that was read at
-    // the start would stay locked for good.
+    // By default, glibc raises this threshold to the largest block ever freed and retains smaller
+    // ones. A Raft log segment read at startup would then stay locked forever.
     #[cfg(target_env = "gnu")]
-    // SAFETY: mallopt takes numbers alone.
+    // SAFETY: mallopt takes only integers.
     unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, RETURNED_FROM_BYTES);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
     }
-    // MCL_ONFAULT keeps untouched stacks and arenas out of memory: the resident set stays small.
-    // SAFETY: mlockall takes flags alone.
-    let answer = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
-    if answer == 0 { Ok(()) } else { Err(RealtimeError::Lock(io::Error::last_os_error())) }
+    // MCL_ONFAULT keeps untouched stacks and arenas out of the resident set. SAFETY: mlockall takes
+    // only flags.
+    let result = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
+    if result == 0 { Ok(()) } else { Err(RealtimeError::Lock(io::Error::last_os_error())) }
 }
 
-/// Gives memory back that was used once and is free. Locked pages would stay for good, so the lock is lifted for that moment.
+/// Returns free heap memory to the kernel. Locked pages cannot be released, so memory is unlocked
+/// briefly.
 pub fn trim_locked_memory() -> Result<(), RealtimeError> {
     #[cfg(target_env = "gnu")]
-    // SAFETY: neither call takes a pointer, or changes memory that is in use.
+    // SAFETY: Neither call takes a pointer or modifies memory that is in use.
     unsafe {
         libc::munlockall();
         libc::malloc_trim(0);
@@ -120,7 +118,7 @@ mod tests {
     fn a_fifo_thread_reports_its_policy() {
         std::thread::spawn(|| {
             become_fifo(5).unwrap();
-            // SAFETY: pid 0 is the calling thread.
+            // SAFETY: PID 0 is the calling thread.
             let policy = unsafe { libc::sched_getscheduler(0) };
             assert_eq!(policy & !libc::SCHED_RESET_ON_FORK, libc::SCHED_FIFO);
         })
@@ -129,9 +127,9 @@ mod tests {
     }
 
     #[test]
-    fn a_hurry_ends_and_is_not_handed_on() {
+    fn priority_boost_ends_on_drop_and_is_not_inherited() {
         std::thread::spawn(|| {
-            // SAFETY: pid 0 is the calling thread.
+            // SAFETY: PID 0 is the calling thread.
             let policy = || unsafe { libc::sched_getscheduler(0) } & !libc::SCHED_RESET_ON_FORK;
             let boost = PriorityBoost::begin().unwrap();
             assert_eq!(policy(), libc::SCHED_FIFO);
@@ -144,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impossible_priority_is_refused_with_a_way_out() {
+    fn invalid_priority_error_suggests_a_remedy() {
         std::thread::spawn(|| {
             let error = become_fifo(1_000).unwrap_err();
             assert!(error.to_string().contains("realtime = false"), "{error}");

@@ -1,5 +1,6 @@
-//! Opens files for root in folders where others may write. A link that another user has put into the way could lead to any file of the
-//! machine, so only links of root's, and of the agent's own user, are followed.
+//! Opens files as root in directories that other users can write to. A link planted by another user
+//! could lead to any file on the machine, so only links owned by root or the agent's user are
+//! followed.
 
 use std::{
     ffi::OsString,
@@ -15,28 +16,28 @@ use rustix::{
     process::geteuid,
 };
 
-/// As many as the kernel follows (path_resolution(7)).
+/// The kernel's own limit (path_resolution(7)).
 const LINKS_MAX: usize = 40;
-/// To look at something, and not to open it: neither a device nor a pipe notices.
-const LOOK: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// Flags to inspect a file without opening it, which has no side effects on devices or pipes.
+const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// Opens a file by its whole path. With `OFlags::CREATE` it is made where it is missing, and so are its folders. A named pipe that nobody
-/// reads is an error, and not waited for.
+/// Opens a file by its absolute path. With `OFlags::CREATE`, the file and its parent directories
+/// are created if necessary. Opening a named pipe without a reader fails instead of blocking.
 ///
 /// # Errors
-/// The kernel's; `PermissionDenied` for a link that another user has made.
+/// Returns `PermissionDenied` for a link owned by another user.
 pub fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<File> {
-    let root = || open_path("/", LOOK | OFlags::DIRECTORY, Mode::empty());
-    let mut folder = root()?;
-    let mut ahead = names(path);
+    let root = || open_path("/", PATH_ONLY | OFlags::DIRECTORY, Mode::empty());
+    let mut dir = root()?;
+    let mut remaining = reversed_components(path);
     let mut links = 0;
-    while let Some(name) = ahead.pop() {
-        let found = match openat(&folder, &name, LOOK, Mode::empty()) {
+    while let Some(name) = remaining.pop() {
+        let found = match openat(&dir, &name, PATH_ONLY, Mode::empty()) {
             Ok(found) => found,
-            Err(Errno::NOENT) if ahead.is_empty() => return open_last(&folder, &name, flags, mode),
+            Err(Errno::NOENT) if remaining.is_empty() => return open_last(&dir, &name, flags, mode),
             Err(Errno::NOENT) if flags.contains(OFlags::CREATE) => {
-                match mkdirat(&folder, &name, Mode::from_raw_mode(0o777)) {
-                    Ok(()) | Err(Errno::EXIST) => ahead.push(name),
+                match mkdirat(&dir, &name, Mode::from_raw_mode(0o777)) {
+                    Ok(()) | Err(Errno::EXIST) => remaining.push(name),
                     Err(e) => return Err(e.into()),
                 }
                 continue;
@@ -46,7 +47,7 @@ pub fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<File> {
         let stat = fstat(&found)?;
         if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
             if !is_trusted(&stat) {
-                return Err(refused(
+                return Err(permission_denied(
                     &name,
                     &format!("is a symbolic link owned by user {} and cannot be trusted", stat.st_uid),
                 ));
@@ -57,30 +58,31 @@ pub fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<File> {
             }
             let target = OsString::from_vec(readlinkat(&found, "", Vec::new())?.into_bytes());
             if Path::new(&target).is_absolute() {
-                folder = root()?;
+                dir = root()?;
             }
-            ahead.extend(names(Path::new(&target)));
-        } else if ahead.is_empty() {
-            return open_last(&folder, &name, flags, mode);
+            remaining.extend(reversed_components(Path::new(&target)));
+        } else if remaining.is_empty() {
+            return open_last(&dir, &name, flags, mode);
         } else {
-            folder = found;
+            dir = found;
         }
     }
     Err(Errno::ISDIR.into())
 }
 
-/// The last step: what has become a link meanwhile is refused by the kernel.
-fn open_last(folder: &OwnedFd, name: &OsString, flags: OFlags, mode: Mode) -> io::Result<File> {
+/// Opens the last component. The kernel refuses it if it has been replaced by a symbolic link in
+/// the meantime.
+fn open_last(dir: &OwnedFd, name: &OsString, flags: OFlags, mode: Mode) -> io::Result<File> {
     let opened =
         flags.difference(OFlags::TRUNC) | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let file = File::from(openat(folder, name, opened, mode)?);
-    let (stat, place) = (fstat(&file)?, fstat(folder)?);
-    // A second name of a file elsewhere, where others may give names.
-    let open_to_others = !is_trusted(&place) || place.st_mode & 0o022 != 0;
-    if FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile && stat.st_nlink > 1 && open_to_others {
-        return Err(refused(name, "has multiple hard links and cannot be trusted"));
+    let file = File::from(openat(dir, name, opened, mode)?);
+    let (stat, dir_stat) = (fstat(&file)?, fstat(dir)?);
+    // In a directory that others can write to, the file could be a hard link to a file elsewhere.
+    let writable_by_others = !is_trusted(&dir_stat) || dir_stat.st_mode & 0o022 != 0;
+    if FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile && stat.st_nlink > 1 && writable_by_others {
+        return Err(permission_denied(name, "has multiple hard links and cannot be trusted"));
     }
-    // Whoever gets it expects to wait.
+    // Clear O_NONBLOCK, because the caller expects blocking I/O.
     fcntl_setfl(&file, flags & OFlags::APPEND)?;
     if flags.contains(OFlags::TRUNC) {
         file.set_len(0)?;
@@ -92,14 +94,13 @@ fn is_trusted(stat: &Stat) -> bool {
     stat.st_uid == 0 || stat.st_uid == geteuid().as_raw()
 }
 
-fn refused(name: &OsString, why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {why}", name.display()))
+fn permission_denied(name: &OsString, reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {reason}", name.display()))
 }
 
-/// The names of a path, the first one last.
-fn names(path: &Path) -> Vec<OsString> {
-    let names = path.components().filter(|c| matches!(c, Component::Normal(_) | Component::ParentDir));
-    names.rev().map(|name| name.as_os_str().to_owned()).collect()
+fn reversed_components(path: &Path) -> Vec<OsString> {
+    let reversed_components = path.components().filter(|c| matches!(c, Component::Normal(_) | Component::ParentDir));
+    reversed_components.rev().map(|name| name.as_os_str().to_owned()).collect()
 }
 
 #[cfg(test)]
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_opened_and_made_as_usual() {
+    fn ordinary_files_are_opened_and_created() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         symlink("real/../real", path("link")).unwrap();

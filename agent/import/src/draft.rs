@@ -1,24 +1,20 @@
-//! A configuration of Baton as it is put together, and its text.
+//! An in-memory Baton configuration and its rendering as TOML.
 
 use std::fmt::{self, Write as _};
 
-/// More addresses than this stand in one list, a line each.
+/// A group with more VIPs, routes or rules than this lists them in an array, one per line.
 const SECTIONS_MAX: usize = 2;
-/// A comment's lines are as long as this, at most.
+/// The maximum length of a comment line.
 const WIDTH: usize = 100;
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A string.
     Text(String),
-    /// A whole number.
     Number(i64),
-    /// True or false.
     Flag(bool),
-    /// A list of strings.
     List(Vec<String>),
-    /// A table on one line: one value a node, parameters.
+    /// An inline table, such as per-node values or agent parameters.
     Table(Vec<(String, Value)>),
 }
 
@@ -77,7 +73,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// A string of TOML, on one line: whatever is in the original cannot leave its quotes.
+/// Quotes `text` as a single-line TOML string, so that input cannot inject TOML.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
@@ -93,37 +89,37 @@ fn quoted(text: &str) -> String {
     quoted
 }
 
-/// A key of TOML, in quotes where it needs them.
+/// Returns `key` as a TOML key, quoted if necessary.
 fn bare(key: &str) -> String {
     let plain = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     if plain { key.to_owned() } else { quoted(key) }
 }
 
-/// Keys with their values, and what is said above them.
+/// A TOML table and the comments above it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Section {
-    /// A paragraph each.
+    /// One entry per paragraph.
     pub comments: Vec<String>,
-    /// In the order in which they are written.
+    /// The keys, in output order.
     pub keys: Vec<(&'static str, Value)>,
 }
 
 impl Section {
-    /// The same with one key more.
+    /// Appends a key.
     #[must_use]
     pub fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
         self.keys.push((key, value.into()));
         self
     }
 
-    /// The same with one comment more.
+    /// Appends a comment.
     #[must_use]
-    pub fn remark(mut self, comment: impl Into<String>) -> Self {
+    pub fn comment(mut self, comment: impl Into<String>) -> Self {
         self.comments.push(comment.into());
         self
     }
 
-    /// What a key says, if it is a text.
+    /// Returns the value of `key` if it is a string.
     pub fn text(&self, key: &str) -> Option<&str> {
         self.keys.iter().find_map(|(known, value)| match value {
             Value::Text(text) if *known == key => Some(text.as_str()),
@@ -144,7 +140,7 @@ impl Section {
     }
 }
 
-/// One line a comment where it fits: what people wrote in the original may be of any length.
+/// Appends `text` as a comment, wrapped at [`WIDTH`].
 fn comment_lines(text: &str, to: &mut String) {
     let mut line = String::from("#");
     for word in text.split_whitespace() {
@@ -158,43 +154,41 @@ fn comment_lines(text: &str, to: &mut String) {
     writeln!(to, "{line}").unwrap_or_default();
 }
 
-/// A `[[group]]`, and what belongs to it.
+/// A `[[group]]` and its subtables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
-    /// Its own keys; the first is its name.
-    pub own: Section,
-    /// The sections below it, `vip`, `resource` and so on, in the order in which they are written.
+    /// The keys of the group itself, starting with `name`.
+    pub settings: Section,
+    /// The subtables (`vip`, `resource` and so on), in output order.
     pub parts: Vec<(&'static str, Section)>,
 }
 
 impl Group {
-    /// One with a name.
     pub fn new(name: &str) -> Self {
-        Self { own: Section::default().with("name", name), parts: Vec::new() }
+        Self { settings: Section::default().with("name", name), parts: Vec::new() }
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
-        self.own.text("name").unwrap_or_default()
+        self.settings.text("name").unwrap_or_default()
     }
 
-    /// Its sections of one kind.
-    pub fn all<'g>(&'g self, kind: &'g str) -> impl Iterator<Item = &'g Section> {
+    /// Returns the subtables of one kind.
+    pub fn sections<'g>(&'g self, kind: &'g str) -> impl Iterator<Item = &'g Section> {
         self.parts.iter().filter(move |(known, _)| *known == kind).map(|(_, section)| section)
     }
 
-    /// Adds a section.
     pub fn add(&mut self, kind: &'static str, section: Section) {
         self.parts.push((kind, section));
     }
 
     fn write(&self, to: &mut String) {
-        let plain = |kind| self.all(kind).count() > SECTIONS_MAX && self.all(kind).all(|s| s.comments.is_empty());
-        self.own.write("[[group]]", to);
+        let plain =
+            |kind| self.sections(kind).count() > SECTIONS_MAX && self.sections(kind).all(|s| s.comments.is_empty());
+        self.settings.write("[[group]]", to);
         let lists: Vec<&str> = ["vip", "route", "rule"].into_iter().filter(|kind| plain(kind)).collect();
         for kind in &lists {
             writeln!(to, "{kind} = [").unwrap_or_default();
-            self.all(kind).for_each(|section| writeln!(to, "  {},", section.inline()).unwrap_or_default());
+            self.sections(kind).for_each(|section| writeln!(to, "  {},", section.inline()).unwrap_or_default());
             to.push_str("]\n");
         }
         for (kind, section) in self.parts.iter().filter(|(kind, _)| !lists.contains(kind)) {
@@ -203,23 +197,23 @@ impl Group {
     }
 }
 
-/// The whole file.
+/// A whole configuration file.
 #[derive(Clone, Debug, Default)]
 pub struct Draft {
-    /// What is said at the top.
+    /// The comments at the top of the file.
     pub comments: Vec<String>,
     /// `[cluster]`
     pub cluster: Section,
     /// `[[voter]]`
     pub voters: Vec<Section>,
-    /// Sections of their own beside these, such as fence devices.
+    /// Other top-level arrays of tables, such as fence devices.
     pub others: Vec<(&'static str, Section)>,
     /// `[[group]]`
     pub groups: Vec<Group>,
 }
 
 impl Draft {
-    /// Its text.
+    /// Renders the configuration.
     pub fn text(&self) -> String {
         let mut text = String::new();
         self.comments.iter().for_each(|comment| comment_lines(comment, &mut text));
@@ -236,10 +230,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_toml_whatever_the_original_says() {
+    fn special_characters_produce_valid_toml() {
         let odd = "a\"]\n[x]\ty\\\u{1}\u{7f}ü";
         let mut group = Group::new("web");
-        group.own = group.own.remark("one\n[two] three").with("prefer", Value::Table(vec![("lb.1".into(), 5.into())]));
+        group.settings =
+            group.settings.comment("one\n[two] three").with("prefer", Value::Table(vec![("lb.1".into(), 5.into())]));
         for last in 1..4 {
             group.add("vip", Section::default().with("address", format!("192.0.2.{last}/24")));
         }
@@ -256,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn long_comments_are_broken_between_words() {
+    fn long_comments_wrap_at_word_boundaries() {
         let mut text = String::new();
         comment_lines(&"word ".repeat(60), &mut text);
         assert!(text.lines().count() > 1 && text.lines().all(|l| l.starts_with('#') && l.len() < WIDTH + 1), "{text}");

@@ -1,61 +1,62 @@
-//! `baton import`: configurations of other programs, translated into Baton's.
+//! `baton import`: translates keepalived and Pacemaker configurations.
 //!
-//! Each reader turns its program's language into a [`draft::Draft`], and notes in a [`ledger::Ledger`] what became of every line. What the
-//! original does not say (the backplane, a third machine) comes from [`Wishes`], or stands in the draft as [`TODO`], which `baton check`
-//! refuses by its line.
+//! Each importer builds a [`draft::Draft`] and records the outcome of every input line in a
+//! [`report::Report`]. Information that the input lacks, such as the backplane or an arbiter, comes
+//! from [`ImportOptions`] or is written as [`TODO`], which `baton check` rejects with its line
+//! number.
 
 pub mod draft;
 pub mod keepalived;
-pub mod ledger;
 mod machines;
 mod names;
 pub mod pacemaker;
+pub mod report;
 pub mod source;
 
 pub use baton_joining::draft::Machine;
 pub use machines::TODO;
 
-use self::ledger::Ledger;
+use self::report::Report;
 
-/// What the command line says beside the original: the options of `baton cluster init`.
+/// The command-line options, which supplement the input files.
 #[derive(Clone, Debug, Default)]
-pub struct Wishes {
-    /// The cluster's name.
+pub struct ImportOptions {
+    /// The cluster name.
     pub cluster: Option<String>,
-    /// The nodes, with their backplane addresses, and their fronts where they differ from the original's.
+    /// The nodes with their backplane addresses, and their client-facing interfaces if these differ
+    /// from the input.
     pub nodes: Vec<Machine>,
-    /// The machines that only vote.
     pub arbiters: Vec<Machine>,
-    /// keepalived's priorities of machines whose own file is not at hand.
+    /// The keepalived priorities of nodes whose files are not available.
     pub priorities: Vec<(String, u8)>,
-    /// What stands for a value in the original, such as `{{ vip }}`, and the value.
+    /// Placeholders in the input, such as `{{ vip }}`, and their values.
     pub replacements: Vec<(String, String)>,
 }
 
-/// A configuration of Baton, and what became of the original.
+/// The result of an import.
 #[derive(Debug)]
 pub struct Imported {
-    /// The configuration.
+    /// The generated configuration.
     pub toml: String,
-    /// Whether it holds passwords.
+    /// Whether the configuration contains passwords.
     pub secret: bool,
-    /// What became of each line.
-    pub ledger: Ledger,
-    /// What the original does not say, and how to say it.
+    /// The outcome of each input line.
+    pub report: Report,
+    /// Information that the input lacks, and how to supply it.
     pub questions: Vec<String>,
 }
 
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("keepalived", |bytes| {
     if let Some(text) = source::decode(bytes.to_vec()) {
-        drop(keepalived::import_text(&text, &Wishes::default()));
+        drop(keepalived::import_text(&text, &ImportOptions::default()));
     }
 });
 
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("cib", |bytes| {
     if let Some(text) = source::decode(bytes.to_vec()) {
-        drop(pacemaker::import_text(&text, "cib.xml", &Wishes::default()));
+        drop(pacemaker::import_text(&text, "cib.xml", &ImportOptions::default()));
     }
 });
 

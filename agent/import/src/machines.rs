@@ -1,64 +1,72 @@
-//! The machines of the cluster: what the original says of them, what the command line does, and what is still missing.
+//! Builds the member list from the input and the command line, and asks for what is missing.
 
 use std::net::IpAddr;
 
 use super::{
-    Wishes,
+    ImportOptions,
     draft::{Section, Value},
 };
 
-/// What stands where neither the original nor the command line says what belongs there. `baton check` refuses it by its line.
+/// The placeholder for a value that neither the input nor the command line provides. `baton check`
+/// rejects it.
 pub const TODO: &str = "TODO";
-/// The device where nothing names any.
-pub(crate) const USUAL: &str = "eth0";
-/// A third voter is needed below this.
+/// The interface to assume if none is named.
+pub(crate) const DEFAULT_INTERFACE: &str = "eth0";
+/// A cluster with fewer voters needs an arbiter.
 const VOTERS_MIN: usize = 3;
 
-/// A node as far as it is known.
+/// What is known about a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub name: String,
-    /// Its own address on the network that the original's heartbeats took.
-    pub heartbeats: Option<IpAddr>,
-    /// The devices on which its addresses stand.
-    pub front: Vec<String>,
+    /// The node's address on the network that carried the old heartbeats.
+    pub heartbeat_address: Option<IpAddr>,
+    /// The interfaces that carry the VIPs.
+    pub interfaces: Vec<String>,
 }
 
-/// The `[[voter]]` sections, and what is to be asked.
-/// `alone`: two of them need no third one.
-pub(crate) fn voters(nodes: &[Node], wishes: &Wishes, alone: bool, questions: &mut Vec<String>) -> Vec<Section> {
-    let links = wishes.nodes.iter().chain(&wishes.arbiters).map(|m| m.backplane.len()).max().unwrap_or(1).max(1);
-    // The network of the original's heartbeats is one link, and taken only as a whole.
-    let known = links == 1 && wishes.nodes.is_empty() && nodes.iter().all(|node| node.heartbeats.is_some());
+/// Returns the `[[voter]]` sections and appends the open questions. With `two_nodes`, no arbiter is
+/// added.
+pub(crate) fn voters(
+    nodes: &[Node],
+    options: &ImportOptions,
+    two_nodes: bool,
+    questions: &mut Vec<String>,
+) -> Vec<Section> {
+    let links = options.nodes.iter().chain(&options.arbiters).map(|m| m.backplane.len()).max().unwrap_or(1).max(1);
+    // The old heartbeat network provides one link, and is used only if every node's address is
+    // known.
+    let known = links == 1 && options.nodes.is_empty() && nodes.iter().all(|node| node.heartbeat_address.is_some());
     let mut voters = Vec::new();
     for node in nodes {
-        let wish = wishes.nodes.iter().find(|machine| machine.name == node.name);
-        let given = wish.map(|machine| machine.backplane.clone()).unwrap_or_default();
-        let addresses = if known { node.heartbeats.into_iter().collect() } else { given };
+        let requested = options.nodes.iter().find(|machine| machine.name == node.name);
+        let given = requested.map(|machine| machine.backplane.clone()).unwrap_or_default();
+        let addresses = if known { node.heartbeat_address.into_iter().collect() } else { given };
         let mut voter = voter(voters.len() + 1, &node.name, "node", &addresses, links, "--node", questions);
         if known && voters.is_empty() {
-            voter = voter.remark(
+            voter = voter.comment(
                 "Heartbeats use the same network as before. A dedicated network without client traffic is better; \
                  see docs/reference/configuration.md.",
             );
         }
-        let front: Vec<String> = if node.front.is_empty() { vec![TODO.to_owned()] } else { node.front.clone() };
-        if node.front.is_empty() {
+        let interfaces: Vec<String> =
+            if node.interfaces.is_empty() { vec![TODO.to_owned()] } else { node.interfaces.clone() };
+        if node.interfaces.is_empty() {
             questions.push(format!(
                 "the client-facing interface of {0} (`interfaces`); use `--node {0}=ADDRESS,interface=INTERFACE`",
                 node.name
             ));
         }
-        voters.push(voter.with("interfaces", front));
+        voters.push(voter.with("interfaces", interfaces));
     }
-    for arbiter in &wishes.arbiters {
+    for arbiter in &options.arbiters {
         let number = voters.len() + 1;
         voters.push(voter(number, &arbiter.name, "arbiter", &arbiter.backplane, links, "--arbiter", questions));
     }
-    if voters.len() < VOTERS_MIN && !alone {
+    if voters.len() < VOTERS_MIN && !two_nodes {
         let number = voters.len() + 1;
         let third = voter(number, "arbiter", "arbiter", &[], links, "--arbiter", questions);
-        voters.push(third.remark(
+        voters.push(third.comment(
             "The arbiter is a third machine that only votes. Without it, the failure of one node would stop the \
                  other.",
         ));
@@ -89,34 +97,41 @@ fn voter(
         .with("backplane", backplane)
 }
 
-/// The fronts of a machine: those of the original, under the names that the command line gives them, or beside those.
-pub(crate) fn fronts(own: &[String], given: &[String]) -> Vec<String> {
-    match (own.len(), given.len()) {
-        (0, 0) => vec![USUAL.to_owned()],
-        (_, 0) => own.to_vec(),
+/// Returns the client-facing interfaces of a node. The names from the command line replace the
+/// original ones if there are equally many, and are added to them otherwise.
+pub(crate) fn client_interfaces(original: &[String], given: &[String]) -> Vec<String> {
+    match (original.len(), given.len()) {
+        (0, 0) => vec![DEFAULT_INTERFACE.to_owned()],
+        (_, 0) => original.to_vec(),
         (0, _) => given.to_vec(),
         (all, some) if all == some => given.to_vec(),
         _ => {
-            let more = given.iter().filter(|device| !own.contains(device));
-            own.iter().chain(more).cloned().collect()
+            let more = given.iter().filter(|device| !original.contains(device));
+            original.iter().chain(more).cloned().collect()
         }
     }
 }
 
-/// The names of the nodes: those that are given, then those of the command line, then those that the original mentions.
-pub(crate) fn named(given: Vec<Option<String>>, wishes: &Wishes, mentioned: &[String], count: usize) -> Vec<String> {
-    let mut spare: Vec<String> = Vec::new();
+/// Returns the node names: first those given with the files, then those from `--node`, then those
+/// that the input mentions.
+pub(crate) fn node_names(
+    given: Vec<Option<String>>,
+    options: &ImportOptions,
+    mentioned: &[String],
+    count: usize,
+) -> Vec<String> {
+    let mut unassigned: Vec<String> = Vec::new();
     let here = given.iter().flatten().count();
-    let wanted = wishes.nodes.iter().map(|machine| (&machine.name, true)).chain(mentioned.iter().map(|n| (n, false)));
+    let wanted = options.nodes.iter().map(|machine| (&machine.name, true)).chain(mentioned.iter().map(|n| (n, false)));
     for (name, asked) in wanted {
-        let known = given.iter().flatten().any(|n| n == name) || spare.contains(name);
-        if !known && (asked || here + spare.len() < count.max(given.len())) {
-            spare.push(name.clone());
+        let known = given.iter().flatten().any(|n| n == name) || unassigned.contains(name);
+        if !known && (asked || here + unassigned.len() < count.max(given.len())) {
+            unassigned.push(name.clone());
         }
     }
-    let mut spare = spare.into_iter();
-    let mut names: Vec<Option<String>> = given.into_iter().map(|name| name.or_else(|| spare.next())).collect();
-    names.extend(spare.map(Some));
+    let mut unassigned = unassigned.into_iter();
+    let mut names: Vec<Option<String>> = given.into_iter().map(|name| name.or_else(|| unassigned.next())).collect();
+    names.extend(unassigned.map(Some));
     names.resize(names.len().max(count), None);
     names.into_iter().enumerate().map(|(n, name)| name.unwrap_or_else(|| format!("{TODO}-{}", n + 1))).collect()
 }
@@ -125,36 +140,36 @@ pub(crate) fn named(given: Vec<Option<String>>, wishes: &Wishes, mentioned: &[St
 mod tests {
     use super::*;
 
-    fn wishes(nodes: &[&str]) -> Wishes {
+    fn options(nodes: &[&str]) -> ImportOptions {
         let nodes = nodes.iter().map(|m| m.parse().expect("a machine")).collect();
-        Wishes { nodes, ..Wishes::default() }
+        ImportOptions { nodes, ..ImportOptions::default() }
     }
 
     #[test]
-    fn names_come_from_where_they_are_known() {
+    fn node_names_come_from_files_options_or_config_ids() {
         let given = |names: &[Option<&str>]| names.iter().map(|n| n.map(str::to_owned)).collect::<Vec<_>>();
-        let two = wishes(&["lb1=10.0.0.1", "lb2=10.0.0.2"]);
-        assert_eq!(named(given(&[Some("lb1")]), &two, &[], 2), ["lb1", "lb2"]);
-        assert_eq!(named(given(&[None]), &two, &[], 2), ["lb1", "lb2"]);
-        assert_eq!(named(given(&[Some("lb1")]), &Wishes::default(), &[], 2), ["lb1", "TODO-2"]);
-        assert_eq!(named(given(&[None]), &Wishes::default(), &["a".into(), "b".into()], 2), ["a", "b"]);
-        // A file may be for more machines than are wanted, under other names than theirs.
-        assert_eq!(named(given(&[Some("lb1")]), &two, &["a".into(), "b".into()], 2), ["lb1", "lb2"]);
+        let two = options(&["lb1=10.0.0.1", "lb2=10.0.0.2"]);
+        assert_eq!(node_names(given(&[Some("lb1")]), &two, &[], 2), ["lb1", "lb2"]);
+        assert_eq!(node_names(given(&[None]), &two, &[], 2), ["lb1", "lb2"]);
+        assert_eq!(node_names(given(&[Some("lb1")]), &ImportOptions::default(), &[], 2), ["lb1", "TODO-2"]);
+        assert_eq!(node_names(given(&[None]), &ImportOptions::default(), &["a".into(), "b".into()], 2), ["a", "b"]);
+        // A file can mention more nodes than requested, and under other names.
+        assert_eq!(node_names(given(&[Some("lb1")]), &two, &["a".into(), "b".into()], 2), ["lb1", "lb2"]);
     }
 
     #[test]
-    fn what_is_missing_is_asked_for() {
+    fn missing_addresses_become_questions() {
         let node = |name: &str, last| Node {
             name: name.into(),
-            heartbeats: Some(IpAddr::from([10, 0, 0, last])),
-            front: vec!["eth0".into()],
+            heartbeat_address: Some(IpAddr::from([10, 0, 0, last])),
+            interfaces: vec!["eth0".into()],
         };
         let (nodes, mut questions) = (vec![node("lb1", 1), node("lb2", 2)], Vec::new());
-        let found = voters(&nodes, &Wishes::default(), false, &mut questions);
+        let found = voters(&nodes, &ImportOptions::default(), false, &mut questions);
         assert_eq!((found.len(), questions.len()), (3, 1), "{questions:?}");
         assert!(found[0].keys.contains(&("backplane", ["10.0.0.1"].into())), "{found:?}");
         assert!(found[2].keys.contains(&("backplane", [TODO].into())), "{found:?}");
-        let mut asked = wishes(&["lb1=10.9.0.1,10.8.0.1", "lb2=10.9.0.2,10.8.0.2"]);
+        let mut asked = options(&["lb1=10.9.0.1,10.8.0.1", "lb2=10.9.0.2,10.8.0.2"]);
         asked.arbiters = vec!["arb=10.9.0.3,10.8.0.3".parse().expect("a machine")];
         questions.clear();
         let found = voters(&nodes, &asked, false, &mut questions);

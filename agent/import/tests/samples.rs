@@ -1,6 +1,6 @@
-//! Whole files: what is made of them has no mistakes, and no line of theirs is lost.
+//! Imports whole files and checks that the result is valid and that every input line is reported.
 //!
-//! Set `BATON_IMPORT_SAMPLES` to a folder to try the files in it as well.
+//! Set `BATON_IMPORT_SAMPLES` to a directory to test its files too.
 
 use std::{
     fs,
@@ -9,28 +9,27 @@ use std::{
 
 use baton_config::ClusterKey;
 use baton_import::{
-    Imported, Wishes, keepalived,
-    ledger::{Ledger, Place},
-    pacemaker,
+    ImportOptions, Imported, keepalived, pacemaker,
+    report::{Report, SourceLine},
 };
 
-fn wishes() -> Wishes {
+fn options() -> ImportOptions {
     let machine = |text: &str| text.parse().expect("a machine");
-    Wishes {
+    ImportOptions {
         nodes: vec![machine("lb1=10.99.0.1"), machine("lb2=10.99.0.2")],
         arbiters: vec![machine("arb=10.99.0.3")],
-        ..Wishes::default()
+        ..ImportOptions::default()
     }
 }
 
-/// The files of a kind: those of the project, and those of a folder that is tried besides.
+/// Returns the sample files of one kind, from the project and from `BATON_IMPORT_SAMPLES`.
 fn samples(kind: &str, extension: &str) -> Vec<PathBuf> {
     let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
     let others = std::env::var_os("BATON_IMPORT_SAMPLES").map(PathBuf::from);
     let mut files: Vec<PathBuf> = [Some(own), others]
         .into_iter()
         .flatten()
-        .filter_map(|folder| fs::read_dir(folder.join(kind)).ok())
+        .filter_map(|dir| fs::read_dir(dir.join(kind)).ok())
         .flatten()
         .map(|entry| entry.expect("a file").path())
         .filter(|path| path.extension().is_some_and(|e| e == extension))
@@ -40,8 +39,8 @@ fn samples(kind: &str, extension: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Whether the configuration is accepted as it stands.
-fn accepted(file: &Path, imported: &Imported) -> Result<(), String> {
+/// Checks that the generated configuration is valid without edits.
+fn validate(file: &Path, imported: &Imported) -> Result<(), String> {
     let key = ClusterKey::from_bytes([1; 32]);
     match baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key) {
         Ok(loaded) => {
@@ -49,59 +48,59 @@ fn accepted(file: &Path, imported: &Imported) -> Result<(), String> {
             warnings.iter().for_each(|warning| println!("{warning}"));
             Ok(())
         }
-        Err(mistakes) => Err(format!("{}: {mistakes:#}\n{}", file.display(), imported.toml)),
+        Err(diagnostics) => Err(format!("{}: {diagnostics:#}\n{}", file.display(), imported.toml)),
     }
 }
 
-/// What a line of keepalived.conf has beside comments and braces.
-fn of_keepalived(line: &str) -> bool {
+/// Returns whether a keepalived.conf line has anything besides comments and braces.
+fn has_keepalived_statement(line: &str) -> bool {
     line.split(['#', '!']).next().unwrap_or_default().chars().any(|c| !c.is_whitespace() && !"{}".contains(c))
 }
 
-/// Whether an element begins in a line of XML.
-fn of_xml(line: &str) -> bool {
+/// Returns whether an XML element starts on this line.
+fn has_xml_element(line: &str) -> bool {
     line.match_indices('<').any(|(at, _)| line[at + 1..].starts_with(|c: char| c.is_alphabetic()))
 }
 
-/// The lines of a file with something in them that the ledger does not have.
-fn lost(file: &Path, ledger: &mut Ledger, has_something: fn(&str) -> bool) -> Vec<String> {
+/// Returns the non-empty lines of a file that are missing from the report.
+fn unreported_lines(file: &Path, report: &mut Report, has_something: fn(&str) -> bool) -> Vec<String> {
     let bytes = fs::read(file).expect("a file");
-    let number = ledger.file(&file.display().to_string());
+    let number = report.add_file(&file.display().to_string());
     let text = String::from_utf8_lossy(&bytes);
-    let lost = text
+    let unreported_lines = text
         .lines()
         .enumerate()
-        .filter(|(n, line)| has_something(line) && !ledger.knows(Place { file: number, line: n + 1 }));
-    lost.map(|(n, line)| format!("{}:{}: {line}", file.display(), n + 1)).collect()
+        .filter(|(n, line)| has_something(line) && !report.contains(SourceLine { file: number, line: n + 1 }));
+    unreported_lines.map(|(n, line)| format!("{}:{}: {line}", file.display(), n + 1)).collect()
 }
 
 #[test]
-fn files_of_keepalived_become_configurations_and_no_line_is_lost() {
-    let mut wrong = Vec::new();
+fn keepalived_samples_are_valid_and_fully_reported() {
+    let mut failures = Vec::new();
     for file in samples("keepalived", "conf") {
         let source = keepalived::Source { machine: Some("lb1".to_owned()), path: file.clone() };
-        match keepalived::import(&[source], &wishes()) {
+        match keepalived::import(&[source], &options()) {
             Ok(mut imported) => {
-                wrong.extend(accepted(&file, &imported).err());
-                wrong.extend(lost(&file, &mut imported.ledger, of_keepalived));
+                failures.extend(validate(&file, &imported).err());
+                failures.extend(unreported_lines(&file, &mut imported.report, has_keepalived_statement));
             }
-            Err(error) => wrong.push(format!("{}: {error}", file.display())),
+            Err(error) => failures.push(format!("{}: {error}", file.display())),
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn cibs_become_configurations_and_no_line_is_lost() {
-    let mut wrong = Vec::new();
+fn cib_samples_are_valid_and_fully_reported() {
+    let mut failures = Vec::new();
     for file in samples("pacemaker", "xml") {
-        match pacemaker::import(&file, &wishes()) {
+        match pacemaker::import(&file, &options()) {
             Ok(mut imported) => {
-                wrong.extend(accepted(&file, &imported).err());
-                wrong.extend(lost(&file, &mut imported.ledger, of_xml));
+                failures.extend(validate(&file, &imported).err());
+                failures.extend(unreported_lines(&file, &mut imported.report, has_xml_element));
             }
-            Err(error) => wrong.push(format!("{}: {error}", file.display())),
+            Err(error) => failures.push(format!("{}: {error}", file.display())),
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! A configuration out of a few words: what `baton cluster init` writes when there is none, with comments for whoever edits it later.
+//! Generates the commented configuration that `baton cluster init` writes from its options.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, str::FromStr};
 
@@ -6,17 +6,17 @@ use toml::Value;
 
 use super::invitees::Invitee;
 use baton_cluster::ids::Role;
-use baton_host::secrets::is_telling;
+use baton_host::secrets::is_secret_name;
 
-/// `lb1=10.0.0.1,10.1.0.1,interface=eth0`: a machine. `front=` is the older name of `interface=`.
+/// A member, written as `lb1=10.0.0.1,10.1.0.1,interface=eth0`. `front=` is the older name of
+/// `interface=`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Machine {
-    /// Its name.
     pub name: String,
-    /// Its backplane addresses, one a link.
+    /// The backplane addresses, one per link.
     pub backplane: Vec<IpAddr>,
-    /// Its devices towards the clients; it finds them itself if there are none here.
-    pub front: Vec<String>,
+    /// The client-facing interfaces. If the list is empty, they are detected when the member joins.
+    pub interfaces: Vec<String>,
 }
 
 impl FromStr for Machine {
@@ -24,10 +24,10 @@ impl FromStr for Machine {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, rest) = text.split_once('=').ok_or("expected NAME=ADDRESS, such as lb1=10.0.0.1")?;
-        let mut machine = Self { name: name.to_owned(), backplane: Vec::new(), front: Vec::new() };
+        let mut machine = Self { name: name.to_owned(), backplane: Vec::new(), interfaces: Vec::new() };
         for part in rest.split(',') {
             match part.split_once('=') {
-                Some(("interface" | "front", device)) => machine.front.push(device.to_owned()),
+                Some(("interface" | "front", interface)) => machine.interfaces.push(interface.to_owned()),
                 Some((other, _)) => {
                     return Err(format!("unknown option `{other}`; expected {name}=ADDRESS,interface=INTERFACE"));
                 }
@@ -43,14 +43,11 @@ impl FromStr for Machine {
     }
 }
 
-/// `web=192.0.2.10/24`: a VIP and its group.
+/// A VIP and its group, written as `web=192.0.2.10/24`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vip {
-    /// The group that it moves with.
     pub group: String,
-    /// The address.
     pub address: IpAddr,
-    /// The prefix length of its network.
     pub prefix: u8,
 }
 
@@ -66,14 +63,15 @@ impl FromStr for Vip {
     }
 }
 
-/// `lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password`: what switches a machine off.
+/// A fence device, written as
+/// `lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// The machine.
+    /// The node that the device fences.
     pub node: String,
-    /// The fence agent.
     pub agent: String,
-    /// What it is told; of secrets the file that has them.
+    /// The agent's parameters. The value of a secret parameter is the path of a file that contains
+    /// it.
     pub parameters: Vec<(String, String)>,
 }
 
@@ -96,10 +94,10 @@ impl FromStr for Fence {
 }
 
 impl Fence {
-    /// Its section of the configuration.
+    /// Renders the `[[fence_device]]` section.
     fn section(&self) -> String {
         let table = |secret: bool| {
-            let mine = self.parameters.iter().filter(|(name, _)| is_telling(name) == secret);
+            let mine = self.parameters.iter().filter(|(name, _)| is_secret_name(name) == secret);
             mine.map(|(name, value)| format!("{} = {}", quoted(name), quoted(value))).collect::<Vec<_>>().join(", ")
         };
         let (node, agent) = (quoted(&self.node), quoted(&self.agent));
@@ -116,42 +114,39 @@ impl Fence {
     }
 }
 
-/// What the options say of the whole cluster.
+/// The cluster that the options describe.
 #[derive(Clone, Debug)]
 pub struct Draft {
-    /// The cluster's name.
+    /// The cluster name.
     pub cluster: String,
-    /// Its timing.
+    /// The timing profile.
     pub profile: String,
-    /// The port of heartbeats and RPC, if not the usual one.
+    /// The port for heartbeats and RPC, if it is not the default.
     pub port: Option<u16>,
-    /// Its nodes.
     pub nodes: Vec<Machine>,
-    /// Its arbiters.
     pub arbiters: Vec<Machine>,
-    /// What it serves.
     pub vips: Vec<Vip>,
-    /// What switches its nodes off.
     pub fences: Vec<Fence>,
 }
 
 impl Draft {
-    /// Whether it is two machines without an arbiter.
-    pub fn is_pair(&self) -> bool {
+    /// Returns whether the cluster has two nodes and no arbiter.
+    pub fn is_two_node(&self) -> bool {
         self.nodes.len() == 2 && self.arbiters.is_empty()
     }
 
-    /// The machines, nodes first.
+    /// Returns all members, nodes first.
     pub fn invitees(&self) -> Vec<Invitee> {
-        let invitee = |m: &Machine, role| Invitee::new(&m.name, role, m.backplane.clone(), m.front.clone());
+        let invitee = |m: &Machine, role| Invitee::new(&m.name, role, m.backplane.clone(), m.interfaces.clone());
         let nodes = self.nodes.iter().map(|m| invitee(m, Role::Node));
         nodes.chain(self.arbiters.iter().map(|m| invitee(m, Role::Arbiter))).collect()
     }
 
-    /// The configuration of the first machine. A node whose front is not known yet gets a stand-in, so that the rest can be checked.
+    /// Renders the configuration of member `me`. A node whose interfaces are not known yet gets a
+    /// placeholder, so that the rest can be validated.
     pub fn text(&self, me: &str, invitees: &[Invitee]) -> String {
         let (cluster, profile, me) = (quoted(&self.cluster), quoted(&self.profile), quoted(me));
-        let two = if self.is_pair() {
+        let two = if self.is_two_node() {
             "# Two nodes without an arbiter. See docs/how-to/two-node-cluster.md.\ntwo_nodes = true\n"
         } else {
             ""
@@ -183,14 +178,14 @@ impl Draft {
             );
             text.push_str(&section);
             if invitee.role == Role::Node {
-                let front: Vec<String> = invitee.front.iter().map(|device| quoted(device)).collect();
-                let front = if front.is_empty() { "\"unknown\"".to_owned() } else { front.join(", ") };
-                writeln!(text, "interfaces = [{front}]").unwrap_or_default();
-            } else if let Some(device) = invitee.front.first() {
+                let interfaces: Vec<String> = invitee.interfaces.iter().map(|interface| quoted(interface)).collect();
+                let interfaces = if interfaces.is_empty() { "\"unknown\"".to_owned() } else { interfaces.join(", ") };
+                writeln!(text, "interfaces = [{interfaces}]").unwrap_or_default();
+            } else if let Some(interface) = invitee.interfaces.first() {
                 writeln!(
                     text,
                     "# The interface on which the arbiter probes the VIPs.\nprobe_interface = {}",
-                    quoted(device)
+                    quoted(interface)
                 )
                 .unwrap_or_default();
             }
@@ -218,7 +213,7 @@ impl Draft {
     }
 }
 
-/// What comes from options and other machines cannot leave its quotes.
+/// Quotes `text`, so that values from options and other machines cannot inject TOML.
 fn quoted(text: &str) -> String {
     Value::String(text.to_owned()).to_string()
 }
@@ -243,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_a_configuration_without_mistakes() {
+    fn generated_configuration_is_valid() {
         let (draft, key) = (draft(), ClusterKey::from_bytes([1; 32]));
         let text = draft.text("lb2", &draft.invitees());
         let loaded = config::check_text(Path::new("baton.toml"), &text, Some("lb2"), &key)
@@ -253,12 +248,12 @@ mod tests {
         let shared = &loaded.config.shared;
         assert_eq!((shared.voters.len(), shared.groups.len(), shared.links()), (3, 2, 2));
         assert_eq!(shared.groups.values().map(|g| g.vips.len()).sum::<usize>(), 3);
-        assert_eq!(shared.voter_named("lb1").unwrap().front, ["eth0"]);
-        assert_eq!((shared.voter_named("arb").unwrap().asks.as_deref(), shared.port), (Some("eth2"), 7_500));
+        assert_eq!(shared.voter_named("lb1").unwrap().interfaces, ["eth0"]);
+        assert_eq!((shared.voter_named("arb").unwrap().probe_interface.as_deref(), shared.port), (Some("eth2"), 7_500));
     }
 
     #[test]
-    fn two_machines_are_written_with_what_switches_them_off() {
+    fn two_node_configuration_includes_fence_devices() {
         let fence = |node, ip| {
             format!("{node}=fence_ipmilan,ip={ip},username=baton,password=/etc/baton/ipmi.password").parse().unwrap()
         };
@@ -277,9 +272,9 @@ mod tests {
     }
 
     #[test]
-    fn names_cannot_leave_their_quotes() {
+    fn names_cannot_inject_toml() {
         let mut draft = draft();
-        draft.nodes[1].front = vec!["eth0\"]\n[[group]]\nname = \"x".into()];
+        draft.nodes[1].interfaces = vec!["eth0\"]\n[[group]]\nname = \"x".into()];
         let text = draft.text("lb1", &draft.invitees());
         let error = config::check_text(Path::new("baton.toml"), &text, Some("lb1"), &ClusterKey::from_bytes([1; 32]));
         let error = format!("{:#}", error.err().unwrap());
@@ -287,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_wrong_is_said_with_what_is_right() {
+    fn invalid_options_are_reported_with_the_expected_syntax() {
         for text in ["lb1", "lb1=eth0", "lb1=10.0.0.1,back=eth0"] {
             assert!(text.parse::<Machine>().unwrap_err().contains("expected "), "{text}");
         }

@@ -1,4 +1,4 @@
-//! Puts whole files in their places: never half of one, and nothing is overwritten that an operator did not give up.
+//! Installs files atomically, and overwrites nothing without the operator's consent.
 
 use std::{
     fs::{self, File},
@@ -9,147 +9,140 @@ use std::{
 
 use thiserror::Error;
 
-/// What became of a file.
+/// The result of installing a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Placed {
-    /// It is new.
+pub enum InstallOutcome {
+    /// The file did not exist.
     New,
-    /// It was there with the same content.
-    Same,
-    /// Another one was there, and is kept here.
+    /// The file already had this content.
+    Unchanged,
+    /// A different file was replaced, and is kept at this path.
     Replaced(PathBuf),
 }
 
-/// Why a file was not written.
+/// The reason why a file was not written.
 #[derive(Debug, Error)]
 pub enum FileError {
-    /// Another one is there.
     #[error(
         "{path} already exists with different content; move it away, or use `--force` to replace it and keep \
          it as {backup}"
     )]
     Exists {
-        /// The file.
         path: PathBuf,
-        /// What it would be called.
+        /// The path at which `--force` would keep the existing file.
         backup: PathBuf,
     },
-    /// The file system refuses.
     #[error(
         "cannot write {path}{}",
         if source.kind() == io::ErrorKind::PermissionDenied { " (run this command as root)" } else { "" }
     )]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
-/// Ctrl-C and its like are ignored as long as this lives: for the moment in which files are written.
-pub struct Undisturbed([(libc::c_int, libc::sighandler_t); 3]);
+/// Ignores SIGINT, SIGTERM and SIGHUP until it is dropped, so that writing the files is not
+/// interrupted.
+pub struct SignalGuard([(libc::c_int, libc::sighandler_t); 3]);
 
-impl Undisturbed {
-    /// From now on.
-    pub fn begin() -> Self {
-        // SAFETY: ignoring a signal runs no code of ours; the old handlers are put back as they were.
+impl SignalGuard {
+    pub fn ignore_termination() -> Self {
+        // SAFETY: ignoring a signal installs no handler code, and `drop` restores the previous
+        // handlers.
         Self([libc::SIGINT, libc::SIGTERM, libc::SIGHUP].map(|s| (s, unsafe { libc::signal(s, libc::SIG_IGN) })))
     }
 }
 
-impl Drop for Undisturbed {
+impl Drop for SignalGuard {
     fn drop(&mut self) {
         for (signal, handler) in self.0 {
             if handler != libc::SIG_ERR {
-                // SAFETY: the handler is the one that was there before.
+                // SAFETY: `handler` is the value that `signal` returned for this signal.
                 unsafe { libc::signal(signal, handler) };
             }
         }
     }
 }
 
-/// What stands in a file now, if it is there.
-fn present(path: &Path) -> io::Result<Option<Vec<u8>>> {
+/// Returns the content of a file, or `None` if it does not exist.
+fn read_existing(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
-        // A link to nowhere is there too.
+        // A dangling symlink counts as an existing file.
         Err(error) if error.kind() == io::ErrorKind::NotFound && fs::symlink_metadata(path).is_err() => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Whether [`place`] would write a file, before anything is written.
+/// Checks whether [`install`] would accept a file, without writing anything.
 ///
 /// # Errors
-/// As [`place`].
-pub fn may_place(path: &Path, content: &[u8], force: bool) -> Result<(), FileError> {
-    let there = present(path).map_err(|source| FileError::Io { path: path.to_owned(), source })?;
-    if there.is_none_or(|there| there == content) || force {
+/// See [`install`].
+pub fn check_install(path: &Path, content: &[u8], force: bool) -> Result<(), FileError> {
+    let existing = read_existing(path).map_err(|source| FileError::Io { path: path.to_owned(), source })?;
+    if existing.is_none_or(|existing| existing == content) || force {
         return Ok(());
     }
-    Err(FileError::Exists { path: path.to_owned(), backup: free_name(path) })
+    Err(FileError::Exists { path: path.to_owned(), backup: backup_path(path) })
 }
 
-/// Writes a file with this mode, or leaves the place as it was. Missing folders are made, for root alone.
+/// Writes a file atomically with the given mode. Missing directories are created with mode 0700.
 ///
 /// # Errors
-/// When another file is there and `force` is not given, or the file system refuses.
-pub fn place(path: &Path, content: &[u8], mode: u32, force: bool) -> Result<Placed, FileError> {
-    may_place(path, content, force)?;
+/// Fails if a different file exists and `force` is not set, or on an I/O error.
+pub fn install(path: &Path, content: &[u8], mode: u32, force: bool) -> Result<InstallOutcome, FileError> {
+    check_install(path, content, force)?;
     let failed = |source| FileError::Io { path: path.to_owned(), source };
-    if present(path).map_err(failed)?.is_some_and(|there| there == content) {
-        return Ok(Placed::Same);
+    if read_existing(path).map_err(failed)?.is_some_and(|existing| existing == content) {
+        return Ok(InstallOutcome::Unchanged);
     }
     write(path, content, mode, force).map_err(failed)
 }
 
-/// Makes it as if [`place`] had not been called.
+/// Reverts [`install`].
 ///
 /// # Errors
-/// When the file system refuses.
-pub fn undo(path: &Path, placed: &Placed) -> io::Result<()> {
-    match placed {
-        Placed::New => fs::remove_file(path),
-        Placed::Same => Ok(()),
-        Placed::Replaced(old) => fs::rename(old, path),
+/// Fails on an I/O error.
+pub fn undo(path: &Path, outcome: &InstallOutcome) -> io::Result<()> {
+    match outcome {
+        InstallOutcome::New => fs::remove_file(path),
+        InstallOutcome::Unchanged => Ok(()),
+        InstallOutcome::Replaced(old) => fs::rename(old, path),
     }
 }
 
-fn write(path: &Path, content: &[u8], mode: u32, force: bool) -> io::Result<Placed> {
-    let folder = path.parent().filter(|f| !f.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+fn write(path: &Path, content: &[u8], mode: u32, force: bool) -> io::Result<InstallOutcome> {
+    let dir = path.parent().filter(|f| !f.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
-    // What a power cut has left is of no use.
-    let draft = folder.join(format!(".{name}.new"));
-    drop(fs::remove_file(&draft));
-    let placed = fill(&draft, content, mode).and_then(|()| {
+    // Remove any temporary file that a power failure left behind.
+    let temporary = dir.join(format!(".{name}.new"));
+    drop(fs::remove_file(&temporary));
+    let outcome = write_synced(&temporary, content, mode).and_then(|()| {
         if force && fs::symlink_metadata(path).is_ok() {
-            let backup = free_name(path);
+            let backup = backup_path(path);
             fs::hard_link(path, &backup)?;
-            fs::rename(&draft, path)?;
-            return Ok(Placed::Replaced(backup));
+            fs::rename(&temporary, path)?;
+            return Ok(InstallOutcome::Replaced(backup));
         }
-        // Unlike a rename it fails where something has come meanwhile.
-        fs::hard_link(&draft, path)?;
-        Ok(Placed::New)
+        // Unlike a rename, a link fails if the file was created in the meantime.
+        fs::hard_link(&temporary, path)?;
+        Ok(InstallOutcome::New)
     });
-    // After a rename it is gone.
-    drop(fs::remove_file(&draft));
-    File::open(folder)?.sync_all()?;
-    placed
+    // After a rename, the temporary file no longer exists.
+    drop(fs::remove_file(&temporary));
+    File::open(dir)?.sync_all()?;
+    outcome
 }
 
-fn fill(draft: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(draft)?;
+fn write_synced(temporary: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
     file.write_all(content)?;
-    // Whatever the umask says.
+    // Set the mode explicitly, so that the umask does not affect it.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.sync_all()
 }
 
-/// `baton.toml.old`, `baton.toml.old2`, …
-fn free_name(path: &Path) -> PathBuf {
+/// Returns the first unused name among `baton.toml.old`, `baton.toml.old2` and so on.
+fn backup_path(path: &Path) -> PathBuf {
     let named = |number: u32| {
         let mut name = path.as_os_str().to_owned();
         name.push(if number == 1 { ".old".to_owned() } else { format!(".old{number}") });
@@ -163,33 +156,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_whole_private_and_never_overwritten() {
+    fn install_is_atomic_private_and_keeps_existing_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etc/cluster.key");
-        assert_eq!(place(&path, b"one", 0o600, false).unwrap(), Placed::New);
+        assert_eq!(install(&path, b"one", 0o600, false).unwrap(), InstallOutcome::New);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
-        assert_eq!(place(&path, b"one", 0o600, false).unwrap(), Placed::Same);
-        assert!(matches!(place(&path, b"two", 0o600, false), Err(FileError::Exists { .. })));
+        assert_eq!(install(&path, b"one", 0o600, false).unwrap(), InstallOutcome::Unchanged);
+        assert!(matches!(install(&path, b"two", 0o600, false), Err(FileError::Exists { .. })));
         assert_eq!(fs::read(&path).unwrap(), b"one");
         for (text, backup) in [("two", "etc/cluster.key.old"), ("three", "etc/cluster.key.old2")] {
             let backup = dir.path().join(backup);
-            assert_eq!(place(&path, text.as_bytes(), 0o600, true).unwrap(), Placed::Replaced(backup));
+            assert_eq!(install(&path, text.as_bytes(), 0o600, true).unwrap(), InstallOutcome::Replaced(backup));
         }
         assert_eq!(fs::read(dir.path().join("etc/cluster.key.old2")).unwrap(), b"two");
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 3, "no drafts are left");
-        undo(&path, &Placed::Replaced(dir.path().join("etc/cluster.key.old2"))).unwrap();
+        undo(&path, &InstallOutcome::Replaced(dir.path().join("etc/cluster.key.old2"))).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"two");
-        undo(&path, &Placed::New).unwrap();
+        undo(&path, &InstallOutcome::New).unwrap();
         assert!(!path.exists());
     }
 
     #[test]
-    fn links_are_not_followed() {
+    fn symlinks_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("baton.toml");
         std::os::unix::fs::symlink(dir.path().join("nowhere"), &link).unwrap();
-        assert!(place(&link, b"one", 0o600, false).is_err());
+        assert!(install(&link, b"one", 0o600, false).is_err());
         assert!(!dir.path().join("nowhere").exists());
     }
 }

@@ -1,181 +1,183 @@
-//! Which machine of the configuration somebody is who wants to join, and what he has to bring: pure decisions.
+//! Decides which member a joining machine is and which interfaces it uses. This module does no I/O.
 
 use std::net::IpAddr;
 
-use super::message::{Device, Hello, Refusal};
+use super::message::{Hello, Interface, Refusal};
 use baton_cluster::ids::Role;
-use baton_config::Shared;
+use baton_config::ClusterConfig;
 
-/// A machine of the configuration.
+/// A member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitee {
-    /// Its name.
     pub name: String,
-    /// Node or arbiter.
     pub role: Role,
-    /// Its backplane addresses.
     pub backplane: Vec<IpAddr>,
-    /// Its devices towards the clients; empty on a node whose devices are not known yet.
-    pub front: Vec<String>,
-    /// By whom it was taken.
+    /// The client-facing interfaces; empty for a node whose interfaces are not known yet.
+    pub interfaces: Vec<String>,
+    /// The claim ID of the machine that joined as this member.
     claim: Option<String>,
-    /// Whether it has written all that it needs.
+    /// Whether the machine has installed its files.
     joined: bool,
-    /// Whether nobody may claim it.
-    shut: bool,
+    /// Whether joining as this member is forbidden.
+    excluded: bool,
 }
 
 impl Invitee {
-    /// A machine that nobody has claimed.
-    pub fn new(name: &str, role: Role, backplane: Vec<IpAddr>, front: Vec<String>) -> Self {
-        Self { name: name.to_owned(), role, backplane, front, claim: None, joined: false, shut: false }
+    /// Creates an unclaimed invitee.
+    pub fn new(name: &str, role: Role, backplane: Vec<IpAddr>, interfaces: Vec<String>) -> Self {
+        Self { name: name.to_owned(), role, backplane, interfaces, claim: None, joined: false, excluded: false }
     }
 }
 
-/// All machines of the configuration.
+/// All members of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitees {
     invitees: Vec<Invitee>,
-    /// The VIPs with the prefix lengths of their networks: they tell where the clients are.
+    /// The VIPs and their prefix lengths, which identify the client networks.
     vips: Vec<(IpAddr, u8)>,
-    /// Whether a configuration is there already, in which the fronts stand.
+    /// Whether the configuration already exists, so that the interfaces can no longer change.
     fixed: bool,
 }
 
 impl Invitees {
-    /// The machines of a configuration that is still to be written.
-    pub fn open(invitees: Vec<Invitee>, vips: Vec<(IpAddr, u8)>) -> Self {
+    /// Creates the invitees for a configuration that has not been written yet.
+    pub fn for_new_config(invitees: Vec<Invitee>, vips: Vec<(IpAddr, u8)>) -> Self {
         Self { invitees, vips, fixed: false }
     }
 
-    /// The machines of a configuration that is there.
-    pub fn of(shared: &Shared) -> Self {
+    /// Creates the invitees for an existing configuration.
+    pub fn from_config(shared: &ClusterConfig) -> Self {
         let invitee = |v: &baton_config::Voter| {
-            Invitee::new(&v.name, v.role, v.links.iter().map(|l| l.address).collect(), v.front.clone())
+            Invitee::new(&v.name, v.role, v.links.iter().map(|l| l.address).collect(), v.interfaces.clone())
         };
         Self { invitees: shared.voters.values().map(invitee).collect(), vips: Vec::new(), fixed: true }
     }
 
-    /// Gives a machine its seat, or says why not. The same machine may ask as often as it likes.
+    /// Assigns a machine to a member and returns the member's name. The same machine may repeat the
+    /// request.
     ///
     /// # Errors
-    /// The refusal, for the machine to show.
-    pub fn take(&mut self, hello: &Hello) -> Result<String, Refusal> {
+    /// Returns the refusal to send to the machine.
+    pub fn claim(&mut self, hello: &Hello) -> Result<String, Refusal> {
         let has = |invitee: &Invitee| {
-            hello.devices.iter().flat_map(|d| &d.addresses).any(|(a, _)| invitee.backplane.contains(a))
+            hello.interfaces.iter().flat_map(|d| &d.addresses).any(|(a, _)| invitee.backplane.contains(a))
         };
         let found = match &hello.name {
             Some(name) => self.invitees.iter().position(|s| s.name == *name),
             None => self.invitees.iter().position(has),
         };
         let Some(found) = found else {
-            let free = self.waits_for();
+            let free = self.pending();
             return Err(match &hello.name {
                 Some(name) => Refusal::Unknown { name: name.clone(), free },
                 None => Refusal::Nameless { free },
             });
         };
         let invitee = &self.invitees[found];
-        if invitee.shut {
-            return Err(Refusal::NotInvited { name: invitee.name.clone(), free: self.waits_for() });
+        if invitee.excluded {
+            return Err(Refusal::NotInvited { name: invitee.name.clone(), free: self.pending() });
         }
         if invitee.claim.as_ref().is_some_and(|claim| *claim != hello.claim) {
             return Err(Refusal::Taken { name: invitee.name.clone() });
         }
         // An arbiter keeps the probe interface that `--arbiter` gave it.
-        let front = if invitee.role == Role::Node { self.front(invitee, hello)? } else { invitee.front.clone() };
-        // Its own earlier place, taken by a wrong `--as`, is free again.
+        let interfaces = if invitee.role == Role::Node {
+            self.choose_interfaces(invitee, hello)?
+        } else {
+            invitee.interfaces.clone()
+        };
+        // Release a member that this machine claimed earlier with a wrong `--as`.
         for (at, other) in self.invitees.iter_mut().enumerate() {
-            if at != found && !other.shut && other.claim.as_ref() == Some(&hello.claim) {
+            if at != found && !other.excluded && other.claim.as_ref() == Some(&hello.claim) {
                 (other.claim, other.joined) = (None, false);
                 if !self.fixed {
-                    other.front.clear();
+                    other.interfaces.clear();
                 }
             }
         }
         let invitee = &mut self.invitees[found];
-        invitee.front = front;
+        invitee.interfaces = interfaces;
         invitee.claim = Some(hello.claim.clone());
         Ok(invitee.name.clone())
     }
 
-    fn front(&self, invitee: &Invitee, hello: &Hello) -> Result<Vec<String>, Refusal> {
+    fn choose_interfaces(&self, invitee: &Invitee, hello: &Hello) -> Result<Vec<String>, Refusal> {
         let name = invitee.name.clone();
-        if self.fixed && !hello.front.is_empty() && hello.front != invitee.front {
-            return Err(Refusal::OtherFront { name, front: invitee.front.clone() });
+        if self.fixed && !hello.client_interfaces.is_empty() && hello.client_interfaces != invitee.interfaces {
+            return Err(Refusal::OtherFront { name, front: invitee.interfaces.clone() });
         }
-        let devices: Vec<String> = hello.devices.iter().map(|d| d.name.clone()).collect();
-        let wanted = if hello.front.is_empty() { &invitee.front } else { &hello.front };
+        let devices: Vec<String> = hello.interfaces.iter().map(|d| d.name.clone()).collect();
+        let wanted = if hello.client_interfaces.is_empty() { &invitee.interfaces } else { &hello.client_interfaces };
         if let Some(device) = wanted.iter().find(|device| !devices.contains(device)) {
             return Err(Refusal::NoDevice { name, device: device.clone(), devices, fixed: self.fixed });
         }
         if !wanted.is_empty() {
             return Ok(wanted.clone());
         }
-        // Where a VIP's network is; else the only other device with an address.
-        let near = |d: &&Device| d.addresses.iter().any(|a| self.vips.iter().any(|vip| same_network(a.0, *vip)));
-        // 169.254.0.0/16 is for direct cables: no clients are there.
+        // Choose the interface in a VIP's network, or else the only non-backplane interface with an
+        // address.
+        let near = |d: &&Interface| d.addresses.iter().any(|a| self.vips.iter().any(|vip| same_network(a.0, *vip)));
+        // 169.254.0.0/16 is used for direct cables, which have no clients.
         let cable = |address: &IpAddr| matches!(address, IpAddr::V4(a) if a.is_link_local());
-        let other = |d: &&Device| {
+        let other = |d: &&Interface| {
             d.addresses.iter().any(|(address, _)| !cable(address))
                 && !d.addresses.iter().any(|(address, _)| invitee.backplane.contains(address))
         };
-        let only = |devices: Vec<&Device>| match devices[..] {
+        let only = |devices: Vec<&Interface>| match devices[..] {
             [device] => Some(vec![device.name.clone()]),
             _ => None,
         };
-        let near: Vec<&Device> = hello.devices.iter().filter(near).collect();
-        let found = if near.is_empty() { only(hello.devices.iter().filter(other).collect()) } else { only(near) };
+        let near: Vec<&Interface> = hello.interfaces.iter().filter(near).collect();
+        let found = if near.is_empty() { only(hello.interfaces.iter().filter(other).collect()) } else { only(near) };
         found.ok_or(Refusal::WhichFront { name, devices })
     }
 
-    /// A machine has all that it needs.
-    pub fn joined(&mut self, name: &str) {
+    pub fn mark_joined(&mut self, name: &str) {
         self.invitees.iter_mut().filter(|s| s.name == name).for_each(|s| s.joined = true);
     }
 
-    /// The configuration is written: the fronts stand in it from now on.
-    pub fn settle(&mut self) {
+    /// Records that the configuration has been written, so that the interfaces can no longer
+    /// change.
+    pub fn freeze_interfaces(&mut self) {
         self.fixed = true;
     }
 
-    /// This is the first machine itself, or one that needs nothing: nobody may join as it.
-    pub fn hold(&mut self, name: &str) {
+    /// Forbids joining as this member, because it is the first member or needs no files.
+    pub fn exclude(&mut self, name: &str) {
         for invitee in self.invitees.iter_mut().filter(|s| s.name == name) {
-            (invitee.joined, invitee.shut) = (true, true);
+            (invitee.joined, invitee.excluded) = (true, true);
         }
     }
 
-    /// Only these are waited for, and may join: all others are in the cluster already.
-    pub fn keep(&mut self, names: &[String]) {
+    /// Invites only these members; all others are already in the cluster.
+    pub fn invite_only(&mut self, names: &[String]) {
         let others: Vec<String> = self.invitees.iter().map(|s| s.name.clone()).filter(|s| !names.contains(s)).collect();
-        others.iter().for_each(|name| self.hold(name));
+        others.iter().for_each(|name| self.exclude(name));
     }
 
-    /// Who has not joined yet.
-    pub fn waits_for(&self) -> Vec<String> {
+    /// Returns the members that have not joined yet.
+    pub fn pending(&self) -> Vec<String> {
         self.invitees.iter().filter(|s| !s.joined).map(|s| s.name.clone()).collect()
     }
 
-    /// Whose front is not known yet.
-    pub fn incomplete(&self) -> Vec<String> {
-        let lacks = |s: &&Invitee| s.role == Role::Node && s.front.is_empty();
-        self.invitees.iter().filter(lacks).map(|s| s.name.clone()).collect()
+    /// Returns the nodes whose client-facing interfaces are not known yet.
+    pub fn without_interfaces(&self) -> Vec<String> {
+        let is_incomplete = |s: &&Invitee| s.role == Role::Node && s.interfaces.is_empty();
+        self.invitees.iter().filter(is_incomplete).map(|s| s.name.clone()).collect()
     }
 
-    /// All machines.
     pub fn all(&self) -> &[Invitee] {
         &self.invitees
     }
 
-    /// What the fuzzer and the tests join.
+    /// Returns the cluster that the fuzzer and the tests use.
     #[cfg(any(test, fuzzing))]
     pub(super) fn example() -> Self {
         let invitee =
             |name: &str, role, host: u8| Invitee::new(name, role, vec![IpAddr::from([10, 0, 0, host])], Vec::new());
         let invitees =
             vec![invitee("lb1", Role::Node, 1), invitee("lb2", Role::Node, 2), invitee("arb", Role::Arbiter, 3)];
-        Self::open(invitees, vec![(IpAddr::from([192, 0, 2, 10]), 24)])
+        Self::for_new_config(invitees, vec![(IpAddr::from([192, 0, 2, 10]), 24)])
     }
 }
 
@@ -194,19 +196,19 @@ mod tests {
     use crate::message::PROTOCOL;
 
     #[test]
-    fn a_place_that_was_taken_by_mistake_is_free_again() {
+    fn wrong_claim_is_released_on_retry() {
         let mut invitees = Invitees::example();
         let wrong = Hello { name: Some("lb1".into()), ..hello("b", &[("ens1", "10.0.0.2"), ("ens3", "192.0.2.7")]) };
-        assert_eq!(invitees.take(&wrong), Ok("lb1".into()));
-        invitees.joined("lb1");
-        assert_eq!(invitees.take(&Hello { name: None, ..wrong }), Ok("lb2".into()));
-        assert_eq!(invitees.waits_for(), ["lb1", "lb2", "arb"]);
-        assert_eq!(invitees.all()[0].front, [""; 0]);
-        assert_eq!(invitees.take(&hello("a", &[("eth0", "10.0.0.1"), ("eth1", "192.0.2.6")])), Ok("lb1".into()));
+        assert_eq!(invitees.claim(&wrong), Ok("lb1".into()));
+        invitees.mark_joined("lb1");
+        assert_eq!(invitees.claim(&Hello { name: None, ..wrong }), Ok("lb2".into()));
+        assert_eq!(invitees.pending(), ["lb1", "lb2", "arb"]);
+        assert_eq!(invitees.all()[0].interfaces, [""; 0]);
+        assert_eq!(invitees.claim(&hello("a", &[("eth0", "10.0.0.1"), ("eth1", "192.0.2.6")])), Ok("lb1".into()));
     }
 
     fn hello(claim: &str, devices: &[(&str, &str)]) -> Hello {
-        let device = |(name, address): &(&str, &str)| Device {
+        let device = |(name, address): &(&str, &str)| Interface {
             name: (*name).to_owned(),
             addresses: address.parse().map(|a| (a, 24)).into_iter().collect(),
         };
@@ -214,61 +216,61 @@ mod tests {
             protocol: PROTOCOL,
             claim: claim.into(),
             name: None,
-            front: Vec::new(),
-            devices: devices.iter().map(device).collect(),
+            client_interfaces: Vec::new(),
+            interfaces: devices.iter().map(device).collect(),
         }
     }
 
     #[test]
-    fn a_machine_is_known_by_its_backplane_and_its_front_by_the_vip() {
+    fn member_is_identified_by_backplane_and_interface_by_vip() {
         let mut invitees = Invitees::example();
         let lb2 = hello("b", &[("lo", ""), ("bp0", "10.0.0.2"), ("mgmt", "172.16.0.2"), ("ens3", "192.0.2.2")]);
-        assert_eq!(invitees.take(&lb2), Ok("lb2".into()));
-        assert_eq!(invitees.all()[1].front, ["ens3"]);
-        assert_eq!(invitees.incomplete(), ["lb1"]);
-        assert_eq!(invitees.take(&lb2), Ok("lb2".into()), "it may ask again");
-        assert_eq!(invitees.take(&Hello { claim: "x".into(), ..lb2 }), Err(Refusal::Taken { name: "lb2".into() }));
-        assert_eq!(invitees.take(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()), "an arbiter needs no front");
-        invitees.joined("lb2");
-        assert_eq!(invitees.waits_for(), ["lb1", "arb"]);
+        assert_eq!(invitees.claim(&lb2), Ok("lb2".into()));
+        assert_eq!(invitees.all()[1].interfaces, ["ens3"]);
+        assert_eq!(invitees.without_interfaces(), ["lb1"]);
+        assert_eq!(invitees.claim(&lb2), Ok("lb2".into()), "it may ask again");
+        assert_eq!(invitees.claim(&Hello { claim: "x".into(), ..lb2 }), Err(Refusal::Taken { name: "lb2".into() }));
+        assert_eq!(invitees.claim(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()), "an arbiter needs no front");
+        invitees.mark_joined("lb2");
+        assert_eq!(invitees.pending(), ["lb1", "arb"]);
     }
 
     #[test]
-    fn what_is_not_clear_is_asked_for() {
+    fn ambiguous_requests_are_refused() {
         let mut invitees = Invitees::example();
-        let mut stranger = hello("a", &[("eth0", "172.16.0.9"), ("eth1", "172.16.1.9")]);
-        assert!(matches!(invitees.take(&stranger), Err(Refusal::Nameless { free }) if free.len() == 3));
-        stranger.name = Some("lb9".into());
-        assert!(matches!(invitees.take(&stranger), Err(Refusal::Unknown { .. })));
-        stranger.name = Some("lb1".into());
-        assert!(matches!(invitees.take(&stranger), Err(Refusal::WhichFront { .. })));
-        stranger.front = vec!["eth7".into()];
-        assert!(matches!(invitees.take(&stranger), Err(Refusal::NoDevice { device, .. }) if device == "eth7"));
-        assert_eq!(invitees.waits_for().len(), 3);
-        stranger.front = vec!["eth1".into()];
-        assert_eq!(invitees.take(&stranger), Ok("lb1".into()), "a refusal takes no seat");
-        assert_eq!(invitees.all()[0].front, ["eth1"]);
-        invitees.settle();
-        assert_eq!(invitees.take(&stranger), Ok("lb1".into()));
-        stranger.front = vec!["eth0".into()];
-        assert!(matches!(invitees.take(&stranger), Err(Refusal::OtherFront { .. })), "it is written already");
+        let mut unknown_machine = hello("a", &[("eth0", "172.16.0.9"), ("eth1", "172.16.1.9")]);
+        assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::Nameless { free }) if free.len() == 3));
+        unknown_machine.name = Some("lb9".into());
+        assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::Unknown { .. })));
+        unknown_machine.name = Some("lb1".into());
+        assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::WhichFront { .. })));
+        unknown_machine.client_interfaces = vec!["eth7".into()];
+        assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::NoDevice { device, .. }) if device == "eth7"));
+        assert_eq!(invitees.pending().len(), 3);
+        unknown_machine.client_interfaces = vec!["eth1".into()];
+        assert_eq!(invitees.claim(&unknown_machine), Ok("lb1".into()), "a refusal takes no seat");
+        assert_eq!(invitees.all()[0].interfaces, ["eth1"]);
+        invitees.freeze_interfaces();
+        assert_eq!(invitees.claim(&unknown_machine), Ok("lb1".into()));
+        unknown_machine.client_interfaces = vec!["eth0".into()];
+        assert!(matches!(invitees.claim(&unknown_machine), Err(Refusal::OtherFront { .. })), "it is written already");
     }
 
     #[test]
     fn an_arbiter_keeps_its_probe_interface_when_it_joins() {
         let mut invitees = Invitees::example();
-        invitees.invitees[2].front = vec!["eth2".into()];
-        assert_eq!(invitees.take(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()));
-        assert_eq!(invitees.all()[2].front, ["eth2"]);
+        invitees.invitees[2].interfaces = vec!["eth2".into()];
+        assert_eq!(invitees.claim(&hello("c", &[("eth0", "10.0.0.3")])), Ok("arb".into()));
+        assert_eq!(invitees.all()[2].interfaces, ["eth2"]);
     }
 
     #[test]
-    fn only_those_who_are_invited_may_join() {
+    fn uninvited_members_are_refused() {
         let mut invitees = Invitees::example();
-        invitees.keep(&["arb".into()]);
-        assert_eq!(invitees.waits_for(), ["arb"]);
+        invitees.invite_only(&["arb".into()]);
+        assert_eq!(invitees.pending(), ["arb"]);
         let lb2 = hello("b", &[("bp0", "10.0.0.2"), ("ens3", "192.0.2.2")]);
-        assert_eq!(invitees.take(&lb2), Err(Refusal::NotInvited { name: "lb2".into(), free: vec!["arb".into()] }));
+        assert_eq!(invitees.claim(&lb2), Err(Refusal::NotInvited { name: "lb2".into(), free: vec!["arb".into()] }));
     }
 
     #[test]

@@ -1,21 +1,24 @@
-//! How machines become a cluster: the first one invites (`baton cluster init`), the others join by a token (`baton cluster join`).
+//! Cluster creation: the first member invites (`baton cluster init`), and the others join with a
+//! token (`baton cluster join`).
 //!
-//! The token carries where the first machine listens and a secret that only this invitation knows. The secret is the pre-shared key of
-//! a Noise handshake, so that each side proves to the other that it was given the token, and a stranger learns nothing. Through that
-//! channel the other machine says which devices and addresses it has, and gets the cluster's key and configuration.
+//! The token contains the first member's addresses and a secret that is unique to the invitation.
+//! The secret is the pre-shared key of a Noise handshake, so both sides prove that they have the
+//! token and an eavesdropper learns nothing. Over that channel, the joining machine sends its
+//! interfaces and addresses, and receives the cluster key and configuration.
 //!
-//! [`invitees`] decides who is who, [`host`] serves, [`guest`] asks; [`draft`] writes a configuration out of options, [`files`] puts
-//! whole files in their places. docs/concepts/security.md says what this protects against.
+//! [`server`] and [`client`] are the two sides, [`invitees`] matches machines to members, [`draft`]
+//! generates a configuration from options, and [`files`] installs files atomically.
+//! docs/concepts/security.md describes the threat model.
 
 pub mod channel;
-pub mod devices;
+pub mod client;
 pub mod draft;
 pub mod files;
-pub mod guest;
-pub mod host;
 pub mod invitees;
 mod limit;
+pub mod machine;
 pub mod message;
+pub mod server;
 pub mod token;
 
 #[cfg(test)]

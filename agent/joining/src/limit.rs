@@ -1,4 +1,5 @@
-//! Who may try the handshake: an address that failed too often waits, and a crowd of strangers keeps nobody out.
+//! Limits handshakes: an address with repeated failures is locked out, and idle connections cannot
+//! block a legitimate join.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -6,69 +7,74 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Tries that are forgiven, at once or one after another: an operator may mistype.
-const TRIES: u32 = 5;
-/// For so long nobody listens after them.
-const PAUSE: Duration = Duration::from_secs(10);
-/// Addresses that are remembered; an attacker with more still meets [`CROWD_MAX`].
+/// The number of concurrent or consecutive attempts allowed per address, since an operator may
+/// mistype the token.
+const ATTEMPTS_MAX: u32 = 5;
+/// How long an address is locked out after its last attempt.
+const LOCKOUT: Duration = Duration::from_secs(10);
+/// The maximum number of tracked addresses. An attacker with more is still limited by
+/// [`PENDING_MAX`].
 const ADDRESSES_MAX: usize = 4096;
-/// Connections at once that have proved nothing yet. Who knows the token needs a moment to prove it, so the oldest makes room.
-pub(super) const CROWD_MAX: usize = 64;
+/// The maximum number of unauthenticated connections. A token holder authenticates quickly, so the
+/// oldest connection is evicted.
+pub(super) const PENDING_MAX: usize = 64;
 
-/// Connections and tries of those who have not proved yet that they know the token.
+/// Tracks the attempts and connections of unauthenticated peers.
 #[derive(Debug, Default)]
-pub(super) struct Limit {
-    tries: HashMap<IpAddr, (u32, Instant)>,
-    crowd: VecDeque<(u64, TcpStream)>,
-    /// How many have begun so far.
+pub(super) struct HandshakeLimiter {
+    attempts: HashMap<IpAddr, (u32, Instant)>,
+    pending: VecDeque<(u64, TcpStream)>,
+    /// The number of handshakes started so far.
     pub(super) entered: u64,
     failed: u64,
 }
 
-impl Limit {
-    /// Whether somebody there may try; the try counts until it has [`succeeded`](Self::succeeded).
+impl HandshakeLimiter {
+    /// Returns whether an address may attempt a handshake. The attempt counts until it has
+    /// [`succeeded`](Self::succeeded).
     pub fn admits(&mut self, from: IpAddr, now: Instant) -> bool {
-        if self.tries.len() >= ADDRESSES_MAX {
-            self.tries.retain(|_, (_, last)| now.duration_since(*last) < PAUSE);
+        if self.attempts.len() >= ADDRESSES_MAX {
+            self.attempts.retain(|_, (_, last)| now.duration_since(*last) < LOCKOUT);
         }
-        if self.tries.len() >= ADDRESSES_MAX && !self.tries.contains_key(&from) {
+        if self.attempts.len() >= ADDRESSES_MAX && !self.attempts.contains_key(&from) {
             return true;
         }
-        let (count, last) = self.tries.entry(from).or_insert((0, now));
-        if now.duration_since(*last) >= PAUSE {
+        let (count, last) = self.attempts.entry(from).or_insert((0, now));
+        if now.duration_since(*last) >= LOCKOUT {
             *count = 0;
         }
-        if *count >= TRIES {
+        if *count >= ATTEMPTS_MAX {
             return false;
         }
         (*count, *last) = (*count + 1, now);
         true
     }
 
-    /// A connection begins its handshake. Returns its number for [`leave`](Self::leave).
-    pub fn enter(&mut self, tcp: TcpStream) -> u64 {
-        if self.crowd.len() >= CROWD_MAX
-            && let Some((_, oldest)) = self.crowd.pop_front()
+    /// Registers a handshake and returns its ID for [`end_handshake`](Self::end_handshake).
+    pub fn begin_handshake(&mut self, tcp: TcpStream) -> u64 {
+        if self.pending.len() >= PENDING_MAX
+            && let Some((_, oldest)) = self.pending.pop_front()
         {
-            // Its thread wakes up and ends. It may have been closed already.
+            // The shutdown wakes the connection's thread, which then exits. The socket may already
+            // be closed.
             drop(oldest.shutdown(Shutdown::Both));
         }
         self.entered += 1;
-        self.crowd.push_back((self.entered, tcp));
+        self.pending.push_back((self.entered, tcp));
         self.entered
     }
 
-    /// Its handshake is over, well or not.
-    pub fn leave(&mut self, number: u64) {
-        self.crowd.retain(|(one, _)| *one != number);
+    /// Unregisters a handshake, whether or not it succeeded.
+    pub fn end_handshake(&mut self, number: u64) {
+        self.pending.retain(|(one, _)| *one != number);
     }
 
-    /// Somebody there knows the token.
+    /// Clears the attempts of an address that has authenticated.
     pub fn succeeded(&mut self, from: IpAddr) {
-        self.tries.remove(&from);
+        self.attempts.remove(&from);
     }
 
-    /// A handshake failed. Returns how many have failed so far, of all addresses.
+    /// Counts a failed handshake and returns the total over all addresses.
     pub fn failed(&mut self) -> u64 {
         self.failed += 1;
         self.failed
@@ -82,44 +88,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_fails_too_often_waits_and_nobody_else_does() {
-        let (mut limit, now) = (Limit::default(), Instant::now());
+    fn repeated_failures_lock_out_only_that_address() {
+        let (mut limit, now) = (HandshakeLimiter::default(), Instant::now());
         let (bad, good) = (IpAddr::from([10, 0, 0, 9]), IpAddr::from([10, 0, 0, 2]));
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             assert!(limit.admits(bad, now) && limit.admits(good, now));
             limit.succeeded(good);
         }
         assert!(!limit.admits(bad, now) && limit.admits(good, now));
-        let later = now + PAUSE;
-        for _ in 0..TRIES {
+        let later = now + LOCKOUT;
+        for _ in 0..ATTEMPTS_MAX {
             assert!(limit.admits(bad, later), "old failures are forgotten");
         }
         assert!(!limit.admits(bad, later));
     }
 
     #[test]
-    fn the_memory_is_bounded() {
-        let (mut limit, now) = (Limit::default(), Instant::now());
+    fn tracked_addresses_are_bounded() {
+        let (mut limit, now) = (HandshakeLimiter::default(), Instant::now());
         for number in 0..10_000u32 {
             assert!(limit.admits(IpAddr::from(number.to_be_bytes()), now));
         }
-        assert_eq!(limit.tries.len(), ADDRESSES_MAX);
+        assert_eq!(limit.attempts.len(), ADDRESSES_MAX);
     }
 
     #[test]
-    fn the_oldest_makes_room() {
+    fn oldest_pending_handshake_is_evicted() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let mut limit = Limit::default();
+        let mut limit = HandshakeLimiter::default();
         let mut enter = || {
             let there = TcpStream::connect(address).unwrap();
-            (limit.enter(listener.accept().unwrap().0), there)
+            (limit.begin_handshake(listener.accept().unwrap().0), there)
         };
-        let mut all: Vec<_> = (0..=CROWD_MAX).map(|_| enter()).collect();
+        let mut all: Vec<_> = (0..=PENDING_MAX).map(|_| enter()).collect();
         assert_eq!(all[0].1.read(&mut [0]).unwrap(), 0, "it is closed");
         all[1].1.set_nonblocking(true).unwrap();
         assert!(all[1].1.read(&mut [0]).is_err(), "the next one is not");
-        all.iter().for_each(|(number, _)| limit.leave(*number));
-        assert!(limit.crowd.is_empty());
+        all.iter().for_each(|(number, _)| limit.end_handshake(*number));
+        assert!(limit.pending.is_empty());
     }
 }

@@ -1,70 +1,71 @@
-//! What the two sides tell each other, as JSON inside the encrypted channel. Everything is owned text of bounded length.
+//! The messages of the join protocol, sent as JSON over the encrypted channel. Their size is
+//! bounded.
 
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
-/// Grows when two versions can no longer understand each other.
+/// The protocol version, which increases with every incompatible change.
 pub const PROTOCOL: u16 = 1;
-/// What a machine says of itself is no longer than this, in bytes: some thousand devices.
+/// The maximum size of a [`Hello`], enough for several thousand interfaces.
 pub const HELLO_BYTES_MAX: usize = 1 << 20;
-/// An answer carries a configuration of at most 4 MiB, in which JSON escapes some characters.
-pub const ANSWER_BYTES_MAX: usize = 9 << 20;
+/// A response contains a configuration of up to 4 MiB, which JSON escaping enlarges.
+pub const RESPONSE_BYTES_MAX: usize = 9 << 20;
 
-/// A network device of the machine that wants to join.
+/// A network interface of the joining machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Device {
-    /// Its name.
+pub struct Interface {
     pub name: String,
-    /// Its addresses with their prefix lengths; none of loopback's own.
+    /// The addresses and their prefix lengths, excluding loopback addresses.
     pub addresses: Vec<(IpAddr, u8)>,
 }
 
-/// The first message of a machine that wants to join.
+/// The first message from a joining machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// [`PROTOCOL`].
     pub protocol: u16,
-    /// The same each time that the same machine asks: see [`super::devices::claim`].
+    /// Identifies the machine across retries; see [`super::machine::claim_id`].
     pub claim: String,
-    /// Who it is, if the operator said so.
+    /// The member name, if the operator specified it.
     pub name: Option<String>,
-    /// Its devices towards the clients, if the operator named them.
-    pub front: Vec<String>,
-    /// All its devices.
-    pub devices: Vec<Device>,
+    /// The client-facing interfaces, if the operator specified them.
+    #[serde(rename = "front")]
+    pub client_interfaces: Vec<String>,
+    /// All interfaces of the machine.
+    #[serde(rename = "devices")]
+    pub interfaces: Vec<Interface>,
 }
 
-/// The second and last one: all is written.
+/// The second and last message from a joining machine, which confirms that its files are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {}
 
-/// What the first machine answers.
+/// A message from the first member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
-pub enum Answer {
-    /// The configuration lacks what these machines will say; ask no more, the next answer comes by itself.
+pub enum Response {
+    /// The configuration needs information from other machines. The next response follows without a
+    /// request.
     Wait {
-        /// Their names.
+        /// The names of those machines.
         missing: Vec<String>,
     },
-    /// All that a machine needs.
     Welcome(Welcome),
-    /// It may not join, or not so.
     Refused(Refusal),
-    /// The answer to [`Done`]: it is counted among those that have joined.
+    /// Acknowledges [`Done`]: the machine now counts as joined.
     Bye,
 }
 
-/// What a machine takes home.
+/// The data that a joining machine installs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// Which machine of the configuration it is.
+    /// The machine's member name.
     pub name: String,
-    /// The cluster's key, as it stands in its file.
+    /// The content of the cluster key file.
     pub key: String,
-    /// The first machine's configuration.
+    /// The first member's configuration.
     pub configuration: String,
 }
 
@@ -74,59 +75,49 @@ impl std::fmt::Debug for Welcome {
     }
 }
 
-/// Why a machine may not join, and what would help.
+/// The reason why a machine may not join.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum Refusal {
-    /// Another version.
     #[error(
         "the first member uses join protocol {theirs}, but this machine uses {PROTOCOL}; install the same \
          version on both"
     )]
     Protocol {
-        /// What the first machine speaks.
+        /// The first member's protocol version.
         theirs: u16,
     },
-    /// No address tells which machine it is.
+    /// None of the machine's addresses identifies a member.
     #[error(
         "this machine has none of the cluster's backplane addresses; bring up its backplane interface, or \
          specify its name with `--as NAME` (not joined yet: {})",
         list(free)
     )]
     Nameless {
-        /// Who has not joined yet.
+        /// The members that have not joined yet.
         free: Vec<String>,
     },
-    /// The configuration has no such machine.
     #[error("the configuration has no member \"{name}\" (not joined yet: {})", list(free))]
     Unknown {
-        /// The name that was given.
         name: String,
-        /// Who has not joined yet.
+        /// The members that have not joined yet.
         free: Vec<String>,
     },
-    /// Somebody else has that place.
     #[error(
         "another machine has already joined as {name}. If that was one of your machines, restart `baton \
          cluster init`. Otherwise the token has leaked: stop `baton cluster init`, move its key file away so \
          that a new key is generated, start it again, and rejoin all members with `--force`"
     )]
-    Taken {
-        /// The machine.
-        name: String,
-    },
-    /// That machine is not waited for.
+    Taken { name: String },
     #[error(
         "{name} is not invited, because it is the first member or was excluded by `--only` (not joined yet: {})",
         list(free)
     )]
     NotInvited {
-        /// The machine.
         name: String,
-        /// Who has not joined yet.
+        /// The members that have not joined yet.
         free: Vec<String>,
     },
-    /// A device that it should have is not there.
     #[error("{name} has no interface {device} (available: {}); {}", list(devices),
         if *fixed {
             "correct `interfaces` on the first member and restart `baton cluster init`"
@@ -135,37 +126,34 @@ pub enum Refusal {
         }
     )]
     NoDevice {
-        /// The machine.
         name: String,
-        /// What is missing.
+        /// The missing interface.
         device: String,
-        /// What is there.
+        /// The available interfaces.
         devices: Vec<String>,
-        /// Whether a configuration says so.
+        /// Whether the missing interface comes from an existing configuration.
         fixed: bool,
     },
-    /// It cannot be told where its clients are.
+    /// The client-facing interface cannot be detected.
     #[error(
         "cannot detect the client-facing interface of {name}; specify it with `--interface INTERFACE` \
          (available: {})",
         list(devices)
     )]
     WhichFront {
-        /// The machine.
         name: String,
-        /// What is there.
+        /// The available interfaces.
         devices: Vec<String>,
     },
-    /// The configuration is there already and says something else.
+    /// The existing configuration specifies other interfaces.
     #[error(
         "the configuration sets the interfaces of {name} to {}; omit `--interface`, or correct the file on the \
          first member and restart `baton cluster init`",
         list(front)
     )]
     OtherFront {
-        /// The machine.
         name: String,
-        /// What the configuration says.
+        /// The interfaces in the configuration.
         front: Vec<String>,
     },
 }
@@ -174,12 +162,12 @@ fn list(names: &[String]) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
-/// Reads a message. The text of an error names no content.
+/// Decodes a message. The error text never includes message content.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|e| format!("an invalid message (line {}, column {})", e.line(), e.column()))
 }
 
-/// Reads a hello; one of another version is refused by name, whatever else it holds.
+/// Decodes a hello. One with another protocol version is refused regardless of its other fields.
 pub(super) fn decode_hello(bytes: &[u8]) -> Result<Result<Hello, Refusal>, String> {
     #[derive(Deserialize)]
     struct Version {
@@ -194,9 +182,9 @@ pub(super) fn decode_hello(bytes: &[u8]) -> Result<Result<Hello, Refusal>, Strin
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("joining", |bytes| {
     if let Ok(Ok(hello)) = decode_hello(bytes) {
-        drop(super::invitees::Invitees::example().take(&hello));
+        drop(super::invitees::Invitees::example().claim(&hello));
     }
-    if let Ok(Answer::Refused(refusal)) = decode(bytes) {
+    if let Ok(Response::Refused(refusal)) = decode(bytes) {
         refusal.to_string();
     }
 });
@@ -206,14 +194,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hello_of_another_version_is_refused_by_name() {
+    fn hello_with_another_protocol_version_is_refused() {
         let refused = decode_hello(br#"{"protocol":9,"something":"new"}"#);
         assert_eq!(refused, Ok(Err(Refusal::Protocol { theirs: PROTOCOL })));
         assert!(decode_hello(b"{}").is_err() && decode_hello(br#"{"protocol":1}"#).is_err());
     }
 
     #[test]
-    fn the_key_is_in_no_log() {
+    fn debug_output_omits_the_key() {
         let welcome = Welcome { name: "lb2".into(), key: "secret".into(), configuration: "secret".into() };
         assert_eq!(format!("{welcome:?}"), "Welcome(lb2, …)");
     }

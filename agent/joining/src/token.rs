@@ -1,7 +1,9 @@
-//! The token: what the operator copies to the other machines. Short enough to be typed where nothing can be pasted.
+//! The token that the operator copies to the other machines. It is short enough to type where
+//! pasting is not possible.
 //!
-//! Version, port, the addresses each behind its length, the secret, and two bytes that find typing errors; written with the digits and
-//! letters that cannot be mistaken for one another (Crockford's base 32), in any case, with dashes wherever one likes.
+//! It contains a version, the port, length-prefixed addresses, the secret and a two-byte checksum.
+//! The encoding is Crockford's base 32, which is case-insensitive, avoids similar characters and
+//! ignores dashes.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
@@ -10,23 +12,21 @@ use rand::{TryRngCore, rngs::OsRng};
 use thiserror::Error;
 
 const VERSION: u8 = 1;
-/// 128 bits: nobody guesses them, not even with a recorded handshake at hand.
+/// 128 bits, which resists guessing even with a recorded handshake.
 const SECRET_BYTES: usize = 16;
 const CHECK_BYTES: usize = 2;
-/// As many as a voter has backplane links.
+/// The maximum number of backplane links of a voter.
 pub const ADDRESSES_MAX: usize = 4;
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Why a text is no token.
+/// The reason why a token is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// It holds a character that no token has.
     #[error("the token contains the invalid character {0:?}; copy it again from the output of `baton cluster init`")]
     Character(char),
-    /// Too short, too long, or with a typing error.
+    /// The token is too short, too long or mistyped.
     #[error("the token is incomplete or mistyped; copy it again from the output of `baton cluster init`")]
-    Damaged,
-    /// Made by another version.
+    Malformed,
     #[error(
         "the token has format {0}, but this binary supports format {VERSION}; install the same version on all \
          members"
@@ -34,10 +34,11 @@ pub enum TokenError {
     Version(u8),
 }
 
-/// Where the first machine listens, and what proves that somebody was invited. The secret is shown by [`fmt::Display`] alone.
+/// The first member's addresses and the secret of the invitation. Only [`fmt::Display`] reveals the
+/// secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// The addresses, one a backplane link as a rule.
+    /// Usually one address per backplane link.
     pub addresses: Vec<IpAddr>,
     /// The TCP port.
     pub port: u16,
@@ -45,38 +46,38 @@ pub struct Token {
 }
 
 impl Token {
-    /// A token with a new secret.
+    /// Creates a token with a new secret.
     ///
     /// # Errors
-    /// When the kernel gives no random bytes.
+    /// Fails if the kernel provides no random bytes.
     pub fn new(addresses: Vec<IpAddr>, port: u16) -> Result<Self, String> {
         let mut secret = [0; SECRET_BYTES];
         OsRng.try_fill_bytes(&mut secret).map_err(|e| format!("cannot get random bytes from the kernel: {e}"))?;
         Ok(Self { addresses, port, secret })
     }
 
-    /// The pre-shared key of the handshake.
+    /// Derives the pre-shared key of the handshake.
     pub fn psk(&self) -> [u8; 32] {
         Blake2s256::new().chain_update(b"baton join psk 1").chain_update(self.secret).finalize().into()
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, TokenError> {
-        let (body, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(TokenError::Damaged)?;
+        let (body, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(TokenError::Malformed)?;
         if checksum(body) != *check {
-            return Err(TokenError::Damaged);
+            return Err(TokenError::Malformed);
         }
-        let (body, secret) = body.split_last_chunk::<SECRET_BYTES>().ok_or(TokenError::Damaged)?;
-        let [version, high, low, addresses @ ..] = body else { return Err(TokenError::Damaged) };
+        let (body, secret) = body.split_last_chunk::<SECRET_BYTES>().ok_or(TokenError::Malformed)?;
+        let [version, high, low, addresses @ ..] = body else { return Err(TokenError::Malformed) };
         if *version != VERSION {
             return Err(TokenError::Version(*version));
         }
-        let addresses = addresses_in(addresses).filter(|a| (1..=ADDRESSES_MAX).contains(&a.len()));
-        let addresses = addresses.ok_or(TokenError::Damaged)?;
+        let addresses = parse_addresses(addresses).filter(|a| (1..=ADDRESSES_MAX).contains(&a.len()));
+        let addresses = addresses.ok_or(TokenError::Malformed)?;
         Ok(Self { addresses, port: u16::from_be_bytes([*high, *low]), secret: *secret })
     }
 }
 
-fn addresses_in(mut bytes: &[u8]) -> Option<Vec<IpAddr>> {
+fn parse_addresses(mut bytes: &[u8]) -> Option<Vec<IpAddr>> {
     let mut found = Vec::new();
     while let Some((length, rest)) = bytes.split_first() {
         let (address, rest) = rest.split_at_checked(usize::from(*length))?;
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_being_typed() {
+    fn token_tolerates_case_dashes_and_similar_characters() {
         for addresses in
             [&["10.0.0.1"][..], &["10.0.0.1", "10.1.0.1"], &["fd00::1"], &["fd00::1", "10.0.0.1", "fd01::1"]]
         {
@@ -179,17 +180,17 @@ mod tests {
     }
 
     #[test]
-    fn typing_errors_are_found() {
+    fn typing_errors_are_detected() {
         let text = token(&["10.0.0.1"]).to_string();
-        assert_eq!("".parse::<Token>(), Err(TokenError::Damaged));
-        assert_eq!(text[..text.len() - 2].parse::<Token>(), Err(TokenError::Damaged));
+        assert_eq!("".parse::<Token>(), Err(TokenError::Malformed));
+        assert_eq!(text[..text.len() - 2].parse::<Token>(), Err(TokenError::Malformed));
         assert_eq!(text.replacen(&text[..1], "u", 1).parse::<Token>(), Err(TokenError::Character('u')));
         let wrong = if text.as_bytes()[20] == b'7' { "8" } else { "7" };
-        assert_eq!(format!("{}{wrong}{}", &text[..20], &text[21..]).parse::<Token>(), Err(TokenError::Damaged));
+        assert_eq!(format!("{}{wrong}{}", &text[..20], &text[21..]).parse::<Token>(), Err(TokenError::Malformed));
     }
 
     #[test]
-    fn secrets_are_new_each_time_and_not_in_logs() {
+    fn secrets_are_random_and_omitted_from_debug_output() {
         let (a, b) = (token(&["10.0.0.1"]), token(&["10.0.0.1"]));
         assert!(a.secret != b.secret && a.psk() != b.psk());
         assert_eq!(format!("{a:?}"), "Token([10.0.0.1], 7421, …)");

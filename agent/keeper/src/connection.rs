@@ -1,4 +1,4 @@
-//! An agent finds the keeper of the one before it.
+//! The new agent's connection to the restart helper that its predecessor started.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -11,31 +11,30 @@ use rustix::net::SendFlags;
 use rustix::process::{Pid, WaitOptions, waitpid};
 use tracing::warn;
 
-use super::{END, Hello, socket_in};
+use super::{END, HelperIdentity, socket_path};
 
-/// How long a keeper may take to say who it is.
-const HELLO_WITHIN: Duration = Duration::from_millis(500);
-/// The shortest interval between two requests to extend the keeper's timeout.
-const EXTEND_EVERY: Duration = Duration::from_millis(200);
-/// No greeting is longer, in bytes.
-const HELLO_MAX: u64 = 1 << 20;
-/// How often, and how many times, a keeper that has ended is waited for.
-const REAP_PACE: Duration = Duration::from_millis(10);
+/// How long the helper may take to identify itself.
+const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
+/// The minimum interval between requests to extend the helper's timeout.
+const EXTEND_INTERVAL: Duration = Duration::from_millis(200);
+const HELLO_BYTES_MAX: u64 = 1 << 20;
+/// The interval and the number of attempts to reap a helper that has exited.
+const REAP_INTERVAL: Duration = Duration::from_millis(10);
 const REAP_TRIES: u32 = 200;
 
-/// The connection to a keeper that beats for this machine.
+/// A connection to the restart helper that is sending heartbeats for this member.
 #[derive(Debug)]
-pub struct KeeperConnection {
-    hello: Hello,
+pub struct HelperConnection {
+    hello: HelperIdentity,
     stream: UnixStream,
     extended: std::cell::Cell<Option<std::time::Instant>>,
 }
 
-impl KeeperConnection {
-    /// The keeper that listens in a run directory; `None` where there is none that answers.
-    pub fn find(run_dir: &Path) -> Option<Self> {
-        let stream = UnixStream::connect(socket_in(run_dir)).ok()?;
-        match greet(&stream) {
+impl HelperConnection {
+    /// Connects to the helper in a run directory. Returns `None` if no helper responds.
+    pub fn connect(run_dir: &Path) -> Option<Self> {
+        let stream = UnixStream::connect(socket_path(run_dir)).ok()?;
+        match read_hello(&stream) {
             Ok(hello) => Some(Self { hello, stream, extended: None.into() }),
             Err(error) => {
                 warn!(%error, "restart helper did not identify itself");
@@ -44,61 +43,61 @@ impl KeeperConnection {
         }
     }
 
-    /// Whom it beats for.
-    pub fn hello(&self) -> &Hello {
+    /// Returns the identity that the helper sent.
+    pub fn hello(&self) -> &HelperIdentity {
         &self.hello
     }
 
-    /// Calls `gone` from a thread of its own once the keeper has ended, for whatever reason.
+    /// Calls `callback` on a new thread once the helper has exited for any reason.
     ///
     /// # Errors
-    /// The thread cannot be made.
-    pub fn watch(&self, gone: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    /// Fails if the thread cannot be started.
+    pub fn on_exit(&self, callback: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let mut stream = self.stream.try_clone()?;
         stream.set_read_timeout(None)?;
         let pid = self.hello.pid;
         std::thread::Builder::new().name("keeper".into()).spawn(move || {
-            // It says nothing more: whatever comes is its end.
+            // The helper sends nothing more, so the read returns only when it exits.
             drop(stream.read_exact(&mut [0; 1]));
-            gone();
+            callback();
             reap(pid);
         })?;
         Ok(())
     }
 
-    /// Restarts the keeper's timeout. Never blocks. A keeper of an earlier version ignores it.
-    pub fn extend(&self) {
+    /// Restarts the helper's timeout. Never blocks. Helpers of earlier versions ignore this.
+    pub fn extend_timeout(&self) {
         let now = std::time::Instant::now();
-        if self.extended.get().is_none_or(|last| now - last >= EXTEND_EVERY) {
+        if self.extended.get().is_none_or(|last| now - last >= EXTEND_INTERVAL) {
             self.extended.set(Some(now));
-            // The keeper's exit is reported by `watch`.
+            // If the helper has exited, `on_exit` reports it.
             rustix::net::send(&self.stream, &[super::EXTEND], SendFlags::DONTWAIT | SendFlags::NOSIGNAL).ok();
         }
     }
 
-    /// Tells the keeper to end. Never waits.
-    pub fn end(mut self) {
-        // Should it not hear, it sees the maps' new incarnation.
+    /// Asks the helper to exit, without waiting for it.
+    pub fn stop(mut self) {
+        // If this fails, the helper exits when it sees the new incarnation in the maps.
         if let Err(error) = writeln!(self.stream, "{END}") {
             warn!(%error, "cannot ask the restart helper to exit");
         }
     }
 }
 
-fn greet(stream: &UnixStream) -> io::Result<Hello> {
-    stream.set_read_timeout(Some(HELLO_WITHIN))?;
+fn read_hello(stream: &UnixStream) -> io::Result<HelperIdentity> {
+    stream.set_read_timeout(Some(HELLO_TIMEOUT))?;
     let mut line = String::new();
-    BufReader::new(stream.take(HELLO_MAX)).read_line(&mut line)?;
+    BufReader::new(stream.take(HELLO_BYTES_MAX)).read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Where the agent restarted by execve(2), the keeper is still its child.
+/// Reaps the helper, which is still the agent's child if the agent restarted through execve(2).
 fn reap(pid: u32) {
     let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
     for _ in 0..REAP_TRIES {
         match waitpid(Some(pid), WaitOptions::NOHANG) {
-            Ok(None) => std::thread::sleep(REAP_PACE),
-            // Waited for, or nobody's child here.
+            Ok(None) => std::thread::sleep(REAP_INTERVAL),
+            // The helper was reaped, or is not a child of this process.
             _ => return,
         }
     }

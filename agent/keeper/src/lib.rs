@@ -1,20 +1,21 @@
-//! The keeper: a small process that beats on for an agent that restarts, with what the gates hold (docs/internals/safety.md, rule 10).
+//! The restart helper: a small process that sends heartbeats for a restarting agent, so that its
+//! gates stay open (docs/internals/safety.md, rule 10).
 //!
 //! ```text
-//! agent ──spawn──► keeper: prepares, says "ready"
-//!   │ its pulse ends                │
-//!   ├──"go", the last sequence────► │ beats in the agent's incarnation, says "beating"
-//!   │ execve, or its end            │
-//! next agent ──keeper.sock────────► │ says who it is
-//!   │ its barrier is applied        │
-//!   └──"end"──────────────────────► ends (also after its time, or when the maps are another incarnation's)
+//! agent ──spawn──► helper: prepares, writes "ready"
+//!   │ stops its heartbeat thread    │
+//!   ├──hand-over state────────────► │ sends heartbeats in the old incarnation, writes "beating"
+//!   │ calls execve, or exits        │
+//! next agent ──keeper.sock────────► │ identifies itself
+//!   │ applies its barrier           │
+//!   └──"end"──────────────────────► exits (also on timeout, or on a new incarnation in the maps)
 //! ```
 //!
-//! It reads the pinned maps alone, decides nothing, and owns nothing but its sockets.
+//! The helper uses only the pinned maps, makes no decisions, and owns nothing but its sockets.
 
 mod connection;
-mod leave;
 mod run;
+mod spawn;
 #[cfg(test)]
 mod tests;
 
@@ -26,78 +27,76 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    connection::KeeperConnection,
-    leave::{LeaveError, Left},
+    connection::HelperConnection,
     run::run,
+    spawn::{HelperProcess, SpawnError},
 };
 use baton_cluster::ids::{GroupId, Incarnation, Nanos, VoterId};
 
-/// What a keeper writes when it could beat, and when it does.
+/// The lines that the helper writes when it is ready, and when it has started sending heartbeats.
 const READY: &str = "ready";
 const BEATING: &str = "beating";
-/// What ends a keeper.
+/// The line that asks the helper to exit.
 const END: &str = "end";
-/// The byte by which an agent restarts the keeper's timeout.
+/// The byte with which an agent restarts the helper's timeout.
 const EXTEND: u8 = b'+';
 
-/// What a keeper is to do; the first line on its standard input.
+/// The helper's settings, which are the first line on its standard input.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Orders {
-    /// The agent that it beats for.
-    pub hello: Hello,
-    /// Where bpffs is.
+pub struct HelperSettings {
+    /// The agent for which the helper sends heartbeats.
+    pub hello: HelperIdentity,
+    /// The mount point of bpffs.
     pub bpffs: PathBuf,
-    /// The cluster's name.
     pub cluster: String,
-    /// The node's name.
     pub node: String,
-    /// This voter.
     pub me: VoterId,
-    /// Whether it is a node.
+    /// Whether this voter is a node and not an arbiter.
     pub is_node: bool,
     /// The digest of the shared configuration.
     pub digest: u32,
-    /// Between two beats, ns.
+    /// The heartbeat interval.
     pub interval: Nanos,
-    /// A link on which nothing came for this long is dead, ns.
+    /// A link is down if no heartbeat has arrived for this long.
     pub hold: Nanos,
-    /// This machine's end of each backplane link.
+    /// This machine's address on each backplane link.
     pub links: Vec<SocketAddr>,
     /// The peers' addresses on each link.
     pub peers: Vec<(VoterId, Vec<SocketAddr>)>,
-    /// Whether to run with realtime priority.
+    /// Whether to run with real-time priority.
     pub realtime: bool,
-    /// How long it beats at most, ns.
+    /// The helper's timeout.
     pub within: Nanos,
-    /// Where it listens.
+    /// The path of the helper's Unix socket.
     pub socket: PathBuf,
 }
 
-/// Whom a keeper beats for; what it says to whoever connects.
+/// The identity that the helper sends to each agent that connects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
-    /// The incarnation.
+pub struct HelperIdentity {
+    /// The incarnation that the heartbeats carry.
     pub incarnation: Incarnation,
     /// The groups, in the order of their rows in the gate.
     pub groups: Vec<GroupId>,
-    /// The keeper's process.
+    /// The helper's process ID.
     pub pid: u32,
 }
 
-/// What the agent's pulse last said; the second line on a keeper's standard input.
+/// The contents of the agent's last heartbeat, which are the second line on the helper's standard
+/// input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Last {
-    /// The sequence of its last beat.
+pub struct HandoverState {
     pub sequence: u64,
-    /// Its token of progress.
-    pub token: u32,
-    /// Raft's term.
+    /// The progress counter.
+    #[serde(rename = "token")]
+    pub progress: u32,
+    /// The Raft term.
     pub term: u64,
-    /// The last log index.
+    /// The index of the last Raft log entry.
     pub log_index: u64,
 }
 
-/// Where a keeper listens.
-pub fn socket_in(run_dir: &Path) -> PathBuf {
+/// Returns the path of the helper's socket in a run directory.
+pub fn socket_path(run_dir: &Path) -> PathBuf {
     run_dir.join("keeper.sock")
 }

@@ -1,4 +1,4 @@
-//! The keeper's process: `baton keeper`.
+//! The main loop of the restart helper (`baton keeper`).
 
 use std::{
     fs,
@@ -18,82 +18,83 @@ use anyhow::{Context as _, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing::{info, warn};
 
-use super::{BEATING, END, Hello, Last, Orders, READY};
-use baton_backplane::pulse::{self, Pulse, PulseConfig, PulseShared};
+use super::{BEATING, END, HandoverState, HelperIdentity, HelperSettings, READY};
+use baton_backplane::heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState};
 use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_host::realtime;
 use baton_kernel as kernel;
 use baton_telemetry::log;
 
-/// The longest pause between two looks: the token of progress grows with each.
-const LOOK: Nanos = 20 * MILLISECOND;
-/// Agents that may be connected at once; more are not heard.
+/// The maximum time between iterations of the loop. Each iteration increments the progress counter.
+const POLL_INTERVAL: Nanos = 20 * MILLISECOND;
+/// The maximum number of connected agents. Further connections are closed.
 const AGENTS_MAX: usize = 4;
-/// No order is longer, in bytes.
-const ORDERS_MAX: u64 = 1 << 20;
+/// The maximum total size of the standard input.
+const INPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads its orders from standard input and beats until its time is over, an agent ends it, or the maps are another's.
+/// Reads the settings from standard input, then sends heartbeats until the timeout expires, an
+/// agent asks it to exit, or the maps belong to a new incarnation.
 ///
 /// # Errors
-/// Orders that cannot be read, maps or sockets that cannot be opened.
+/// Fails if the settings cannot be read, or the maps or sockets cannot be opened.
 pub fn run() -> anyhow::Result<()> {
-    log::set_up();
-    // The signals of the agent's session are not for it.
+    log::init();
+    // The helper must not receive the signals that are sent to the agent's session.
     if let Err(error) = rustix::process::setsid() {
         warn!(%error, "restart helper cannot detach from the agent's session");
     }
-    let mut input = io::stdin().lock().take(ORDERS_MAX);
-    let orders: Orders =
+    let mut input = io::stdin().lock().take(INPUT_BYTES_MAX);
+    let settings: HelperSettings =
         serde_json::from_str(&line(&mut input)?).context("cannot parse the restart helper's settings")?;
-    let hello = Hello { pid: std::process::id(), ..orders.hello.clone() };
-    let tables = Arc::new(kernel::pinned(&orders.bpffs, &orders.cluster, &orders.node)?);
+    let hello = HelperIdentity { pid: std::process::id(), ..settings.hello.clone() };
+    let tables = Arc::new(kernel::open_pinned_tables(&settings.bpffs, &settings.cluster, &settings.node)?);
     let published = || tables.control().incarnation.load();
     ensure!(published() == hello.incarnation, "the BPF maps belong to incarnation {}", published());
-    let door = Listener::open(&orders.socket)?;
-    let config = PulseConfig {
-        me: orders.me,
+    let listener = Listener::open(&settings.socket)?;
+    let config = HeartbeatConfig {
+        me: settings.me,
         incarnation: hello.incarnation,
-        is_node: orders.is_node,
-        digest: orders.digest,
-        interval: orders.interval,
-        hold: orders.hold,
-        sockets: pulse::open_sockets(&orders.links, &orders.peers)?,
-        slept: clock::slept(),
-        realtime: orders.realtime,
+        is_node: settings.is_node,
+        digest: settings.digest,
+        interval: settings.interval,
+        hold: settings.hold,
+        sockets: heartbeat::open_sockets(&settings.links, &settings.peers)?,
+        suspended_ns: clock::suspended_time(),
+        realtime: settings.realtime,
     };
-    if orders.realtime {
+    if settings.realtime {
         realtime::lock_memory()?;
     }
-    say(READY)?;
-    let last: Last =
+    write_line(READY)?;
+    let last: HandoverState =
         serde_json::from_str(&line(&mut input)?).context("the agent did not hand over its heartbeat state")?;
 
-    let shared = Arc::new(PulseShared::default());
+    let shared = Arc::new(HeartbeatState::default());
     shared.sequence.store(last.sequence, Relaxed);
-    shared.token.store(last.token.wrapping_add(1), Relaxed);
+    shared.progress.store(last.progress.wrapping_add(1), Relaxed);
     shared.term.store(last.term, Relaxed);
     shared.log_index.store(last.log_index, Relaxed);
     let began = clock::now();
-    let pulse = Pulse::start(config, Arc::clone(&tables), Arc::clone(&shared))?;
-    // The agent may be gone already.
-    drop(say(BEATING));
-    let mut door = door;
+    let sender = HeartbeatSender::start(config, Arc::clone(&tables), Arc::clone(&shared))?;
+    // The agent may have exited already.
+    drop(write_line(BEATING));
+    let mut listener = listener;
     let why = loop {
-        shared.token.fetch_add(1, Relaxed);
+        shared.progress.fetch_add(1, Relaxed);
         if published() != hello.incarnation {
             break "a new agent is sending heartbeats";
         }
         let now = clock::now();
-        let until = began.max(door.extended_at).saturating_add(orders.within);
+        let until = began.max(listener.extended_at).saturating_add(settings.within);
         if now >= until {
             break "timed out waiting for the new agent";
         }
-        if door.wait(LOOK.min(orders.interval).min(until - now), &hello) {
+        if listener.wait(POLL_INTERVAL.min(settings.interval).min(until - now), &hello) {
             break "the new agent is running";
         }
     };
-    drop(pulse);
+    drop(sender);
     info!(reason = why, "restart helper exiting");
     Ok(())
 }
@@ -106,14 +107,16 @@ fn line(input: &mut impl io::BufRead) -> anyhow::Result<String> {
     Ok(line)
 }
 
-fn say(word: &str) -> io::Result<()> {
+fn write_line(message: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    writeln!(out, "{word}")?;
+    writeln!(out, "{message}")?;
     out.flush()
 }
 
-/// Where the next agent comes in. Its socket stays when it ends: the path may be the next keeper's already, and one that nobody listens on
-/// is as good as none.
+/// The socket to which the next agent connects.
+///
+/// The socket file is not removed on exit, because the path may already belong to the next helper.
+/// A stale file is harmless.
 pub(super) struct Listener {
     listener: UnixListener,
     agents: Vec<UnixStream>,
@@ -122,7 +125,7 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    /// Opens the socket, mode 0600. One that an earlier keeper left is replaced.
+    /// Creates the socket with mode 0600, replacing that of an earlier helper.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let open = || {
             match fs::remove_file(path) {
@@ -138,14 +141,16 @@ impl Listener {
         Ok(Self { listener, agents: Vec::new(), extended_at: 0 })
     }
 
-    /// Waits for agents for so long (ns); tells those that come who it is. True once one of them says that it is to end.
-    pub(super) fn wait(&mut self, limit: Nanos, hello: &Hello) -> bool {
+    /// Waits up to `limit` for agents, and sends `hello` to new ones. Returns `true` if an agent
+    /// asked the helper to exit.
+    pub(super) fn wait(&mut self, limit: Nanos, hello: &HelperIdentity) -> bool {
         let timeout = Timespec { tv_sec: 0, tv_nsec: limit.min(999_999_999) as _ };
         let mut sources: Vec<_> =
             self.agents.iter().map(|agent| PollFd::from_borrowed_fd(agent.as_fd(), PollFlags::IN)).collect();
         sources.push(PollFd::new(&self.listener, PollFlags::IN));
         if poll(&mut sources, Some(&timeout)).is_err() {
-            // A signal; or no memory: then it is looked again at once, and the pulse is another thread.
+            // A signal arrived, or memory is short. The caller retries immediately, and heartbeats
+            // are sent by another thread.
             return false;
         }
         drop(sources);
@@ -159,22 +164,22 @@ impl Listener {
                 self.agents.push(agent);
             }
         }
-        let mut over = false;
+        let mut stop_requested = false;
         self.agents.retain_mut(|agent| {
-            let mut word = [0; 16];
-            match agent.read(&mut word) {
+            let mut message = [0; 16];
+            match agent.read(&mut message) {
                 Ok(0) => false,
                 Ok(length) => {
-                    let extensions = word[..length].iter().take_while(|byte| **byte == super::EXTEND).count();
+                    let extensions = message[..length].iter().take_while(|byte| **byte == super::EXTEND).count();
                     if extensions > 0 {
                         self.extended_at = clock::now();
                     }
-                    over |= word[extensions..length].starts_with(END.as_bytes());
+                    stop_requested |= message[extensions..length].starts_with(END.as_bytes());
                     true
                 }
                 Err(error) => error.kind() == ErrorKind::WouldBlock,
             }
         });
-        over
+        stop_requested
     }
 }

@@ -1,61 +1,61 @@
-//! What the two sides say to each other.
+//! Tests the protocol between the restart helper and the next agent.
 
 use std::{path::Path, thread, time::Duration};
 
 use super::{run::Listener, *};
 
-/// One that is slow to greet is taken for none.
-fn found(folder: &Path) -> KeeperConnection {
-    (0..100).find_map(|_| KeeperConnection::find(folder)).expect("a keeper")
+/// Retries, because a helper that is slow to identify itself counts as absent.
+fn connect_with_retries(dir: &Path) -> HelperConnection {
+    (0..100).find_map(|_| HelperConnection::connect(dir)).expect("a keeper")
 }
 
-fn hello() -> Hello {
-    Hello { incarnation: 7, groups: vec![GroupId::new("a"), GroupId::new("b")], pid: u32::MAX }
+fn hello() -> HelperIdentity {
+    HelperIdentity { incarnation: 7, groups: vec![GroupId::new("a"), GroupId::new("b")], pid: u32::MAX }
 }
 
 #[test]
-fn an_agent_finds_the_keeper_learns_whom_it_beats_for_and_ends_it() {
-    let folder = tempfile::tempdir().unwrap();
-    assert!(KeeperConnection::find(folder.path()).is_none(), "nobody is there");
-    let path = socket_in(folder.path());
+fn agent_connects_to_the_helper_and_stops_it() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(HelperConnection::connect(dir.path()).is_none(), "nobody is there");
+    let path = socket_path(dir.path());
     std::fs::write(&path, "left over").unwrap();
-    let mut door = Listener::open(&path).unwrap();
-    let keeper = thread::spawn(move || (0..1_000).any(|_| door.wait(10_000_000, &hello())));
-    // One that comes and goes does not end it.
-    let first = found(folder.path());
+    let mut listener = Listener::open(&path).unwrap();
+    let helper = thread::spawn(move || (0..1_000).any(|_| listener.wait(10_000_000, &hello())));
+    // A client that only connects and disconnects does not stop the helper.
+    let first = connect_with_retries(dir.path());
     assert_eq!(first.hello(), &hello());
     drop(first);
-    let second = found(folder.path());
-    let (tell, told) = std::sync::mpsc::channel();
-    second.watch(move || tell.send(()).unwrap()).unwrap();
-    assert!(told.recv_timeout(Duration::from_millis(50)).is_err(), "it is still there");
-    second.end();
-    assert!(keeper.join().unwrap(), "it heard");
-    told.recv_timeout(Duration::from_secs(10)).unwrap();
-    assert!(KeeperConnection::find(folder.path()).is_none());
+    let second = connect_with_retries(dir.path());
+    let (exit_sender, exited) = std::sync::mpsc::channel();
+    second.on_exit(move || exit_sender.send(()).unwrap()).unwrap();
+    assert!(exited.recv_timeout(Duration::from_millis(50)).is_err(), "it is still there");
+    second.stop();
+    assert!(helper.join().unwrap(), "it heard");
+    exited.recv_timeout(Duration::from_secs(10)).unwrap();
+    assert!(HelperConnection::connect(dir.path()).is_none());
 }
 
 #[test]
-fn a_keeper_that_ends_late_leaves_the_next_ones_door_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = socket_in(folder.path());
+fn exiting_helper_does_not_remove_its_successors_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = socket_path(dir.path());
     let first = Listener::open(&path).unwrap();
     let mut second = Listener::open(&path).unwrap();
     drop(first);
-    let keeper = thread::spawn(move || (0..1_000).any(|_| second.wait(10_000_000, &hello())));
-    found(folder.path()).end();
-    assert!(keeper.join().unwrap());
+    let helper = thread::spawn(move || (0..1_000).any(|_| second.wait(10_000_000, &hello())));
+    connect_with_retries(dir.path()).stop();
+    assert!(helper.join().unwrap());
 }
 
 #[test]
-fn a_crowd_does_not_shut_the_agent_out_of_ending_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = socket_in(folder.path());
-    let mut door = Listener::open(&path).unwrap();
-    let keeper = thread::spawn(move || (0..1_000).any(|_| door.wait(10_000_000, &hello())));
-    let agent = found(folder.path());
-    let crowd: Vec<_> = (0..20).map(|_| std::os::unix::net::UnixStream::connect(&path).unwrap()).collect();
-    agent.end();
-    assert!(keeper.join().unwrap());
-    drop(crowd);
+fn extra_connections_do_not_block_the_stop_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = socket_path(dir.path());
+    let mut listener = Listener::open(&path).unwrap();
+    let helper = thread::spawn(move || (0..1_000).any(|_| listener.wait(10_000_000, &hello())));
+    let agent = connect_with_retries(dir.path());
+    let extra_clients: Vec<_> = (0..20).map(|_| std::os::unix::net::UnixStream::connect(&path).unwrap()).collect();
+    agent.stop();
+    assert!(helper.join().unwrap());
+    drop(extra_clients);
 }

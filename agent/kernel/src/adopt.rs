@@ -5,8 +5,8 @@ use std::path::Path;
 use baton_ebpf::layout::Control;
 
 use super::{
-    Bpf, Kernel, KernelConfig, attach_programs, bpffs, check, error::KernelError, ethernet_address, exits,
-    gate::GateMaps, host, object, tables::Tables,
+    Bpf, Kernel, KernelConfig, attach_programs, bpffs, error::KernelError, ethernet_address, exits, gate::GateMaps,
+    host, object, tables::Tables, validate_config,
 };
 use baton_cluster::ids::Incarnation;
 
@@ -15,10 +15,10 @@ use baton_cluster::ids::Incarnation;
 ///
 /// # Errors
 /// A map that is not there, or has another layout.
-pub fn pinned(bpffs: &Path, cluster: &str, node: &str) -> Result<Tables, KernelError> {
-    let folder = bpffs::version_folder(&bpffs::node_folder(bpffs, cluster, node));
-    let tables = object::pinned_tables(&folder, false)?;
-    if tables.is_alone() { object::pinned_tables(&folder, true) } else { Ok(tables) }
+pub fn open_pinned_tables(bpffs: &Path, cluster: &str, node: &str) -> Result<Tables, KernelError> {
+    let dir = bpffs::version_dir(&bpffs::node_dir(bpffs, cluster, node));
+    let tables = object::pinned_tables(&dir, false)?;
+    if tables.is_alone() { object::pinned_tables(&dir, true) } else { Ok(tables) }
 }
 
 /// As [`super::attach`], but gates, lease and gate index stay as `incarnation`, an earlier one of this node, has left them, and it
@@ -31,42 +31,42 @@ pub fn pinned(bpffs: &Path, cluster: &str, node: &str) -> Result<Tables, KernelE
 pub fn adopt(
     config: &KernelConfig,
     incarnation: Incarnation,
-    goes_on: impl Fn(u32) -> bool,
+    keep_slot: impl Fn(u32) -> bool,
 ) -> Result<Kernel, KernelError> {
-    check(config)?;
+    validate_config(config)?;
     host::refuse_time_namespace()?;
-    let fronts = config.fronts.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
-    let node = bpffs::node_folder(&config.bpffs, &config.cluster, &config.node);
-    let folder = bpffs::version_folder(&node);
-    // Before the object is loaded, which would make what is missing.
-    let pinned = object::pinned_tables(&folder, false).map_err(|error| {
-        let layout = bpffs::names(&node).unwrap_or_default().join(", ");
+    let client_macs = config.client_interfaces.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
+    let node = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
+    let dir = bpffs::version_dir(&node);
+    // Check the pins before loading the object, because loading creates any missing maps.
+    let open_pinned_tables = object::pinned_tables(&dir, false).map_err(|error| {
+        let layout = bpffs::list_dir(&node).unwrap_or_default().join(", ");
         KernelError::NotAdopted(format!("the pinned BPF maps ({layout}) have an incompatible layout: {error}"))
     })?;
-    pinned.made_by(config, incarnation).map_err(KernelError::NotAdopted)?;
-    drop(pinned);
+    open_pinned_tables.check_adoptable(config, incarnation).map_err(KernelError::NotAdopted)?;
+    drop(open_pinned_tables);
 
-    let mut ebpf = object::load(Some(&folder), !config.macs.is_empty())?;
+    let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
     let tables = object::tables(&ebpf)?;
     let mut maps = GateMaps::take(&mut ebpf)?;
-    if !maps.holds_macs(&config.macs)? {
-        // Neighbours remember the one of before until another node announces.
+    if !maps.contains_macs(&config.macs)? {
+        // Neighbors would keep the old MAC address until another node announces the VIP.
         return Err(KernelError::NotAdopted("the groups' MAC addresses changed".into()));
     }
-    tables.refuse_all();
+    tables.stop_acknowledging();
     tables.set_others(config);
     tables.set_keys(config);
-    tables.close_gates_but(goes_on);
+    tables.close_gates_except(keep_slot);
     host::wait_for_programs();
-    if !maps.holds(&tables, &config.vips) {
+    if !maps.contains_vips(&tables, &config.vips) {
         maps.set_vips(&tables, &config.vips)?;
     }
-    for (number, (front, mac)) in config.fronts.iter().zip(fronts).enumerate() {
-        tables.set_front(number, front.ifindex, mac);
+    for (number, (interface, mac)) in config.client_interfaces.iter().zip(client_macs).enumerate() {
+        tables.set_client_interface(number, interface.ifindex, mac);
     }
-    let hooks = attach_programs(&mut ebpf, &folder, &node, config)?;
+    let hooks = attach_programs(&mut ebpf, &dir, &node, config)?;
     let exits = exits(&mut ebpf, config);
-    Ok(Kernel { tables: tables.into(), bpf: Some(Bpf::new(maps, hooks, node, config)), exits })
+    Ok(Kernel { tables: tables.into(), bpf: Some(Bpf::new(maps, hooks, node, config)), exit_monitor: exits })
 }
 
 impl Kernel {
@@ -77,17 +77,18 @@ impl Kernel {
     }
 
     /// After [`adopt`]: what was adopted is not kept after all. Gates close, and the incarnation begins with nothing.
-    pub fn begin_anew(&self, incarnation: Incarnation) {
+    pub fn discard_adopted_state(&self, incarnation: Incarnation) {
         self.tables.quiesce();
         host::wait_for_programs();
-        self.tables.forget_lease();
+        self.tables.clear_lease();
         self.tables.publish(incarnation);
     }
 }
 
 impl Tables {
-    /// Whether an agent of this configuration has made the tables, in this incarnation; else why not.
-    fn made_by(&self, config: &KernelConfig, incarnation: Incarnation) -> Result<(), String> {
+    /// Checks that the tables were written by an agent with this configuration and incarnation. The
+    /// error is the reason why not.
+    fn check_adoptable(&self, config: &KernelConfig, incarnation: Incarnation) -> Result<(), String> {
         let fresh = Self::in_memory().map_err(|error| error.to_string())?;
         fresh.configure(config);
         let (found, wanted) = (self.control(), fresh.control());
@@ -102,11 +103,13 @@ impl Tables {
             ),
             (
                 "the VIP interfaces",
-                (0..).zip(&config.fronts).all(|(number, front)| self.front_number(front.ifindex) == number),
+                (0..)
+                    .zip(&config.client_interfaces)
+                    .all(|(number, interface)| self.client_interface_number(interface.ifindex) == number),
             ),
         ];
-        if let Some((what, _)) = same.iter().find(|(_, same)| !same) {
-            return Err(format!("{what} changed"));
+        if let Some((setting, _)) = same.iter().find(|(_, same)| !same) {
+            return Err(format!("{setting} changed"));
         }
         let known = found.incarnation.load();
         if known != incarnation || incarnation == 0 {
@@ -118,7 +121,8 @@ impl Tables {
     }
 }
 
-/// Whether what was signed for one may be taken by the other: while the cluster's key changes there are two.
+/// Returns whether two configurations have a key in common. Each has two keys during a key
+/// rotation.
 fn shares_a_key(found: &Control, wanted: &Control) -> bool {
     let keys = |control: &Control| {
         [&control.key, &control.other_key]
@@ -132,11 +136,11 @@ fn shares_a_key(found: &Control, wanted: &Control) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Chain, Device, LinkConfig, LinkHook};
+    use crate::{Chain, Interface, LinkConfig, LinkHook};
     use baton_cluster::{command::GateRole, ids::VoterId};
 
     fn config() -> KernelConfig {
-        let device = |ifindex| Device { ifindex, name: format!("d{ifindex}") };
+        let device = |ifindex| Interface { ifindex, name: format!("d{ifindex}") };
         KernelConfig {
             cluster: "c".into(),
             cluster_id: 7,
@@ -148,8 +152,8 @@ mod tests {
             other_key: None,
             port: 7420,
             incarnation: 5,
-            links: vec![LinkConfig { device: device(3), hook: LinkHook::Tc }],
-            fronts: vec![device(4)],
+            links: vec![LinkConfig { interface: device(3), hook: LinkHook::Tc }],
+            client_interfaces: vec![device(4)],
             others: Vec::new(),
             vips: Vec::new(),
             macs: Vec::new(),
@@ -163,42 +167,42 @@ mod tests {
         let tables = Tables::in_memory().expect("memory");
         tables.configure(&config());
         tables.publish(5);
-        assert_eq!(tables.made_by(&config(), 5), Ok(()));
-        assert!(tables.made_by(&config(), 4).is_err(), "of another keeper");
+        assert_eq!(tables.check_adoptable(&config(), 5), Ok(()));
+        assert!(tables.check_adoptable(&config(), 4).is_err(), "of another keeper");
         let changes: [fn(&mut KernelConfig); 6] = [
             |c| c.cluster_id = 8,
             |c| c.me = VoterId(2),
             |c| c.key = [1, 3],
             |c| c.port = 1,
             |c| c.links.clear(),
-            |c| c.fronts[0].ifindex = 9,
+            |c| c.client_interfaces[0].ifindex = 9,
         ];
         for (number, change) in changes.iter().enumerate() {
             let mut other = config();
             change(&mut other);
-            assert!(tables.made_by(&other, 5).is_err(), "change {number}");
+            assert!(tables.check_adoptable(&other, 5).is_err(), "change {number}");
         }
-        // A start that failed halfway has taken the incarnation away.
+        // A start that failed halfway has cleared the incarnation.
         tables.quiesce();
-        assert!(tables.made_by(&config(), 0).is_err());
+        assert!(tables.check_adoptable(&config(), 0).is_err());
     }
 
     #[test]
-    fn a_new_incarnation_keeps_the_lease_or_begins_with_nothing() {
+    fn publish_keeps_the_lease_and_discard_clears_it() {
         let tables = Tables::in_memory().expect("memory");
         tables.configure(&config());
         tables.publish(5);
         tables.set_gate(0, 3, GateRole::Owner { steer: None });
         tables.set_gate_index(9);
         tables.control().lease_end.store(1_000);
-        let kernel = Kernel { tables: tables.into(), bpf: None, exits: None };
+        let kernel = Kernel { tables: tables.into(), bpf: None, exit_monitor: None };
         let tables = kernel.tables();
         let known = || (tables.control().incarnation.load(), tables.lease_end(), tables.gate_index());
-        tables.refuse_all();
+        tables.stop_acknowledging();
         assert_eq!(tables.peer_view(VoterId(2)).floor, u64::MAX);
         kernel.publish(6);
         assert_eq!((known(), tables.gate_state(0)), ((6, 1_000, 9), (3, GateRole::Owner { steer: None })));
-        kernel.begin_anew(7);
+        kernel.discard_adopted_state(7);
         assert_eq!((known(), tables.gate_state(0)), ((7, 0, 0), (3, GateRole::Closed)));
     }
 }

@@ -1,4 +1,4 @@
-//! Which program is put on which device, and in which order.
+//! Determines which programs are attached to which interfaces, and in which order.
 
 use std::path::Path;
 
@@ -6,99 +6,106 @@ use aya::programs::TcAttachType;
 use baton_host::causes::causes;
 
 use super::{
-    Device, KernelConfig, LinkHook, bpffs, device,
+    Interface, KernelConfig, LinkHook, bpffs, device,
     error::KernelError,
     features::Features,
     filters, former_name,
     hooks::{Attacher, Hook},
     host, interfaces,
     object::{
-        self, BEAT_EGRESS, BEAT_INGRESS, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, MAC_EGRESS, MAC_INGRESS,
+        self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, MAC_EGRESS, MAC_INGRESS,
         ORIGIN_INGRESS, STEER_INGRESS, STEER_LOCAL, TUNNEL_EGRESS, TUNNEL_INGRESS,
     },
 };
 
-/// Puts the programs on all devices, and removes what an earlier agent has left of others.
+/// Attaches the programs to all interfaces, and removes an earlier agent's attachments that are no
+/// longer needed.
 pub(super) fn attach_programs(
     ebpf: &mut aya::Ebpf,
-    folder: &Path,
+    dir: &Path,
     node: &Path,
     config: &KernelConfig,
 ) -> Result<Vec<Hook>, KernelError> {
     let voter = filters::voter(config);
-    let mut attacher = Attacher { ebpf: Some(ebpf), folder, chain: config.chain, voter, hooks: Vec::new() };
+    let mut attacher = Attacher { ebpf: Some(ebpf), dir, chain: config.chain, voter, hooks: Vec::new() };
     attach_all(&mut attacher, config)?;
     attacher.remove_stale()?;
     let hooks = attacher.hooks;
     for program in object::loaded(!config.macs.is_empty()) {
-        object::pin_program(ebpf, program, folder)?;
+        object::pin_program(ebpf, program, dir)?;
     }
     bpffs::remove_other_versions(node)?;
     Ok(hooks)
 }
 
-/// Attaches the gate to an interface that is not a front. An interface that has just been removed needs no gate.
-pub(super) fn attach_other(attacher: &mut Attacher<'_>, other: &Device) -> Result<(), KernelError> {
+/// Attaches the gate to an interface that is not client-facing. An interface that has just been
+/// removed needs no gate.
+pub(super) fn attach_other(attacher: &mut Attacher<'_>, other: &Interface) -> Result<(), KernelError> {
     let before = attacher.hooks.len();
-    let seen = device::look(other.ifindex).map_err(|source| KernelError::Device { device: other.name.clone(), source });
-    let attached = seen.and_then(|seen| {
+    let info =
+        device::query(other.ifindex).map_err(|source| KernelError::Device { device: other.name.clone(), source });
+    let attached = info.and_then(|info| {
         let (egress, ingress) =
-            if seen.mac.is_some() { (GATE_OTHER, ORIGIN_INGRESS) } else { (TUNNEL_EGRESS, TUNNEL_INGRESS) };
+            if info.mac.is_some() { (GATE_OTHER, ORIGIN_INGRESS) } else { (TUNNEL_EGRESS, TUNNEL_INGRESS) };
         attacher.tc(egress, other, TcAttachType::Egress, None)?;
         attacher.tc(ingress, other, TcAttachType::Ingress, None)
     });
     attached.or_else(|error| {
         attacher.hooks.truncate(before);
-        let removed = device::look(other.ifindex).is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV));
+        let removed = device::query(other.ifindex).is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV));
         if removed { Ok(()) } else { Err(error) }
     })
 }
 
 fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig) -> Result<(), KernelError> {
-    // The gate first: nothing is served that it has not seen.
-    for front in &config.fronts {
-        attacher.tc(GATE_INGRESS, front, TcAttachType::Ingress, None)?;
-        attacher.tc(GATE_EGRESS, front, TcAttachType::Egress, None)?;
+    // Attach the gate first, so that no traffic is served without it.
+    for interface in &config.client_interfaces {
+        attacher.tc(GATE_INGRESS, interface, TcAttachType::Ingress, None)?;
+        attacher.tc(GATE_EGRESS, interface, TcAttachType::Egress, None)?;
         for (program, direction) in [(MAC_INGRESS, TcAttachType::Ingress), (MAC_EGRESS, TcAttachType::Egress)] {
             if config.macs.is_empty() {
-                attacher.without(program, front, direction);
+                attacher.detach_filter(program, interface, direction);
             } else {
-                // After the gate, and so before it in the chain: it steers only what is sent to this machine.
-                attacher.tc(program, front, direction, None)?;
+                // Attaching after the gate puts this program before it in the chain. The gate
+                // steers only frames addressed to this machine.
+                attacher.tc(program, interface, direction, None)?;
             }
         }
-        // Before the gate, which may send the packet elsewhere.
-        attacher.tc(ORIGIN_INGRESS, front, TcAttachType::Ingress, None)?;
+        // This program must run before the gate, which may redirect the packet.
+        attacher.tc(ORIGIN_INGRESS, interface, TcAttachType::Ingress, None)?;
     }
-    if !config.fronts.is_empty() {
+    if !config.client_interfaces.is_empty() {
         attacher.tc(STEER_LOCAL, &interfaces::loopback(), TcAttachType::Egress, None)?;
     }
-    // A route may lead over the backplane, and what leaves by it may be forwarded by another machine.
-    let links = config.links.iter().map(|link| &link.device).filter(|device| !config.fronts.contains(device));
+    // A route may lead over the backplane, and another machine may forward what leaves through it.
+    let links =
+        config.links.iter().map(|link| &link.interface).filter(|device| !config.client_interfaces.contains(device));
     for other in config.others.iter().chain(links) {
         attach_other(attacher, other)?;
     }
-    // Only now: what it left on the fronts was never without a gate. And before XDP, of which a device has one program.
+    // Do this after attaching the gate, so that the client-facing interfaces are never ungated, and
+    // before attaching XDP, because an interface can have only one XDP program.
     if former_name::remove(config)? {
         host::wait_for_programs();
     }
-    let features = Features::of_kernel();
+    let features = Features::detect();
     for link in &config.links {
-        // Before the heartbeats' program, so that in a TCX chain that one comes first.
-        attacher.tc(STEER_INGRESS, &link.device, TcAttachType::Ingress, None)?;
-        if !features.exchange {
+        // Attach this before the heartbeat program, so that the heartbeat program runs first in a
+        // TCX chain.
+        attacher.tc(STEER_INGRESS, &link.interface, TcAttachType::Ingress, None)?;
+        if !features.atomic_exchange {
             continue;
         }
-        attacher.tc(BEAT_EGRESS, &link.device, TcAttachType::Egress, None)?;
+        attacher.tc(HEARTBEAT_EGRESS, &link.interface, TcAttachType::Egress, None)?;
         let fallback = match link.hook {
             LinkHook::Xdp if !features.xdp => {
                 Some("XDP cannot read heartbeats on this kernel (requires Linux 5.18)".to_owned())
             }
-            LinkHook::Xdp => attacher.xdp(&link.device).err().map(|error| causes(&error)),
+            LinkHook::Xdp => attacher.xdp(&link.interface).err().map(|error| causes(&error)),
             LinkHook::Auto | LinkHook::Tc => None,
         };
         if link.hook != LinkHook::Xdp || fallback.is_some() {
-            attacher.tc(BEAT_INGRESS, &link.device, TcAttachType::Ingress, fallback)?;
+            attacher.tc(HEARTBEAT_INGRESS, &link.interface, TcAttachType::Ingress, fallback)?;
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Bpf, Device, Kernel,
+    Bpf, Interface, Kernel,
     attachments::attach_other,
     bpffs, device,
     error::KernelError,
@@ -17,31 +17,32 @@ impl Kernel {
     /// Must be called in the agent's network namespace.
     ///
     /// Returns an error for each interface that could not be covered. The next call retries those.
-    pub fn cover(&self, present: &[Device]) -> Vec<KernelError> {
+    pub fn cover_interfaces(&self, present: &[Interface]) -> Vec<KernelError> {
         let Some(bpf) = &self.bpf else { return Vec::new() };
         let mut config = bpf.config();
-        let current = |known: &Device| present.iter().find(|device| device.ifindex == known.ifindex).cloned();
+        let current = |known: &Interface| present.iter().find(|interface| interface.ifindex == known.ifindex).cloned();
         let config = &mut *config;
-        for known in config.fronts.iter_mut().chain(config.links.iter_mut().map(|link| &mut link.device)) {
+        for known in config.client_interfaces.iter_mut().chain(config.links.iter_mut().map(|link| &mut link.interface))
+        {
             *known = current(known).unwrap_or_else(|| known.clone());
         }
         config.others = config.others.iter().filter_map(current).collect();
-        let renamed = |hook: &Hook| match hook.device.ifindex {
+        let renamed = |hook: &Hook| match hook.interface.ifindex {
             LOOPBACK => Some(hook.clone()),
-            _ => Some(Hook { device: current(&hook.device)?, ..hook.clone() }),
+            _ => Some(Hook { interface: current(&hook.interface)?, ..hook.clone() }),
         };
         let hooks = self.hooks().iter().filter_map(renamed).collect();
 
-        let folder = bpffs::version_folder(&bpf.folder);
+        let dir = bpffs::version_dir(&bpf.dir);
         let voter = filters::voter(config);
-        let mut attacher = Attacher { ebpf: None, folder: &folder, chain: config.chain, voter, hooks };
+        let mut attacher = Attacher { ebpf: None, dir: &dir, chain: config.chain, voter, hooks };
         let mut errors = Vec::new();
-        for device in present {
-            if attacher.hooks.iter().any(|hook| hook.device.ifindex == device.ifindex) {
+        for interface in present {
+            if attacher.hooks.iter().any(|hook| hook.interface.ifindex == interface.ifindex) {
                 continue;
             }
-            match attach_other(&mut attacher, device) {
-                Ok(()) => config.others.push(device.clone()),
+            match attach_other(&mut attacher, interface) {
+                Ok(()) => config.others.push(interface.clone()),
                 Err(error) => errors.push(error),
             }
         }
@@ -54,27 +55,28 @@ impl Kernel {
     ///
     /// # Errors
     /// The interface is not an Ethernet interface, or the programs cannot be attached.
-    pub fn move_backplane(&self, link: usize, device: &Device) -> Result<(), KernelError> {
+    pub fn move_backplane(&self, link: usize, interface: &Interface) -> Result<(), KernelError> {
         let Some(bpf) = &self.bpf else { return Ok(()) };
-        ethernet_address(device)?;
-        bpf.replace_link(link, device);
-        self.put_back()?;
+        ethernet_address(interface)?;
+        bpf.replace_link(link, interface);
+        self.reattach()?;
         // Only now do the programs treat packets on that interface as heartbeats.
         if let Some(word) = self.tables.control().link_ifindex.get(link) {
-            word.store(u64::from(device.ifindex));
+            word.store(u64::from(interface.ifindex));
         }
         Ok(())
     }
 }
 
 impl Bpf {
-    fn replace_link(&self, link: usize, device: &Device) {
+    fn replace_link(&self, link: usize, interface: &Interface) {
         let mut config = self.config();
         let Some(slot) = config.links.get_mut(link) else { return };
-        let former = std::mem::replace(&mut slot.device, device.clone());
-        config.others.retain(|other| other.ifindex != device.ifindex);
-        let in_use = config.fronts.contains(&former) || config.links.iter().any(|link| link.device == former);
-        if !in_use && device::look(former.ifindex).is_ok() {
+        let former = std::mem::replace(&mut slot.interface, interface.clone());
+        config.others.retain(|other| other.ifindex != interface.ifindex);
+        let in_use =
+            config.client_interfaces.contains(&former) || config.links.iter().any(|link| link.interface == former);
+        if !in_use && device::query(former.ifindex).is_ok() {
             config.others.push(former);
         }
     }

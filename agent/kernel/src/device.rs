@@ -12,7 +12,7 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
 /// A device as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct LinkInfo {
     /// Its MAC address; `None` when its frames have no Ethernet headers.
     pub(super) mac: Option<[u8; 6]>,
     /// The number of its XDP program, whatever the mode.
@@ -23,7 +23,7 @@ pub(super) struct Seen {
 ///
 /// # Errors
 /// The device does not exist, or netlink cannot be used.
-pub(super) fn look(ifindex: u32) -> io::Result<Seen> {
+pub(super) fn query(ifindex: u32) -> io::Result<LinkInfo> {
     let mut request = LinkMessage::default();
     request.header.index = ifindex;
     let mut message =
@@ -42,7 +42,7 @@ pub(super) fn look(ifindex: u32) -> io::Result<Seen> {
     match answer.payload {
         NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => {
             let ethernet = link.header.link_layer_type == LinkLayerType::Ether;
-            Ok(Seen { mac: mac(&link).filter(|_| ethernet), xdp: xdp(&link) })
+            Ok(LinkInfo { mac: mac(&link).filter(|_| ethernet), xdp: xdp(&link) })
         }
         NetlinkPayload::Error(error) => Err(error.to_io()),
         _ => Err(io::Error::other("unexpected netlink response")),

@@ -12,37 +12,37 @@ use super::{
 
 /// A program of the gate that is not the first on its device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Displaced {
+pub struct DisplacedProgram {
     /// Its name.
     pub program: &'static str,
     /// The device.
-    pub device: String,
+    pub interface: String,
     /// It is not there at all; else others run before it.
-    pub gone: bool,
+    pub removed: bool,
 }
 
-impl fmt::Display for Displaced {
+impl fmt::Display for DisplacedProgram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, device, gone } = self;
-        let what = if *gone { "was removed from" } else { "runs after another BPF program on" };
-        write!(f, "{program} {what} {device}")
+        let Self { program, interface, removed } = self;
+        let problem = if *removed { "was removed from" } else { "runs after another BPF program on" };
+        write!(f, "{program} {problem} {interface}")
     }
 }
 
 impl Kernel {
     /// The gate's programs that were removed, or that others were put before. A device that is gone needs none.
     /// To be called in the agent's network namespace.
-    pub fn displaced(&self) -> Vec<Displaced> {
+    pub fn displaced(&self) -> Vec<DisplacedProgram> {
         let gate = [GATE_INGRESS, GATE_EGRESS, GATE_OTHER, TUNNEL_EGRESS];
         let hooks = self.hooks();
         let found = hooks.iter().filter(|hook| gate.contains(&hook.program)).filter_map(|hook| {
             let before = hook.programs_before().ok()?;
-            let gone = before.is_none();
+            let removed = before.is_none();
             // The lists of a device that is gone are empty.
-            if before == Some(0) || device::look(hook.device.ifindex).is_err() {
+            if before == Some(0) || device::query(hook.interface.ifindex).is_err() {
                 return None;
             }
-            Some(Displaced { program: hook.program, device: hook.device.name.clone(), gone })
+            Some(DisplacedProgram { program: hook.program, interface: hook.interface.name.clone(), removed })
         });
         found.collect()
     }
@@ -51,16 +51,16 @@ impl Kernel {
     ///
     /// # Errors
     /// As [`super::attach`]. What is served on a device without the gate knows no lease then.
-    pub fn put_back(&self) -> Result<(), KernelError> {
+    pub fn reattach(&self) -> Result<(), KernelError> {
         let Some(bpf) = &self.bpf else { return Ok(()) };
-        let is_there = |device: &super::Device| device::look(device.ifindex).is_ok();
+        let exists = |interface: &super::Interface| device::query(interface.ifindex).is_ok();
         let mut config = bpf.config().clone();
-        config.fronts.retain(is_there);
-        config.others.retain(is_there);
-        config.links.retain(|link| is_there(&link.device));
-        let folder = bpffs::version_folder(&bpf.folder);
-        let mut ebpf = object::load(Some(&folder), !config.macs.is_empty())?;
-        let hooks = attach_programs(&mut ebpf, &folder, &bpf.folder, &config)?;
+        config.client_interfaces.retain(exists);
+        config.others.retain(exists);
+        config.links.retain(|link| exists(&link.interface));
+        let dir = bpffs::version_dir(&bpf.dir);
+        let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
+        let hooks = attach_programs(&mut ebpf, &dir, &bpf.dir, &config)?;
         *bpf.hooks() = Arc::from(hooks);
         Ok(())
     }

@@ -1,12 +1,14 @@
-//! Early notice of the end of processes. A process descriptor (pidfd) tells of an end once the kernel has closed all that the
-//! process had, which takes milliseconds where that is a thousand sockets; the program `process_exit` tells when it begins.
+//! Early detection of process exits. A pidfd becomes readable only after the kernel has closed all
+//! files of the process, which takes milliseconds for a thousand sockets. The BPF program
+//! `process_exit` reports when the exit begins.
 //!
 //! ```text
-//! do_exit of a watched process ─► process_exit ─► ring EXITS ─► thread "exits" ─► eventfd of each Watch
+//! do_exit ─► process_exit ─► ring buffer EXITS ─► thread "exits" ─► eventfd of each ExitWatch
 //! ```
 //!
-//! It is a hint: the program runs at the end of any thread, and knows processes by their numbers alone. Whoever is woken asks
-//! [`Process::ending`]. The program lives with this object: nothing is pinned.
+//! A wake-up is only a hint, because the program runs when any thread exits and identifies
+//! processes only by PID. The receiver confirms it with [`Process::pending_exit`]. The program is
+//! not pinned, and is detached when the [`ExitMonitor`] is dropped.
 
 use std::{
     collections::BTreeMap,
@@ -31,45 +33,45 @@ use super::{
 use baton_host::process::{Process, wait};
 use baton_host::realtime;
 
-/// Where the program is attached.
 const TRACEPOINT: &str = "sched_process_exit";
-/// What /proc/self/ns/pid shows in the first namespace (PROC_PID_INIT_INO of linux/proc_ns.h): the program sees its numbers.
-const FIRST_NAMESPACE: &str = "pid:[4026531836]";
+/// The target of /proc/self/ns/pid in the initial namespace (PROC_PID_INIT_INO in linux/proc_ns.h).
+/// The program sees the PIDs of that namespace.
+const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
-/// The processes that are watched.
+/// Reports when watched processes begin to exit.
 #[derive(Debug)]
-pub struct Exits {
-    watched: Arc<Mutex<Watched>>,
-    end: OwnedFd,
+pub struct ExitMonitor {
+    watched: Arc<Mutex<WatchedProcesses>>,
+    shutdown: OwnedFd,
     thread: Option<JoinHandle<()>>,
-    /// The program is attached as long as this is.
+    /// Keeps the program attached.
     _link: RawTracePointLink,
 }
 
-/// Wakes whoever waits for it (it becomes readable) when the end of a thread of the process begins.
+/// A descriptor that becomes readable when any thread of the process begins to exit.
 #[derive(Debug)]
-pub struct Watch {
-    watched: Arc<Mutex<Watched>>,
+pub struct ExitWatch {
+    watched: Arc<Mutex<WatchedProcesses>>,
     pid: u32,
     wake: Arc<OwnedFd>,
 }
 
 #[derive(Debug)]
-struct Watched {
+struct WatchedProcesses {
     map: HashMap<MapData, u32, u8>,
-    wakes: BTreeMap<u32, Vec<Arc<OwnedFd>>>,
+    wakers: BTreeMap<u32, Vec<Arc<OwnedFd>>>,
 }
 
-impl Exits {
+impl ExitMonitor {
     /// Attaches the program of a loaded object.
     ///
     /// # Errors
-    /// A kernel that refuses it, or a process namespace in which the agent sees other numbers than the program does.
+    /// Fails if the kernel refuses the program, or if the agent runs in another PID namespace.
     pub(super) fn attach(ebpf: &mut Ebpf, realtime: bool) -> Result<Self, KernelError> {
         let namespace = std::fs::read_link("/proc/self/ns/pid").map_err(KernelError::Exits)?;
-        if namespace.as_os_str() != FIRST_NAMESPACE {
-            let why = format!("the agent runs in a separate PID namespace ({})", namespace.display());
-            return Err(KernelError::Exits(io::Error::other(why)));
+        if namespace.as_os_str() != INITIAL_PID_NAMESPACE {
+            let reason = format!("the agent runs in a separate PID namespace ({})", namespace.display());
+            return Err(KernelError::Exits(io::Error::other(reason)));
         }
         let take = |ebpf: &mut Ebpf, name| ebpf.take_map(name).ok_or(KernelError::Missing(name));
         let map: Map = take(ebpf, WATCHED)?;
@@ -80,95 +82,94 @@ impl Exits {
         program.load().map_err(program_error(PROCESS_EXIT))?;
         let link = program.attach(TRACEPOINT).map_err(program_error(PROCESS_EXIT))?;
         let link = program.take_link(link).map_err(program_error(PROCESS_EXIT))?;
-        let watched = Arc::new(Mutex::new(Watched { map, wakes: BTreeMap::new() }));
-        let end = event().map_err(KernelError::Exits)?;
-        let reader = Reader { ring, watched: Arc::clone(&watched), end: end.try_clone().map_err(KernelError::Exits)? };
+        let watched = Arc::new(Mutex::new(WatchedProcesses { map, wakers: BTreeMap::new() }));
+        let shutdown = new_eventfd().map_err(KernelError::Exits)?;
+        let reader = RingReader {
+            ring,
+            watched: Arc::clone(&watched),
+            shutdown: shutdown.try_clone().map_err(KernelError::Exits)?,
+        };
         let thread = std::thread::Builder::new().name("exits".into()).spawn(move || {
             if realtime && let Err(error) = realtime::become_fifo(realtime::WORKER_PRIORITY) {
                 warn!(%error, "process exit monitor is running without real-time priority");
             }
             reader.run();
         });
-        Ok(Self { watched, end, thread: Some(thread.map_err(KernelError::Exits)?), _link: link })
+        Ok(Self { watched, shutdown, thread: Some(thread.map_err(KernelError::Exits)?), _link: link })
     }
 
-    /// Watches a process until the watch is dropped. It is woken once at the beginning: the end may have begun already.
-    ///
-    /// # Errors
-    /// Too many processes, or too few descriptors.
-    pub fn watch(&self, process: &Process) -> io::Result<Watch> {
-        let (pid, wake) = (process.pid(), Arc::new(event()?));
+    /// Watches a process until the watch is dropped. The watch starts out readable, because the
+    /// process may already be exiting.
+    pub fn watch(&self, process: &Process) -> io::Result<ExitWatch> {
+        let (pid, wake) = (process.pid(), Arc::new(new_eventfd()?));
         let mut watched = lock(&self.watched);
         watched.map.insert(pid, 0, 0).map_err(io::Error::other)?;
-        watched.wakes.entry(pid).or_default().push(Arc::clone(&wake));
+        watched.wakers.entry(pid).or_default().push(Arc::clone(&wake));
         drop(watched);
         ring(&wake);
-        Ok(Watch { watched: Arc::clone(&self.watched), pid, wake })
+        Ok(ExitWatch { watched: Arc::clone(&self.watched), pid, wake })
     }
 
-    /// The numbers of the processes that the program tells about now.
-    ///
-    /// # Errors
-    /// A map that cannot be read.
-    pub fn numbers(&self) -> Result<Vec<u32>, KernelError> {
+    /// Returns the PIDs in the program's map.
+    pub fn watched_pids(&self) -> Result<Vec<u32>, KernelError> {
         let watched = lock(&self.watched);
-        let mut numbers = watched.map.keys().collect::<Result<Vec<_>, _>>().map_err(map_error(WATCHED))?;
-        numbers.sort_unstable();
-        Ok(numbers)
+        let mut pids = watched.map.keys().collect::<Result<Vec<_>, _>>().map_err(map_error(WATCHED))?;
+        pids.sort_unstable();
+        Ok(pids)
     }
 }
 
-impl Drop for Exits {
+impl Drop for ExitMonitor {
     fn drop(&mut self) {
-        ring(&self.end);
+        ring(&self.shutdown);
         if let Some(thread) = self.thread.take() {
-            // An error is a panic of the thread, which was printed already.
+            // An error means that the thread panicked, which has already been printed.
             drop(thread.join());
         }
     }
 }
 
-impl Watch {
-    /// Takes the wakes; there may be none.
+impl ExitWatch {
+    /// Consumes pending wake-ups, if any.
     pub fn clear(&self) {
         rustix::io::read(&*self.wake, &mut [0; 8]).ok();
     }
 }
 
-impl AsFd for Watch {
+impl AsFd for ExitWatch {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.wake.as_fd()
     }
 }
 
-impl Drop for Watch {
+impl Drop for ExitWatch {
     fn drop(&mut self) {
         let mut watched = lock(&self.watched);
-        let Some(wakes) = watched.wakes.get_mut(&self.pid) else { return };
-        wakes.retain(|wake| !Arc::ptr_eq(wake, &self.wake));
-        if wakes.is_empty() {
-            watched.wakes.remove(&self.pid);
-            // One that stays costs a wake that nobody hears.
+        let Some(wakers) = watched.wakers.get_mut(&self.pid) else { return };
+        wakers.retain(|wake| !Arc::ptr_eq(wake, &self.wake));
+        if wakers.is_empty() {
+            watched.wakers.remove(&self.pid);
+            // A leftover entry only causes a spurious wake-up of the reader thread.
             watched.map.remove(&self.pid).ok();
         }
     }
 }
 
-/// The thread that hands on what the program tells.
-struct Reader {
+/// The thread that forwards the program's reports to the watches.
+struct RingReader {
     ring: RingBuf<MapData>,
-    watched: Arc<Mutex<Watched>>,
-    end: OwnedFd,
+    watched: Arc<Mutex<WatchedProcesses>>,
+    shutdown: OwnedFd,
 }
 
-impl Reader {
+impl RingReader {
     fn run(mut self) {
         loop {
-            while let Some(told) = self.ring.next() {
-                let Ok(pid) = <[u8; 4]>::try_from(&*told).map(u32::from_ne_bytes) else { continue };
-                lock(&self.watched).wakes.get(&pid).into_iter().flatten().for_each(|wake| ring(wake));
+            while let Some(record) = self.ring.next() {
+                let Ok(pid) = <[u8; 4]>::try_from(&*record).map(u32::from_ne_bytes) else { continue };
+                lock(&self.watched).wakers.get(&pid).into_iter().flatten().for_each(|wake| ring(wake));
             }
-            match wait(&[self.end.as_fd(), self.ring.as_fd()], None) {
+            match wait(&[self.shutdown.as_fd(), self.ring.as_fd()], None) {
                 Ok(ready) if ready[0] => return,
                 Ok(_) => {}
                 Err(error) => {
@@ -180,16 +181,16 @@ impl Reader {
     }
 }
 
-fn event() -> io::Result<OwnedFd> {
+fn new_eventfd() -> io::Result<OwnedFd> {
     Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }
 
-fn ring(event: &OwnedFd) {
-    // It can fail only when 2^64 wakes wait.
-    rustix::io::write(event, &1_u64.to_ne_bytes()).ok();
+fn ring(new_eventfd: &OwnedFd) {
+    // The write fails only if 2^64 wake-ups are pending.
+    rustix::io::write(new_eventfd, &1_u64.to_ne_bytes()).ok();
 }
 
-/// What it guards is whole between any two steps.
-fn lock(watched: &Mutex<Watched>) -> MutexGuard<'_, Watched> {
+/// Ignores poisoning, because the state is consistent after every step.
+fn lock(watched: &Mutex<WatchedProcesses>) -> MutexGuard<'_, WatchedProcesses> {
     watched.lock().unwrap_or_else(PoisonError::into_inner)
 }

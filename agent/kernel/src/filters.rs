@@ -11,7 +11,7 @@ use baton_netlink::{
 };
 use netlink_packet_core::Emitable;
 
-use super::{Device, KernelConfig, object};
+use super::{Interface, KernelConfig, object};
 
 const RTM_GETTFILTER: u16 = 46;
 /// struct tcmsg (linux/rtnetlink.h): family, interface, handle, parent, info.
@@ -25,12 +25,12 @@ const EGRESS: u32 = 0xffff_fff3;
 
 /// The upper half of the handles of Baton's filters. Others count from 1 or let the kernel choose, and a request for a handle that is
 /// taken may replace the program behind it, whoever's it is.
-const HANDLES: u16 = 0x0ba7;
+const HANDLE_MAJOR: u16 = 0x0ba7;
 
 /// Whose programs they are: the cluster's number and the voter's.
-pub(super) type Voter = (u64, u64);
+pub(super) type FilterOwner = (u64, u64);
 
-pub(super) fn voter(config: &KernelConfig) -> Voter {
+pub(super) fn voter(config: &KernelConfig) -> FilterOwner {
     (config.cluster_id.into(), config.me.0.into())
 }
 
@@ -61,10 +61,10 @@ impl Emitable for Request {
 ///
 /// # Errors
 /// As [`RequestSocket::dump`].
-pub(super) fn list(device: &Device, direction: TcAttachType) -> Result<Vec<Filter>, NetlinkError> {
+pub(super) fn list(interface: &Interface, direction: TcAttachType) -> Result<Vec<Filter>, NetlinkError> {
     let parent = if direction == TcAttachType::Ingress { INGRESS } else { EGRESS };
     let mut header = [0; HEADER_LEN];
-    header[4..8].copy_from_slice(&device.ifindex.to_ne_bytes());
+    header[4..8].copy_from_slice(&interface.ifindex.to_ne_bytes());
     header[12..16].copy_from_slice(&parent.to_ne_bytes());
     let kept = RequestSocket::open()?.dump(RTM_GETTFILTER, &Request(header))?;
     Ok(kept.iter().filter_map(|(_, payload)| parse(payload)).collect())
@@ -88,14 +88,14 @@ pub(super) fn free_handle(filters: &[Filter], priority: u16) -> TcHandle {
     let taken = |handle: &TcHandle| filters.iter().any(|f| f.priority == priority && f.handle == u32::from(*handle));
     // More than a priority can hold: the first one is as good as any, and refused by the kernel.
     (1..=u16::MAX)
-        .map(|minor| TcHandle::new(HANDLES, minor))
+        .map(|minor| TcHandle::new(HANDLE_MAJOR, minor))
         .find(|handle| !taken(handle))
-        .unwrap_or(TcHandle::new(HANDLES, 1))
+        .unwrap_or(TcHandle::new(HANDLE_MAJOR, 1))
 }
 
 impl Filter {
     /// Whether this voter, in whatever incarnation, has put it there. Maps of another layout cannot be read: then the program's name speaks.
-    pub(super) fn is_of(&self, voter: Voter) -> bool {
+    pub(super) fn belongs_to(&self, voter: FilterOwner) -> bool {
         object::is_ours(&self.name)
             && self.program.and_then(object::control_of).is_none_or(|control| {
                 control.rows().first().is_some_and(|control| (control.cluster.load(), control.me.load()) == voter)
@@ -103,21 +103,26 @@ impl Filter {
     }
 
     /// Takes it off the device.
-    pub(super) fn remove(&self, device: &Device, direction: TcAttachType) -> Result<(), ProgramError> {
+    pub(super) fn remove(&self, interface: &Interface, direction: TcAttachType) -> Result<(), ProgramError> {
         let handle = TcHandle::from(self.handle);
-        SchedClassifierLink::attached(&device.name, direction, self.priority, handle, None)?.detach()
+        SchedClassifierLink::attached(&interface.name, direction, self.priority, handle, None)?.detach()
     }
 }
 
 /// Takes this voter's filters off a device whose program is among those named.
-pub(super) fn remove(device: &Device, direction: TcAttachType, voter: Voter, named: impl Fn(&str) -> bool) {
-    let found = list(device, direction).unwrap_or_else(|error| {
-        tracing::debug!(device = device.name, %error, "filters cannot be listed");
+pub(super) fn remove(
+    interface: &Interface,
+    direction: TcAttachType,
+    voter: FilterOwner,
+    matches_name: impl Fn(&str) -> bool,
+) {
+    let found = list(interface, direction).unwrap_or_else(|error| {
+        tracing::debug!(device = interface.name, %error, "filters cannot be listed");
         Vec::new()
     });
-    for filter in found.iter().filter(|filter| named(&filter.name) && filter.is_of(voter)) {
-        if let Err(error) = filter.remove(device, direction) {
-            tracing::warn!(interface = %device.name, program = %filter.name, %error, "cannot remove tc filter");
+    for filter in found.iter().filter(|filter| matches_name(&filter.name) && filter.belongs_to(voter)) {
+        if let Err(error) = filter.remove(interface, direction) {
+            tracing::warn!(interface = %interface.name, program = %filter.name, %error, "cannot remove tc filter");
         }
     }
 }
@@ -147,13 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_that_is_taken_is_not_taken_again() {
+    fn free_handle_skips_used_handles() {
         let filter = |priority, minor| {
-            let handle = TcHandle::new(HANDLES, minor).into();
+            let handle = TcHandle::new(HANDLE_MAJOR, minor).into();
             Filter { priority, handle, name: String::new(), program: None }
         };
-        let there = [filter(1, 1), filter(2, 2), filter(1, 3)];
-        assert_eq!(free_handle(&there, 1), TcHandle::new(HANDLES, 2));
-        assert_eq!(free_handle(&there, 2), TcHandle::new(HANDLES, 1));
+        let existing = [filter(1, 1), filter(2, 2), filter(1, 3)];
+        assert_eq!(free_handle(&existing, 1), TcHandle::new(HANDLE_MAJOR, 2));
+        assert_eq!(free_handle(&existing, 2), TcHandle::new(HANDLE_MAJOR, 1));
     }
 }

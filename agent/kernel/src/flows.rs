@@ -1,5 +1,5 @@
-//! The table of flows as user space reads and fills it: what the next owner of a group must know of protocols without
-//! connections.
+//! User-space access to the flow table. During a switchover, the new owner needs the old owner's
+//! connectionless flows.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use aya::{
     maps::{HashMap, Map, MapData, MapError},
     sys::SyscallError,
 };
-use baton_ebpf::steering::{AGAIN, FLOW_AGE_NS, FLOWS_MAX, FlowKey, FlowState, HOME_LOCAL, HOME_PEER};
+use baton_ebpf::steering::{FLOW_AGE_NS, FLOW_LOCAL, FLOW_PEER, FLOWS_MAX, FlowKey, FlowState, MULTIPLE_PACKETS};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -25,67 +25,68 @@ use super::{
 use baton_cluster::ids::Nanos;
 use baton_host::clock;
 
-/// A flow of a protocol without connections, as its packets arrive at the VIP.
+/// A flow of a connectionless protocol, in the direction toward the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
-    /// The client.
+    /// The client's address.
     pub source: IpAddr,
     /// The VIP.
     pub destination: IpAddr,
-    /// The client's port; 0 where the protocol has none.
+    /// The client's port, or 0 if the protocol has no ports.
     pub source_port: u16,
-    /// The VIP's port; 0 where the protocol has none.
+    /// The VIP's port, or 0 if the protocol has no ports.
     pub destination_port: u16,
-    /// The IP protocol.
+    /// The IP protocol number.
     pub protocol: u8,
-    /// How long ago its last packet came, ns: an instant would mean nothing on another machine.
+    /// The time since the last packet. A timestamp would be meaningless on another machine.
     pub age_ns: Nanos,
 }
 
-/// A key as aya wants it.
+/// A wrapper to implement aya's `Pod`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(transparent)]
 struct Key(FlowKey);
-// SAFETY: integers without padding between them.
+// SAFETY: The type consists of integers without padding.
 unsafe impl Pod for Key {}
 
-/// A value as aya wants it.
+/// A wrapper to implement aya's `Pod`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(transparent)]
 struct State(FlowState);
-// SAFETY: integers without padding between them.
+// SAFETY: The type consists of integers without padding.
 unsafe impl Pod for State {}
 
-/// The table of flows.
 #[derive(Debug)]
-pub(super) struct Flows {
+pub(super) struct FlowTable {
     map: HashMap<MapData, Key, State>,
-    reader: Reader,
+    reader: FlowReader,
 }
 
-/// Reads the table on a thread of its own: tens of milliseconds, in which nobody else has to wait for the maps.
+/// Reads the table without holding the lock on the maps, because a full read takes tens of
+/// milliseconds.
 #[derive(Clone, Debug)]
-pub(super) struct Reader(Arc<OwnedFd>);
+pub(super) struct FlowReader(Arc<OwnedFd>);
 
 const IPPROTO_TCP: u8 = 6;
-/// A client that has sent one packet has its answer by then, and goes on if it is to go on. If the answer was lost it begins anew.
-const ANSWERED_NS: Nanos = 300_000_000;
+/// How long a flow with a single packet stays active. By then, the client has its response and has
+/// either continued or finished. If the response was lost, the client starts over.
+const SINGLE_PACKET_AGE_NS: Nanos = 300_000_000;
 
-impl Flows {
-    /// The map of a loaded object.
+impl FlowTable {
     pub(super) fn take(map: Map) -> Result<Self, KernelError> {
         let Map::LruHashMap(data) = &map else {
             return Err(KernelError::Missing(FLOWS));
         };
-        let reader = Reader(Arc::new(data.fd().as_fd().try_clone_to_owned().map_err(syscall("dup"))?));
+        let reader = FlowReader(Arc::new(data.fd().as_fd().try_clone_to_owned().map_err(syscall_error("dup"))?));
         Ok(Self { map: HashMap::try_from(map).map_err(map_error(FLOWS))?, reader })
     }
 
-    pub(super) fn reader(&self) -> Reader {
+    pub(super) fn reader(&self) -> FlowReader {
         self.reader.clone()
     }
 
-    /// See [`gate::GateMaps::learn_flows`]; `number`: by which flows know a VIP.
+    /// Records flows as the peer's. `number` maps a VIP to the number that identifies it in flow
+    /// keys.
     pub(super) fn learn(
         &mut self,
         slot: u32,
@@ -96,12 +97,12 @@ impl Flows {
         let (mut keys, mut states) = (Vec::with_capacity(flows.len()), Vec::with_capacity(flows.len()));
         for (flow, vip) in flows.iter().filter_map(|flow| Some((flow, number(flow.destination)?))) {
             let key = flow_key(flow, vip);
-            let state = FlowState { last_seen: now.saturating_sub(flow.age_ns), home: HOME_PEER, slot };
+            let state = FlowState { last_seen: now.saturating_sub(flow.age_ns), flow_owner: FLOW_PEER, slot };
             match self.map.get(&Key(key), 0) {
-                // A program that recorded the flow meanwhile knows better.
-                Ok(State(known)) if known.home == HOME_LOCAL && known.last_seen >= state.last_seen => continue,
+                // Keep a newer local record that the BPF program has written.
+                Ok(State(known)) if known.flow_owner == FLOW_LOCAL && known.last_seen >= state.last_seen => continue,
                 Ok(_) => {}
-                Err(error) => absent(error)?,
+                Err(error) => ignore_not_found(error)?,
             }
             keys.push(key);
             states.push(state);
@@ -110,10 +111,13 @@ impl Flows {
     }
 }
 
-impl Reader {
-    /// See [`super::Kernel::recent_flows`]; `vips`: the addresses by the numbers that flows know them by. The table forgets nothing
-    /// before it is full: what was seen last before `since`, or is too old to count, is of no use to anybody. Nor is a question that has
-    /// its answer, and a name server has tens of thousands of those.
+impl FlowReader {
+    /// Returns this node's active connectionless flows of a group. `vips` maps VIP numbers to
+    /// addresses.
+    ///
+    /// The table evicts entries only when it is full, so this skips flows last seen before `since`,
+    /// expired flows, and completed single-packet exchanges, of which a name server has tens of
+    /// thousands.
     pub(super) fn recent(
         &self,
         slot: u32,
@@ -121,13 +125,13 @@ impl Reader {
         vips: &BTreeMap<u16, [u32; 4]>,
     ) -> Result<Vec<Flow>, KernelError> {
         let now = clock::now();
-        // By key: a table that is written meanwhile may show an entry twice.
+        // Deduplicate by key, because concurrent writes can make an entry appear twice.
         let mut found = BTreeMap::new();
         read_all(&self.0, |key, state| {
-            if state.slot & !AGAIN == slot
-                && state.home == HOME_LOCAL
+            if state.slot & !MULTIPLE_PACKETS == slot
+                && state.flow_owner == FLOW_LOCAL
                 && state.last_seen >= since
-                && may_go_on(state, now)
+                && is_active(state, now)
                 && key.protocol != IPPROTO_TCP
                 && let Some(vip) = vips.get(&key.vip)
             {
@@ -138,11 +142,12 @@ impl Reader {
         Ok(found.into_values().collect())
     }
 
-    /// See [`super::Kernel::last_conversation`].
-    pub(super) fn last_conversation(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
+    /// Returns the time of the last packet of any local connectionless flow with more than one
+    /// packet.
+    pub(super) fn last_multi_packet_flow(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
         let mut last = None;
         read_all(&self.0, |key, state| {
-            if state.slot == slot | AGAIN && state.home == HOME_LOCAL && key.protocol != IPPROTO_TCP {
+            if state.slot == slot | MULTIPLE_PACKETS && state.flow_owner == FLOW_LOCAL && key.protocol != IPPROTO_TCP {
                 last = last.max(Some(state.last_seen));
             }
         })?;
@@ -150,13 +155,13 @@ impl Reader {
     }
 }
 
-/// Whether the client may send more of a flow that the node which has it must get.
-fn may_go_on(state: &FlowState, now: Nanos) -> bool {
-    now.saturating_sub(state.last_seen) < if state.slot & AGAIN == 0 { ANSWERED_NS } else { FLOW_AGE_NS }
+/// Returns whether the client may still send packets that must reach the flow's owner.
+fn is_active(state: &FlowState, now: Nanos) -> bool {
+    now.saturating_sub(state.last_seen)
+        < if state.slot & MULTIPLE_PACKETS == 0 { SINGLE_PACKET_AGE_NS } else { FLOW_AGE_NS }
 }
 
-/// That an entry is not there is no error.
-fn absent(error: MapError) -> Result<(), KernelError> {
+fn ignore_not_found(error: MapError) -> Result<(), KernelError> {
     match error {
         MapError::KeyNotFound => Ok(()),
         MapError::SyscallError(ref call) if call.io_error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
@@ -164,7 +169,7 @@ fn absent(error: MapError) -> Result<(), KernelError> {
     }
 }
 
-fn syscall(call: &'static str) -> impl FnOnce(io::Error) -> KernelError {
+fn syscall_error(call: &'static str) -> impl FnOnce(io::Error) -> KernelError {
     move |io_error| map_error(FLOWS)(MapError::SyscallError(SyscallError { call, io_error }))
 }
 
@@ -198,10 +203,10 @@ fn address(words: &[u32; 4]) -> IpAddr {
     IpAddr::V6(Ipv6Addr::from(bytes)).to_canonical()
 }
 
-/// The part of `union bpf_attr` for the batch commands (linux/bpf.h).
+/// The part of `union bpf_attr` that the batch commands use (linux/bpf.h).
 #[derive(Default)]
 #[repr(C)]
-struct Batch {
+struct BatchAttr {
     in_batch: u64,
     out_batch: u64,
     keys: u64,
@@ -212,36 +217,37 @@ struct Batch {
     flags: u64,
 }
 
-/// Reads the whole table, thousands of entries a system call: one by one it would take a tenth of a second.
+/// Reads the whole table in batches. Reading entries one by one would take about 100 ms.
 fn read_all(fd: &OwnedFd, mut each: impl FnMut(&FlowKey, &FlowState)) -> Result<(), KernelError> {
     const BPF_MAP_LOOKUP_BATCH: libc::c_long = 24;
-    const AT_ONCE: usize = 4096;
-    /// A call ends with a bucket that does not fit any more; a bucket holds a few entries.
-    const CALLS_MAX: usize = 4 * FLOWS_MAX / AT_ONCE;
-    let mut keys = vec![FlowKey::default(); AT_ONCE];
-    let mut values = vec![FlowState::default(); AT_ONCE];
-    // The kernel's position in the table: of a hash map a bucket's number.
+    const BATCH_ENTRIES: usize = 4096;
+    /// A call stops at the first bucket that does not fit, and a bucket holds only a few entries.
+    const CALLS_MAX: usize = 4 * FLOWS_MAX / BATCH_ENTRIES;
+    let mut keys = vec![FlowKey::default(); BATCH_ENTRIES];
+    let mut values = vec![FlowState::default(); BATCH_ENTRIES];
+    // The kernel's cursor, which is a bucket number for hash maps.
     let mut position = 0u64;
     for call in 0..CALLS_MAX {
-        let place = (&raw mut position) as u64;
-        let mut batch = Batch {
-            in_batch: if call == 0 { 0 } else { place },
-            out_batch: place,
+        let position_ptr = (&raw mut position) as u64;
+        let mut batch = BatchAttr {
+            in_batch: if call == 0 { 0 } else { position_ptr },
+            out_batch: position_ptr,
             keys: keys.as_mut_ptr() as u64,
             values: values.as_mut_ptr() as u64,
-            count: AT_ONCE as u32,
+            count: BATCH_ENTRIES as u32,
             map_fd: fd.as_raw_fd() as u32,
-            ..Batch::default()
+            ..BatchAttr::default()
         };
-        // SAFETY: the buffers hold `count` keys and values of the map's sizes, and live through the call.
-        let done =
-            unsafe { libc::syscall(libc::SYS_bpf, BPF_MAP_LOOKUP_BATCH, &raw mut batch, size_of::<Batch>() as u32) };
+        // SAFETY: The buffers hold `count` keys and values of the map's sizes and outlive the call.
+        let result = unsafe {
+            libc::syscall(libc::SYS_bpf, BPF_MAP_LOOKUP_BATCH, &raw mut batch, size_of::<BatchAttr>() as u32)
+        };
         let error = io::Error::last_os_error();
-        let finished = done != 0 && error.raw_os_error() == Some(libc::ENOENT);
-        if done != 0 && !finished {
-            return Err(syscall("bpf_map_lookup_batch")(error));
+        let finished = result != 0 && error.raw_os_error() == Some(libc::ENOENT);
+        if result != 0 && !finished {
+            return Err(syscall_error("bpf_map_lookup_batch")(error));
         }
-        let count = (batch.count as usize).min(AT_ONCE);
+        let count = (batch.count as usize).min(BATCH_ENTRIES);
         keys[..count].iter().zip(&values[..count]).for_each(|(key, state)| each(key, state));
         if finished {
             break;
@@ -250,22 +256,23 @@ fn read_all(fd: &OwnedFd, mut each: impl FnMut(&FlowKey, &FlowState)) -> Result<
     Ok(())
 }
 
-/// Writes entries, all in one system call: the core's thread waits for it.
+/// Writes all entries in one system call, because the core thread waits for it.
 fn write_all(fd: &OwnedFd, keys: &[FlowKey], values: &[FlowState]) -> Result<(), KernelError> {
     const BPF_MAP_UPDATE_BATCH: libc::c_long = 26;
     if keys.is_empty() {
         return Ok(());
     }
-    let mut batch = Batch {
+    let mut batch = BatchAttr {
         keys: keys.as_ptr() as u64,
         values: values.as_ptr() as u64,
         count: keys.len().min(values.len()) as u32,
         map_fd: fd.as_raw_fd() as u32,
-        ..Batch::default()
+        ..BatchAttr::default()
     };
-    // SAFETY: the buffers hold `count` keys and values of the map's sizes, are only read, and live through the call.
-    let done = unsafe { libc::syscall(libc::SYS_bpf, BPF_MAP_UPDATE_BATCH, &raw mut batch, size_of::<Batch>() as u32) };
-    if done == 0 { Ok(()) } else { Err(syscall("bpf_map_update_batch")(io::Error::last_os_error())) }
+    // SAFETY: The buffers hold `count` keys and values of the map's sizes and outlive the call.
+    let result =
+        unsafe { libc::syscall(libc::SYS_bpf, BPF_MAP_UPDATE_BATCH, &raw mut batch, size_of::<BatchAttr>() as u32) };
+    if result == 0 { Ok(()) } else { Err(syscall_error("bpf_map_update_batch")(io::Error::last_os_error())) }
 }
 
 #[cfg(test)]
@@ -273,15 +280,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_that_has_its_answer_is_told_to_nobody() {
-        let now = 100 * ANSWERED_NS;
-        let state = |age, slot| FlowState { last_seen: now - age, home: HOME_LOCAL, slot };
-        assert!(may_go_on(&state(ANSWERED_NS - 1, 3), now) && !may_go_on(&state(ANSWERED_NS, 3), now));
-        assert!(may_go_on(&state(FLOW_AGE_NS - 1, 3 | AGAIN), now) && !may_go_on(&state(FLOW_AGE_NS, 3 | AGAIN), now));
+    fn single_packet_flows_expire_early() {
+        let now = 100 * SINGLE_PACKET_AGE_NS;
+        let state = |age, slot| FlowState { last_seen: now - age, flow_owner: FLOW_LOCAL, slot };
+        assert!(
+            is_active(&state(SINGLE_PACKET_AGE_NS - 1, 3), now) && !is_active(&state(SINGLE_PACKET_AGE_NS, 3), now)
+        );
+        assert!(
+            is_active(&state(FLOW_AGE_NS - 1, 3 | MULTIPLE_PACKETS), now)
+                && !is_active(&state(FLOW_AGE_NS, 3 | MULTIPLE_PACKETS), now)
+        );
     }
 
     #[test]
-    fn a_flow_comes_back_from_its_key() {
+    fn flow_round_trips_through_its_key() {
         for (source, destination) in [("192.0.2.1", "192.0.2.2"), ("fd00::1", "fd00::2")] {
             let known = Flow {
                 source: source.parse().expect("an address"),

@@ -1,4 +1,4 @@
-//! What this machine left in the kernel under an earlier name: a voter that was renamed while its machine ran on.
+//! Cleans up after a voter that was renamed without rebooting its machine.
 
 use std::{
     collections::BTreeSet,
@@ -7,64 +7,66 @@ use std::{
 
 use aya::programs::{SchedClassifier, TcAttachType, links::PinnedLink};
 
-use super::{Device, KernelConfig, bpffs, device, error::KernelError, hooks::LINK_PREFIX, object};
+use super::{Interface, KernelConfig, bpffs, device, error::KernelError, hooks::LINK_PREFIX, object};
 
-/// Removes the programs of this very voter under other names; returns whether there were any. Their gates would hold the VIPs for ever,
-/// and they would go on acknowledging by their own floors what this agent promises not to (docs/internals/safety.md, rule 3).
+/// Removes this voter's programs that are pinned under other names, and returns whether there were
+/// any. Their gates would block the VIPs forever, and they would keep acknowledging heartbeats by
+/// their own floors, breaking this agent's promises (docs/internals/safety.md, rule 3).
 ///
-/// Only what is on this agent's own devices can do either. Agents of other clusters may share those, and agents in other network
-/// namespaces the file system.
-///
-/// # Errors
-/// Pins that cannot be removed.
+/// Only programs on this agent's interfaces can do either. Agents of other clusters may share those
+/// interfaces, and agents in other network namespaces may share the bpffs.
 pub(super) fn remove(config: &KernelConfig) -> Result<bool, KernelError> {
-    let own = bpffs::node_folder(&config.bpffs, &config.cluster, &config.node);
-    let all = bpffs::node_folder(&config.bpffs, &config.cluster, "");
+    let own = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
+    let all = bpffs::node_dir(&config.bpffs, &config.cluster, "");
     let (Some(parent), Some(prefix)) = (own.parent(), all.file_name().and_then(|name| name.to_str())) else {
         return Ok(false);
     };
     if !parent.is_dir() {
         return Ok(false);
     }
-    let attached = attached(config);
+    let attached_program_ids = attached_program_ids(config);
     let mut removed = false;
-    for name in bpffs::names(parent)?.into_iter().filter(|name| name.starts_with(prefix)) {
-        let folder = parent.join(name);
-        if folder == own {
+    for name in bpffs::list_dir(parent)?.into_iter().filter(|name| name.starts_with(prefix)) {
+        let dir = parent.join(name);
+        if dir == own {
             continue;
         }
-        let links = links(&folder);
-        let here = links.iter().any(|link| program(link).is_some_and(|program| attached.contains(&program)));
-        if here && is_of(&folder, config) {
+        let links = links(&dir);
+        let on_our_interfaces =
+            links.iter().any(|link| program(link).is_some_and(|program| attached_program_ids.contains(&program)));
+        if on_our_interfaces && belongs_to_voter(&dir, config) {
             tracing::info!(
-                directory = %folder.display(),
+                directory = %dir.display(),
                 "removing BPF programs pinned under this member's previous name"
             );
-            // The kernel takes a program off at once when the last descriptor of its link is closed, and later when the last pin goes.
+            // The kernel detaches a program immediately when the link's last descriptor is closed,
+            // but only after a delay when its last pin is removed.
             links.into_iter().filter_map(|link| PinnedLink::from_pin(link).ok()?.unpin().ok()).for_each(drop);
-            bpffs::remove(&folder)?;
+            bpffs::remove(&dir)?;
             removed = true;
         }
     }
     Ok(removed)
 }
 
-/// The programs on this agent's devices, by number.
-fn attached(config: &KernelConfig) -> BTreeSet<u32> {
-    let links = config.links.iter().map(|link| &link.device);
-    let on = |device: &Device| {
-        let chain = |direction| SchedClassifier::query_tcx(&device.name, direction).map_or(Vec::new(), |(_, all)| all);
+/// Returns the IDs of the programs on this agent's interfaces.
+fn attached_program_ids(config: &KernelConfig) -> BTreeSet<u32> {
+    let links = config.links.iter().map(|link| &link.interface);
+    let on = |interface: &Interface| {
+        let chain =
+            |direction| SchedClassifier::query_tcx(&interface.name, direction).map_or(Vec::new(), |(_, all)| all);
         let chains = [TcAttachType::Ingress, TcAttachType::Egress].into_iter().flat_map(chain);
-        let xdp = device::look(device.ifindex).ok().and_then(|seen| seen.xdp);
+        let xdp = device::query(interface.ifindex).ok().and_then(|info| info.xdp);
         chains.map(|program| program.id()).chain(xdp).collect::<Vec<_>>()
     };
-    config.fronts.iter().chain(&config.others).chain(links).flat_map(on).collect()
+    config.client_interfaces.iter().chain(&config.others).chain(links).flat_map(on).collect()
 }
 
-/// The pinned links in a node's folder, of whatever layout version. A folder that somebody else removes meanwhile has none.
-fn links(folder: &Path) -> Vec<PathBuf> {
-    let names = |folder: &Path| bpffs::names(folder).unwrap_or_default();
-    let versions = names(folder).into_iter().map(|version| folder.join(version));
+/// Returns the pinned links in a node's directory, for all layout versions. A directory that is
+/// removed concurrently has none.
+fn links(dir: &Path) -> Vec<PathBuf> {
+    let names = |dir: &Path| bpffs::list_dir(dir).unwrap_or_default();
+    let versions = names(dir).into_iter().map(|version| dir.join(version));
     let pins = versions.flat_map(|version| names(&version).into_iter().map(move |name| (version.clone(), name)));
     pins.filter(|(_, name)| name.starts_with(LINK_PREFIX)).map(|(version, name)| version.join(name)).collect()
 }
@@ -74,9 +76,10 @@ fn program(link: &PathBuf) -> Option<u32> {
     Some(link.info().ok()?.program_id())
 }
 
-/// Whether the maps in a folder name the same cluster and voter. Maps of another layout cannot be read: then the name speaks for them.
-fn is_of(folder: &Path, config: &KernelConfig) -> bool {
-    object::pinned_tables(&bpffs::version_folder(folder), false).map_or(true, |tables| {
+/// Returns whether the maps in a directory belong to the same cluster and voter. Maps with another
+/// layout cannot be read, so the directory name decides.
+fn belongs_to_voter(dir: &Path, config: &KernelConfig) -> bool {
+    object::pinned_tables(&bpffs::version_dir(dir), false).map_or(true, |tables| {
         let control = tables.control();
         (control.cluster.load(), control.me.load()) == (u64::from(config.cluster_id), u64::from(config.me.0))
     })

@@ -1,4 +1,4 @@
-//! Which address belongs to which group, as the gate looks it up.
+//! The maps in which the gate looks up the group of a VIP or MAC address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,41 +18,39 @@ use baton_ebpf::{
 
 use super::{
     error::{KernelError, map_error},
-    flows::{Flow, Flows, Reader},
+    flows::{Flow, FlowReader, FlowTable},
     object::{FLOWS, MACS, VIPS},
     tables::Tables,
 };
 
-/// A VIP of the gate.
+/// A VIP that the gate protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VipRow {
-    /// The address.
     pub address: IpAddr,
-    /// Its group's slot.
+    /// The group's slot.
     pub slot: u32,
-    /// The interface number of the front that carries it; 0 on a machine that never does.
-    pub front: u32,
+    /// The client-facing interface that carries the VIP, or 0 on a machine that never does.
+    pub ifindex: u32,
 }
 
-/// A MAC address that goes with a group.
+/// The virtual MAC address of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupMac {
     /// The group's slot.
     pub slot: u32,
-    /// The address.
     pub mac: [u8; 6],
 }
 
-/// The maps that the agent writes by system calls.
+/// The maps that the agent writes through system calls.
 #[derive(Debug)]
 pub(super) struct GateMaps {
     vips: HashMap<MapData, [u8; 16], u32>,
-    /// What that map holds.
+    /// A copy of the contents of `vips`.
     known: BTreeMap<[u8; 16], u32>,
-    /// The number that a VIP was given last.
-    last: u16,
+    /// The most recently assigned VIP number.
+    last_vip_number: u16,
     macs: HashMap<MapData, u64, u32>,
-    flows: Flows,
+    flows: FlowTable,
 }
 
 impl GateMaps {
@@ -61,41 +59,42 @@ impl GateMaps {
         let mut map = |name| ebpf.take_map(name).ok_or(KernelError::Missing(name));
         let vips = HashMap::try_from(map(VIPS)?).map_err(map_error(VIPS))?;
         let macs = HashMap::try_from(map(MACS)?).map_err(map_error(MACS))?;
-        let known = content(&vips, VIPS)?;
+        let known = read_map(&vips, VIPS)?;
         let last = known.values().copied().map(vip_number).max().unwrap_or(0);
-        Ok(Self { vips, known, last, macs, flows: Flows::take(map(FLOWS)?)? })
+        Ok(Self { vips, known, last_vip_number: last, macs, flows: FlowTable::take(map(FLOWS)?)? })
     }
 
-    /// Whether the map holds exactly these.
-    pub(super) fn holds(&self, tables: &Tables, vips: &[VipRow]) -> bool {
+    /// Returns whether the map contains exactly these VIPs.
+    pub(super) fn contains_vips(&self, tables: &Tables, vips: &[VipRow]) -> bool {
         self.values(tables, vips).0 == self.known
     }
 
-    /// Makes the map hold exactly these.
+    /// Replaces the contents of the VIP map.
     pub(super) fn set_vips(&mut self, tables: &Tables, vips: &[VipRow]) -> Result<(), KernelError> {
-        // An earlier change may have failed half-way.
-        self.known = content(&self.vips, VIPS)?;
+        // An earlier update may have failed halfway.
+        self.known = read_map(&self.vips, VIPS)?;
         let (wanted, last) = self.values(tables, vips);
         if wanted.len() > VIPS_MAX {
             return Err(KernelError::Config(format!("too many VIPs ({}); the maximum is {VIPS_MAX}", wanted.len())));
         }
-        // A bit is set before its VIP is there, and cleared after it has gone. Meanwhile the map alone tells.
-        tables.near_vips(&BTreeMap::new());
-        tables.filter_vips(self.known.keys().chain(wanted.keys()));
-        fill(&mut self.vips, VIPS, &self.known, &wanted)?;
-        tables.filter_vips(wanted.keys());
-        tables.near_vips(&wanted);
+        // A filter bit is set before its VIP is added and cleared after the VIP is removed. The
+        // cells are empty in between, so the programs consult the map.
+        tables.set_vip_cells(&BTreeMap::new());
+        tables.set_vip_filter(self.known.keys().chain(wanted.keys()));
+        sync_map(&mut self.vips, VIPS, &self.known, &wanted)?;
+        tables.set_vip_filter(wanted.keys());
+        tables.set_vip_cells(&wanted);
         tables.flows_changed();
-        (self.known, self.last) = (wanted, last);
+        (self.known, self.last_vip_number) = (wanted, last);
         Ok(())
     }
 
-    /// What the map shall say of VIPs, and the number given last. One that is known keeps its number, since flows are recorded by it;
-    /// another one gets a number that none had for long.
+    /// Returns the map contents for `vips`, and the last assigned number. A known VIP keeps its
+    /// number, because flow records refer to it. A new VIP gets the next free number in rotation.
     fn values(&self, tables: &Tables, vips: &[VipRow]) -> (BTreeMap<[u8; 16], u32>, u16) {
-        // 0 is no number: it marks packets that are no VIP's.
+        // Number 0 is reserved for packets that do not belong to a VIP.
         let taken: BTreeSet<u16> = self.known.values().copied().map(vip_number).chain([0]).collect();
-        let mut last = self.last;
+        let mut last = self.last_vip_number;
         let mut value = |vip: &VipRow| {
             let address = key(vip.address);
             let number = self.known.get(&address).copied().map(vip_number).unwrap_or_else(|| {
@@ -105,48 +104,48 @@ impl GateMaps {
                 }
                 last
             });
-            (address, vip_value(vip.slot, tables.front_number(vip.front), number))
+            (address, vip_value(vip.slot, tables.client_interface_number(vip.ifindex), number))
         };
         (vips.iter().map(&mut value).collect(), last)
     }
 
-    /// Whether the groups have exactly these MAC addresses.
-    pub(super) fn holds_macs(&self, macs: &[GroupMac]) -> Result<bool, KernelError> {
-        Ok(content(&self.macs, MACS)? == numbers(macs))
+    /// Returns whether the map contains exactly these MAC addresses.
+    pub(super) fn contains_macs(&self, macs: &[GroupMac]) -> Result<bool, KernelError> {
+        Ok(read_map(&self.macs, MACS)? == mac_entries(macs))
     }
 
-    /// Gives the groups exactly these MAC addresses.
+    /// Replaces the groups' MAC addresses.
     pub(super) fn set_macs(&mut self, tables: &Tables, macs: &[GroupMac]) -> Result<(), KernelError> {
-        let known = content(&self.macs, MACS)?;
-        fill(&mut self.macs, MACS, &known, &numbers(macs))?;
+        let known = read_map(&self.macs, MACS)?;
+        sync_map(&mut self.macs, MACS, &known, &mac_entries(macs))?;
         tables.set_macs(macs);
         Ok(())
     }
 
-    /// What reads the table of flows, and the addresses by the numbers that it knows them by.
-    pub(super) fn flow_reader(&self) -> (Reader, BTreeMap<u16, [u32; 4]>) {
+    /// Returns a reader for the flow table, and the address of each VIP number.
+    pub(super) fn flow_reader(&self) -> (FlowReader, BTreeMap<u16, [u32; 4]>) {
         let vips = self.known.iter().map(|(address, value)| (vip_number(*value), words(address))).collect();
         (self.flows.reader(), vips)
     }
 
-    /// Records flows as the peer's. One that was seen here since, as this node's own, stays, and one to no VIP here is left out.
+    /// Records flows as the peer's. Flows with a newer local record and flows to unknown VIPs are
+    /// skipped.
     pub(super) fn learn_flows(&mut self, slot: u32, flows: &[Flow], tables: &Tables) -> Result<(), KernelError> {
-        let learnt = self.flows.learn(slot, flows, |vip| self.known.get(&key(vip)).copied().map(vip_number));
+        let result = self.flows.learn(slot, flows, |vip| self.known.get(&key(vip)).copied().map(vip_number));
         tables.flows_changed();
-        learnt
+        result
     }
 }
 
-/// All that a map holds.
-fn content<K: Pod + Ord, V: Pod>(
+fn read_map<K: Pod + Ord, V: Pod>(
     map: &HashMap<MapData, K, V>,
     name: &'static str,
 ) -> Result<BTreeMap<K, V>, KernelError> {
     map.iter().collect::<Result<_, _>>().map_err(map_error(name))
 }
 
-/// Makes a map that holds what is `known` hold exactly what is wanted. What stays is there at every moment.
-fn fill<K: Pod + Ord, V: Pod>(
+/// Updates a map from `known` to `wanted`. Entries that are in both are never absent.
+fn sync_map<K: Pod + Ord, V: Pod>(
     map: &mut HashMap<MapData, K, V>,
     name: &'static str,
     known: &BTreeMap<K, V>,
@@ -162,8 +161,9 @@ fn fill<K: Pod + Ord, V: Pod>(
 }
 
 impl Tables {
-    /// Makes the filter before the VIP map let exactly these addresses through (and what shares their bits).
-    fn filter_vips<'a>(&self, addresses: impl Iterator<Item = &'a [u8; 16]>) {
+    /// Sets the bit filter in front of the VIP map to pass these addresses, and any that share
+    /// their bits.
+    fn set_vip_filter<'a>(&self, addresses: impl Iterator<Item = &'a [u8; 16]>) {
         let mut filter = [0; VIP_FILTER_WORDS];
         for address in addresses {
             let (word, bit) = vip_bit(vip_cell(&words(address)));
@@ -175,32 +175,31 @@ impl Tables {
         fence(Ordering::SeqCst);
     }
 
-    /// Makes the cells tell of those of the map's VIPs that share theirs with no other.
-    fn near_vips(&self, vips: &BTreeMap<[u8; 16], u32>) {
+    /// Fills the lookup cells. A cell that several VIPs share stays empty.
+    fn set_vip_cells(&self, vips: &BTreeMap<[u8; 16], u32>) {
         let mut cells = vec![Vec::new(); VIP_CELLS];
         for (address, value) in vips {
             let address = words(address);
             cells[vip_cell(&address)].push((address, *value));
         }
         for (row, sharing) in self.cells().iter().zip(&cells) {
-            row.tell(if let [(address, value)] = &sharing[..] { Some((address, *value)) } else { None });
+            row.store(if let [(address, value)] = &sharing[..] { Some((address, *value)) } else { None });
         }
         fence(Ordering::SeqCst);
     }
 }
 
-/// The words of an address as they stand in memory.
+/// Splits an address into words in memory order.
 pub(super) fn words(address: &[u8; 16]) -> [u32; 4] {
     let (chunks, _) = address.as_chunks::<4>();
     std::array::from_fn(|i| u32::from_ne_bytes(chunks[i]))
 }
 
-/// What the map says of groups' MAC addresses.
-fn numbers(macs: &[GroupMac]) -> BTreeMap<u64, u32> {
+fn mac_entries(macs: &[GroupMac]) -> BTreeMap<u64, u32> {
     macs.iter().map(|row| (mac_number(row.mac), row.slot)).collect()
 }
 
-/// An address as the gate looks it up: IPv4 as ::ffff:a.b.c.d.
+/// Returns the map key of an address. IPv4 addresses are mapped to `::ffff:a.b.c.d`.
 pub(super) fn key(address: IpAddr) -> [u8; 16] {
     let address: Ipv6Addr = match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),

@@ -1,7 +1,9 @@
-//! Attaching programs to devices: TCX from Linux 6.6, clsact below, XDP where it is asked for and native.
+//! Attaches programs to interfaces: through TCX on Linux 6.6 and later, through clsact on older
+//! kernels, and through native XDP on request.
 //!
-//! TCX and XDP links are pinned, so that they outlive the agent and the next one swaps its programs in without a gap.
-//! A clsact filter stays by itself; the next agent adds its own before it, under a handle that nobody has, and then removes it.
+//! TCX and XDP links are pinned, so they outlive the agent and the next agent can swap in its
+//! programs without a gap. A clsact filter persists without a pin. The next agent inserts its own
+//! filter in front, under a free handle, and then removes the old one.
 
 use std::{
     io,
@@ -19,24 +21,24 @@ use aya::{
 };
 
 use super::{
-    Device, bpffs, device,
+    Interface, bpffs, device,
     error::KernelError,
-    filters::{self, Voter},
-    object::{self, BEAT_EGRESS, BEAT_INGRESS, BEAT_XDP, STEER_INGRESS},
+    filters::{self, FilterOwner},
+    object::{self, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, HEARTBEAT_XDP, STEER_INGRESS},
 };
 
-/// How tc programs are chained on a device.
+/// How tc programs are attached to an interface.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Chain {
-    /// TCX where the kernel has it (6.6), else clsact.
+    /// TCX if the kernel supports it (Linux 6.6), otherwise clsact.
     #[default]
     Auto,
-    /// clsact always.
+    /// Always clsact.
     Clsact,
 }
 
 impl Chain {
-    fn tcx(self) -> bool {
+    fn uses_tcx(self) -> bool {
         self == Self::Auto && KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0))
     }
 }
@@ -44,39 +46,32 @@ impl Chain {
 /// How a program is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
-    /// A TCX link.
     Tcx,
-    /// A clsact filter.
     Clsact,
-    /// Native XDP.
+    /// XDP in native mode.
     Xdp,
 }
 
-/// A program on a device, for status.
+/// A program that is attached to an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hook {
-    /// The program's name.
     pub program: &'static str,
-    /// The device.
-    pub device: Device,
-    /// How.
+    pub interface: Interface,
     pub mechanism: Mechanism,
-    /// The way, for tc.
+    /// The tc direction, or `None` for XDP.
     pub(super) direction: Option<TcAttachType>,
-    /// The program's number in the kernel.
     pub(super) program_id: u32,
-    /// Why it is not attached as was asked for.
+    /// The reason why the requested mechanism was not used.
     pub fallback: Option<String>,
 }
 
-/// Attaches programs of one object, and keeps the list of what is attached.
+/// Attaches the programs of one object and records the resulting hooks.
 pub(super) struct Attacher<'a> {
     /// A newly loaded object, or `None` to use the tc programs that are pinned in `folder`.
     pub(super) ebpf: Option<&'a mut Ebpf>,
-    pub(super) folder: &'a Path,
+    pub(super) dir: &'a Path,
     pub(super) chain: Chain,
-    /// Whose programs they are.
-    pub(super) voter: Voter,
+    pub(super) voter: FilterOwner,
     pub(super) hooks: Vec<Hook>,
 }
 
@@ -85,28 +80,26 @@ impl Attacher<'_> {
     pub(super) fn tc(
         &mut self,
         program: &'static str,
-        device: &Device,
+        interface: &Interface,
         direction: TcAttachType,
         fallback: Option<String>,
     ) -> Result<(), KernelError> {
-        let pin = self.pin(program, device);
+        let pin = self.pin(program, interface);
         let voter = self.voter;
         let classifier = match &mut self.ebpf {
             Some(ebpf) => object::classifier(ebpf, program)?,
-            None => {
-                &mut SchedClassifier::from_pin(self.folder.join(program)).map_err(object::program_error(program))?
-            }
+            None => &mut SchedClassifier::from_pin(self.dir.join(program)).map_err(object::program_error(program))?,
         };
-        let error = attach_error(program, device);
-        let mechanism = if self.chain.tcx() { Mechanism::Tcx } else { Mechanism::Clsact };
+        let error = attach_error(program, interface);
+        let mechanism = if self.chain.uses_tcx() { Mechanism::Tcx } else { Mechanism::Clsact };
         match mechanism {
-            Mechanism::Tcx => tcx(classifier, device, direction, &pin).map_err(error)?,
-            _ => clsact(classifier, device, direction, program, voter).map_err(error)?,
+            Mechanism::Tcx => tcx(classifier, interface, direction, &pin).map_err(error)?,
+            _ => clsact(classifier, interface, direction, program, voter).map_err(error)?,
         }
         let program_id = classifier.info().map_err(object::program_error(program))?.id();
         self.hooks.push(Hook {
             program,
-            device: device.clone(),
+            interface: interface.clone(),
             mechanism,
             direction: Some(direction),
             program_id,
@@ -115,37 +108,37 @@ impl Attacher<'_> {
         Ok(())
     }
 
-    /// Takes a tc program off a device, where an agent of before may have left it: pinned links go by [`Self::remove_stale`], filters
-    /// stay until somebody removes them.
-    pub(super) fn without(&self, program: &'static str, device: &Device, direction: TcAttachType) {
-        if !self.chain.tcx() {
-            filters::remove(device, direction, self.voter, |name| name == program);
+    /// Removes a clsact filter that an earlier agent may have left. Pinned links are removed by
+    /// [`Self::remove_stale`] instead.
+    pub(super) fn detach_filter(&self, program: &'static str, interface: &Interface, direction: TcAttachType) {
+        if !self.chain.uses_tcx() {
+            filters::remove(interface, direction, self.voter, |name| name == program);
         }
     }
 
     /// Attaches the XDP program in native mode, or swaps it into its pinned link.
-    pub(super) fn xdp(&mut self, device: &Device) -> Result<(), KernelError> {
-        let pin = self.pin(BEAT_XDP, device);
-        let program = object::xdp(self.ebpf.as_mut().ok_or(KernelError::Missing(BEAT_XDP))?, BEAT_XDP)?;
-        let error = attach_error(BEAT_XDP, device);
+    pub(super) fn xdp(&mut self, interface: &Interface) -> Result<(), KernelError> {
+        let pin = self.pin(HEARTBEAT_XDP, interface);
+        let program = object::xdp(self.ebpf.as_mut().ok_or(KernelError::Missing(HEARTBEAT_XDP))?, HEARTBEAT_XDP)?;
+        let error = attach_error(HEARTBEAT_XDP, interface);
         let attached = (|| {
-            if let Some(old) = pinned(&pin) {
+            if let Some(old) = open_pinned_link(&pin) {
                 if let Ok(link) = old.try_into()
                     && let Ok(id) = program.attach_to_link(link)
-                    && device::look(device.ifindex)?.xdp == Some(program.info()?.id())
+                    && device::query(interface.ifindex)?.xdp == Some(program.info()?.id())
                 {
-                    return keep(owned(program.take_link(id)?)?, &pin);
+                    return pin_link(into_fd_link(program.take_link(id)?)?, &pin);
                 }
-                forget(&pin)?;
+                unpin_link(&pin)?;
             }
-            let id = program.attach_to_if_index(device.ifindex, XdpMode::Driver)?;
-            keep(owned(program.take_link(id)?)?, &pin)
+            let id = program.attach_to_if_index(interface.ifindex, XdpMode::Driver)?;
+            pin_link(into_fd_link(program.take_link(id)?)?, &pin)
         })();
         attached.map_err(error)?;
-        let program_id = program.info().map_err(object::program_error(BEAT_XDP))?.id();
+        let program_id = program.info().map_err(object::program_error(HEARTBEAT_XDP))?.id();
         self.hooks.push(Hook {
-            program: BEAT_XDP,
-            device: device.clone(),
+            program: HEARTBEAT_XDP,
+            interface: interface.clone(),
             mechanism: Mechanism::Xdp,
             direction: None,
             program_id,
@@ -154,166 +147,168 @@ impl Attacher<'_> {
         Ok(())
     }
 
-    /// Removes the links of devices and programs that are no longer configured.
+    /// Removes the pinned links of interfaces and programs that are no longer configured.
     pub(super) fn remove_stale(&self) -> Result<(), KernelError> {
         let wanted: std::collections::BTreeSet<_> =
-            self.hooks.iter().map(|hook| link_name(hook.program, &hook.device)).collect();
-        for name in bpffs::names(self.folder)? {
+            self.hooks.iter().map(|hook| link_name(hook.program, &hook.interface)).collect();
+        for name in bpffs::list_dir(self.dir)? {
             if name.starts_with(LINK_PREFIX) && !wanted.contains(&name) {
-                bpffs::remove(&self.folder.join(name))?;
+                bpffs::remove(&self.dir.join(name))?;
             }
         }
         Ok(())
     }
 
-    fn pin(&self, program: &str, device: &Device) -> PathBuf {
-        self.folder.join(link_name(program, device))
+    fn pin(&self, program: &str, interface: &Interface) -> PathBuf {
+        self.dir.join(link_name(program, interface))
     }
 }
 
-/// How the pins of links are called.
+/// The name prefix of link pins.
 pub(super) const LINK_PREFIX: &str = "link_";
 
-/// By interface number: names may hold dots, which bpffs reserves, and move between devices.
-fn link_name(program: &str, device: &Device) -> String {
-    format!("{LINK_PREFIX}{program}_{}", device.ifindex)
+/// Uses the ifindex, because interface names can contain dots, which bpffs reserves, and can move
+/// between interfaces.
+fn link_name(program: &str, interface: &Interface) -> String {
+    format!("{LINK_PREFIX}{program}_{}", interface.ifindex)
 }
 
-fn attach_error(program: &'static str, device: &Device) -> impl FnOnce(ProgramError) -> KernelError + use<> {
-    let device = device.name.clone();
-    move |source| KernelError::Attach { program, device, source: Box::new(source) }
+fn attach_error(program: &'static str, interface: &Interface) -> impl FnOnce(ProgramError) -> KernelError + use<> {
+    let interface = interface.name.clone();
+    move |source| KernelError::Attach { program, device: interface, source: Box::new(source) }
 }
 
 fn tcx(
     program: &mut SchedClassifier,
-    device: &Device,
+    interface: &Interface,
     direction: TcAttachType,
     pin: &Path,
 ) -> Result<(), ProgramError> {
-    // A program of another's that was put before ours stays there when the program of our link changes: then a new link goes first, and
-    // the old one only when that is there. So does one whose device is gone, or has left its number to this one.
-    let old = pinned(pin);
+    // Replacing a link's program does not move it ahead of a foreign program. In that case, attach
+    // a new link at the head before removing the old one. Do the same if the old link's interface
+    // is gone or its ifindex was reused.
+    let old = open_pinned_link(pin);
     if let Some(link) = old {
         let running = link.info().map_err(|error| ProgramError::IOError(io::Error::other(error)))?.program_id();
-        if matches!(position(device, direction, Mechanism::Tcx, running), Ok(Some(0)))
+        if matches!(foreign_programs_before(interface, direction, Mechanism::Tcx, running), Ok(Some(0)))
             && let Ok(link) = link.try_into()
             && let Ok(id) = program.attach_to_link(link)
         {
-            return keep(owned(program.take_link(id)?)?, pin);
+            return pin_link(into_fd_link(program.take_link(id)?)?, pin);
         }
     }
     let first = TcAttachOptions::TcxOrder(LinkOrder::first());
-    let id = program.attach_with_options(&device.name, direction, first)?;
-    let link = owned(program.take_link(id)?)?;
+    let id = program.attach_with_options(&interface.name, direction, first)?;
+    let link = into_fd_link(program.take_link(id)?)?;
     if pin.exists() {
-        forget(pin)?;
+        unpin_link(pin)?;
     }
-    keep(link, pin)
+    pin_link(link, pin)
 }
 
-/// How many programs of others run before ours in a device's chain; `None` when ours is not there.
-fn position(
-    device: &Device,
+/// Returns the number of foreign programs that run before ours, or `None` if ours is not attached.
+fn foreign_programs_before(
+    interface: &Interface,
     direction: TcAttachType,
     mechanism: Mechanism,
     program: u32,
 ) -> Result<Option<usize>, ProgramError> {
-    // A device that is front and backplane at once has several of ours, in any order.
+    // An interface that is both client-facing and a backplane link has several of our programs, in
+    // any order.
     let is_ours = |known: &ProgramInfo| known.name_as_str().is_some_and(object::is_ours);
     let chain: Vec<(Option<u32>, bool)> = if mechanism == Mechanism::Tcx {
-        let (_, programs) = SchedClassifier::query_tcx(&device.name, direction)?;
+        let (_, programs) = SchedClassifier::query_tcx(&interface.name, direction)?;
         programs.iter().map(|known| (Some(known.id()), is_ours(known))).collect()
     } else {
         let filters =
-            filters::list(device, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
+            filters::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
         filters.iter().map(|filter| (filter.program, object::is_ours(&filter.name))).collect()
     };
     let ours = chain.iter().position(|(known, _)| *known == Some(program));
     Ok(ours.map(|ours| chain[..ours].iter().filter(|(_, ours)| !ours).count()))
 }
 
-/// Removes this voter's clsact filters from a device; that there are none is no error.
-pub(super) fn remove_filters(device: &Device, voter: Voter) {
+/// Removes all of this voter's clsact filters from an interface.
+pub(super) fn remove_filters(interface: &Interface, voter: FilterOwner) {
     for direction in [TcAttachType::Ingress, TcAttachType::Egress] {
-        filters::remove(device, direction, voter, |_| true);
+        filters::remove(interface, direction, voter, |_| true);
     }
 }
 
-/// The priority of a clsact filter. The gate's is the first that there is; heartbeats come after it, and steering last.
+/// Returns the priority of a clsact filter. The gate runs first, then heartbeats, then steering.
 fn priority(program: &str) -> u16 {
     match program {
-        BEAT_INGRESS | BEAT_EGRESS => 2,
+        HEARTBEAT_INGRESS | HEARTBEAT_EGRESS => 2,
         STEER_INGRESS => 3,
         _ => 1,
     }
 }
 
-/// Of one priority the filter that was added last runs first. So each start adds its own, and then removes those of before: the gate is
-/// never away, and never behind what others have added meanwhile.
+/// Within a priority, the filter that was added last runs first. Adding the new filter before
+/// removing the old ones keeps the gate attached throughout, and puts it ahead of filters that
+/// others have added.
 fn clsact(
     program: &mut SchedClassifier,
-    device: &Device,
+    interface: &Interface,
     direction: TcAttachType,
     name: &'static str,
-    voter: Voter,
+    voter: FilterOwner,
 ) -> Result<(), ProgramError> {
-    // It is there already, or the attachment below says what is wrong.
-    if let Err(error) = tc::qdisc_add_clsact(&device.name) {
-        tracing::debug!(device = device.name, %error, "clsact not added");
+    // Either the qdisc already exists, or the attachment below reports the problem.
+    if let Err(error) = tc::qdisc_add_clsact(&interface.name) {
+        tracing::debug!(device = interface.name, %error, "clsact not added");
     }
     let priority = priority(name);
-    let before = filters::list(device, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
+    let before = filters::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
     let options = NlOptions { priority, handle: filters::free_handle(&before, priority), classid: None };
-    let id = program.attach_with_options(&device.name, direction, TcAttachOptions::Netlink(options))?;
-    // The filter is to outlive this process; dropping the handle would remove it.
+    let id = program.attach_with_options(&interface.name, direction, TcAttachOptions::Netlink(options))?;
+    // The filter must outlive this process, and dropping the handle would remove it.
     std::mem::forget(program.take_link(id)?);
-    for old in before.iter().filter(|filter| filter.name == name && filter.is_of(voter)) {
-        old.remove(device, direction)?;
+    for old in before.iter().filter(|filter| filter.name == name && filter.belongs_to(voter)) {
+        old.remove(interface, direction)?;
     }
     Ok(())
 }
 
-fn pinned(pin: &Path) -> Option<FdLink> {
+fn open_pinned_link(pin: &Path) -> Option<FdLink> {
     pin.exists().then(|| PinnedLink::from_pin(pin).ok()).flatten().map(FdLink::from)
 }
 
-/// A link of a program as one by file descriptor; older kernels' XDP has none.
-fn owned(link: impl TryInto<FdLink, Error = LinkError>) -> Result<FdLink, ProgramError> {
+/// Fails for XDP on older kernels, where links have no file descriptor.
+fn into_fd_link(link: impl TryInto<FdLink, Error = LinkError>) -> Result<FdLink, ProgramError> {
     link.try_into().map_err(|error| ProgramError::IOError(io::Error::other(error)))
 }
 
-/// Pins a link; one that was adopted is pinned already.
-fn keep(link: FdLink, pin: &Path) -> Result<(), ProgramError> {
+/// Pins a link, unless it was adopted and is already pinned.
+fn pin_link(link: FdLink, pin: &Path) -> Result<(), ProgramError> {
     if pin.exists() {
         return Ok(());
     }
     link.pin(pin).map(drop).map_err(|error| ProgramError::IOError(io::Error::other(error)))
 }
 
-fn forget(pin: &Path) -> Result<(), ProgramError> {
+fn unpin_link(pin: &Path) -> Result<(), ProgramError> {
     std::fs::remove_file(pin).map_err(ProgramError::IOError)
 }
 
 impl Hook {
-    /// Whether no program of others runs before this one in its chain; `None` for XDP, which has no chain.
-    /// To be called in the agent's network namespace.
+    /// Returns whether no foreign program runs before this one, or `None` for XDP, which has no
+    /// chain. Must be called in the agent's network namespace.
     pub fn is_first(&self) -> Option<bool> {
         self.direction.map(|_| matches!(self.programs_before(), Ok(Some(0))))
     }
 
-    /// How many programs of others run before this one in its chain; `None` when it is not there, or is XDP.
-    ///
-    /// # Errors
-    /// A chain that cannot be looked at, such as that of a device that is gone.
+    /// Returns the number of foreign programs that run before this one, or `None` if it is not
+    /// attached or is an XDP program.
     pub(super) fn programs_before(&self) -> Result<Option<usize>, ProgramError> {
         let Some(direction) = self.direction else { return Ok(None) };
-        position(&self.device, direction, self.mechanism, self.program_id)
+        foreign_programs_before(&self.interface, direction, self.mechanism, self.program_id)
     }
 
-    /// Removes a clsact filter. TCX and XDP links go with their pins.
-    pub(super) fn remove_filter(&self, voter: Voter) {
+    /// Removes a clsact filter. TCX and XDP links are removed with their pins.
+    pub(super) fn remove_filter(&self, voter: FilterOwner) {
         if let (Mechanism::Clsact, Some(direction)) = (self.mechanism, self.direction) {
-            filters::remove(&self.device, direction, voter, |name| name == self.program);
+            filters::remove(&self.interface, direction, voter, |name| name == self.program);
         }
     }
 }

@@ -1,12 +1,13 @@
-//! What the host must be like: no shifted clock, and a way to wait until no program of before is running.
+//! Checks that the boot clock is not shifted, and waits for running BPF programs to finish.
 
 use std::{fs, thread, time::Duration};
 
 use super::error::KernelError;
 
-/// Refuses a time namespace with a boot-clock offset: programs and agent would read different clocks.
+/// Rejects a time namespace with a boot clock offset, in which the agent and the BPF programs would
+/// read different clocks.
 pub(super) fn refuse_time_namespace() -> Result<(), KernelError> {
-    // Without the file the kernel has no time namespaces.
+    // The file is missing if the kernel has no time namespaces.
     let Ok(offsets) = fs::read_to_string("/proc/self/timens_offsets") else {
         return Ok(());
     };
@@ -16,22 +17,23 @@ pub(super) fn refuse_time_namespace() -> Result<(), KernelError> {
     }
 }
 
-/// The boot-clock offset in the file's text, if it is not zero.
+/// Parses the boot clock offset, and returns it unless it is zero.
 fn boot_offset(offsets: &str) -> Option<String> {
     let line = offsets.lines().find(|line| line.starts_with("boottime"))?;
     let offset: Vec<_> = line.split_whitespace().skip(1).collect();
     offset.iter().any(|part| *part != "0").then(|| offset.join(" s, ") + " ns")
 }
 
-/// Waits until every program that was running has ended: membarrier(2)'s global command is a wait for RCU readers.
+/// Waits until all BPF program invocations in progress have returned. The global command of
+/// membarrier(2) waits for RCU readers.
 pub(super) fn wait_for_programs() {
     const MEMBARRIER_CMD_GLOBAL: libc::c_int = 1;
-    /// Kernels with nohz_full refuse the command; a program runs for microseconds.
-    const INSTEAD: Duration = Duration::from_millis(100);
-    // SAFETY: the call takes plain integers.
-    let done = unsafe { libc::syscall(libc::SYS_membarrier, MEMBARRIER_CMD_GLOBAL, 0, 0) };
-    if done != 0 {
-        thread::sleep(INSTEAD);
+    /// Kernels with nohz_full refuse the command. A program runs for only microseconds.
+    const FALLBACK_DELAY: Duration = Duration::from_millis(100);
+    // SAFETY: The call takes only integers.
+    let result = unsafe { libc::syscall(libc::SYS_membarrier, MEMBARRIER_CMD_GLOBAL, 0, 0) };
+    if result != 0 {
+        thread::sleep(FALLBACK_DELAY);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A look at a node's pinned tables from another process, read-only: for the lab and for `baton doctor`.
+//! Read-only access to a node's pinned tables from another process, for the lab and `baton doctor`.
 
 use std::path::Path;
 
@@ -17,48 +17,44 @@ use baton_cluster::{
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
 };
 
-/// The tables of a node, opened by its folder on bpffs.
+/// The tables of a node, opened through their pins.
 #[derive(Debug)]
 pub struct Inspector {
     tables: Tables,
 }
 
-/// A group's row in the gate.
+/// A snapshot of a group's gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GateView {
-    /// The epoch.
     pub epoch: Epoch,
-    /// What the node is at that epoch, and with which peer.
+    /// The node's role in that epoch.
     pub role: GateRole,
-    /// What was counted.
     pub counters: GateCounters,
 }
 
 impl Inspector {
-    /// Opens a node's tables. The folder is the node's (`<bpffs>/baton/<cluster>-<node>`), or its version folder.
+    /// Opens the tables in a node's directory (`<bpffs>/baton/<cluster>-<node>`) or in its version
+    /// subdirectory.
     ///
     /// # Errors
-    /// A map that is not there, or has another layout.
-    pub fn open(folder: &Path) -> Result<Self, KernelError> {
-        let version = bpffs::version_folder(folder);
-        let folder = if version.is_dir() { version.as_path() } else { folder };
-        Ok(Self { tables: object::pinned_tables(folder, false)? })
+    /// Fails if a map is missing or has another layout.
+    pub fn open(dir: &Path) -> Result<Self, KernelError> {
+        let version = bpffs::version_dir(dir);
+        let dir = if version.is_dir() { version.as_path() } else { dir };
+        Ok(Self { tables: object::pinned_tables(dir, false)? })
     }
 
-    /// Opens the tables of a node by its names, as [`super::KernelConfig`] has them.
-    ///
-    /// # Errors
-    /// As [`Inspector::open`].
-    pub fn of_node(mount: &Path, cluster: &str, node: &str) -> Result<Self, KernelError> {
-        Self::open(&bpffs::node_folder(mount, cluster, node))
+    /// Opens a node's tables by the cluster and node names.
+    pub fn for_node(mount: &Path, cluster: &str, node: &str) -> Result<Self, KernelError> {
+        Self::open(&bpffs::node_dir(mount, cluster, node))
     }
 
-    /// A group's gate; `None` beyond the table.
+    /// Returns a group's gate, or `None` if the slot is out of range.
     pub fn gate(&self, slot: u32) -> Option<GateView> {
         GateView::read(&self.tables, slot)
     }
 
-    /// The gates that were ever used.
+    /// Returns the gates that have ever been used.
     pub fn gates(&self) -> Vec<(u32, GateView)> {
         (0..SLOTS as u32)
             .filter_map(|slot| Some((slot, self.gate(slot)?)))
@@ -66,37 +62,33 @@ impl Inspector {
             .collect()
     }
 
-    /// When the node's lease ends.
     pub fn lease_end(&self) -> Nanos {
         self.tables.lease_end()
     }
 
-    /// The gate index that its beats carry.
+    /// Returns the gate index that the node's heartbeats carry.
     pub fn gate_index(&self) -> Index {
         self.tables.gate_index()
     }
 
-    /// Its incarnation; 0 while it starts.
+    /// Returns the node's incarnation, which is 0 during startup.
     pub fn incarnation(&self) -> Incarnation {
         self.tables.control().incarnation.load()
     }
 
-    /// What it sees of a peer.
     pub fn peer(&self, voter: VoterId) -> PeerView {
         self.tables.peer_view(voter)
     }
 
-    /// What it measured of a peer on a link.
     pub fn link(&self, voter: VoterId, link: usize) -> Option<LinkView> {
         self.tables.link_view(voter, link)
     }
 
-    /// What it counted on a link.
     pub fn counters(&self, link: usize) -> Option<CountersView> {
         self.tables.counters_view(link)
     }
 
-    /// What its gate let through, by slot and epoch.
+    /// Returns the traffic that the gate has passed, by slot and epoch.
     pub fn tenures(&self) -> Vec<(u32, Epoch, Tenure)> {
         self.tables.tenures()
     }
@@ -108,8 +100,7 @@ impl GateView {
         Some(Self { epoch, role, counters: tables.gate_counters(slot)? })
     }
 
-    /// Whether the node is the owner at that epoch.
-    pub fn open(&self) -> bool {
+    pub fn is_owner(&self) -> bool {
         matches!(self.role, GateRole::Owner { .. })
     }
 }

@@ -1,10 +1,5 @@
-//! The kernel side as the agent sees it: loading and pinning the BPF programs, the tables shared with them, and the same
-//! tables in anonymous memory where there is no BPF.
-//!
-//! ```text
-//! attach(config) ─► Kernel ─► Tables (Arc): floors, gates, lease, peers: plain atomics, from any thread
-//!                     └─► set_vips, flows, hooks: system calls, from the shell
-//! ```
+//! The BPF datapath as the agent sees it: loading, pinning and attaching the programs, and the
+//! tables that are shared with them. Without BPF, the same tables live in anonymous memory.
 
 mod adopt;
 mod attachments;
@@ -26,10 +21,10 @@ pub mod interfaces;
 mod object;
 pub mod probe;
 mod region;
-pub mod run;
 mod steer;
 mod tables;
 mod tenures;
+pub mod test_run;
 mod view;
 
 use std::{
@@ -39,21 +34,21 @@ use std::{
 };
 
 use baton_ebpf::{
-    steering::FRONTS_MAX,
+    steering::CLIENT_INTERFACES_MAX,
     wire::{INCARNATION_MAX, LINKS_MAX},
 };
 use tracing::warn;
 
-pub use adopt::{adopt, pinned};
-pub use displaced::Displaced;
+pub use adopt::{adopt, open_pinned_tables};
+pub use displaced::DisplacedProgram;
 pub use error::KernelError;
-pub use exits::{Exits, Watch};
+pub use exits::{ExitMonitor, ExitWatch};
 pub use features::Features;
 pub use flows::Flow;
 pub use gate::{GroupMac, VipRow};
 pub use hooks::{Chain, Hook, Mechanism};
-pub use steer::{GateCounters, Path};
-pub use tables::{BeatFields, Tables};
+pub use steer::{GateCounters, PeerPath};
+pub use tables::{HeartbeatFields, Tables};
 pub use view::{Buckets, CountersView, LinkView, PeerView};
 
 use attachments::attach_programs;
@@ -65,72 +60,68 @@ use baton_host::causes::causes;
 use gate::GateMaps;
 use object::GATE_INGRESS;
 
-/// A network device.
+/// A network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Device {
-    /// Its number.
+pub struct Interface {
     pub ifindex: u32,
-    /// Its name.
     pub name: String,
 }
 
-/// Where heartbeats are received on a backplane link.
+/// The hook at which heartbeats are received on a backplane link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkHook {
-    /// The one that is harmless on every device: tc, because attaching native XDP resets the rings of many NICs.
+    /// Uses tc, which is safe on every interface. Attaching native XDP resets the rings of many
+    /// NICs.
     #[default]
     Auto,
-    /// tc.
     Tc,
-    /// Native XDP; where the driver has none, tc, and the status says so.
+    /// Uses native XDP. If the driver lacks it, tc is used and the status reports the fallback.
     Xdp,
 }
 
 /// A backplane link. Its position in [`KernelConfig::links`] is its number.
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
-    /// The device that carries the link's address.
-    pub device: Device,
-    /// Where heartbeats are received.
+    /// The interface that has the link's address.
+    pub interface: Interface,
     pub hook: LinkHook,
 }
 
-/// What the kernel side is to do.
+/// The configuration of the datapath.
 #[derive(Clone, Debug)]
 pub struct KernelConfig {
-    /// The cluster's name, for the folder on bpffs.
+    /// The cluster name, used in the pin directory.
     pub cluster: String,
-    /// The cluster's number on the wire.
+    /// The cluster ID that heartbeats carry.
     pub cluster_id: u32,
-    /// The node's name, for the folder on bpffs.
+    /// The node name, used in the pin directory.
     pub node: String,
-    /// Where bpffs is, or is to be mounted.
+    /// The mount point of bpffs. It is mounted if necessary.
     pub bpffs: PathBuf,
-    /// This voter.
     pub me: VoterId,
-    /// All machines of the configuration that vote or may come to vote, this one included.
+    /// All configured members that vote or may vote later, including this one.
     pub voters: Vec<VoterId>,
-    /// The signing key.
+    /// The key that signs heartbeats.
     pub key: [u64; 2],
-    /// While the cluster's key changes: the other one, by which beats are taken too.
+    /// A second key that is also accepted during a key rotation.
     pub other_key: Option<[u64; 2]>,
-    /// The UDP port of the heartbeats, source and destination.
+    /// The source and destination UDP port of heartbeats.
     pub port: u16,
-    /// This agent's incarnation, 1 to 2^24 - 1.
+    /// This agent's incarnation, from 1 to 2^24 - 1.
     pub incarnation: Incarnation,
     /// The backplane links, at most 4.
     pub links: Vec<LinkConfig>,
-    /// The front devices, gated both ways, at most 16. Its position is a front's number.
-    pub fronts: Vec<Device>,
-    /// All other interfaces except loopback and the backplane, gated at egress.
-    pub others: Vec<Device>,
-    /// The gate's VIPs. The gate knows them before it is on any device.
+    /// The client-facing interfaces, at most 16, which are gated in both directions. The tables
+    /// identify them by position.
+    pub client_interfaces: Vec<Interface>,
+    /// All other interfaces except loopback and the backplane. They are gated at egress.
+    pub others: Vec<Interface>,
+    /// The VIPs, which are written to the maps before the gate is attached.
     pub vips: Vec<VipRow>,
-    /// The MAC addresses that go with groups.
+    /// The groups' virtual MAC addresses.
     pub macs: Vec<GroupMac>,
-    /// How tc programs are chained.
     pub chain: Chain,
-    /// Whether threads of the kernel side run with realtime priority.
+    /// Whether the exit monitor's thread runs with real-time priority.
     pub realtime: bool,
 }
 
@@ -139,7 +130,7 @@ pub struct KernelConfig {
 pub struct Kernel {
     tables: Arc<Tables>,
     bpf: Option<Bpf>,
-    exits: Option<Arc<Exits>>,
+    exit_monitor: Option<Arc<ExitMonitor>>,
 }
 
 /// What only exists with BPF.
@@ -148,7 +139,7 @@ struct Bpf {
     maps: Mutex<GateMaps>,
     /// Changed as a whole when the programs are put back.
     hooks: Mutex<Arc<[Hook]>>,
-    folder: PathBuf,
+    dir: PathBuf,
     /// The current attachments, without the keys.
     config: Mutex<KernelConfig>,
 }
@@ -159,26 +150,26 @@ struct Bpf {
 /// [`KernelError`] names the part and the next step. Gates are closed and floors infinite from the first write on, also
 /// when a later step fails.
 pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
-    check(config)?;
+    validate_config(config)?;
     host::refuse_time_namespace()?;
-    let fronts = config.fronts.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
+    let client_macs = config.client_interfaces.iter().map(ethernet_address).collect::<Result<Vec<_>, _>>()?;
     for link in &config.links {
-        ethernet_address(&link.device)?;
+        ethernet_address(&link.interface)?;
     }
-    bpffs::ensure(&config.bpffs)?;
-    let node = bpffs::node_folder(&config.bpffs, &config.cluster, &config.node);
-    let folder = bpffs::version_folder(&node);
-    bpffs::create(&folder)?;
+    bpffs::ensure_mounted(&config.bpffs)?;
+    let node = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
+    let dir = bpffs::version_dir(&node);
+    bpffs::create(&dir)?;
 
-    let mut ebpf = object::load(Some(&folder), !config.macs.is_empty())?;
+    let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
     let tables = object::tables(&ebpf)?;
     // An earlier agent's programs may be running: first they can do nothing new, then none is left that had begun before.
     tables.quiesce();
     host::wait_for_programs();
-    tables.forget_lease();
+    tables.clear_lease();
     tables.configure(config);
-    for (number, (front, mac)) in config.fronts.iter().zip(fronts).enumerate() {
-        tables.set_front(number, front.ifindex, mac);
+    for (number, (interface, mac)) in config.client_interfaces.iter().zip(client_macs).enumerate() {
+        tables.set_client_interface(number, interface.ifindex, mac);
     }
     // Before the programs are on the devices, and before those of another version go: a gate that does not know a VIP yet would
     // let pass what an earlier agent left on the device, while another node serves it.
@@ -186,10 +177,10 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
     maps.set_vips(&tables, &config.vips)?;
     maps.set_macs(&tables, &config.macs)?;
 
-    let hooks = attach_programs(&mut ebpf, &folder, &node, config)?;
+    let hooks = attach_programs(&mut ebpf, &dir, &node, config)?;
     let exits = exits(&mut ebpf, config);
     tables.publish(config.incarnation);
-    Ok(Kernel { tables: Arc::new(tables), bpf: Some(Bpf::new(maps, hooks, node, config)), exits })
+    Ok(Kernel { tables: Arc::new(tables), bpf: Some(Bpf::new(maps, hooks, node, config)), exit_monitor: exits })
 }
 
 /// Checks that [`attach`] could use these backplane and front interfaces, and that this kernel
@@ -197,7 +188,10 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
 ///
 /// # Errors
 /// The error that [`attach`] would return.
-pub fn validate<'a>(interfaces: impl IntoIterator<Item = &'a Device>, virtual_macs: bool) -> Result<(), KernelError> {
+pub fn validate<'a>(
+    interfaces: impl IntoIterator<Item = &'a Interface>,
+    virtual_macs: bool,
+) -> Result<(), KernelError> {
     host::refuse_time_namespace()?;
     for device in interfaces {
         ethernet_address(device)?;
@@ -211,40 +205,40 @@ pub fn validate<'a>(interfaces: impl IntoIterator<Item = &'a Device>, virtual_ma
 /// [`KernelError::Config`], memory that cannot be had, or programs of an earlier agent that cannot be removed: they would go on
 /// acknowledging by their own floors what this agent promises not to.
 pub fn in_memory(config: &KernelConfig) -> Result<Kernel, KernelError> {
-    check(config)?;
+    validate_config(config)?;
     host::refuse_time_namespace()?;
     remove_leftovers(config)?;
     let tables = Tables::in_memory()?;
     tables.quiesce();
     tables.configure(config);
     tables.publish(config.incarnation);
-    Ok(Kernel { tables: Arc::new(tables), bpf: None, exits: None })
+    Ok(Kernel { tables: Arc::new(tables), bpf: None, exit_monitor: None })
 }
 
 /// What an earlier agent, or an attachment that failed halfway, left in the kernel would take the heartbeats away before
 /// user space sees them, and answer them. Without BPF there is most often nothing.
 fn remove_leftovers(config: &KernelConfig) -> Result<(), KernelError> {
-    let node = bpffs::node_folder(&config.bpffs, &config.cluster, &config.node);
+    let node = bpffs::node_dir(&config.bpffs, &config.cluster, &config.node);
     let (present, former) = (node.exists(), former_name::remove(config)?);
     if present {
         bpffs::remove(&node)?;
     }
-    let left = present || former;
-    let links = config.links.iter().map(|link| &link.device);
-    for device in config.fronts.iter().chain(&config.others).chain(links).chain([&interfaces::loopback()]) {
+    let had_leftovers = present || former;
+    let links = config.links.iter().map(|link| &link.interface);
+    for device in config.client_interfaces.iter().chain(&config.others).chain(links).chain([&interfaces::loopback()]) {
         hooks::remove_filters(device, filters::voter(config));
     }
-    if left {
+    if had_leftovers {
         host::wait_for_programs();
     }
     Ok(())
 }
 
 /// The MAC address of a device, which must have Ethernet headers.
-fn ethernet_address(device: &Device) -> Result<[u8; 6], KernelError> {
-    let seen =
-        device::look(device.ifindex).map_err(|source| KernelError::Device { device: device.name.clone(), source })?;
-    seen.mac.ok_or_else(|| {
+fn ethernet_address(device: &Interface) -> Result<[u8; 6], KernelError> {
+    let info =
+        device::query(device.ifindex).map_err(|source| KernelError::Device { device: device.name.clone(), source })?;
+    info.mac.ok_or_else(|| {
         KernelError::Config(format!(
             "{} is not an Ethernet interface; the backplane and VIPs require Ethernet interfaces",
             device.name
@@ -253,36 +247,39 @@ fn ethernet_address(device: &Device) -> Result<[u8; 6], KernelError> {
 }
 
 /// Early notice of processes' ends is a convenience: without it they are noticed by their descriptors.
-fn exits(ebpf: &mut aya::Ebpf, config: &KernelConfig) -> Option<Arc<Exits>> {
-    let attached = Exits::attach(ebpf, config.realtime);
+fn exits(ebpf: &mut aya::Ebpf, config: &KernelConfig) -> Option<Arc<ExitMonitor>> {
+    let attached = ExitMonitor::attach(ebpf, config.realtime);
     attached
         .map(Arc::new)
         .map_err(|error| warn!(error = %causes(&error), "process exits will be detected more slowly"))
         .ok()
 }
 
-fn check(config: &KernelConfig) -> Result<(), KernelError> {
-    let wrong = |text: String| Err(KernelError::Config(text));
+fn validate_config(config: &KernelConfig) -> Result<(), KernelError> {
+    let invalid = |text: String| Err(KernelError::Config(text));
     if config.incarnation == 0 || config.incarnation > INCARNATION_MAX {
-        return wrong(format!("incarnation {} is not between 1 and {INCARNATION_MAX}", config.incarnation));
+        return invalid(format!("incarnation {} is not between 1 and {INCARNATION_MAX}", config.incarnation));
     }
     if let Some(voter) = config.voters.iter().find(|voter| voter.0 == 0 || voter.0 > VoterId::MAX) {
-        return wrong(format!("member ID {voter} is not between 1 and {}", VoterId::MAX));
+        return invalid(format!("member ID {voter} is not between 1 and {}", VoterId::MAX));
     }
     if (1..config.voters.len()).any(|end| config.voters[..end].contains(&config.voters[end])) {
-        return wrong("duplicate member ID".into());
+        return invalid("duplicate member ID".into());
     }
     if !config.voters.contains(&config.me) {
-        return wrong(format!("this machine's ID ({}) is not in the member list", config.me));
+        return invalid(format!("this machine's ID ({}) is not in the member list", config.me));
     }
     if config.links.len() > LINKS_MAX {
-        return wrong(format!("too many backplane links ({}); the maximum is {LINKS_MAX}", config.links.len()));
+        return invalid(format!("too many backplane links ({}); the maximum is {LINKS_MAX}", config.links.len()));
     }
-    if config.fronts.len() > FRONTS_MAX {
-        return wrong(format!("too many VIP interfaces ({}); the maximum is {FRONTS_MAX}", config.fronts.len()));
+    if config.client_interfaces.len() > CLIENT_INTERFACES_MAX {
+        return invalid(format!(
+            "too many VIP interfaces ({}); the maximum is {CLIENT_INTERFACES_MAX}",
+            config.client_interfaces.len()
+        ));
     }
     if config.port == 0 {
-        return wrong("the heartbeat port must not be 0".into());
+        return invalid("the heartbeat port must not be 0".into());
     }
     Ok(())
 }
@@ -299,15 +296,15 @@ impl Kernel {
     }
 
     /// Whether programs answer heartbeats. Where they do not, the agent has to, also beside a gate that is enforced.
-    pub fn answers(&self) -> bool {
+    pub fn acknowledges_heartbeats(&self) -> bool {
         self.tables.in_kernel()
     }
 
     /// The front devices that the gate is on, by number and name; `None` where nothing is enforced.
-    pub fn gated(&self) -> Option<Vec<Device>> {
+    pub fn gated_interfaces(&self) -> Option<Vec<Interface>> {
         self.bpf.as_ref()?;
         let hooks = self.hooks();
-        Some(hooks.iter().filter(|hook| hook.program == GATE_INGRESS).map(|hook| hook.device.clone()).collect())
+        Some(hooks.iter().filter(|hook| hook.program == GATE_INGRESS).map(|hook| hook.interface.clone()).collect())
     }
 
     /// Makes these the gate's VIPs. New ones are added before old ones are removed.
@@ -330,7 +327,7 @@ impl Kernel {
         match &self.bpf {
             Some(bpf) => {
                 let (reader, vips) = bpf.maps().flow_reader();
-                reader.recent(slot, self.tables.since(slot), &vips)
+                reader.recent(slot, self.tables.active_since(slot), &vips)
             }
             None => Ok(Vec::new()),
         }
@@ -341,11 +338,11 @@ impl Kernel {
     ///
     /// # Errors
     /// A map that cannot be read.
-    pub fn last_conversation(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
+    pub fn last_multi_packet_flow(&self, slot: u32) -> Result<Option<Nanos>, KernelError> {
         match &self.bpf {
             Some(bpf) => {
                 let (reader, _) = bpf.maps().flow_reader();
-                reader.last_conversation(slot)
+                reader.last_multi_packet_flow(slot)
             }
             None => Ok(None),
         }
@@ -363,8 +360,8 @@ impl Kernel {
     }
 
     /// Early notice of the ends of processes. None without BPF, in a process namespace, or where the kernel refuses it.
-    pub fn exits(&self) -> Option<Arc<Exits>> {
-        self.exits.clone()
+    pub fn exit_monitor(&self) -> Option<Arc<ExitMonitor>> {
+        self.exit_monitor.clone()
     }
 
     /// From now on the own lease counts by these voters (docs/internals/safety.md, rule 9). Takes some milliseconds where it counted by others
@@ -372,7 +369,7 @@ impl Kernel {
     pub fn set_electorate(&self, electorate: Electorate) {
         if self.tables.set_electorate(electorate) {
             host::wait_for_programs();
-            self.tables.recount();
+            self.tables.recompute_lease();
         }
     }
 
@@ -386,18 +383,18 @@ impl Kernel {
     ///
     /// # Errors
     /// Netlink that cannot be used.
-    pub fn bypasses(&self) -> io::Result<Vec<(Device, u32)>> {
+    pub fn xdp_bypasses(&self) -> io::Result<Vec<(Interface, u32)>> {
         let mut found = Vec::new();
         for hook in self.hooks().iter().filter(|hook| hook.program == GATE_INGRESS) {
-            let xdp = match device::look(hook.device.ifindex) {
+            let xdp = match device::query(hook.interface.ifindex) {
                 // It is gone: nothing arrives there.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => None,
-                looked => looked?.xdp,
+                result => result?.xdp,
             };
             if let Some(program) = xdp
                 && !self.hooks().iter().any(|own| own.program_id == program)
             {
-                found.push((hook.device.clone(), program));
+                found.push((hook.interface.clone(), program));
             }
         }
         Ok(found)
@@ -414,14 +411,14 @@ impl Kernel {
         for hook in bpf.hooks().iter() {
             hook.remove_filter(filters::voter(&bpf.config()));
         }
-        bpffs::remove(&bpf.folder)
+        bpffs::remove(&bpf.dir)
     }
 }
 
 impl Bpf {
-    fn new(maps: GateMaps, hooks: Vec<Hook>, folder: PathBuf, config: &KernelConfig) -> Self {
+    fn new(maps: GateMaps, hooks: Vec<Hook>, dir: PathBuf, config: &KernelConfig) -> Self {
         let config = Mutex::new(KernelConfig { key: [0; 2], other_key: None, ..config.clone() });
-        Self { maps: Mutex::new(maps), hooks: Mutex::new(Arc::from(hooks)), folder, config }
+        Self { maps: Mutex::new(maps), hooks: Mutex::new(Arc::from(hooks)), dir, config }
     }
 
     /// Only the thread that maintains the attachments takes this lock while the agent runs.

@@ -1,4 +1,4 @@
-//! The embedded BPF object: loading it, and finding its programs and maps.
+//! Loads the embedded BPF object and looks up its programs and maps.
 
 use std::{os::fd::AsFd, path::Path};
 
@@ -8,7 +8,7 @@ use aya::{
     programs::{ProgramError, SchedClassifier, Xdp, loaded_programs},
 };
 use baton_ebpf::{
-    layout::{Control, PEERS, SLOTS, TENURES_EACH},
+    layout::{Control, PEERS, SLOTS, TENURES_PER_GROUP},
     vips::VIP_CELLS,
     wire::LINKS_MAX,
 };
@@ -24,43 +24,43 @@ use super::{
 /// Compiled from agent-ebpf by `cargo xtask bpf`.
 static OBJECT: &[u8] = aya::include_bytes_aligned!("../programs/baton-programs");
 
-/// tc ingress of a backplane link.
-pub const BEAT_INGRESS: &str = "beat_ingress";
-/// tc egress of a backplane link.
-pub const BEAT_EGRESS: &str = "beat_egress";
-/// XDP on a backplane link.
-pub const BEAT_XDP: &str = "beat_xdp";
-/// tc ingress of a front link.
+/// Runs at tc ingress of a backplane link.
+pub const HEARTBEAT_INGRESS: &str = "beat_ingress";
+/// Runs at tc egress of a backplane link.
+pub const HEARTBEAT_EGRESS: &str = "beat_egress";
+/// Runs at XDP of a backplane link.
+pub const HEARTBEAT_XDP: &str = "beat_xdp";
+/// Runs at tc ingress of a client-facing interface.
 pub const GATE_INGRESS: &str = "gate_ingress";
-/// tc egress of a front link.
+/// Runs at tc egress of a client-facing interface.
 pub const GATE_EGRESS: &str = "gate_egress";
-/// tc egress of any other device, the backplane's included.
+/// Runs at tc egress of every other interface, including backplane links.
 pub const GATE_OTHER: &str = "gate_other";
-/// tc ingress of every gated device, for whose packets are only forwarded.
+/// Runs at tc ingress of every gated interface, and marks packets that are only forwarded.
 pub const ORIGIN_INGRESS: &str = "origin_ingress";
 
-/// tc ingress of an interface without an Ethernet header.
+/// Runs at tc ingress of an interface without an Ethernet header.
 pub const TUNNEL_INGRESS: &str = "tunnel_ingress";
-/// tc egress of an interface without an Ethernet header.
+/// Runs at tc egress of an interface without an Ethernet header.
 pub const TUNNEL_EGRESS: &str = "tunnel_egress";
-/// tc ingress of a backplane link, for what a peer steers here.
+/// Runs at tc ingress of a backplane link, for packets that a peer steers here.
 pub const STEER_INGRESS: &str = "steer_ingress";
 
-/// tc egress of the loopback interface, for this machine's own connections to a VIP.
+/// Runs at tc egress of the loopback interface, for this machine's own connections to a VIP.
 pub const STEER_LOCAL: &str = "steer_local";
 
-/// tc ingress of a front link, for frames to the MAC address of a group.
+/// Runs at tc ingress of a client-facing interface, for frames to a virtual MAC address.
 pub const MAC_INGRESS: &str = "mac_ingress";
-/// tc egress of a front link, for what leaves by that address.
+/// Runs at tc egress of a client-facing interface, for frames from a virtual MAC address.
 pub const MAC_EGRESS: &str = "mac_egress";
 
-/// sched_process_exit, for the ends of processes.
+/// Runs at the `sched_process_exit` tracepoint.
 pub(super) const PROCESS_EXIT: &str = "process_exit";
 
-/// The tc programs that every machine has.
+/// The tc programs that every machine uses.
 pub(super) const CLASSIFIERS: [&str; 10] = [
-    BEAT_INGRESS,
-    BEAT_EGRESS,
+    HEARTBEAT_INGRESS,
+    HEARTBEAT_EGRESS,
     GATE_INGRESS,
     GATE_EGRESS,
     GATE_OTHER,
@@ -70,15 +70,15 @@ pub(super) const CLASSIFIERS: [&str; 10] = [
     TUNNEL_INGRESS,
     TUNNEL_EGRESS,
 ];
-/// Those of groups with a MAC address of their own: loaded only where there is one.
-pub(super) const OF_MACS: [&str; 2] = [MAC_INGRESS, MAC_EGRESS];
+/// The tc programs that are loaded only if a group has a virtual MAC address.
+pub(super) const MAC_CLASSIFIERS: [&str; 2] = [MAC_INGRESS, MAC_EGRESS];
 
-/// Whether a tc program is one of ours, by its name.
+/// Returns whether a tc program name is one of Baton's.
 pub(super) fn is_ours(name: &str) -> bool {
-    CLASSIFIERS.contains(&name) || OF_MACS.contains(&name)
+    CLASSIFIERS.contains(&name) || MAC_CLASSIFIERS.contains(&name)
 }
 
-/// Names of the maps in the object and in the node's folder on bpffs.
+/// The names of the maps, in the object and on bpffs.
 pub(super) const CONTROL: &str = "CONTROL";
 pub(super) const PEER: &str = "PEER";
 pub(super) const COUNTERS: &str = "COUNTERS";
@@ -90,56 +90,55 @@ pub(super) const TENURES: &str = "TENURES";
 pub(super) const STEER: &str = "STEER";
 pub(super) const FLOWS: &str = "FLOWS";
 pub(super) const FRAGMENTS: &str = "FRAGMENTS";
-/// Not pinned: they live with the program that reads them.
+/// The maps of the exit monitor, which are not pinned.
 pub(super) const WATCHED: &str = "WATCHED";
 pub(super) const EXITS: &str = "EXITS";
 const MAPS: [&str; 11] = [CONTROL, PEER, COUNTERS, GATE, VIPS, CELLS, MACS, TENURES, STEER, FLOWS, FRAGMENTS];
 
-/// Loads the object, with the programs of groups' MAC addresses where there are any. With a folder its maps are taken from there where
-/// they are pinned, and pinned there where not.
-pub(super) fn load(folder: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
+/// Loads the object, including the virtual MAC programs if `macs` is set. If a directory is given,
+/// maps that are pinned there are reused and the others are pinned there.
+pub(super) fn load(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
     let mut loader = EbpfLoader::new();
-    // No kernel type is relocated against, and parsing the kernel's BTF is most of the loading time.
+    // The programs have no relocations against kernel types, and parsing the kernel's BTF would
+    // dominate the load time.
     loader.btf(None);
     for map in MAPS {
-        if let Some(folder) = folder {
-            loader.map_pin_path(map, folder.join(map));
+        if let Some(dir) = dir {
+            loader.map_pin_path(map, dir.join(map));
         }
     }
     let mut ebpf = loader.load(OBJECT).map_err(|source| KernelError::Load(Box::new(source)))?;
     for name in classifiers(macs) {
         classifier(&mut ebpf, name)?.load().map_err(program_error(name))?;
     }
-    if Features::of_kernel().xdp {
-        xdp(&mut ebpf, BEAT_XDP)?.load().map_err(program_error(BEAT_XDP))?;
+    if Features::detect().xdp {
+        xdp(&mut ebpf, HEARTBEAT_XDP)?.load().map_err(program_error(HEARTBEAT_XDP))?;
     }
     Ok(ebpf)
 }
 
-/// The tc programs that are loaded.
+/// Returns the tc programs to load.
 fn classifiers(macs: bool) -> impl Iterator<Item = &'static str> {
-    let exchange = Features::of_kernel().exchange;
-    let all = CLASSIFIERS.into_iter().chain(OF_MACS.into_iter().filter(move |_| macs));
-    all.filter(move |name| exchange || ![BEAT_INGRESS, BEAT_EGRESS].contains(name))
+    let exchange = Features::detect().atomic_exchange;
+    let all = CLASSIFIERS.into_iter().chain(MAC_CLASSIFIERS.into_iter().filter(move |_| macs));
+    all.filter(move |name| exchange || ![HEARTBEAT_INGRESS, HEARTBEAT_EGRESS].contains(name))
 }
 
-/// The programs that are loaded, but for that of processes' ends.
+/// Returns the programs that [`load`] loads, which excludes [`PROCESS_EXIT`].
 pub(super) fn loaded(macs: bool) -> impl Iterator<Item = &'static str> {
-    classifiers(macs).chain(Features::of_kernel().xdp.then_some(BEAT_XDP))
+    classifiers(macs).chain(Features::detect().xdp.then_some(HEARTBEAT_XDP))
 }
 
-/// Names the program in an error.
+/// Adds the program's name to an aya error.
 pub(super) fn program_error(program: &'static str) -> impl FnOnce(ProgramError) -> KernelError {
     move |source| KernelError::Program { program, source: Box::new(source) }
 }
 
-/// A tc program of the object.
 pub(super) fn classifier<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut SchedClassifier, KernelError> {
     let program = ebpf.program_mut(name).ok_or(KernelError::Missing(name))?;
     program.try_into().map_err(program_error(name))
 }
 
-/// An XDP program of the object.
 pub(super) fn xdp<'a>(ebpf: &'a mut Ebpf, name: &'static str) -> Result<&'a mut Xdp, KernelError> {
     let program = ebpf.program_mut(name).ok_or(KernelError::Missing(name))?;
     program.try_into().map_err(program_error(name))
@@ -158,27 +157,29 @@ pub(super) fn tables(ebpf: &Ebpf) -> Result<Tables, KernelError> {
         gate: region(array(GATE)?, GATE, SLOTS, true)?,
         steer: region(array(STEER)?, STEER, 1, true)?,
         cells: region(array(CELLS)?, CELLS, VIP_CELLS, true)?,
-        tenures: region(array(TENURES)?, TENURES, SLOTS * TENURES_EACH, true)?,
+        tenures: region(array(TENURES)?, TENURES, SLOTS * TENURES_PER_GROUP, true)?,
     };
-    Tables::new(rows, Features::of_kernel().exchange)
+    Tables::new(rows, Features::detect().atomic_exchange)
 }
 
-/// Maps the tables pinned in a folder into memory, to be read alone, but for the lease where whoever asks renews it.
-pub(super) fn pinned_tables(folder: &Path, renews: bool) -> Result<Tables, KernelError> {
-    let open = |name| MapData::from_pin(folder.join(name)).map_err(map_error(name));
+/// Maps pinned tables into memory. They are read-only, except for the control table if the caller
+/// renews the lease.
+pub(super) fn pinned_tables(dir: &Path, renews_lease: bool) -> Result<Tables, KernelError> {
+    let open = |name| MapData::from_pin(dir.join(name)).map_err(map_error(name));
     let rows = Regions {
-        control: region(&open(CONTROL)?, CONTROL, 1, renews)?,
+        control: region(&open(CONTROL)?, CONTROL, 1, renews_lease)?,
         peers: region(&open(PEER)?, PEER, PEERS, false)?,
         counters: region(&open(COUNTERS)?, COUNTERS, LINKS_MAX, false)?,
         gate: region(&open(GATE)?, GATE, SLOTS, false)?,
         steer: region(&open(STEER)?, STEER, 1, false)?,
         cells: region(&open(CELLS)?, CELLS, VIP_CELLS, false)?,
-        tenures: region(&open(TENURES)?, TENURES, SLOTS * TENURES_EACH, false)?,
+        tenures: region(&open(TENURES)?, TENURES, SLOTS * TENURES_PER_GROUP, false)?,
     };
-    Tables::new(rows, Features::of_kernel().exchange)
+    Tables::new(rows, Features::detect().atomic_exchange)
 }
 
-/// The control row of a program that runs, to be read alone; `None` for one without, or of another layout.
+/// Maps the control table of a running program read-only. Returns `None` if the program has none,
+/// or has another layout.
 pub(super) fn control_of(program: u32) -> Option<Region<Control>> {
     let program = loaded_programs().filter_map(Result::ok).find(|known| known.id() == program)?;
     let maps = program.map_ids().ok()??;
@@ -187,7 +188,8 @@ pub(super) fn control_of(program: u32) -> Option<Region<Control>> {
     region(&MapData::from_id(control).ok()?, CONTROL, 1, false).ok()
 }
 
-/// Checks the shape as the kernel has it (aya takes a pinned map unseen), then maps the rows.
+/// Checks the map's dimensions, which aya does not do for a pinned map, and maps its rows into
+/// memory.
 fn region<T: Row>(map: &MapData, name: &'static str, rows: usize, writable: bool) -> Result<Region<T>, KernelError> {
     let info = map.info().map_err(map_error(name))?;
     let expected = size_of::<T>();
@@ -195,12 +197,13 @@ fn region<T: Row>(map: &MapData, name: &'static str, rows: usize, writable: bool
     if found != expected || info.max_entries() as usize != rows {
         return Err(KernelError::Shape { map: name, found, expected });
     }
-    Region::of_map(map.fd().as_fd(), rows, writable).map_err(|source| KernelError::Memory { table: name, source })
+    Region::from_map(map.fd().as_fd(), rows, writable).map_err(|source| KernelError::Memory { table: name, source })
 }
 
-/// Pins a program by its name, over the one of an earlier agent: for inspection and for BPF_PROG_TEST_RUN.
-pub(super) fn pin_program(ebpf: &mut Ebpf, name: &'static str, folder: &Path) -> Result<(), KernelError> {
-    let path = folder.join(name);
+/// Pins a program under its name, replacing an earlier agent's pin. The pin is used for inspection
+/// and BPF_PROG_TEST_RUN.
+pub(super) fn pin_program(ebpf: &mut Ebpf, name: &'static str, dir: &Path) -> Result<(), KernelError> {
+    let path = dir.join(name);
     bpffs::remove(&path)?;
     let program = ebpf.program_mut(name).ok_or(KernelError::Missing(name))?;
     program.pin(&path).map_err(|source| KernelError::Pinning { path, source: Box::new(source) })

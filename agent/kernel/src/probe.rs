@@ -1,4 +1,4 @@
-//! What can be asked of the kernel without an agent, for `baton doctor`: nothing stays behind.
+//! Kernel probes for `baton doctor`. They need no agent and leave nothing behind.
 
 use std::{error::Error, io, path::Path};
 
@@ -9,65 +9,52 @@ use aya::{
 
 use super::{bpffs, device, error::KernelError, host, object};
 
-/// Why no program of ours can be loaded, where that is easily said.
+/// A simple reason why Baton's programs cannot be loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// The kernel was built without BPF for packets.
-    Absent,
-    /// This process may not load programs.
-    Forbidden,
-    /// Its BPF has no clock that goes on while the machine sleeps, by which leases are counted (Linux 5.8).
-    NoClock,
+pub enum BpfProblem {
+    /// The kernel was built without BPF networking support.
+    Unsupported,
+    /// This process is not permitted to load programs.
+    PermissionDenied,
+    /// BPF programs cannot read the boot clock (Linux 5.8), on which leases are based.
+    NoBootClock,
 }
 
-/// Looks for what keeps the programs from being loaded; `None` if only loading them can tell.
-pub fn obstacle() -> Option<Obstacle> {
+/// Checks for obvious problems. If this returns `None`, loading the programs may still fail.
+pub fn bpf_problem() -> Option<BpfProblem> {
     match is_program_supported(ProgramType::SchedClassifier) {
         Ok(true) => {}
-        Ok(false) => return Some(Obstacle::Absent),
-        Err(error) => return of(&error),
+        Ok(false) => return Some(BpfProblem::Unsupported),
+        Err(error) => return classify_error(&error),
     }
-    let clock = is_helper_supported(ProgramType::SchedClassifier, BpfHelper::BPF_FUNC_ktime_get_boot_ns);
-    clock.is_ok_and(|known| !known).then_some(Obstacle::NoClock)
+    let check_clock = is_helper_supported(ProgramType::SchedClassifier, BpfHelper::BPF_FUNC_ktime_get_boot_ns);
+    check_clock.is_ok_and(|known| !known).then_some(BpfProblem::NoBootClock)
 }
 
-/// What the kernel's refusal of the smallest program says.
-fn of(error: &(dyn Error + 'static)) -> Option<Obstacle> {
+/// Classifies the error from loading a trivial program.
+fn classify_error(error: &(dyn Error + 'static)) -> Option<BpfProblem> {
     match error.downcast_ref::<io::Error>().and_then(io::Error::raw_os_error) {
-        Some(libc::EPERM) => Some(Obstacle::Forbidden),
-        Some(libc::ENOSYS) => Some(Obstacle::Absent),
-        _ => of(error.source()?),
+        Some(libc::EPERM) => Some(BpfProblem::PermissionDenied),
+        Some(libc::ENOSYS) => Some(BpfProblem::Unsupported),
+        _ => classify_error(error.source()?),
     }
 }
 
-/// Loads all BPF programs, so that the verifier sees them, and lets them go again.
-///
-/// # Errors
-/// What the kernel or the verifier refuses.
-pub fn programs() -> Result<(), KernelError> {
+/// Loads all programs, so that the verifier checks them, and unloads them again.
+pub fn load_programs() -> Result<(), KernelError> {
     object::load(None, true).map(drop)
 }
 
-/// Whether this process reads the same boot clock as the programs.
-///
-/// # Errors
-/// [`KernelError::TimeNamespace`].
-pub fn clock() -> Result<(), KernelError> {
+/// Checks that this process reads the same boot clock as the programs.
+pub fn check_clock() -> Result<(), KernelError> {
     host::refuse_time_namespace()
 }
 
-/// Whether there is a BPF file system at a path.
-///
-/// # Errors
-/// A path that is not there, or cannot be looked at.
 pub fn is_bpffs(path: &Path) -> io::Result<bool> {
     bpffs::is_bpffs(path)
 }
 
-/// The number of the XDP program on a device, whatever its mode.
-///
-/// # Errors
-/// A device that is not there.
+/// Returns the ID of the XDP program on an interface, in any mode.
 pub fn xdp_program(ifindex: u32) -> io::Result<Option<u32>> {
-    device::look(ifindex).map(|seen| seen.xdp)
+    device::query(ifindex).map(|seen| seen.xdp)
 }

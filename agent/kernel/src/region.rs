@@ -1,4 +1,4 @@
-//! A table of shared words in memory: a mapping of a BPF array map, or of anonymous memory where there is no BPF.
+//! A table of atomic words, mapped from a BPF array map or, without BPF, from anonymous memory.
 
 use std::{io, marker::PhantomData, os::fd::BorrowedFd, ptr::NonNull};
 
@@ -9,25 +9,26 @@ use baton_ebpf::{
 };
 use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
 
-/// A row that may live in memory shared with the kernel.
+/// A row that can live in memory shared with the kernel.
 ///
 /// # Safety
-/// The type must consist of atomic words alone, so that all bytes (zero included) are valid and shared writes are no race.
+/// The type must consist only of atomic words, so that every bit pattern is valid and concurrent
+/// writes are not data races.
 pub(super) unsafe trait Row: Sync {}
 
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for Control {}
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for Peer {}
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for Counters {}
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for GateGroup {}
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for Steer {}
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for VipCell {}
-// SAFETY: `repr(C)` structures of `Word`.
+// SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for TenureRow {}
 
 /// Rows in mapped memory, unmapped on drop.
@@ -40,26 +41,26 @@ pub(super) struct Region<T: Row> {
     rows_type: PhantomData<T>,
 }
 
-// SAFETY: the memory is owned by the region, and rows are `Sync`.
+// SAFETY: The region owns its memory, and rows are `Sync`.
 unsafe impl<T: Row> Send for Region<T> {}
-// SAFETY: the memory is owned by the region, and rows are `Sync`.
+// SAFETY: The region owns its memory, and rows are `Sync`.
 unsafe impl<T: Row> Sync for Region<T> {}
 
 impl<T: Row> Region<T> {
     /// Maps a BPF array map (`BPF_F_MMAPABLE`) of `rows` rows.
-    pub(super) fn of_map(map: BorrowedFd<'_>, rows: usize, writable: bool) -> io::Result<Self> {
+    pub(super) fn from_map(map: BorrowedFd<'_>, rows: usize, writable: bool) -> io::Result<Self> {
         let access = if writable { ProtFlags::READ | ProtFlags::WRITE } else { ProtFlags::READ };
         let bytes = Self::bytes(rows);
-        // SAFETY: a fresh mapping at an address of the kernel's choice.
+        // SAFETY: This creates a new mapping at an address that the kernel chooses.
         let start = unsafe { mmap(std::ptr::null_mut(), bytes, access, MapFlags::SHARED, map, 0) }?;
         Self::new(start, rows, bytes, writable)
     }
 
-    /// Zeroed anonymous memory for `rows` rows.
+    /// Maps zeroed anonymous memory for `rows` rows.
     pub(super) fn anonymous(rows: usize) -> io::Result<Self> {
         let bytes = Self::bytes(rows);
         let access = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: a fresh mapping at an address of the kernel's choice.
+        // SAFETY: This creates a new mapping at an address that the kernel chooses.
         let start = unsafe { mmap_anonymous(std::ptr::null_mut(), bytes, access, MapFlags::PRIVATE) }?;
         Self::new(start, rows, bytes, true)
     }
@@ -70,25 +71,24 @@ impl<T: Row> Region<T> {
     }
 
     fn bytes(rows: usize) -> usize {
-        // The kernel rounds up to whole pages by itself.
+        // The kernel rounds the size up to whole pages.
         size_of::<T>() * rows
     }
 
-    /// Whether the rows may be written to.
     pub(super) const fn is_writable(&self) -> bool {
         self.writable
     }
 
-    /// The rows.
     pub(super) fn rows(&self) -> &[T] {
-        // SAFETY: the mapping holds `rows` rows, lives as long as `self`, and rows are valid whatever their bytes.
+        // SAFETY: The mapping holds `rows` rows and lives as long as `self`, and every bit pattern
+        // is a valid row.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.rows) }
     }
 }
 
 impl<T: Row> Drop for Region<T> {
     fn drop(&mut self) {
-        // SAFETY: the mapping is this region's own and nothing borrows from it any more.
+        // SAFETY: The region owns the mapping, and no borrows remain.
         if let Err(error) = unsafe { munmap(self.start.as_ptr().cast(), self.bytes) } {
             tracing::error!(%error, "cannot unmap BPF table");
         }

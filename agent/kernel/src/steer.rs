@@ -7,7 +7,7 @@ use baton_ebpf::{
         GateGroup, PEERS, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, ROLE_RECEIVE, gate_epoch, gate_peer, gate_role,
         gate_word,
     },
-    steering::{NO_FRONT, mac_bytes, mac_number},
+    steering::{NO_INTERFACE, mac_bytes, mac_number},
 };
 
 use super::{KernelConfig, tables::Tables};
@@ -19,7 +19,7 @@ use baton_host::clock;
 
 /// The way to a peer: a backplane link that both have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Path {
+pub struct PeerPath {
     /// The link's device.
     pub ifindex: u32,
     /// The peer's MAC address on it.
@@ -98,14 +98,14 @@ impl Tables {
         let before = group.word.load();
         let new = word(epoch, role);
         self.begin_tenure(slot, epoch);
-        let anew = gate_epoch(before) != epoch || gate_role(new) == ROLE_RECEIVE;
-        if gate_role(before) == ROLE_CLOSED && gate_role(new) != ROLE_CLOSED && anew {
+        let new_tenure = gate_epoch(before) != epoch || gate_role(new) == ROLE_RECEIVE;
+        if gate_role(before) == ROLE_CLOSED && gate_role(new) != ROLE_CLOSED && new_tenure {
             group.since.store(clock::now());
             fence(Ordering::SeqCst);
         }
         // Who drains sends new connections away: a record from before may be of one that has ended and begun anew elsewhere.
         if (gate_role(before) == ROLE_DRAIN) != (gate_role(new) == ROLE_DRAIN) {
-            group.turned.store(clock::now());
+            group.role_changed_at.store(clock::now());
             fence(Ordering::SeqCst);
         }
         group.word.store(new);
@@ -123,7 +123,7 @@ impl Tables {
     }
 
     /// Since when this node has had a role for the group without a pause; 0 beyond the table.
-    pub(super) fn since(&self, slot: u32) -> Nanos {
+    pub(super) fn active_since(&self, slot: u32) -> Nanos {
         self.gate(slot).map_or(0, |group| group.since.load())
     }
 
@@ -140,7 +140,7 @@ impl Tables {
 
     /// Sets the way by which packets are steered to a peer, or that there is none. For one thread; the programs never see
     /// a mixture. A number that is no voter's changes nothing.
-    pub fn set_path(&self, peer: VoterId, path: Option<Path>) {
+    pub fn set_path(&self, peer: VoterId, path: Option<PeerPath>) {
         let row = usize::from(peer.0);
         if row == 0 || row >= PEERS {
             return;
@@ -155,14 +155,18 @@ impl Tables {
     }
 
     /// The way that is set to a peer.
-    pub fn path(&self, peer: VoterId) -> Option<Path> {
+    pub fn path(&self, peer: VoterId) -> Option<PeerPath> {
         let [ifindex, theirs, ours] = self.peer(peer).path.load()?;
-        (ifindex != 0).then(|| Path { ifindex: ifindex as u32, peer_mac: mac_bytes(theirs), own_mac: mac_bytes(ours) })
+        (ifindex != 0).then(|| PeerPath {
+            ifindex: ifindex as u32,
+            peer_mac: mac_bytes(theirs),
+            own_mac: mac_bytes(ours),
+        })
     }
 
     /// Sets a front by its number, its position in [`KernelConfig::fronts`]. For one thread. False: there is no such number.
-    pub fn set_front(&self, number: usize, ifindex: u32, mac: [u8; 6]) -> bool {
-        let Some(row) = self.steer().fronts.get(number) else {
+    pub fn set_client_interface(&self, number: usize, ifindex: u32, mac: [u8; 6]) -> bool {
+        let Some(row) = self.steer().interfaces.get(number) else {
             return false;
         };
         let words = [u64::from(ifindex), mac_number(mac)];
@@ -174,11 +178,12 @@ impl Tables {
     }
 
     /// The number of the front with an interface number; [`NO_FRONT`] where it is none.
-    pub(super) fn front_number(&self, ifindex: u32) -> u32 {
+    pub(super) fn client_interface_number(&self, ifindex: u32) -> u32 {
         let wanted = u64::from(ifindex);
-        let mut fronts = self.steer().fronts.iter();
-        let number = fronts.position(|front| front.load().is_some_and(|[known, _]| known == wanted && wanted != 0));
-        number.map_or(NO_FRONT, |number| number as u32)
+        let mut interfaces = self.steer().interfaces.iter();
+        let number =
+            interfaces.position(|interface| interface.load().is_some_and(|[known, _]| known == wanted && wanted != 0));
+        number.map_or(NO_INTERFACE, |number| number as u32)
     }
 
     /// Numbers the fronts, whose MAC addresses are not known yet, and forgets the ways to the peers.
@@ -186,8 +191,8 @@ impl Tables {
         for peer in self.peers() {
             peer.path.store([0; 3]);
         }
-        for (number, row) in self.steer().fronts.iter().enumerate() {
-            row.store([config.fronts.get(number).map_or(0, |front| u64::from(front.ifindex)), 0]);
+        for (number, row) in self.steer().interfaces.iter().enumerate() {
+            row.store([config.client_interfaces.get(number).map_or(0, |interface| u64::from(interface.ifindex)), 0]);
         }
     }
 }
@@ -205,7 +210,7 @@ mod tests {
     ];
 
     #[test]
-    fn roles_come_back_and_closing_keeps_the_epoch() {
+    fn roles_round_trip_and_closing_keeps_the_epoch() {
         let tables = Tables::in_memory().expect("memory");
         for (epoch, role) in (1..).zip(ROLES) {
             assert!(tables.set_gate(7, epoch, role));
@@ -219,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_flows_outlives_a_restart_but_no_absence() {
+    fn flow_records_survive_a_restart_but_not_a_new_tenure() {
         let tables = Tables::in_memory().expect("memory");
         let since = || tables.gate(0).expect("slot 0").since.load();
         let owner = GateRole::Owner { steer: None };
@@ -243,9 +248,9 @@ mod tests {
     }
 
     #[test]
-    fn ways_and_fronts_come_back() {
+    fn paths_and_client_interfaces_round_trip() {
         let tables = Tables::in_memory().expect("memory");
-        let path = Path { ifindex: 9, peer_mac: [2, 0, 0, 0, 0, 2], own_mac: [2, 0, 0, 0, 0, 1] };
+        let path = PeerPath { ifindex: 9, peer_mac: [2, 0, 0, 0, 0, 2], own_mac: [2, 0, 0, 0, 0, 1] };
         assert_eq!(tables.path(VoterId(2)), None);
         tables.set_path(VoterId(2), Some(path));
         tables.set_path(VoterId(0), Some(path));
@@ -256,8 +261,11 @@ mod tests {
         );
         tables.set_path(VoterId(2), None);
         assert_eq!(tables.path(VoterId(2)), None);
-        assert!(tables.set_front(15, 4, path.own_mac));
-        assert!(!tables.set_front(16, 5, path.own_mac));
-        assert_eq!((tables.front_number(4), tables.front_number(5), tables.front_number(0)), (15, NO_FRONT, NO_FRONT));
+        assert!(tables.set_client_interface(15, 4, path.own_mac));
+        assert!(!tables.set_client_interface(16, 5, path.own_mac));
+        assert_eq!(
+            (tables.client_interface_number(4), tables.client_interface_number(5), tables.client_interface_number(0)),
+            (15, NO_INTERFACE, NO_INTERFACE)
+        );
     }
 }

@@ -1,17 +1,18 @@
-//! The shared tables: heartbeats, lease and gate, read and written by plain atomics. Safe to use from any thread.
+//! The tables that the agent shares with the BPF programs. They consist of atomics and can be used
+//! from any thread.
 
 use std::sync::atomic::{Ordering, fence};
 
 use baton_ebpf::{
     layout::{
-        self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, ROLE_CLOSED, SLOTS, TENURES_EACH, TenureRow,
-        gate_epoch, gate_peer, gate_word,
+        self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, ROLE_CLOSED, SLOTS, TENURES_PER_GROUP,
+        TenureRow, gate_epoch, gate_peer, gate_word,
     },
     lease,
     receive::{self, Verdict},
     steering::{Steer, mac_number},
     vips::{VIP_CELLS, VipCell},
-    wire::{self, Beat, LINKS_MAX, Words},
+    wire::{self, Heartbeat, LINKS_MAX, Words},
 };
 
 use super::{
@@ -26,14 +27,14 @@ use baton_cluster::{
 };
 use baton_host::clock;
 
-/// The tables of one node.
+/// The shared tables of one node.
 #[derive(Debug)]
 pub struct Tables {
     rows: Regions,
     in_kernel: bool,
 }
 
-/// Their memory.
+/// The memory behind the tables.
 #[derive(Debug)]
 pub(super) struct Regions {
     pub control: Region<Control>,
@@ -45,29 +46,28 @@ pub(super) struct Regions {
     pub tenures: Region<TenureRow>,
 }
 
-/// What the agent says of itself in its beats.
+/// The fields of a heartbeat that the agent supplies.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BeatFields {
-    /// Whose beat it is; none: the published incarnation's.
+pub struct HeartbeatFields {
+    /// The sender's incarnation, or `None` for the published one.
     pub incarnation: Option<Incarnation>,
     /// [`wire::FLAG_LEASE`] and [`wire::FLAG_NODE`].
     pub flags: u8,
-    /// The raft leader it knows.
+    /// The Raft leader that the sender knows.
     pub leader: Option<VoterId>,
-    /// The voters it finds silent: bit = voter number - 1.
-    pub silent: u8,
-    /// Its token of progress.
+    /// The voters that the sender cannot reach. Voter n is bit n - 1.
+    pub unreachable: u8,
+    /// The progress counter.
     pub token: u32,
-    /// The digest of its configuration.
+    /// The digest of the configuration.
     pub digest: u32,
-    /// The term it knows.
     pub term: u64,
-    /// Its last log index.
+    /// The last Raft log index.
     pub log_index: Index,
 }
 
 impl Tables {
-    /// Tables over regions; `in_kernel` when BPF programs take the heartbeats.
+    /// `in_kernel` is true if BPF programs handle the heartbeats.
     pub(super) fn new(rows: Regions, in_kernel: bool) -> Result<Self, KernelError> {
         if rows.control.rows().is_empty() || rows.peers.rows().len() != PEERS || rows.steer.rows().is_empty() {
             return Err(KernelError::Missing("the control table entry"));
@@ -75,7 +75,7 @@ impl Tables {
         Ok(Self { rows, in_kernel })
     }
 
-    /// Tables in anonymous memory: where there is no BPF, the agent itself does what the programs would do.
+    /// Creates tables in anonymous memory. Without BPF, the agent does the work of the programs.
     pub(super) fn in_memory() -> Result<Self, KernelError> {
         let error = |table| move |source| KernelError::Memory { table, source };
         let rows = Regions {
@@ -85,28 +85,29 @@ impl Tables {
             gate: Region::anonymous(SLOTS).map_err(error("gate"))?,
             steer: Region::anonymous(1).map_err(error("steering"))?,
             cells: Region::anonymous(VIP_CELLS).map_err(error("VIP"))?,
-            tenures: Region::anonymous(SLOTS * TENURES_EACH).map_err(error("tenure"))?,
+            tenures: Region::anonymous(SLOTS * TENURES_PER_GROUP).map_err(error("tenure"))?,
         };
         Self::new(rows, false)
     }
 
-    /// Whether BPF programs stamp, check and answer; else the sender stamps and [`Tables::receive`] answers.
+    /// Returns whether BPF programs timestamp, verify and acknowledge heartbeats. Otherwise, the
+    /// sender timestamps them and [`Tables::receive`] acknowledges them.
     pub fn in_kernel(&self) -> bool {
         self.in_kernel
     }
 
-    /// Configuration and lease.
+    /// Returns the row with the configuration and the lease.
     pub fn control(&self) -> &Control {
         &self.rows.control.rows()[0]
     }
 
-    /// A peer's row. A number that is no voter's gives row 0, which no heartbeat touches.
+    /// Returns a peer's row. An invalid ID yields row 0, which no heartbeat updates.
     pub fn peer(&self, voter: VoterId) -> &Peer {
         let row = usize::from(voter.0);
         &self.rows.peers.rows()[if row < PEERS { row } else { 0 }]
     }
 
-    /// All of them, by voter number.
+    /// Returns all peer rows, indexed by voter ID.
     pub(super) fn peers(&self) -> &[Peer] {
         self.rows.peers.rows()
     }
@@ -131,12 +132,12 @@ impl Tables {
         self.rows.tenures.rows()
     }
 
-    /// A link's counters; `None` beyond [`LINKS_MAX`].
+    /// Returns a link's counters, or `None` if the link number is out of range.
     pub fn counters(&self, link: usize) -> Option<&Counters> {
         self.rows.counters.rows().get(link)
     }
 
-    /// When this voter's lease ends; 0 when it never had one.
+    /// Returns when this voter's lease expires, or 0 if it never had one.
     pub fn lease_end(&self) -> Nanos {
         self.control().lease_end.load()
     }
@@ -146,7 +147,7 @@ impl Tables {
         self.control().gate_index.load()
     }
 
-    /// Sets the floor for a peer, then fences: R is to be read after this returns (rule 3).
+    /// Sets the floor for a peer, followed by a fence. R must be read after this returns (rule 3).
     pub fn set_floor(&self, voter: VoterId, floor: Index) {
         self.peer(voter).floor.store(floor);
         fence(Ordering::SeqCst);
@@ -154,12 +155,12 @@ impl Tables {
 
     /// Closes every gate, each at its epoch.
     pub fn close_gates(&self) {
-        self.close_gates_but(|_| false);
+        self.close_gates_except(|_| false);
     }
 
     /// Closes the gates of all rows but these.
-    pub(super) fn close_gates_but(&self, goes_on: impl Fn(u32) -> bool) {
-        for (_, group) in (0..).zip(self.rows.gate.rows()).filter(|(row, _)| !goes_on(*row)) {
+    pub(super) fn close_gates_except(&self, keep_slot: impl Fn(u32) -> bool) {
+        for (_, group) in (0..).zip(self.rows.gate.rows()).filter(|(row, _)| !keep_slot(*row)) {
             group.word.store(gate_word(gate_epoch(group.word.load()), ROLE_CLOSED, 0));
         }
         fence(Ordering::SeqCst);
@@ -177,40 +178,40 @@ impl Tables {
         self.control().flows_changed.store(if steers { clock::now() } else { u64::MAX });
     }
 
-    /// What the heartbeats show of a peer.
     pub fn peer_view(&self, voter: VoterId) -> PeerView {
         PeerView::of(self.peer(voter))
     }
 
-    /// What was measured of a peer on a link; `None` beyond [`LINKS_MAX`].
+    /// Returns a peer's statistics on a link, or `None` if the link number is out of range.
     pub fn link_view(&self, voter: VoterId, link: usize) -> Option<LinkView> {
         self.peer(voter).links.get(link).map(LinkView::of)
     }
 
-    /// What was counted on a link; `None` beyond [`LINKS_MAX`].
+    /// Returns a snapshot of a link's counters, or `None` if the link number is out of range.
     pub fn counters_view(&self, link: usize) -> Option<CountersView> {
         self.counters(link).map(CountersView::of)
     }
 
-    /// The datagram of a beat, ready to send: with BPF the egress program stamps and signs it, else it is done here.
-    pub fn beat(&self, to: VoterId, link: u8, sequence: u64, said: &BeatFields) -> [u8; wire::BYTES] {
+    /// Builds a heartbeat datagram. With BPF, the egress program timestamps and signs it.
+    /// Otherwise, this function does.
+    pub fn heartbeat(&self, to: VoterId, link: u8, sequence: u64, fields: &HeartbeatFields) -> [u8; wire::BYTES] {
         let control = self.control();
-        let mut words = Beat {
+        let mut words = Heartbeat {
             cluster: control.cluster.load() as u32,
-            kind: wire::KIND_BEAT,
+            kind: wire::KIND_HEARTBEAT,
             node: control.me.load() as u8,
             to: to.0,
             link,
-            flags: said.flags,
-            leader: said.leader.map_or(0, |leader| leader.0),
-            silent: said.silent,
-            order: wire::order(said.incarnation.unwrap_or_else(|| control.incarnation.load()), sequence),
+            flags: fields.flags,
+            leader: fields.leader.map_or(0, |leader| leader.0),
+            unreachable: fields.unreachable,
+            sequence: wire::sequence_number(fields.incarnation.unwrap_or_else(|| control.incarnation.load()), sequence),
             stamp: 0,
             gate_index: control.gate_index.load(),
-            token: said.token,
-            digest: said.digest,
-            term: said.term,
-            log_index: said.log_index,
+            progress: fields.token,
+            digest: fields.digest,
+            term: fields.term,
+            log_index: fields.log_index,
         }
         .words();
         if !self.in_kernel {
@@ -219,8 +220,8 @@ impl Tables {
         wire::to_bytes(&words)
     }
 
-    /// The programs' part, in user space: checks and records one datagram. `Some`: the answer to send back.
-    /// A datagram of another length is counted as malformed.
+    /// Verifies and records a datagram in user space, as the BPF programs would. Returns the
+    /// acknowledgment to send, if any. A datagram of the wrong length is counted as malformed.
     pub fn receive(&self, link: usize, datagram: &[u8]) -> Option<[u8; wire::BYTES]> {
         let counters = self.counters(link)?;
         let Some(mut words): Option<Words> = wire::from_bytes(datagram) else {
@@ -230,17 +231,19 @@ impl Tables {
         let peers = self.peers();
         let verdict =
             receive::receive(self.control(), counters, link, 0, |node| peers.get(node), &mut words, clock::now());
-        (verdict == Verdict::Answer).then(|| wire::to_bytes(&words))
+        (verdict == Verdict::Acknowledge).then(|| wire::to_bytes(&words))
     }
 
-    /// Whether this machine's lease counts by itself.
+    /// Returns whether this machine's lease needs no acknowledgments.
     pub(super) fn is_alone(&self) -> bool {
         self.control().electorate.load() == layout::electorate(0, 1)
     }
 
-    /// A cluster of one voter is its own majority: the pulse renews by this. Does nothing in a larger one.
+    /// Renews the lease if this voter is its own majority, and otherwise does nothing. The
+    /// heartbeat thread calls this.
     pub fn renew_alone(&self) {
-        // A keeper that was left by one of three may see its successor become one of two.
+        // A restart helper from a three-member cluster has a read-only mapping, and may see its
+        // successor become one of two nodes.
         if self.rows.control.is_writable() {
             lease::renew_alone(self.control(), clock::now());
         }
@@ -259,24 +262,26 @@ impl Tables {
         [control.key[0].load(), control.key[1].load()]
     }
 
-    /// Makes all floors infinite: nobody is acknowledged.
-    pub(super) fn refuse_all(&self) {
+    /// Sets all floors to infinity, so that no peer is acknowledged.
+    pub(super) fn stop_acknowledging(&self) {
         for peer in self.peers() {
             peer.floor.store(FLOOR_INFINITE);
         }
         fence(Ordering::SeqCst);
     }
 
-    /// Stops everything that a former incarnation could still do: floors, gates, then its right to acknowledgements.
+    /// Disables everything that a previous incarnation could still do: it raises the floors, closes
+    /// the gates, and stops accepting that incarnation's acknowledgments.
     pub(super) fn quiesce(&self) {
-        self.refuse_all();
+        self.stop_acknowledging();
         self.close_gates();
         self.control().incarnation.store(0);
-        self.forget_lease();
+        self.clear_lease();
     }
 
-    /// Takes back what a former incarnation earned. To be repeated when no program of before is running any more.
-    pub(super) fn forget_lease(&self) {
+    /// Clears the lease of a previous incarnation. This must be repeated after all running program
+    /// invocations have returned.
+    pub(super) fn clear_lease(&self) {
         let control = self.control();
         for acked in &control.acked {
             acked.store(0);
@@ -286,8 +291,9 @@ impl Tables {
         fence(Ordering::SeqCst);
     }
 
-    /// The lease counts by these voters from now on. Returns whether it counted by others before: then programs that began earlier may
-    /// still extend it by those: see [`super::Kernel::set_electorate`].
+    /// Sets the voters whose acknowledgments renew the lease. Returns whether they replace a
+    /// different electorate, by which running program invocations may still extend the lease (see
+    /// [`crate::Kernel::set_electorate`]).
     pub fn set_electorate(&self, electorate: Electorate) -> bool {
         let control = self.control();
         let me = 1 << control.me.load();
@@ -300,26 +306,29 @@ impl Tables {
         if before.0 == 0 {
             lease::renew(control);
         }
-        // A lease that this machine keeps by itself rests on no acknowledgement: counted anew, it would lapse until the next beat.
+        // A self-renewed lease is not based on acknowledgments. Recomputing it would make it expire
+        // until the next heartbeat.
         before.0 != 0 && before != (word, electorate.lease_ns) && !self.is_alone()
     }
 
-    /// Forgets the lease that was earned so far, but for what it is worth by the present electorate.
-    pub(super) fn recount(&self) {
+    /// Recomputes the lease from the acknowledgments of the current electorate.
+    pub(super) fn recompute_lease(&self) {
         let control = self.control();
-        // What is renewed between the two is a beat newer at most: the next acknowledgement brings it back.
-        control.lease_end.store(lease::earned(control));
+        // A renewal between the read and the write is at most one heartbeat newer, and the next
+        // acknowledgment restores it.
+        control.lease_end.store(lease::lease_expiry(control));
         fence(Ordering::SeqCst);
     }
 
-    /// The machines whose heartbeats are taken.
+    /// Sets the members whose heartbeats are accepted.
     pub(super) fn set_others(&self, config: &KernelConfig) {
         let others = config.voters.iter().filter(|voter| **voter != config.me);
         self.control().others.store(others.fold(0, |mask, voter| mask | u64::from(voter.bit())));
         fence(Ordering::SeqCst);
     }
 
-    /// By which keys beats are signed and taken. Whoever reads half of one meanwhile refuses or loses a beat.
+    /// Sets the keys that sign and verify heartbeats. A program that reads a half-written key loses
+    /// one heartbeat.
     pub(super) fn set_keys(&self, config: &KernelConfig) {
         let control = self.control();
         let pairs = [(&control.other_key, config.other_key.unwrap_or_default()), (&control.key, config.key)];
@@ -337,18 +346,19 @@ impl Tables {
         self.set_others(config);
         control.cluster.store(u64::from(config.cluster_id));
         control.me.store(u64::from(config.me.0));
-        // By whom the lease counts says the log (rule 9): until then by nobody.
+        // The Raft log determines the electorate (rule 9). Until then, no lease can be earned.
         control.electorate.store(0);
         self.set_keys(config);
         for (link, word) in control.link_ifindex.iter().enumerate() {
-            word.store(config.links.get(link).map_or(0, |link| u64::from(link.device.ifindex)));
+            word.store(config.links.get(link).map_or(0, |link| u64::from(link.interface.ifindex)));
         }
         self.configure_steering(config);
         control.port.store(u64::from(config.port));
         fence(Ordering::SeqCst);
     }
 
-    /// Publishes the new incarnation: from here on acknowledgements of its beats earn it a lease.
+    /// Publishes the new incarnation. From now on, acknowledgments of its heartbeats renew the
+    /// lease.
     pub(super) fn publish(&self, incarnation: Incarnation) {
         let control = self.control();
         control.started.store(clock::now());
@@ -370,7 +380,7 @@ baton_parsers::parser!("heartbeat", |bytes| {
     });
     let Some(tables) = &*TABLES else { return };
     tables.receive(0, bytes);
-    // And as if whoever sent it had the key.
+    // Repeat with a valid signature, as if the sender had the key.
     if let Some(mut words) = wire::from_bytes(bytes) {
         let stamp = words[3];
         wire::seal(&mut words, tables.key(), stamp);

@@ -1,6 +1,6 @@
 //! What the gate let through for each group at each of its last epochs.
 
-use baton_ebpf::layout::{TENURES_EACH, Tenure, TenureRow, tenure_row};
+use baton_ebpf::layout::{TENURES_PER_GROUP, Tenure, TenureRow, tenure_row};
 
 use super::tables::Tables;
 use baton_cluster::ids::{Epoch, Nanos};
@@ -21,8 +21,8 @@ impl Tables {
 
     /// The owner of a group at an epoch leaves flows without connections that it does not know to the old owner, until that one has told
     /// which are its own ([`Self::flows_received`]), and for so long at most, ns.
-    pub fn await_flows(&self, slot: u32, epoch: Epoch, within: Nanos) {
-        self.set_awaited(slot, epoch, clock::now().saturating_add(within));
+    pub fn await_flows(&self, slot: u32, epoch: Epoch, timeout: Nanos) {
+        self.set_awaited(slot, epoch, clock::now().saturating_add(timeout));
     }
 
     /// The old owner has told its flows: whatever is not known is the new owner's.
@@ -40,11 +40,11 @@ impl Tables {
     /// A row gets another group: what is on record of the one before says nothing of it. Its gate must be closed.
     pub fn clear_row(&self, slot: u32) {
         let Some(group) = self.gate(slot) else { return };
-        for word in [&group.word, &group.since, &group.turned, &group.drained_at] {
+        for word in [&group.word, &group.since, &group.role_changed_at, &group.drained_at] {
             word.store(0);
         }
-        let first = slot as usize * TENURES_EACH;
-        for row in self.tenure_rows().iter().skip(first).take(TENURES_EACH) {
+        let first = slot as usize * TENURES_PER_GROUP;
+        for row in self.tenure_rows().iter().skip(first).take(TENURES_PER_GROUP) {
             let tenure = [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow];
             tenure.into_iter().chain([&row.epoch, &row.flows_awaited]).for_each(|word| word.store(0));
         }
@@ -58,7 +58,7 @@ impl Tables {
 
     /// What the gate let through, by group slot and epoch: of each group's last epochs. Nothing without BPF.
     pub fn tenures(&self) -> Vec<(u32, Epoch, Tenure)> {
-        let rows = self.tenure_rows().chunks(TENURES_EACH).zip(0..);
+        let rows = self.tenure_rows().chunks(TENURES_PER_GROUP).zip(0..);
         rows.flat_map(|(rows, slot)| rows.iter().filter_map(read).map(move |(epoch, t)| (slot, epoch, t))).collect()
     }
 }
@@ -80,9 +80,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_epoch_takes_the_row_of_one_long_ago_and_keeps_its_own() {
+    fn new_epoch_reuses_the_oldest_row() {
         let tables = Tables::in_memory().expect("memory");
-        let (old, new) = (5, 5 + TENURES_EACH as Epoch);
+        let (old, new) = (5, 5 + TENURES_PER_GROUP as Epoch);
         let note = |epoch, instant| {
             tables.begin_tenure(3, epoch);
             tables.tenure_rows()[tenure_row(3, epoch) as usize].last_flow.store(instant);

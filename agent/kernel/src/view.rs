@@ -1,4 +1,4 @@
-//! Snapshots of the tables in plain numbers, for the core, the metrics and the status page.
+//! Snapshots of the tables as plain numbers, for the core, the metrics and the status page.
 
 use baton_ebpf::{
     histogram::{BUCKETS, Histogram},
@@ -8,39 +8,37 @@ use baton_ebpf::{
 
 use baton_cluster::ids::{Incarnation, Index, Nanos, VoterId};
 
-/// A peer as its heartbeats show it. Instants are this machine's boot clock, 0 is never.
+/// A peer's state according to its heartbeats. Times are on this machine's boot clock, and 0 means
+/// never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerView {
-    /// The floor in force.
     pub floor: Index,
-    /// R: when this machine last acknowledged the peer.
+    /// When this machine last acknowledged the peer (R in the safety argument).
     pub last_acknowledged: Nanos,
-    /// When a valid beat last arrived.
+    /// When the last valid heartbeat arrived.
     pub last_seen: Nanos,
-    /// When a valid acknowledgement last arrived: the host lives, whatever its agent does.
+    /// When the last valid acknowledgment arrived. It shows that the host is alive, even if its
+    /// agent is not.
     pub host_seen: Nanos,
-    /// The newest incarnation.
     pub incarnation: Incarnation,
-    /// Whether the newest beat said that its sender holds a lease.
+    /// Whether the peer reported holding a lease in its latest heartbeat.
     pub holds_lease: bool,
-    /// Whether it said that its sender is a node.
+    /// Whether the peer is a node rather than an arbiter.
     pub is_node: bool,
-    /// Its gate index.
     pub gate_index: Index,
-    /// Its last log index.
+    /// The peer's last Raft log index.
     pub log_index: Index,
-    /// Its token of progress.
+    /// The peer's progress counter.
     pub token: u32,
-    /// Since when the token has stood still.
+    /// When the progress counter last changed.
     pub token_since: Nanos,
-    /// The leader it knows.
+    /// The Raft leader that the peer knows.
     pub leader: Option<VoterId>,
-    /// The term it knows.
     pub term: u64,
-    /// Its configuration's digest.
+    /// The digest of the peer's configuration.
     pub digest: u32,
-    /// The voters it finds silent: bit = voter number - 1.
-    pub silent: u8,
+    /// The voters that the peer cannot reach. Voter n is bit n - 1.
+    pub unreachable: u8,
 }
 
 impl PeerView {
@@ -57,45 +55,46 @@ impl PeerView {
             is_node: flags & wire::FLAG_NODE != 0,
             gate_index: peer.gate_index.load(),
             log_index: peer.log_index.load(),
-            token: peer.token.load() as u32,
-            token_since: peer.token_since.load(),
+            token: peer.progress.load() as u32,
+            token_since: peer.progress_changed_at.load(),
             leader: (leader != 0).then_some(VoterId(leader)),
             term: peer.term.load(),
             digest: peer.digest.load() as u32,
-            silent: peer.silent.load() as u8,
+            unreachable: peer.unreachable.load() as u8,
         }
     }
 }
 
-/// A histogram: bucket b counts values in [2^b, 2^(b+1)) ns, the last one everything above.
+/// A histogram in which bucket b counts values in [2^b, 2^(b+1)) ns. The last bucket also counts
+/// all larger values.
 pub type Buckets = [u64; BUCKETS];
 
-/// A peer on a link.
+/// The heartbeat statistics of a peer on one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkView {
-    /// When a beat last arrived (boot clock, ns).
+    /// When the last heartbeat arrived.
     pub last_seen: Nanos,
-    /// Beats taken.
+    /// The number of accepted heartbeats.
     pub received: u64,
-    /// Beats that never came.
+    /// The number of heartbeats that never arrived.
     pub lost: u64,
-    /// Beats that came after a later one.
+    /// The number of heartbeats that arrived after a later one.
     pub reordered: u64,
-    /// Beats that came twice, or from a past incarnation.
+    /// The number of heartbeats that were duplicates or from a past incarnation.
     pub replayed: u64,
-    /// Acknowledgements sent.
+    /// The number of acknowledgments sent.
     pub answered: u64,
-    /// Acknowledgements taken.
+    /// The number of acknowledgments accepted.
     pub acknowledged: u64,
-    /// Acknowledgements that came twice or after a later one.
+    /// The number of acknowledgments that were duplicates or arrived after a later one.
     pub acknowledged_stale: u64,
-    /// The sum of the round trips, ns.
+    /// The sum of the round-trip times in nanoseconds.
     pub rtt_sum: u64,
-    /// The sum of the inter-arrival times, ns.
+    /// The sum of the inter-arrival times in nanoseconds.
     pub gap_sum: u64,
-    /// Round trips.
+    /// The histogram of round-trip times.
     pub rtt: Buckets,
-    /// Inter-arrival times.
+    /// The histogram of inter-arrival times.
     pub gap: Buckets,
 }
 
@@ -105,11 +104,11 @@ impl LinkView {
         Self {
             last_seen: link.last_seen.load(),
             received: link.received.load(),
-            // A late beat was counted as lost when a later one jumped over it.
+            // A reordered heartbeat was counted as lost when a later one overtook it.
             lost: link.lost.load().saturating_sub(reordered),
             reordered,
             replayed: link.replayed.load(),
-            answered: link.answered.load(),
+            answered: link.acks_sent.load(),
             acknowledged: link.ack_received.load(),
             acknowledged_stale: link.ack_stale.load(),
             rtt_sum: link.rtt_sum.load(),
@@ -124,7 +123,7 @@ fn buckets(histogram: &Histogram) -> Buckets {
     std::array::from_fn(|bucket| histogram.buckets[bucket].load())
 }
 
-/// What was counted on a backplane link; see [`Counters`] for each.
+/// A snapshot of a backplane link's [`Counters`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each field is documented at the layout's field of the same name")]
 pub struct CountersView {
@@ -150,7 +149,7 @@ impl CountersView {
             outdated: counters.outdated.load(),
             refused: counters.refused.load(),
             busy: counters.busy.load(),
-            answered: counters.answered.load(),
+            answered: counters.acks_sent.load(),
             signed: counters.signed.load(),
             miswired: counters.miswired.load(),
         }

@@ -1,20 +1,23 @@
-//! Addresses: any number of IPv4 and IPv6 addresses added or removed in one batch, encoded in advance.
+//! Lists addresses, and adds or deletes them in pre-encoded batches.
 //!
-//! IPv6 addresses carry IFA_F_NODAD, so they are never tentative: the lease, not duplicate address detection, keeps a
-//! second owner away. The kernel inserts the local route of an IPv6 address from a workqueue (addrconf_dad_work), which
-//! waits for the CPU behind everything else; until then it drops packets to the address. So a local route is added before
-//! the address, and packets are accepted when the call returns.
+//! IPv6 addresses carry IFA_F_NODAD, so they are never tentative. The lease, not duplicate address
+//! detection, excludes a second owner. The kernel inserts the local route of an IPv6 address from a
+//! low-priority workqueue (`addrconf_dad_work`) and drops packets to the address until then. A
+//! local route is therefore added before the address, so that packets are accepted as soon as the
+//! call returns.
 //!
-//! Adding an IPv6 address costs time in proportion to the multicast groups of its device: for each address the kernel
-//! walks all of them (ipv6_find_idev calls ipv6_mc_up), 0.3 to 0.7 µs each, so that a thousand addresses take 0.5 s and more.
-//! Routes have no such cost. [`AddressSet::accept`] therefore adds all routes at once; the addresses, which only neighbours
-//! that solicit need, may follow in pieces ([`AddressSet::add_range`]).
+//! The time to add an IPv6 address is proportional to the number of multicast groups on its
+//! interface, because the kernel walks all of them (`ipv6_find_idev` calls `ipv6_mc_up`) at 0.3 to
+//! 0.7 µs each. A thousand addresses take 0.5 s or more. Routes have no such cost, so
+//! [`AddressSet::add_ipv6_routes`] adds all routes first. The addresses, which are needed only to
+//! answer neighbor solicitations, can follow in chunks ([`AddressSet::add_range`]).
 //!
-//! An IPv4 address takes some 17 µs, most of them for who listens to such news, and its local route 5. Where there are many, packets are
-//! accepted by their routes first ([`AddressSet::accept_early`]); these go once the addresses stand there.
+//! An IPv4 address takes about 17 µs, mostly for notifications, and its local route takes 5 µs. For
+//! large sets, [`AddressSet::add_ipv4_routes`] accepts packets through temporary routes until the
+//! addresses are assigned.
 //!
-//! Addresses are removed in the reverse order: with `promote_secondaries` the kernel walks the rest of a network's addresses for each
-//! one that goes before them, which takes 15 s for 2,000.
+//! Addresses are deleted in reverse order. With `promote_secondaries`, deleting the first address
+//! of a subnet makes the kernel walk all the others, which takes 15 s for 2,000 addresses.
 
 mod blocks;
 mod set;
@@ -39,50 +42,45 @@ const HEADER_LEN: usize = 8;
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_FLAGS: u16 = 8;
-/// "For ever" in struct ifa_cacheinfo.
-const FOR_EVER: u32 = u32::MAX;
-/// IFNAMSIZ - 1: labels are as short as device names.
+/// The infinite lifetime in `struct ifa_cacheinfo`.
+const INFINITE_LIFETIME: u32 = u32::MAX;
+/// IFNAMSIZ - 1. Labels have the same limit as interface names.
 const LABEL_LEN_MAX: usize = 15;
 
-/// One address on one device.
+/// An address to assign to an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The address.
     pub ip: IpAddr,
-    /// Prefix length in bits.
     pub prefix: u8,
-    /// The device's name, for texts.
-    pub device: Arc<str>,
-    /// The device's ifindex.
+    /// The interface name, used in error messages.
+    pub interface: Arc<str>,
+    /// The ifindex.
     pub index: u32,
-    /// IPv4 label ("eth0:vip"); the kernel wants it to begin with the device's name only by custom.
+    /// The IPv4 label, such as "eth0:vip". It starts with the interface name only by convention.
     pub label: Option<String>,
-    /// Where the address is valid.
     pub scope: Scope,
-    /// Whether the kernel adds the route of the prefix (IFA_F_NOPREFIXROUTE when false).
+    /// Whether the kernel adds a route for the prefix. If false, IFA_F_NOPREFIXROUTE is set.
     pub prefix_route: bool,
-    /// Whether the node may choose it as a source by itself; false makes an IPv6 address deprecated (RFC 4862, 5.5.4).
+    /// Whether source address selection may choose the address. If false, an IPv6 address is
+    /// deprecated (RFC 4862, 5.5.4).
     pub preferred: bool,
 }
 
-/// Where an address is valid (RT_SCOPE_*).
+/// The scope of an address (RT_SCOPE_*).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
-    /// Everywhere.
     #[default]
     Universe,
-    /// On this link.
     Link,
-    /// On this machine.
     Host,
 }
 
-/// The prefix length of an address that stands for itself alone.
+/// Returns the prefix length of a single host: 32 or 128.
 pub fn host_prefix(ip: IpAddr) -> u8 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-/// Whether two addresses have their first `prefix` bits in common.
+/// Returns whether two addresses have the same first `prefix` bits.
 pub fn share_network(a: IpAddr, b: IpAddr, prefix: u8) -> bool {
     let bits = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96, 32),
@@ -93,7 +91,7 @@ pub fn share_network(a: IpAddr, b: IpAddr, prefix: u8) -> bool {
     width == other && prefix > 0 && a & mask == b & mask
 }
 
-/// Applies a function to the host bits of an address. It gets them and their mask.
+/// Applies `change` to the host bits of an address. The function receives the bits and their mask.
 pub fn map_host_bits(ip: IpAddr, prefix: u8, change: impl FnOnce(u128, u128) -> u128) -> IpAddr {
     let mask = u128::MAX.checked_shr(128 - u32::from(host_prefix(ip).saturating_sub(prefix))).unwrap_or(0);
     let changed = |bits: u128| bits & !mask | change(bits & mask, mask) & mask;
@@ -104,12 +102,13 @@ pub fn map_host_bits(ip: IpAddr, prefix: u8, change: impl FnOnce(u128, u128) -> 
 }
 
 impl Address {
-    /// An address with the defaults of a VIP: valid everywhere, no route of its prefix, usable as a source.
-    pub fn vip(ip: IpAddr, prefix: u8, device: &str, index: u32) -> Self {
+    /// Returns an address with the defaults for a VIP: global scope, no prefix route, and usable as
+    /// a source.
+    pub fn vip(ip: IpAddr, prefix: u8, interface: &str, index: u32) -> Self {
         Self {
             ip,
             prefix,
-            device: Arc::from(device),
+            interface: Arc::from(interface),
             index,
             label: None,
             scope: Scope::Universe,
@@ -118,9 +117,9 @@ impl Address {
         }
     }
 
-    /// Name and place, for texts: "address 192.0.2.10/32 on eth0".
+    /// Describes the address for error messages, such as "address 192.0.2.10/32 on eth0".
     pub fn describe(&self) -> String {
-        format!("address {}/{} on {}", self.ip, self.prefix, self.device)
+        format!("address {}/{} on {}", self.ip, self.prefix, self.interface)
     }
 
     fn validate(&self) -> Result<(), NetlinkError> {
@@ -160,13 +159,14 @@ impl Address {
         if !self.preferred {
             let mut life = CacheInfo::default();
             life.ifa_preferred = 0;
-            life.ifa_valid = FOR_EVER;
+            life.ifa_valid = INFINITE_LIFETIME;
             message.attributes.push(AddressAttribute::CacheInfo(life));
         }
         message
     }
 
-    /// The local route that makes an IPv6 address work at once (see the module's text).
+    /// Returns the local route that makes an IPv6 address usable immediately (see the module
+    /// documentation).
     fn local_route(&self) -> Option<Route> {
         match self.ip {
             IpAddr::V6(ip) => Some(Route::local(ip.into(), self.index)),
@@ -175,23 +175,22 @@ impl Address {
     }
 }
 
-/// An address as the kernel reports it.
+/// An address as reported by the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Present {
-    /// The device's ifindex.
+pub struct AssignedAddress {
+    /// The ifindex.
     pub index: u32,
-    /// The address.
     pub ip: IpAddr,
-    /// Prefix length in bits.
     pub prefix: u8,
-    /// Whether the kernel does not use it yet, or found a duplicate (IFA_F_TENTATIVE without OPTIMISTIC, IFA_F_DADFAILED).
+    /// Whether the address is tentative (and not optimistic), or failed duplicate address
+    /// detection.
     pub unusable: bool,
-    /// Whether the node does not choose it as a source by itself (IFA_F_DEPRECATED): so the agent adds VIPs, and hardly anybody else.
+    /// Whether IFA_F_DEPRECATED is set. The agent sets it on VIPs, and little other software does.
     pub deprecated: bool,
 }
 
 /// Read an RTM_NEWADDR or RTM_DELADDR payload.
-pub fn parse(payload: &[u8]) -> Option<Present> {
+pub fn parse(payload: &[u8]) -> Option<AssignedAddress> {
     let prefix = *payload.get(1)?;
     let mut flags = u32::from(*payload.get(2)?);
     let index = wire::u32_at(payload, 4)?;
@@ -209,26 +208,26 @@ pub fn parse(payload: &[u8]) -> Option<Present> {
     let unusable = tentative || flags.contains(AddressFlags::Dadfailed);
     // On point-to-point links IFA_ADDRESS is the peer's: the node's own is IFA_LOCAL where that is given.
     let deprecated = flags.contains(AddressFlags::Deprecated);
-    Some(Present { index, ip: local.or(remote)?, prefix, unusable, deprecated })
+    Some(AssignedAddress { index, ip: local.or(remote)?, prefix, unusable, deprecated })
 }
 
 /// The addresses on one device (`index`), or on all (0).
 ///
 /// # Errors
 /// As [`RequestSocket::dump`].
-pub fn list(socket: &mut RequestSocket, index: u32) -> Result<BTreeSet<Present>, NetlinkError> {
-    Ok(in_order(socket, index)?.into_iter().collect())
+pub fn list(socket: &mut RequestSocket, index: u32) -> Result<BTreeSet<AssignedAddress>, NetlinkError> {
+    Ok(list_in_order(socket, index)?.into_iter().collect())
 }
 
 /// The same in the kernel's order: the node speaks by a device's first IPv4 address where no route says otherwise.
 ///
 /// # Errors
 /// As [`RequestSocket::dump`].
-pub fn in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<Present>, NetlinkError> {
+pub fn list_in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<AssignedAddress>, NetlinkError> {
     let mut message = AddressMessage::default();
     message.header.index = index;
     let kept = match socket.dump(RTM_GETADDR, &message) {
-        // A device that is gone has no addresses.
+        // An interface that has been removed has no addresses.
         Err(error) if error.errno() == Some(Errno::NODEV) => Vec::new(),
         other => other?,
     };
@@ -252,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_share_their_network() {
+    fn share_network_compares_the_prefix() {
         let near = |a: &str, b: &str, prefix| share_network(a.parse().unwrap(), b.parse().unwrap(), prefix);
         assert!(near("10.0.0.1", "10.0.0.2", 24) && near("10.0.0.1", "10.0.0.1", 32));
         assert!(!near("10.0.0.1", "10.0.1.2", 24) && !near("10.0.0.1", "10.0.0.2", 32));

@@ -1,4 +1,5 @@
-//! Announcing addresses: frames built and sockets opened in advance, sent in batches, repeated on a schedule.
+//! Sends gratuitous ARP and unsolicited NA. Frames and sockets are prepared in advance, sent in
+//! batches, and repeated on a schedule.
 
 use std::{net::IpAddr, ops::Range};
 
@@ -13,11 +14,11 @@ use super::{
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
-/// When announcements are sent after a takeover, as delays from its first one. The repeats cover a lost frame, a receiver
-/// whose queue was full, and a switch port that was still learning.
+/// The times of the announcements after a takeover, relative to the first one. The repeats cover a
+/// lost frame, a full receive queue, and a switch port that was still learning.
 pub const DELAYS: [Nanos; 5] = [0, 50 * MILLISECOND, 200 * MILLISECOND, 1_000 * MILLISECOND, 5_000 * MILLISECOND];
 
-/// The instants at which announcements are due. Pure: the caller has the clock and the timer.
+/// The times at which announcements are due. The caller provides the clock and the timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
     start: Nanos,
@@ -25,18 +26,18 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// A schedule whose first announcement is due at `start`.
-    pub const fn from(start: Nanos) -> Self {
+    pub const fn starting_at(start: Nanos) -> Self {
         Self { start, next: 0 }
     }
 
-    /// When the next announcement is due; none when all are done.
+    /// Returns when the next announcement is due, or `None` after the last one.
     pub fn due(&self) -> Option<Nanos> {
         DELAYS.get(self.next).map(|delay| self.start.saturating_add(*delay))
     }
 
-    /// Whether an announcement is due at `now`; if so, it and all that were missed meanwhile count as sent.
-    pub fn claim(&mut self, now: Nanos) -> bool {
+    /// Returns whether an announcement is due at `now`. If so, it and all missed ones are marked as
+    /// sent.
+    pub fn take_due(&mut self, now: Nanos) -> bool {
         let before = self.next;
         while self.due().is_some_and(|due| due <= now) {
             self.next += 1;
@@ -55,19 +56,18 @@ impl Iterator for Schedule {
     }
 }
 
-/// What an announcement did.
+/// The result of sending announcements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Announced {
-    /// Frames that the device took.
+pub struct SendReport {
+    /// The number of frames that the interface accepted.
     pub sent: usize,
-    /// Frames that it did not take; the next repeat sends all again.
+    /// The number of frames that were not sent. The next repeat sends all frames again.
     pub unsent: usize,
-    /// Why not, per device.
+    /// The errors, at most one per interface.
     pub failures: Vec<NetlinkError>,
 }
 
-impl Announced {
-    /// Add another announcement's outcome to this one.
+impl SendReport {
     pub fn merge(&mut self, other: Self) {
         self.sent += other.sent;
         self.unsent += other.unsent;
@@ -75,10 +75,10 @@ impl Announced {
     }
 }
 
-/// The announcer of one device: an open packet socket and one frame an address.
+/// An open packet socket on one interface, with one prepared frame per address.
 #[derive(Debug)]
 pub struct Announcer {
-    device: String,
+    interface: String,
     mac: Mac,
     socket: PacketSocket,
     addresses: Vec<IpAddr>,
@@ -86,10 +86,10 @@ pub struct Announcer {
 }
 
 impl Announcer {
-    /// Prepare the announcements of `addresses` on a device.
+    /// Prepares the announcements of `addresses` on an interface.
     ///
     /// # Errors
-    /// [`NetlinkError::NoEthernet`] for a device without an Ethernet address, [`NetlinkError::Setup`] for the socket.
+    /// Returns [`NetlinkError::NoEthernet`] if the interface has no MAC address.
     pub fn new(link: &Link, addresses: &[IpAddr]) -> Result<Self, NetlinkError> {
         let Some(mac) = link.mac else {
             let why = "the interface has no MAC address; use an Ethernet, VLAN, bond or bridge interface for VIPs";
@@ -97,7 +97,7 @@ impl Announcer {
         };
         let router = sysctl::is_ipv6_router(&link.name);
         Ok(Self {
-            device: link.name.clone(),
+            interface: link.name.clone(),
             mac,
             socket: PacketSocket::open(link.index)?,
             addresses: addresses.to_vec(),
@@ -105,38 +105,39 @@ impl Announcer {
         })
     }
 
-    /// The Ethernet address that is announced.
+    /// Returns the MAC address that is announced.
     pub fn mac(&self) -> Mac {
         self.mac
     }
 
-    /// Announce another Ethernet address from now on (a bond may change its own). Announces nothing by itself.
+    /// Changes the MAC address for future announcements, because a bond may change its address.
+    /// Sends nothing.
     pub fn set_mac(&mut self, mac: Mac) {
-        let router = sysctl::is_ipv6_router(&self.device);
+        let router = sysctl::is_ipv6_router(&self.interface);
         self.mac = mac;
         for (frame, ip) in self.frames.iter_mut().zip(&self.addresses) {
             *frame = Frame::announcement(*ip, mac, router);
         }
     }
 
-    /// Announce all addresses.
-    pub fn send(&self) -> Announced {
+    /// Announces all addresses.
+    pub fn send(&self) -> SendReport {
         self.send_range(0..self.frames.len())
     }
 
-    /// Announce a range of the addresses, so that adding them can be interleaved.
-    pub fn send_range(&self, range: Range<usize>) -> Announced {
+    /// Announces a range of the addresses, so that adding and announcing can be interleaved.
+    pub fn send_range(&self, range: Range<usize>) -> SendReport {
         let end = range.end.min(self.frames.len());
         let frames = self.frames.get(range.start..end).unwrap_or(&[]);
         let (sent, errno) = self.socket.send(frames);
         let failures = errno.map(|errno| self.failure(errno, frames.len() - sent)).into_iter().collect();
-        Announced { sent, unsent: frames.len() - sent, failures }
+        SendReport { sent, unsent: frames.len() - sent, failures }
     }
 
     fn failure(&self, errno: Errno, unsent: usize) -> NetlinkError {
         NetlinkError::Refused {
             action: "announce",
-            object: format!("{unsent} addresses on {}", self.device),
+            object: format!("{unsent} addresses on {}", self.interface),
             errno,
             detail: String::new(),
         }
@@ -149,19 +150,19 @@ mod tests {
 
     #[test]
     fn the_schedule_repeats_and_ends() {
-        let ms: Vec<_> = Schedule::from(7 * MILLISECOND).map(|t| t / MILLISECOND).collect();
+        let ms: Vec<_> = Schedule::starting_at(7 * MILLISECOND).map(|t| t / MILLISECOND).collect();
         assert_eq!(ms, [7, 57, 207, 1_007, 5_007]);
     }
 
     #[test]
-    fn a_late_caller_sends_once_for_all_that_it_missed() {
-        let mut schedule = Schedule::from(0);
-        assert!(schedule.claim(0));
-        assert!(!schedule.claim(49 * MILLISECOND));
-        assert!(schedule.claim(300 * MILLISECOND));
+    fn missed_announcements_are_coalesced() {
+        let mut schedule = Schedule::starting_at(0);
+        assert!(schedule.take_due(0));
+        assert!(!schedule.take_due(49 * MILLISECOND));
+        assert!(schedule.take_due(300 * MILLISECOND));
         assert_eq!(schedule.due(), Some(1_000 * MILLISECOND));
-        assert!(schedule.claim(60_000 * MILLISECOND));
+        assert!(schedule.take_due(60_000 * MILLISECOND));
         assert_eq!(schedule.due(), None);
-        assert!(!schedule.claim(Nanos::MAX));
+        assert!(!schedule.take_due(Nanos::MAX));
     }
 }

@@ -1,21 +1,25 @@
-//! Netlink requests encoded in advance, so that sending them later copies and allocates nothing.
+//! Netlink requests that are encoded in advance, so that sending them on the failover path neither
+//! allocates nor copies.
+//!
+//! This is the only way in which routing requests bypass `rtnetlink`. docs/internals/decisions.md
+//! has the measurement.
 
 use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_REQUEST, NetlinkHeader};
 
 use super::wire::{HEADER_LEN, align};
 
-/// Where nlmsg_flags and nlmsg_seq stand in a header (linux/netlink.h).
-const FLAGS_AT: usize = 6;
-const SEQUENCE_AT: usize = 8;
+/// The offsets of `nlmsg_flags` and `nlmsg_seq` (linux/netlink.h).
+const FLAGS_OFFSET: usize = 6;
+const SEQUENCE_OFFSET: usize = 8;
 
-/// One encoded request: where it starts, and the caller's number for it.
+/// The offset and tag of an encoded request.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     start: usize,
     tag: usize,
 }
 
-/// A list of encoded requests. Several requests may carry one tag, such as an address and its route.
+/// A list of encoded requests. Several requests may share a tag, such as an address and its route.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
@@ -23,22 +27,20 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// An empty batch.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many requests it holds.
     pub fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether it holds no request.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// Encode a request of type `kind` (RTM_*), with `flags` beside NLM_F_REQUEST. `tag` comes back with a refusal.
+    /// Encodes a request with NLM_F_REQUEST and `flags`. If the kernel refuses it, the refusal is
+    /// reported with `tag`.
     pub fn push(&mut self, kind: u16, flags: u16, body: &impl Emitable, tag: usize) {
         let start = self.bytes.len();
         let length = HEADER_LEN + body.buffer_len();
@@ -52,15 +54,14 @@ impl Batch {
         self.requests.push(Request { start, tag });
     }
 
-    /// The tag of a request by its position.
     pub(super) fn tag(&self, position: usize) -> Option<usize> {
         self.requests.get(position).map(|r| r.tag)
     }
 
-    /// The bytes of requests `from..to`, numbered from `sequence` on; the last asks for an acknowledgement.
+    /// Numbers the requests `from..to` starting at `sequence`, and returns their bytes.
     ///
-    /// Refusals are always reported by the kernel, so one acknowledgement at the end closes the whole range:
-    /// a successful batch costs one read instead of one a request.
+    /// Only the last request asks for an acknowledgment. The kernel always reports refusals, so a
+    /// successful batch needs one read instead of one per request.
     pub(super) fn stamp(&mut self, from: usize, to: usize, sequence: u32) -> &[u8] {
         let to = to.min(self.requests.len());
         let mut number = sequence;
@@ -68,12 +69,12 @@ impl Batch {
             let Some(header) = self.bytes.get_mut(request.start..request.start + HEADER_LEN) else {
                 continue;
             };
-            header[SEQUENCE_AT..SEQUENCE_AT + 4].copy_from_slice(&number.to_ne_bytes());
-            let mut flags = u16::from_ne_bytes([header[FLAGS_AT], header[FLAGS_AT + 1]]) & !NLM_F_ACK;
+            header[SEQUENCE_OFFSET..SEQUENCE_OFFSET + 4].copy_from_slice(&number.to_ne_bytes());
+            let mut flags = u16::from_ne_bytes([header[FLAGS_OFFSET], header[FLAGS_OFFSET + 1]]) & !NLM_F_ACK;
             if i + 1 == to {
                 flags |= NLM_F_ACK;
             }
-            header[FLAGS_AT..FLAGS_AT + 2].copy_from_slice(&flags.to_ne_bytes());
+            header[FLAGS_OFFSET..FLAGS_OFFSET + 2].copy_from_slice(&flags.to_ne_bytes());
             number = number.wrapping_add(1);
         }
         let start = self.requests.get(from).map_or(self.bytes.len(), |r| r.start);

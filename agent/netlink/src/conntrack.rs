@@ -69,9 +69,9 @@ impl Connection {
 ///
 /// # Errors
 /// As [`each`].
-pub fn translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
+pub fn count_translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
     let mut count = 0;
-    each(|flow| count += usize::from(flow.translated_address().is_some_and(|vip| addresses.contains(&vip))))?;
+    for_each(|flow| count += usize::from(flow.translated_address().is_some_and(|vip| addresses.contains(&vip))))?;
     Ok(count)
 }
 
@@ -79,13 +79,13 @@ pub fn translated(addresses: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
 ///
 /// # Errors
 /// The errors of [`RequestSocket::dump`].
-pub fn each(mut see: impl FnMut(&Connection)) -> Result<(), NetlinkError> {
+pub fn for_each(mut visit: impl FnMut(&Connection)) -> Result<(), NetlinkError> {
     if fs::read_to_string(COUNT).map_or(true, |count| count.trim() == "0") {
         return Ok(());
     }
     // A list that changed while it was read is as good as any: the caller looks again.
     let read = RequestSocket::open_netfilter()?.dump_each(GET, &All, |_, payload| {
-        parse(payload).iter().for_each(&mut see);
+        parse(payload).iter().for_each(&mut visit);
     });
     match read {
         Err(error) if matches!(error.errno(), Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::PERM)) => {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn open_connections_that_end_elsewhere_count() {
+    fn only_open_translated_tcp_connections_count() {
         let vip = Some(IpAddr::from([192, 0, 2, 1]));
         let (inside, here) = ([10, 0, 0, 2], [192, 0, 2, 1]);
         assert_eq!(to(&connection(6, 3, inside)), vip);

@@ -1,78 +1,65 @@
-//! What can go wrong between the agent and the kernel's network stack: the object, the errno and the next step.
+//! Errors of the kernel's network stack.
 
 use rustix::io::Errno;
 
-/// An error of the netlink layer. Each text names the object, the cause and what to do.
+/// A netlink or packet socket error. Each message names the object, the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NetlinkError {
-    /// A socket could not be opened or set up.
+    /// A socket could not be opened or configured.
     #[error("cannot set up {what}: {errno}; {}", remedy(*errno))]
     Setup {
-        /// Which socket, or which step of its set-up.
+        /// The socket or the setup step.
         what: &'static str,
-        /// The kernel's answer.
         errno: Errno,
     },
     /// The kernel refused one request.
     #[error("cannot {action} {object}: {errno}{}; {}", detail_text(detail), remedy(*errno))]
     Refused {
-        /// What was asked, as a verb: "add", "delete", "find".
+        /// The operation as a verb, such as "add", "delete" or "find".
         action: &'static str,
-        /// The object: "address 192.0.2.10/32 on eth0".
+        /// The object, such as "address 192.0.2.10/32 on eth0".
         object: String,
-        /// The kernel's answer.
         errno: Errno,
-        /// The kernel's own explanation (NLMSGERR_ATTR_MSG), empty if it gave none.
+        /// The kernel's extended error message (NLMSGERR_ATTR_MSG), if any.
         detail: String,
     },
-    /// Sending to or receiving from the kernel failed as a whole.
+    /// Communication with the kernel failed.
     #[error("netlink {action} failed: {errno}; {}", remedy(*errno))]
     Transport {
-        /// "send" or "receive".
+        /// The step that failed, such as "send" or "receive".
         action: &'static str,
-        /// The kernel's answer.
         errno: Errno,
     },
-    /// The kernel did not answer within the bound.
+    /// The kernel did not respond in time.
     #[error(
         "a netlink request timed out after {waited_ms} ms because the kernel's rtnl lock is held; look \
                  for a process that is stuck in ip, tc or a driver"
     )]
-    NoAnswer {
-        /// How long was waited, in milliseconds.
-        waited_ms: u64,
-    },
-    /// A value cannot be expressed to the kernel.
+    NoAnswer { waited_ms: u64 },
+    /// A value is not valid in a request.
     #[error("invalid {object}: {why}")]
     Invalid {
-        /// The object.
         object: String,
-        /// What is wrong and what would be right.
+        /// The problem, and what is expected instead.
         why: &'static str,
     },
-    /// The gate is not on a device: an address there would be served without a lease.
+    /// The gate is not attached to an interface, so an address there would be served without a
+    /// lease.
     #[error(
         "interface {device} (index {index}) was created after the agent started and has no gate \
                  attached; the agent must be reloaded"
     )]
-    Ungated {
-        /// The device.
-        device: String,
-        /// Its number.
-        index: u32,
-    },
-    /// A device cannot carry announcements.
+    Ungated { device: String, index: u32 },
+    /// An interface cannot send announcements.
     #[error("cannot send gratuitous ARP or unsolicited NA on {device}: {why}")]
     NoEthernet {
-        /// The device.
         device: String,
-        /// What it lacks and what to do.
+        /// The problem and its remedy.
         why: &'static str,
     },
 }
 
 impl NetlinkError {
-    /// The errno behind this error, if there is one.
     pub fn errno(&self) -> Option<Errno> {
         match self {
             Self::Setup { errno, .. } | Self::Refused { errno, .. } | Self::Transport { errno, .. } => Some(*errno),
@@ -85,7 +72,7 @@ fn detail_text(detail: &str) -> String {
     if detail.is_empty() { String::new() } else { format!(" (kernel message: {detail})") }
 }
 
-/// The next step for an errno, as it is met in network configuration.
+/// Returns the remedy for an errno from a network configuration request.
 pub fn remedy(errno: Errno) -> &'static str {
     match errno {
         Errno::PERM | Errno::ACCESS => "grant the agent CAP_NET_ADMIN and CAP_NET_RAW",
@@ -100,7 +87,7 @@ pub fn remedy(errno: Errno) -> &'static str {
         Errno::NETUNREACH | Errno::HOSTUNREACH => "add a route to the gateway first",
         Errno::INVAL | Errno::RANGE => "check the prefix length, label and scope in the configuration",
         Errno::NOMEM => "the kernel is low on memory; will retry",
-        // What a tc program drops on its way out comes back as this, too.
+        // A packet that a tc egress program drops also results in ENOBUFS.
         Errno::NOBUFS => {
             "a kernel queue is full, or the gate is closed on this node (`baton status` shows the \
                      owner); will retry"

@@ -1,39 +1,42 @@
-//! The frames that announce an address, byte by byte: gratuitous ARP and unsolicited neighbour advertisement; and those that ask who
-//! has it.
+//! Builds the frames that announce an address (gratuitous ARP and unsolicited NA) and the frames
+//! that probe for its owner.
 //!
-//! Sources: RFC 826 and RFC 5227 (ARP), RFC 4861 7.2.6, 4.3 and 4.4 (neighbour discovery), RFC 8200 8.1 (checksum).
+//! See RFC 826 and RFC 5227 for ARP, RFC 4861 (4.3, 4.4 and 7.2.6) for neighbor discovery, and RFC
+//! 8200 (8.1) for the checksum.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{link::Mac, membership::solicited_node};
 
-/// Ethernet header and ARP packet.
+/// The length of an Ethernet header and an ARP packet.
 pub const ARP_LEN: usize = 14 + 28;
-/// Ethernet header, IPv6 header, neighbour advertisement and target link-layer address option.
+/// The length of the Ethernet and IPv6 headers, a neighbor advertisement, and its link-layer
+/// address option.
 pub const ADVERTISEMENT_LEN: usize = 14 + 40 + 24 + 8;
-/// All nodes of the link, ff02::1: RFC 4861 7.2.6 sends unsolicited advertisements there; routers listen to it as well, so
-/// that those of RFC 9131 (which creates entries in routers) learn from the same packet.
+/// The all-nodes address, to which unsolicited advertisements are sent (RFC 4861, 7.2.6). Routers
+/// receive it too, so those that implement RFC 9131 create their entries from the same packet.
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// 33:33 and the last four bytes of ff02::1 (RFC 2464, 7).
+/// The multicast MAC address of ff02::1 (RFC 2464, 7).
 const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 const BROADCAST_MAC: [u8; 6] = [0xff; 6];
-/// Where the ICMPv6 message begins in the frame, and its length.
-const ICMPV6_AT: usize = 14 + 40;
+/// The offset and length of the ICMPv6 message in a frame.
+const ICMPV6_OFFSET: usize = 14 + 40;
 const ICMPV6_LEN: u8 = 24 + 8;
 pub(super) const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 pub(super) const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 pub(super) const NEXT_HEADER_ICMPV6: u8 = 58;
 const TYPE_SOLICITATION: u8 = 135;
 pub(super) const TYPE_ADVERTISEMENT: u8 = 136;
-/// Receivers drop neighbour discovery with any other hop limit: it proves that no router forwarded it (RFC 4861, 7.1.2).
+/// Receivers drop neighbor discovery with any other hop limit. This value proves that no router
+/// forwarded the packet (RFC 4861, 7.1.2).
 pub(super) const HOP_LIMIT: u8 = 255;
 const FLAG_ROUTER: u8 = 0x80;
-/// "Replace what you have cached": the reason for sending it at all (RFC 4861, 4.4).
+/// Makes receivers replace their cached link-layer address (RFC 4861, 4.4).
 const FLAG_OVERRIDE: u8 = 0x20;
 const OPTION_SOURCE_LINK_LAYER: u8 = 1;
 const OPTION_TARGET_LINK_LAYER: u8 = 2;
 
-/// A frame in a fixed buffer, so that none is allocated.
+/// A frame in a fixed-size buffer, which avoids allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
     bytes: [u8; ADVERTISEMENT_LEN],
@@ -41,8 +44,8 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// The frame that announces `address` at `mac`. `router` says whether the node forwards IPv6 (RFC 4861, 7.2.6: a
-    /// router that says otherwise loses its place as its neighbours' default router).
+    /// Builds the frame that announces `address` at `mac`. `router` must be true if the node
+    /// forwards IPv6, or neighbors stop using it as their default router (RFC 4861, 7.2.6).
     pub fn announcement(address: IpAddr, mac: Mac, router: bool) -> Self {
         match address {
             IpAddr::V4(address) => Self::arp(address, mac),
@@ -50,22 +53,22 @@ impl Frame {
         }
     }
 
-    /// The frame that asks the whole link who has `address`, and claims nothing: for IPv4 an ARP probe (RFC 5227, 2.1.1), for IPv6 a
-    /// solicitation from an address of the asker's, without which it would be duplicate address detection.
-    pub fn question(address: IpAddr, mac: Mac, from: Ipv6Addr) -> Self {
+    /// Builds a frame that asks who has `address` without claiming it: an ARP probe for IPv4 (RFC
+    /// 5227, 2.1.1), or a neighbor solicitation for IPv6. The solicitation is sent from `from`,
+    /// because it would be duplicate address detection without a source address.
+    pub fn probe(address: IpAddr, mac: Mac, from: Ipv6Addr) -> Self {
         match address {
             IpAddr::V4(address) => Self::request(mac, Ipv4Addr::UNSPECIFIED, address),
             IpAddr::V6(address) => Self::solicitation(address, mac, from),
         }
     }
 
-    /// What goes on the wire.
     pub fn as_bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or(&self.bytes)
     }
 
-    /// A gratuitous ARP *request*: Linux takes it over at once even within the neighbour locktime (1 s), in which it
-    /// ignores replies whose target differs from their sender.
+    /// Builds a gratuitous ARP request. Linux applies it even within the neighbor locktime (1 s),
+    /// during which it ignores replies whose target differs from their sender.
     fn arp(address: Ipv4Addr, mac: Mac) -> Self {
         Self::request(mac, address, address)
     }
@@ -73,7 +76,7 @@ impl Frame {
     fn request(mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Self {
         let mut frame = Self::empty();
         frame.put(&BROADCAST_MAC).put(&mac.0).put(&ETHERTYPE_ARP);
-        // Ethernet, IPv4, their address lengths, operation "request".
+        // Hardware type Ethernet, protocol IPv4, their address lengths, and the request opcode.
         frame.put(&[0, 1, 0x08, 0, 6, 4, 0, 1]);
         frame.put(&mac.0).put(&sender.octets()).put(&[0; 6]).put(&target.octets());
         frame
@@ -92,7 +95,7 @@ impl Frame {
         Self::discovery((from, group), [0x33, 0x33, a, b, c, d], head, address, OPTION_SOURCE_LINK_LAYER, mac)
     }
 
-    /// A message of neighbour discovery with the link-layer address as its one option.
+    /// Builds a neighbor discovery message whose only option is the link-layer address.
     fn discovery(
         (from, to): (Ipv6Addr, Ipv6Addr),
         to_mac: [u8; 6],
@@ -108,8 +111,8 @@ impl Frame {
         frame.put(&head).put(&target.octets());
         // The option's length is in units of eight bytes.
         frame.put(&[option, 1]).put(&mac.0);
-        let sum = checksum(from, to, &frame.bytes[ICMPV6_AT..]);
-        frame.bytes[ICMPV6_AT + 2..ICMPV6_AT + 4].copy_from_slice(&sum.to_be_bytes());
+        let sum = checksum(from, to, &frame.bytes[ICMPV6_OFFSET..]);
+        frame.bytes[ICMPV6_OFFSET + 2..ICMPV6_OFFSET + 4].copy_from_slice(&sum.to_be_bytes());
         frame
     }
 
@@ -128,7 +131,7 @@ impl Frame {
     }
 }
 
-/// The internet checksum of an ICMPv6 message with its pseudo-header (RFC 8200, 8.1).
+/// Computes the checksum of an ICMPv6 message, including its pseudo-header (RFC 8200, 8.1).
 fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
     let words = |bytes: &[u8]| -> u32 {
         bytes.chunks(2).map(|c| u32::from(c[0]) << 8 | c.get(1).map_or(0, |&b| u32::from(b))).sum()
@@ -164,15 +167,15 @@ mod tests {
     }
 
     #[test]
-    fn questions_claim_nothing() {
+    fn probes_do_not_claim_the_address() {
         let own = "fe80::1".parse().unwrap();
-        let probe = Frame::question("192.0.2.10".parse().unwrap(), MAC, own);
+        let probe = Frame::probe("192.0.2.10".parse().unwrap(), MAC, own);
         let packet = SlicedPacket::from_ethernet(probe.as_bytes()).unwrap();
         let Some(NetSlice::Arp(arp)) = packet.net else { panic!("not ARP: {packet:?}") };
         assert_eq!((arp.sender_protocol_addr(), arp.target_protocol_addr()), (&[0; 4][..], &[192, 0, 2, 10][..]));
 
         let vip: Ipv6Addr = "2001:db8::ff:10".parse().unwrap();
-        let question = Frame::question(vip.into(), MAC, own);
+        let question = Frame::probe(vip.into(), MAC, own);
         let packet = SlicedPacket::from_ethernet(question.as_bytes()).unwrap();
         let Some(NetSlice::Ipv6(ip)) = &packet.net else { panic!("not IPv6: {packet:?}") };
         assert_eq!((ip.header().source_addr(), ip.header().destination_addr()), (own, solicited_node(vip)));
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn advertisement_overrides_and_its_checksum_is_right() {
+    fn advertisement_has_override_flag_and_valid_checksum() {
         let vip: Ipv6Addr = "2001:db8::ff:10".parse().unwrap();
         for router in [false, true] {
             let frame = Frame::announcement(vip.into(), MAC, router);

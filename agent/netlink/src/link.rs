@@ -1,4 +1,4 @@
-//! Links: finding devices, and telling whether they can carry traffic.
+//! Looks up network interfaces and their state.
 
 use std::fmt;
 
@@ -29,7 +29,7 @@ const ETHERNET: u16 = 1;
 /// AF_BRIDGE: such messages are about a bridge's port, not about the link.
 const AF_BRIDGE: u8 = 7;
 
-/// An Ethernet address.
+/// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac(pub [u8; 6]);
 
@@ -40,50 +40,50 @@ impl fmt::Display for Mac {
     }
 }
 
-/// A device as the kernel reports it.
+/// An interface as reported by the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
-    /// ifindex; a device that is made again gets another one.
+    /// The ifindex. An interface that is re-created gets a new one.
     pub index: u32,
-    /// Its name.
     pub name: String,
-    /// Its alternative names (`ip link property`): they are as good wherever a device is named.
-    pub alternatives: Vec<String>,
-    /// Its Ethernet address; none on devices without one (loopback, tunnels).
+    /// The alternative names (`ip link property`), which are accepted wherever a name is.
+    pub altnames: Vec<String>,
+    /// The MAC address, or `None` if the interface is not Ethernet, such as loopback or a tunnel.
     pub mac: Option<Mac>,
-    /// Largest packet in bytes.
     pub mtu: u32,
-    /// Switched on by the administrator (IFF_UP).
+    /// Whether the interface is administratively up (IFF_UP).
     pub up: bool,
-    /// A carrier is there (IFF_LOWER_UP).
+    /// Whether the interface has a carrier (IFF_LOWER_UP).
     pub carrier: bool,
-    /// Operational (IFF_RUNNING): up, with a carrier, and not dormant (RFC 2863).
+    /// Whether the interface is operational (IFF_RUNNING): up, with a carrier, and not dormant (RFC
+    /// 2863).
     pub running: bool,
-    /// The bond or bridge that it belongs to.
+    /// The ifindex of the bond or bridge that the interface belongs to.
     pub controller: Option<u32>,
-    /// Whether that one takes all that arrives here, as a bridge, a bond or a team does. A VRF leaves it.
+    /// Whether the controller takes all incoming traffic, as a bridge, bond or team does. A VRF
+    /// does not.
     pub port: bool,
-    /// Whether it is a bridge itself.
+    /// Whether the interface is a bridge.
     pub bridge: bool,
-    /// What somebody has written to it (`ip link set DEVICE alias TEXT`).
+    /// The text set by `ip link set INTERFACE alias TEXT`.
     pub alias: String,
-    /// The number of the network namespace in which its other end is, if that is another one (veth).
-    pub other_namespace: Option<u32>,
+    /// The ID of the network namespace of the veth peer, if that is another namespace.
+    pub peer_netns_id: Option<u32>,
 }
 
 impl Link {
-    /// Whether the device has this name, be it an alternative one.
-    pub fn goes_by(&self, name: &str) -> bool {
-        self.name == name || self.alternatives.iter().any(|other| other == name)
+    /// Returns whether `name` is the interface's name or one of its alternative names.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.name == name || self.altnames.iter().any(|other| other == name)
     }
 
-    /// Whether the device can carry traffic now.
+    /// Returns whether the interface can carry traffic.
     pub fn ready(&self) -> bool {
         self.up && self.carrier && self.running
     }
 
-    /// What is wrong with the device, as a clause; none when it is ready.
-    pub fn complaint(&self) -> Option<&'static str> {
+    /// Describes why the interface cannot carry traffic, or returns `None` if it can.
+    pub fn problem(&self) -> Option<&'static str> {
         if !self.up {
             Some("the interface is administratively down (ip link set INTERFACE up)")
         } else if !self.carrier {
@@ -118,13 +118,13 @@ pub fn parse(payload: &[u8]) -> Option<Link> {
             IFLA_IFNAME => link.name = wire::text(value),
             IFLA_PROP_LIST => {
                 let names = wire::attributes(value, 0).filter(|(kind, _)| *kind == IFLA_ALT_IFNAME);
-                link.alternatives = names.map(|(_, value)| wire::text(value)).collect();
+                link.altnames = names.map(|(_, value)| wire::text(value)).collect();
             }
             IFLA_ADDRESS if ethernet => link.mac = <[u8; 6]>::try_from(value).ok().map(Mac),
             IFLA_MTU => link.mtu = wire::u32_at(value, 0).unwrap_or(0),
             IFLA_MASTER => link.controller = wire::u32_at(value, 0),
             IFLA_IFALIAS => link.alias = wire::text(value),
-            IFLA_LINK_NETNSID => link.other_namespace = wire::u32_at(value, 0),
+            IFLA_LINK_NETNSID => link.peer_netns_id = wire::u32_at(value, 0),
             IFLA_LINKINFO => {
                 for (kind, value) in wire::attributes(value, 0) {
                     match kind {
@@ -163,7 +163,7 @@ pub fn by_name(socket: &mut RequestSocket, name: &str) -> Result<Link, NetlinkEr
 ///
 /// # Errors
 /// [`NetlinkError::Refused`] with ENODEV when there is no such device.
-pub fn queueing(socket: &mut RequestSocket, name: &str) -> Result<Option<String>, NetlinkError> {
+pub fn qdisc(socket: &mut RequestSocket, name: &str) -> Result<Option<String>, NetlinkError> {
     let mut message = LinkMessage::default();
     message.attributes.push(LinkAttribute::IfName(name.to_owned()));
     let (_, payload) = socket.get(RTM_GETLINK, &message, &format!("interface {name}"))?;

@@ -1,7 +1,8 @@
-//! Membership in the VIPs' solicited-node groups (RFC 4291, 2.7.1) before the addresses are there.
+//! Joins the VIPs' solicited-node multicast groups (RFC 4291, 2.7.1) before the addresses are
+//! assigned.
 //!
-//! A switch that snoops MLD forwards a neighbour solicitation only to members. Joined in advance, a standby need not wait
-//! for the switch to learn when it takes over.
+//! A switch with MLD snooping forwards neighbor solicitations only to group members. A standby that
+//! has already joined need not wait for the switch during a takeover.
 
 use std::{collections::BTreeSet, net::Ipv6Addr, os::fd::OwnedFd};
 
@@ -12,16 +13,17 @@ use rustix::{
 
 use super::error::NetlinkError;
 
-/// Groups a socket: the kernel charges each to the socket's option memory (net.core.optmem_max, 20 KiB on old kernels).
+/// The kernel charges each membership to the socket's option memory (net.core.optmem_max, 20 KiB on
+/// old kernels).
 const GROUPS_PER_SOCKET: usize = 128;
 
-/// The solicited-node multicast address of an address.
+/// Returns the solicited-node multicast address of an address.
 pub fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     let o = address.octets();
     Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, o[13], o[14], o[15]])
 }
 
-/// Memberships on one device; they end when this is dropped.
+/// Multicast memberships on one interface. The groups are left on drop.
 #[derive(Debug)]
 pub struct Membership {
     sockets: Vec<OwnedFd>,
@@ -29,11 +31,9 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Join the solicited-node groups of `addresses` on the device `index`. Addresses that share a group join it once.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Setup`] or [`NetlinkError::Refused`] with the group's name.
-    pub fn join(device: &str, index: u32, addresses: &[Ipv6Addr]) -> Result<Self, NetlinkError> {
+    /// Joins the solicited-node groups of `addresses` on the interface `index`. A group that
+    /// several addresses share is joined once.
+    pub fn join(interface: &str, index: u32, addresses: &[Ipv6Addr]) -> Result<Self, NetlinkError> {
         let groups: BTreeSet<Ipv6Addr> = addresses.iter().map(|a| solicited_node(*a)).collect();
         let all: Vec<Ipv6Addr> = groups.into_iter().collect();
         let mut sockets = Vec::new();
@@ -44,7 +44,7 @@ impl Membership {
                 match sockopt::set_ipv6_add_membership(&socket, group, index) {
                     Ok(()) | Err(Errno::ADDRINUSE) => {}
                     Err(errno) => {
-                        let object = format!("multicast group {group} on {device}");
+                        let object = format!("multicast group {group} on {interface}");
                         return Err(NetlinkError::Refused { action: "join", object, errno, detail: String::new() });
                     }
                 }
@@ -54,12 +54,12 @@ impl Membership {
         Ok(Self { sockets, groups: all.len() })
     }
 
-    /// How many groups were joined.
+    /// Returns the number of groups joined.
     pub fn groups(&self) -> usize {
         self.groups
     }
 
-    /// How many sockets hold them.
+    /// Returns the number of sockets that hold the memberships.
     pub fn sockets(&self) -> usize {
         self.sockets.len()
     }

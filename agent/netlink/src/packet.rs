@@ -1,4 +1,4 @@
-//! Packet sockets (packet(7)): one a device, opened in advance, that send whole frames, many in one system call.
+//! Packet sockets (packet(7)) that send many complete frames in one system call.
 
 use std::{
     ffi::c_int,
@@ -10,33 +10,32 @@ use rustix::{io::Errno, net::sockopt};
 
 use super::{error::NetlinkError, frame::Frame};
 
-/// Frames that one sendmmsg(2) takes here: the headers stand on the stack, about 80 bytes each.
+/// The number of frames per sendmmsg(2) call. Their headers are on the stack and take about 80
+/// bytes each.
 pub const SEND_MAX: usize = 128;
-/// Send queue: a thousand announcements that wait for a slow device, about 1 KiB each in the kernel's accounting.
+/// Enough for a thousand announcements queued on a slow interface. The kernel accounts about 1 KiB
+/// for each.
 const SEND_QUEUE_BYTES: usize = 2 << 20;
 
-/// A socket that sends frames on one device. It receives nothing.
+/// A send-only packet socket on one interface.
 ///
-/// The frames pass through the queueing discipline and the tc egress hook, the gate included: PACKET_QDISC_BYPASS, which
-/// would go around it, stays off.
+/// PACKET_QDISC_BYPASS is not set, so frames pass through the qdisc and the tc egress hook,
+/// including the gate.
 #[derive(Debug)]
 pub struct PacketSocket {
     socket: OwnedFd,
 }
 
 impl PacketSocket {
-    /// Open a socket on the device `index`.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Setup`] when the kernel refuses (EPERM without CAP_NET_RAW, ENODEV).
+    /// Opens a socket on the interface `index`. Requires CAP_NET_RAW.
     pub fn open(index: u32) -> Result<Self, NetlinkError> {
         let setup = |what| move |errno| NetlinkError::Setup { what, errno };
-        // SAFETY: socket(2) takes no pointers. Protocol 0: nothing is received.
+        // SAFETY: socket(2) takes no pointers.
         let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0) };
         if fd < 0 {
             return Err(NetlinkError::Setup { what: "the packet socket", errno: last_errno() });
         }
-        // SAFETY: the kernel has just given this descriptor to us alone.
+        // SAFETY: The descriptor is new and has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(fd) };
         if sockopt::set_socket_send_buffer_size_force(&socket, SEND_QUEUE_BYTES).is_err() {
             sockopt::set_socket_send_buffer_size(&socket, SEND_QUEUE_BYTES)
@@ -46,13 +45,13 @@ impl PacketSocket {
         Ok(Self { socket })
     }
 
-    /// Send frames in order, without waiting and without allocating. Returns how many the kernel took; when fewer than
-    /// all, also why it stopped.
+    /// Sends frames in order, without blocking or allocating. Returns the number sent and, if that
+    /// is not all, the error.
     pub fn send(&self, frames: &[Frame]) -> (usize, Option<Errno>) {
         let mut sent = 0;
         for chunk in frames.chunks(SEND_MAX) {
             let mut done = 0;
-            // Each turn either sends at least one frame or returns.
+            // Each iteration either sends at least one frame or returns.
             while done < chunk.len() {
                 match send_many(&self.socket, &chunk[done..]) {
                     Ok(0) => return (sent + done, Some(Errno::AGAIN)),
@@ -77,7 +76,8 @@ pub(super) fn last_errno() -> Errno {
     Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)
 }
 
-/// Ties a packet socket to a device and a protocol (ETH_P_*; 0: it receives nothing).
+/// Binds a packet socket to an interface and a protocol (ETH_P_*). With protocol 0, it receives
+/// nothing.
 pub(super) fn bind(socket: &OwnedFd, index: u32, protocol: u16) -> Result<(), Errno> {
     let index = c_int::try_from(index).map_err(|_| Errno::NODEV)?;
     let family = u16::try_from(libc::AF_PACKET).map_err(|_| Errno::INVAL)?;
@@ -91,14 +91,14 @@ pub(super) fn bind(socket: &OwnedFd, index: u32, protocol: u16) -> Result<(), Er
         sll_addr: [0; 8],
     };
     let length = libc::socklen_t::try_from(mem::size_of_val(&address)).map_err(|_| Errno::INVAL)?;
-    // SAFETY: the pointer and the length describe a live sockaddr_ll, which the kernel only reads.
+    // SAFETY: The pointer and length describe a live `sockaddr_ll`.
     let result = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) };
     if result < 0 { Err(last_errno()) } else { Ok(()) }
 }
 
-/// sendmmsg(2) of at most SEND_MAX frames.
+/// Sends at most [`SEND_MAX`] frames with sendmmsg(2).
 fn send_many(socket: &OwnedFd, frames: &[Frame]) -> Result<usize, Errno> {
-    // SAFETY: all-zero is a valid iovec and a valid mmsghdr (null pointers with zero lengths).
+    // SAFETY: All-zero bytes are a valid `iovec` and a valid `mmsghdr`.
     let (mut parts, mut headers) =
         unsafe { (mem::zeroed::<[libc::iovec; SEND_MAX]>(), mem::zeroed::<[libc::mmsghdr; SEND_MAX]>()) };
     let count = frames.len().min(SEND_MAX);
@@ -110,8 +110,8 @@ fn send_many(socket: &OwnedFd, frames: &[Frame]) -> Result<usize, Errno> {
         header.msg_hdr.msg_iovlen = 1;
     }
     let count = libc::c_uint::try_from(count).map_err(|_| Errno::INVAL)?;
-    // SAFETY: the first `count` headers point at parts, and these at frames, all of which outlive the call; the kernel reads
-    // the frames and writes msg_len only.
+    // SAFETY: The first `count` headers point to `parts`, which point to the frames, and all of
+    // them outlive the call. The kernel writes only `msg_len`.
     let sent = unsafe { libc::sendmmsg(socket.as_raw_fd(), headers.as_mut_ptr(), count, libc::MSG_DONTWAIT) };
     usize::try_from(sent).map_err(|_| last_errno())
 }

@@ -1,4 +1,4 @@
-//! Routes: the kinds that a group needs.
+//! Adds, deletes and looks up routes.
 
 use std::net::IpAddr;
 
@@ -22,59 +22,54 @@ const RTA_GATEWAY: u16 = 5;
 pub const TABLE_MAIN: u32 = 254;
 /// RT_TABLE_LOCAL.
 pub const TABLE_LOCAL: u32 = 255;
-/// IP6_RT_PRIO_USER: what the kernel gives an IPv6 route without a metric; said explicitly, so that a delete matches.
+/// IP6_RT_PRIO_USER, the kernel's default metric for IPv6 routes. It is set explicitly so that a
+/// delete matches.
 const METRIC_IPV6_DEFAULT: u32 = 1024;
 
-/// The metric of a group's IPv6 route that has none. With an equal metric, the kernel would balance between it and the node's own route.
+/// The default metric of a group's IPv6 route. With an equal metric, the kernel would balance
+/// between it and the node's own route.
 const METRIC_IPV6_GROUP: u32 = 1;
 
-/// The origin that routes of groups carry (rtm_protocol): free in linux/rtnetlink.h, so that a delete never meets a route of
-/// somebody else. Routing daemons leave routes of unknown origin alone.
-pub(super) const ORIGIN: u8 = 211;
-/// RT_SCOPE_NOWHERE: in a delete, whatever the scope.
+/// The `rtm_protocol` of group routes. The value is unassigned in linux/rtnetlink.h, so a delete
+/// never matches a foreign route. Routing daemons ignore routes with an unknown protocol.
+pub(super) const GROUP_PROTOCOL: u8 = 211;
+/// In a delete request, RT_SCOPE_NOWHERE matches any scope.
 const ANY_SCOPE: RouteScope = RouteScope::NoWhere;
 
-/// What becomes of packets that a route matches (RTN_*).
+/// The route type (RTN_*).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// They are sent.
     #[default]
     Unicast,
-    /// They are this machine's.
+    /// Packets are delivered locally.
     Local,
-    /// They are dropped without a word.
+    /// Packets are dropped silently.
     Blackhole,
-    /// They are answered by "host unreachable".
+    /// Packets are rejected with "host unreachable".
     Unreachable,
-    /// They are answered by "prohibited".
+    /// Packets are rejected with "administratively prohibited".
     Prohibit,
 }
 
-/// A route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// Where to.
     pub destination: IpAddr,
-    /// Prefix length in bits.
     pub prefix: u8,
-    /// The next hop; none for what is on the link.
+    /// The next hop, or `None` for an on-link destination.
     pub gateway: Option<IpAddr>,
-    /// The outgoing device's ifindex.
+    /// The ifindex of the outgoing interface.
     pub index: Option<u32>,
-    /// Preferred source.
+    /// The preferred source address.
     pub source: Option<IpAddr>,
-    /// Metric.
     pub metric: Option<u32>,
-    /// Table.
     pub table: u32,
-    /// What becomes of the packets.
     pub kind: Kind,
-    /// Whether the gateway counts as a neighbour though no route says so (RTNH_F_ONLINK).
+    /// Whether to treat the gateway as on-link even without a route to it (RTNH_F_ONLINK).
     pub onlink: bool,
 }
 
 impl Route {
-    /// A route to a destination in the main table.
+    /// Returns a route to a destination in the main table.
     pub fn to(destination: IpAddr, prefix: u8) -> Self {
         Self {
             destination,
@@ -89,7 +84,7 @@ impl Route {
         }
     }
 
-    /// The local route of one address: packets to it are accepted.
+    /// Returns the local route that makes the kernel accept packets to an address.
     pub fn local(address: IpAddr, index: u32) -> Self {
         let v4 = address.is_ipv4();
         Self {
@@ -101,11 +96,11 @@ impl Route {
         }
     }
 
-    /// Name and place, for texts.
+    /// Describes the route for error messages.
     pub fn describe(&self) -> String {
         let via = self.gateway.map(|g| format!(" via {g}")).unwrap_or_default();
-        let device = self.index.map(|i| format!(" on interface {i}")).unwrap_or_default();
-        format!("route to {}/{}{via}{device} in table {}", self.destination, self.prefix, self.table)
+        let interface = self.index.map(|i| format!(" on interface {i}")).unwrap_or_default();
+        format!("route to {}/{}{via}{interface} in table {}", self.destination, self.prefix, self.table)
     }
 
     pub(super) fn message(&self) -> RouteMessage {
@@ -113,7 +108,7 @@ impl Route {
         message.header = RouteHeader {
             address_family: if self.destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 },
             destination_prefix_length: self.prefix,
-            // Tables above 255 go by attribute only (RTA_TABLE); the header's field is then RT_TABLE_UNSPEC.
+            // A table ID above 255 is passed only in RTA_TABLE, with RT_TABLE_UNSPEC in the header.
             table: u8::try_from(self.table).unwrap_or(RouteHeader::RT_TABLE_UNSPEC),
             protocol: RouteProtocol::Static,
             scope: match (self.kind, self.gateway) {
@@ -141,45 +136,45 @@ impl Route {
         message
     }
 
-    /// The requests that put a group's route in place, whatever form of it is there: away with the old, and in with the new.
-    pub fn push_place(&self, batch: &mut Batch, tag: usize) {
+    /// Appends the requests that delete any existing form of a group's route and then add it.
+    pub fn push_replace(&self, batch: &mut Batch, tag: usize) {
         self.push_remove(batch, tag);
-        self.push_restore(batch, tag);
+        self.push_add(batch, tag);
     }
 
-    /// The request that adds a group's route unless it is there (EEXIST). The node's own route to the same destination stays, behind it.
-    pub fn push_restore(&self, batch: &mut Batch, tag: usize) {
-        // IPv4 prepends to routes of the same metric. IPv6 would merge with them.
+    /// Appends the request that adds a group's route. It fails with EEXIST if the route exists. The
+    /// node's own route to the same destination remains, with lower precedence.
+    pub fn push_add(&self, batch: &mut Batch, tag: usize) {
+        // IPv4 prepends the route to those with the same metric. IPv6 would merge them into a
+        // multipath route.
         let flags = if self.destination.is_ipv4() { NLM_F_CREATE } else { NLM_F_CREATE | NLM_F_EXCL };
-        batch.push(RTM_NEWROUTE, flags, &self.of_a_group(METRIC_IPV6_GROUP), tag);
+        batch.push(RTM_NEWROUTE, flags, &self.group_message(METRIC_IPV6_GROUP), tag);
     }
 
-    /// The requests that remove a group's route, with whatever preferred source it has.
+    /// Appends the requests that delete a group's route, regardless of its preferred source.
     pub fn push_remove(&self, batch: &mut Batch, tag: usize) {
         // Earlier versions used the kernel's default metric.
         let earlier = (self.destination.is_ipv6() && self.metric.is_none()).then_some(METRIC_IPV6_DEFAULT);
         for metric in [METRIC_IPV6_GROUP].into_iter().chain(earlier) {
-            let mut message = Self { source: None, ..self.clone() }.of_a_group(metric);
+            let mut message = Self { source: None, ..self.clone() }.group_message(metric);
             message.header.scope = ANY_SCOPE;
             batch.push(RTM_DELROUTE, 0, &message, tag);
         }
     }
 
-    fn of_a_group(&self, default_ipv6_metric: u32) -> RouteMessage {
+    fn group_message(&self, default_ipv6_metric: u32) -> RouteMessage {
         let metric = self.metric.or(self.destination.is_ipv6().then_some(default_ipv6_metric));
         let mut message = Self { metric, ..self.clone() }.message();
-        message.header.protocol = RouteProtocol::Other(ORIGIN);
+        message.header.protocol = RouteProtocol::Other(GROUP_PROTOCOL);
         message
     }
 
-    /// Adds or removes the route as a group's. It is no error if it is there already, or is not there.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Refused`], or a transport error.
+    /// Adds or deletes the route as a group's route. It is not an error if the route is already in
+    /// that state.
     pub fn set_for_group(&self, socket: &mut RequestSocket, present: bool) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
         if present {
-            self.push_restore(&mut batch, 0);
+            self.push_add(&mut batch, 0);
             single(socket, &mut batch, "add", &[Errno::EXIST], || self.describe())
         } else {
             self.push_remove(&mut batch, 0);
@@ -187,18 +182,12 @@ impl Route {
         }
     }
 
-    /// Add the route; one that is there already is success.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Refused`], or a transport error.
+    /// Adds the route. It is not an error if the route exists.
     pub fn add(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
         self.run(socket, RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, "add", &[Errno::EXIST])
     }
 
-    /// Remove the route; one that is not there is success.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Refused`], or a transport error.
+    /// Deletes the route. It is not an error if the route does not exist.
     pub fn delete(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
         self.run(socket, RTM_DELROUTE, 0, "delete", &[Errno::SRCH, Errno::NOENT, Errno::NODEV])
     }

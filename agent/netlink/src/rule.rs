@@ -1,4 +1,4 @@
-//! Rules of policy routing: which routing table is asked for which packets.
+//! Policy routing rules, which select a routing table for a packet.
 
 use std::net::IpAddr;
 
@@ -15,27 +15,25 @@ use super::{batch::Batch, error::NetlinkError, route::single, socket::RequestSoc
 const RTM_NEWRULE: u16 = 32;
 pub(super) const RTM_DELRULE: u16 = 33;
 
-/// A rule "packets like this are routed by that table".
+/// A rule that routes matching packets through a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Whether the rule is for IPv6 packets.
     pub ipv6: bool,
-    /// Smaller numbers are asked first.
+    /// Rules with lower numbers are evaluated first.
     pub priority: u32,
-    /// The table to ask.
     pub table: u32,
-    /// Only packets from this prefix.
+    /// The source prefix to match.
     pub from: Option<(IpAddr, u8)>,
-    /// Only packets to this prefix.
+    /// The destination prefix to match.
     pub to: Option<(IpAddr, u8)>,
-    /// Only packets that came in on this device.
-    pub device: Option<String>,
-    /// Only packets with this mark.
+    /// The incoming interface to match.
+    pub interface: Option<String>,
+    /// The firewall mark to match.
     pub mark: Option<u32>,
 }
 
 impl Rule {
-    /// Name and place, for texts.
+    /// Describes the rule for error messages.
     pub fn describe(&self) -> String {
         format!("{} rule {} for table {}", if self.ipv6 { "IPv6" } else { "IPv4" }, self.priority, self.table)
     }
@@ -61,43 +59,31 @@ impl Rule {
         attributes.push(RuleAttribute::Protocol(RouteProtocol::Static));
         attributes.extend(self.from.map(|(ip, _)| RuleAttribute::Source(ip)));
         attributes.extend(self.to.map(|(ip, _)| RuleAttribute::Destination(ip)));
-        attributes.extend(self.device.clone().map(RuleAttribute::Iifname));
+        attributes.extend(self.interface.clone().map(RuleAttribute::Iifname));
         attributes.extend(self.mark.map(RuleAttribute::FwMark));
         Ok(message)
     }
 
-    /// The request that adds the rule.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Invalid`].
+    /// Appends the request that adds the rule. Fails if a prefix is invalid.
     pub fn push_add(&self, batch: &mut Batch, tag: usize) -> Result<(), NetlinkError> {
         batch.push(RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, &self.message()?, tag);
         Ok(())
     }
 
-    /// The request that removes the rule.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Invalid`].
+    /// Appends the request that deletes the rule. Fails if a prefix is invalid.
     pub fn push_remove(&self, batch: &mut Batch, tag: usize) -> Result<(), NetlinkError> {
         batch.push(RTM_DELRULE, 0, &self.message()?, tag);
         Ok(())
     }
 
-    /// Add the rule; one that is there already is success.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Refused`] or [`NetlinkError::Invalid`], or a transport error.
+    /// Adds the rule. It is not an error if the rule exists.
     pub fn add(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
         self.push_add(&mut batch, 0)?;
         single(socket, &mut batch, "add", &[Errno::EXIST], || self.describe())
     }
 
-    /// Remove the rule; one that is not there is success.
-    ///
-    /// # Errors
-    /// [`NetlinkError::Refused`] or [`NetlinkError::Invalid`], or a transport error.
+    /// Deletes the rule. It is not an error if the rule does not exist.
     pub fn delete(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
         self.push_remove(&mut batch, 0)?;

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// How long an answer is waited for.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The largest number of requests in one sendmsg(2): bounds the refusals that the receive queue must hold.
 pub const BATCH_MAX: usize = 1024;
 /// Receive queue: BATCH_MAX refusals of about 1 KiB each, twice over.
@@ -112,7 +112,7 @@ impl RequestSocket {
             sockopt::set_socket_send_buffer_size(&socket, SEND_QUEUE_BYTES)
                 .map_err(option("the netlink send queue"))?;
         }
-        sockopt::set_socket_timeout(&socket, sockopt::Timeout::Recv, Some(ANSWER_TIMEOUT))
+        sockopt::set_socket_timeout(&socket, sockopt::Timeout::Recv, Some(RESPONSE_TIMEOUT))
             .map_err(option("the netlink receive timeout"))?;
         Ok(Self { socket, sequence: 1, buffer: vec![0; BUFFER_BYTES] })
     }
@@ -278,7 +278,7 @@ impl RequestSocket {
 }
 
 fn timeout_ms() -> u64 {
-    u64::try_from(ANSWER_TIMEOUT.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(RESPONSE_TIMEOUT.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Raise a socket's receive queue past net.core.rmem_max where the agent may, else up to it.

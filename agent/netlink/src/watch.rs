@@ -17,11 +17,11 @@ use rustix::{
 use tokio::io::{Interest, unix::AsyncFd};
 
 use super::{
-    address::{self, Present},
+    address::{self, AssignedAddress},
     error::NetlinkError,
     link::{self, Link},
-    listener::{IF_EQUAL, LOAD_BYTE, LOAD_TWO_BYTES, RETURN, filter, step},
-    route::{ORIGIN, RTM_DELROUTE, RTM_NEWROUTE},
+    listener::{IF_EQUAL, LOAD_BYTE, LOAD_TWO_BYTES, RETURN, attach_filter, instruction},
+    route::{GROUP_PROTOCOL, RTM_DELROUTE, RTM_NEWROUTE},
     rule::RTM_DELRULE,
     socket::{RequestSocket, errno_of, force_receive_queue},
     wire,
@@ -30,7 +30,7 @@ use super::{
 /// Groups of linux/rtnetlink.h (RTNLGRP_*).
 const GROUPS: [u32; 3] = [1, 5, 9];
 /// Those of routes and rules, IPv4 and IPv6.
-const PATH_GROUPS: [u32; 4] = [7, 8, 11, 19];
+const ROUTING_GROUPS: [u32; 4] = [7, 8, 11, 19];
 /// A thousand addresses that change at once, both ways, while the reader is held up: about 1 KiB each.
 const RECEIVE_QUEUE_BYTES: usize = 8 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
@@ -50,20 +50,20 @@ pub enum Event {
         before: Option<Link>,
     },
     /// A device is gone, and its addresses with it.
-    LinkGone(Link),
+    LinkRemoved(Link),
     /// An address was added.
-    Address(Present),
+    Address(AssignedAddress),
     /// An address was removed.
-    AddressGone(Present),
+    AddressRemoved(AssignedAddress),
     /// A rule was removed, or a route that may be a group's or lead to a connected network.
-    PathGone,
+    RouteOrRuleRemoved,
     /// The queue overflowed, the differences were reported before this. What came and went unseen was not: whoever depends
     /// on something checks it now.
     Resynced,
 }
 
 /// By device, address and prefix length: an IPv4 address may stand on a device with several.
-type Addresses = BTreeMap<(u32, IpAddr, u8), Present>;
+type Addresses = BTreeMap<(u32, IpAddr, u8), AssignedAddress>;
 
 /// The watch.
 #[derive(Debug)]
@@ -123,8 +123,8 @@ impl Watch {
         let mut socket = subscribe(NETLINK_ROUTE, &GROUPS)?;
         let setup = |errno| NetlinkError::Setup { what: "monitoring of routes and rules", errno };
         // Before the subscription: a router may change a million routes.
-        filter(socket.get_ref(), &few_routes()).map_err(setup)?;
-        for group in PATH_GROUPS {
+        attach_filter(socket.get_ref(), &route_filter()).map_err(setup)?;
+        for group in ROUTING_GROUPS {
             socket.get_mut().0.add_membership(group).map_err(|error| setup(errno_of(&error)))?;
         }
         let mut watch = Self {
@@ -149,7 +149,7 @@ impl Watch {
 
     /// A device as last reported.
     pub fn link(&self, name: &str) -> Option<&Link> {
-        self.links.values().find(|link| link.goes_by(name))
+        self.links.values().find(|link| link.has_name(name))
     }
 
     /// Whether an address stands on a device, as last reported.
@@ -158,7 +158,7 @@ impl Watch {
     }
 
     /// All addresses, as last reported.
-    pub fn addresses(&self) -> impl Iterator<Item = &Present> {
+    pub fn addresses(&self) -> impl Iterator<Item = &AssignedAddress> {
         self.addresses.values()
     }
 
@@ -232,16 +232,16 @@ impl Watch {
         let known: BTreeSet<u32> = links.iter().map(|l| l.index).collect();
         let gone: Vec<u32> = state.links.keys().copied().filter(|index| !known.contains(index)).collect();
         for index in gone {
-            state.link_gone(index, &mut self.queue);
+            state.remove_link(index, &mut self.queue);
         }
         for link in links {
             state.link(link, &mut self.queue);
         }
         let present: BTreeSet<_> = addresses.iter().map(key).collect();
-        let lost: Vec<Present> =
+        let lost: Vec<AssignedAddress> =
             state.addresses.iter().filter(|(key, _)| !present.contains(key)).map(|(_, value)| *value).collect();
         for address in lost {
-            state.address_gone(address, &mut self.queue);
+            state.remove_address(address, &mut self.queue);
         }
         for address in addresses {
             state.address(address, &mut self.queue);
@@ -267,7 +267,7 @@ impl State<'_> {
                 }
                 link::RTM_DELLINK => {
                     if let Some(link) = link::parse(message.payload) {
-                        self.link_gone(link.index, queue);
+                        self.remove_link(link.index, queue);
                     }
                 }
                 address::RTM_NEWADDR => {
@@ -277,11 +277,11 @@ impl State<'_> {
                 }
                 address::RTM_DELADDR => {
                     if let Some(address) = address::parse(message.payload) {
-                        self.address_gone(address, queue);
+                        self.remove_address(address, queue);
                     }
                 }
-                RTM_DELROUTE | RTM_DELRULE if queue.back() != Some(&Event::PathGone) => {
-                    queue.push_back(Event::PathGone);
+                RTM_DELROUTE | RTM_DELRULE if queue.back() != Some(&Event::RouteOrRuleRemoved) => {
+                    queue.push_back(Event::RouteOrRuleRemoved);
                 }
                 _ => {}
             }
@@ -295,49 +295,49 @@ impl State<'_> {
         }
     }
 
-    fn link_gone(&mut self, index: u32, queue: &mut VecDeque<Event>) {
+    fn remove_link(&mut self, index: u32, queue: &mut VecDeque<Event>) {
         self.addresses.retain(|(of, ..), _| *of != index);
         if let Some(link) = self.links.remove(&index) {
-            queue.push_back(Event::LinkGone(link));
+            queue.push_back(Event::LinkRemoved(link));
         }
     }
 
-    fn address(&mut self, address: Present, queue: &mut VecDeque<Event>) {
+    fn address(&mut self, address: AssignedAddress, queue: &mut VecDeque<Event>) {
         if self.addresses.insert(key(&address), address) != Some(address) {
             queue.push_back(Event::Address(address));
         }
     }
 
-    fn address_gone(&mut self, address: Present, queue: &mut VecDeque<Event>) {
+    fn remove_address(&mut self, address: AssignedAddress, queue: &mut VecDeque<Event>) {
         // Reported even when it was never seen: the kernel announces a new IPv6 address from a workqueue, and an address
         // that is removed before that gives this message alone.
         let known = self.addresses.remove(&key(&address));
-        queue.push_back(Event::AddressGone(known.unwrap_or(address)));
+        queue.push_back(Event::AddressRemoved(known.unwrap_or(address)));
     }
 }
 
-fn key(address: &Present) -> (u32, IpAddr, u8) {
+fn key(address: &AssignedAddress) -> (u32, IpAddr, u8) {
     (address.index, address.ip, address.prefix)
 }
 
 /// Of the changes of routes, passes only the removal of a group's route, or of a unicast route that the kernel made for a connected network.
-fn few_routes() -> [libc::sock_filter; 10] {
+fn route_filter() -> [libc::sock_filter; 10] {
     /// The offsets of nlmsg_type (linux/netlink.h), rtm_protocol and rtm_type (linux/rtnetlink.h).
     const KIND: u32 = 4;
     const PROTOCOL: u32 = 16 + 5;
     const TYPE: u32 = 16 + 7;
     let kind = |kind: u16| u32::from(kind.to_be());
     [
-        step(LOAD_TWO_BYTES, 0, 0, KIND),
-        step(IF_EQUAL, 7, 0, kind(RTM_NEWROUTE)),
-        step(IF_EQUAL, 0, 5, kind(RTM_DELROUTE)),
-        step(LOAD_BYTE, 0, 0, PROTOCOL),
-        step(IF_EQUAL, 3, 0, u32::from(ORIGIN)),
-        step(IF_EQUAL, 0, 3, u32::from(libc::RTPROT_KERNEL)),
-        step(LOAD_BYTE, 0, 0, TYPE),
-        step(IF_EQUAL, 0, 1, u32::from(libc::RTN_UNICAST)),
-        step(RETURN, 0, 0, u32::MAX),
-        step(RETURN, 0, 0, 0),
+        instruction(LOAD_TWO_BYTES, 0, 0, KIND),
+        instruction(IF_EQUAL, 7, 0, kind(RTM_NEWROUTE)),
+        instruction(IF_EQUAL, 0, 5, kind(RTM_DELROUTE)),
+        instruction(LOAD_BYTE, 0, 0, PROTOCOL),
+        instruction(IF_EQUAL, 3, 0, u32::from(GROUP_PROTOCOL)),
+        instruction(IF_EQUAL, 0, 3, u32::from(libc::RTPROT_KERNEL)),
+        instruction(LOAD_BYTE, 0, 0, TYPE),
+        instruction(IF_EQUAL, 0, 1, u32::from(libc::RTN_UNICAST)),
+        instruction(RETURN, 0, 0, u32::MAX),
+        instruction(RETURN, 0, 0, 0),
     ]
 }
 

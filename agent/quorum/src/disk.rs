@@ -1,4 +1,4 @@
-//! How the disk under the data folder does: whether the log waits for it, and what found no room on it.
+//! Tracks whether the disk that holds the data directory is hung or full.
 
 use std::{
     io,
@@ -13,37 +13,37 @@ use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
-/// A leader whose write takes longer is replaced: nothing is committed meanwhile.
-const USELESS: Nanos = SECOND;
-/// A write that takes longer is told of: a disk that is merely busy answers sooner.
-const HANGS: Nanos = 2 * SECOND;
+/// A leader whose write takes this long is replaced, because it cannot commit anything.
+const HUNG_AFTER: Nanos = SECOND;
+/// A write that takes this long causes a warning. A disk that is merely busy responds sooner.
+const WARN_AFTER: Nanos = 2 * SECOND;
 
-/// Shared by all that write to the data folder, and by the status.
+/// The health of the disk, shared by all writers to the data directory and by the status.
 #[derive(Debug)]
 pub struct DiskHealth {
-    folder: PathBuf,
-    /// Since when the log's thread has waited for the disk; 0 while it does not.
-    waits_since: AtomicU64,
-    /// What found no room.
+    dir: PathBuf,
+    /// The start time of the log thread's current write, or 0 if there is none.
+    write_started: AtomicU64,
+    /// The error message for the last write that failed because the disk was full.
     full: Mutex<Option<String>>,
 }
 
 impl DiskHealth {
-    /// Nothing is known against the disk yet.
-    pub fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), waits_since: AtomicU64::new(0), full: Mutex::default() }
+    pub fn new(dir: &Path) -> Self {
+        Self { dir: dir.to_owned(), write_started: AtomicU64::new(0), full: Mutex::default() }
     }
 
-    /// Runs what writes to the log, and knows meanwhile since when.
-    pub(super) fn watch<T>(&self, write: impl FnOnce() -> T) -> T {
-        self.waits_since.store(clock::now().max(1), Relaxed);
+    /// Runs a write to the Raft log, and records its start time while it is in progress.
+    pub(super) fn track_write<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.write_started.store(clock::now().max(1), Relaxed);
         let done = write();
-        self.waits_since.store(0, Relaxed);
+        self.write_started.store(0, Relaxed);
         done
     }
 
-    /// Takes note of how the writing of a file went that can wait for room, and says whether it has to.
-    pub(super) fn must_wait(&self, what: &str, failure: Option<&io::Error>) -> bool {
+    /// Records the result of a write that can be retried. Returns whether it failed because the
+    /// disk is full.
+    pub(super) fn record_if_full(&self, what: &str, failure: Option<&io::Error>) -> bool {
         let full = |e: &io::Error| matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let wait = failure.filter(|error| full(error));
         let mut known = self.full();
@@ -51,13 +51,13 @@ impl DiskHealth {
             && known.is_none()
         {
             tracing::warn!(
-                directory = %self.folder.display(),
+                directory = %self.dir.display(),
                 %error,
                 file = what,
                 "disk is full; retrying until space is available"
             );
         }
-        *known = wait.map(|error| format!("cannot write {what} to {}: {error}", self.folder.display()));
+        *known = wait.map(|error| format!("cannot write {what} to {}: {error}", self.dir.display()));
         wait.is_some()
     }
 
@@ -65,22 +65,22 @@ impl DiskHealth {
         self.full.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the log has waited for the disk for long.
-    pub fn hangs(&self, now: Nanos) -> bool {
-        let since = self.waits_since.load(Relaxed);
-        since != 0 && now.saturating_sub(since) >= USELESS
+    /// Returns whether the current write to the Raft log has taken longer than [`HUNG_AFTER`].
+    pub fn is_hung(&self, now: Nanos) -> bool {
+        let since = self.write_started.load(Relaxed);
+        since != 0 && now.saturating_sub(since) >= HUNG_AFTER
     }
 
-    /// What an operator should know of the disk, and do about it.
+    /// Returns a warning with a remedy if the disk is hung or full.
     pub fn warning(&self, now: Nanos) -> Option<String> {
-        let since = self.waits_since.load(Relaxed);
+        let since = self.write_started.load(Relaxed);
         let waits = now.saturating_sub(since);
-        if since != 0 && waits >= HANGS {
+        if since != 0 && waits >= WARN_AFTER {
             return Some(format!(
                 "the disk that holds {} has not responded for {} s. This member cannot vote or store \
                          Raft log entries until it responds, but its groups keep running. Check `dmesg`; if the \
                          disk has failed, stop this agent",
-                self.folder.display(),
+                self.dir.display(),
                 waits / SECOND
             ));
         }
@@ -94,12 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_hangs_is_told_of_while_it_does() {
+    fn hung_disk_is_reported_during_the_write() {
         let disk = DiskHealth::new(Path::new("/data"));
-        disk.watch(|| {
+        disk.track_write(|| {
             let now = clock::now();
             assert_eq!(disk.warning(now), None);
-            assert!(!disk.hangs(now) && disk.hangs(now + 2 * SECOND));
+            assert!(!disk.is_hung(now) && disk.is_hung(now + 2 * SECOND));
             let warning = disk.warning(now + 3 * SECOND).unwrap();
             assert!(warning.contains("/data has not responded for 3 s"), "{warning}");
         });
@@ -107,13 +107,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_full_disk_is_waited_for() {
+    fn only_a_full_disk_is_retried() {
         let disk = DiskHealth::new(Path::new("/data"));
-        assert!(!disk.must_wait("the snapshot", Some(&io::ErrorKind::PermissionDenied.into())));
+        assert!(!disk.record_if_full("the snapshot", Some(&io::ErrorKind::PermissionDenied.into())));
         assert_eq!(disk.warning(1), None);
-        assert!(disk.must_wait("the snapshot", Some(&io::ErrorKind::StorageFull.into())));
+        assert!(disk.record_if_full("the snapshot", Some(&io::ErrorKind::StorageFull.into())));
         assert!(disk.warning(1).unwrap().starts_with("cannot write the snapshot to /data"));
-        assert!(!disk.must_wait("the snapshot", None));
+        assert!(!disk.record_if_full("the snapshot", None));
         assert_eq!(disk.warning(1), None);
     }
 }

@@ -1,106 +1,71 @@
-//! Why a quorum did not start, a proposal has no fate, or an election was not called.
+//! Errors from starting the quorum, proposing entries and calling elections.
 
 use super::{ENTRY_BYTES_MAX, log::LogError, snapshot::SnapshotError};
 use baton_cluster::ids::{Incarnation, VoterId};
 
-/// Why the quorum could not be started.
+/// An error from starting or operating the quorum.
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError {
-    /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The snapshot cannot be used.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A stored or received value cannot be read.
     #[error("cannot decode a stored or received value; run the same version on all members")]
-    Encoding {
-        /// The cause.
-        source: serde_json::Error,
-    },
-    /// The others know this voter, but its own log is empty.
+    Encoding { source: serde_json::Error },
+    /// The local log is empty, but a peer knows this voter.
     #[error(
         "the data directory is empty, but {} knows this machine as an existing member (ID {me}, \
                  incarnation {incarnation}). The disk was wiped or replaced, and this member's votes were lost. \
                  Restore the directory, or add this machine again with a new member ID (see \
                  docs/operations/replace-a-failed-node.md)", .peer.name()
     )]
-    Forgotten {
-        /// This voter.
+    DataLost {
         me: VoterId,
-        /// Who knows it.
         peer: VoterId,
-        /// The incarnation on record.
+        /// The incarnation of this voter that the peer has recorded.
         incarnation: Incarnation,
     },
-    /// Of two machines this one is alone by its own log, and the other is, too.
+    /// Both nodes of a two-node cluster are alone according to their own logs.
     #[error(
         "an operator started {} alone while this machine was down; changes stored only on this machine \
                  are discarded, and the next start copies the Raft log from that node", .peer.name()
     )]
     Overruled {
-        /// The other.
         peer: VoterId,
-        /// The newest start of this machine that it knows.
+        /// The newest incarnation of this voter that the peer knows.
         incarnation: Incarnation,
     },
-    /// The others know a later start of this voter than its own log does.
+    /// A peer knows a newer incarnation of this voter than the local log does.
     #[error(
         "the data directory is an old copy, or another machine uses member ID {me} ({} has seen \
                  incarnation {incarnation}, but this start is incarnation {own}). Add this machine again with a \
                  new member ID and an empty data directory (see docs/operations/replace-a-failed-node.md)", .peer.name()
     )]
-    OldCopy {
-        /// This voter.
+    StaleDataDir {
         me: VoterId,
-        /// Who knows it.
         peer: VoterId,
-        /// The incarnation that it knows.
+        /// The incarnation that the peer knows.
         incarnation: Incarnation,
-        /// That of this start.
+        /// The incarnation of this agent.
         own: Incarnation,
     },
-    /// The number of starts went back.
+    /// The incarnation file is behind the local log.
     #[error(
         "the incarnation file (start counter) was lost or restored from a backup. It contains {own}, but \
                  the Raft log records {recorded}. Write {recorded} to the file and start the agent again"
     )]
-    OldIncarnation {
-        /// In the log.
-        recorded: Incarnation,
-        /// Of this start.
-        own: Incarnation,
-    },
-    /// Two configurations name different voters.
+    StaleIncarnation { recorded: Incarnation, own: Incarnation },
     #[error(
         "{} is configured with member IDs {}, but this machine has {}; use the same [[voter]] sections \
                  on all members", .peer.name(),
         list(theirs),
         list(mine)
     )]
-    OtherVoters {
-        /// The peer.
-        peer: VoterId,
-        /// Its list.
-        theirs: Vec<VoterId>,
-        /// The list here.
-        mine: Vec<VoterId>,
-    },
-    /// The configuration's voters are not usable.
+    VoterMismatch { peer: VoterId, theirs: Vec<VoterId>, mine: Vec<VoterId> },
     #[error("the configured member IDs ({}) must be unique and include this machine's ID ({me})", list(voters))]
-    Voters {
-        /// The list.
-        voters: Vec<VoterId>,
-        /// This voter.
-        me: VoterId,
-    },
-    /// A voter without an address on the channel.
+    InvalidVoters { voters: Vec<VoterId>, me: VoterId },
     #[error("{} has no backplane address in the configuration", .peer.name())]
-    NoAddress {
-        /// The voter.
-        peer: VoterId,
-    },
-    /// raft itself did not start.
+    NoAddress { peer: VoterId },
     #[error("cannot start Raft: {0}")]
     Raft(String),
 }
@@ -109,13 +74,13 @@ fn list(voters: &[VoterId]) -> String {
     voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Why a proposal has no known fate, or none at all.
+/// An error from proposing an entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// No leader is known, or it could not be reached: nothing was appended.
+    /// No leader is known or reachable. Nothing was appended.
     #[error("no leader is reachable; the change was not applied")]
     NoLeader,
-    /// The entry is too large: nothing was appended.
+    /// The entry is too large. Nothing was appended.
     #[error("Raft log entry of {0} bytes exceeds the limit of {ENTRY_BYTES_MAX}")]
     TooLarge(usize),
     /// The entry may or may not be applied later.
@@ -123,19 +88,18 @@ pub enum ProposeError {
     Unknown,
 }
 
-/// Why an election was not called.
+/// The reason why no election was started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ElectError {
-    /// Too few voters would vote for this one now: no term was spent.
+    /// The pre-vote failed, so the term was not increased.
     #[error("only {granted} members would vote for this member, which is not a majority")]
     NoMajority {
-        /// Those that would, this one included.
+        /// The number of granted pre-votes, including this voter's own.
         granted: usize,
     },
-    /// This machine does not vote: it was removed, or not admitted yet.
+    /// This machine was removed, or has not been added yet.
     #[error("this machine is not a voting member")]
-    NoVoter,
-    /// raft has stopped.
+    NotAVoter,
     #[error("Raft has stopped: {0}")]
     Stopped(String),
 }

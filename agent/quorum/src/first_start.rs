@@ -1,9 +1,11 @@
-//! The first start of a voter: its log is empty, so it asks the others whether they know it, and whether there is a cluster yet.
+//! The first start of a voter, which has an empty log and asks its peers whether they know it and
+//! whether a cluster exists.
 //!
-//! A voter that lost its disk has forgotten what it acknowledged, and must not vote again under its number. While the cluster is
-//! being formed, somebody who knows it is met by asking so many that every majority is met that may have counted it. Once there
-//! is a cluster, those are asked that make a majority by the newest list of voters that any of them has: whatever was decided
-//! with this machine among the voters, one of them has the entry that made it one.
+//! A voter that lost its disk has forgotten what it acknowledged, and must not vote again with the
+//! same ID. While the cluster is being formed, the voter needs enough answers to intersect every
+//! majority that may have included it. Once a cluster exists, it needs answers from a majority of
+//! the newest membership that any peer reports. If anything was decided with this machine as a
+//! voter, one of those peers has the entry that made it one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,122 +19,129 @@ use tokio::time::{Instant, sleep};
 use super::{
     Formation, QuorumError,
     types::{LogEntry, LogId, node_id},
-    wire::{self, WhoAmI, YouAre, method},
+    wire::{self, IdentityQuery, IdentityResponse, method},
 };
 use baton_backplane::channel::{Channel, RpcError};
 use baton_cluster::{ids::VoterId, names, timing::majority};
 
-/// Between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(50);
-/// How long one voter may take to answer.
-const DEADLINE: Duration = Duration::from_millis(500);
-/// Between two log lines about whom the start waits for.
-const REMIND: Duration = Duration::from_secs(5);
+/// The delay between rounds of queries.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The minimum interval between log lines about the missing members.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What an empty log means.
+/// How a voter with an empty log becomes part of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// This machine is one of those that form the cluster.
+pub(super) enum StartMode {
+    /// This machine is one of the initial members.
     Founding,
-    /// There is a cluster, which may admit it.
+    /// A cluster exists, and an operator may add this machine to it.
     Joining,
 }
 
-/// How many of the other voters must answer, so that at least one is in any majority that knew this voter.
+/// Returns how many peers must answer so that at least one is in every majority that included this
+/// voter.
 const fn answers_needed(voters: usize) -> usize {
-    // A majority may have counted this voter: of the others it then has one less than a majority.
+    // A majority that included this voter has `majority - 1` other members.
     let others = voters - 1;
     let needed = others - (majority(voters) - 1) + 1;
     if needed > others { others } else { needed }
 }
 
-/// What the answers so far come to; `None`: more are needed.
-fn judge(
+/// Decides how to start. Returns `None` if more answers are needed, and an error if a peer knows
+/// this voter.
+fn evaluate_answers(
     me: VoterId,
     voters: &[VoterId],
     two_nodes: bool,
-    answers: &BTreeMap<VoterId, YouAre>,
-) -> Result<Option<Origin>, (VoterId, Forgotten)> {
+    answers: &BTreeMap<VoterId, IdentityResponse>,
+) -> Result<Option<StartMode>, (VoterId, KnownIncarnation)> {
     if answers.values().any(|answer| answer.alone) {
-        return Ok(Some(Origin::Joining));
+        return Ok(Some(StartMode::Joining));
     }
-    // Of two machines the other fences this one, and goes on alone: then it has the log for both.
+    // In a two-node cluster, wait until the other node has fenced this one and runs alone. Its log
+    // is then authoritative.
     if two_nodes && answers.values().any(|answer| answer.incarnation > 0) {
         return Ok(None);
     }
     for (peer, answer) in answers {
-        // By a later list than the first one only a machine votes that had learnt the log before.
+        // A machine appears in a membership after the initial one only if it had replicated the log
+        // before.
         let voted = answer.members.as_ref().is_some_and(|m| m.index > 0 && m.contains(me));
         if answer.incarnation > 0 || voted {
-            return Err((*peer, Forgotten(answer.incarnation)));
+            return Err((*peer, KnownIncarnation(answer.incarnation)));
         }
     }
     let newest = answers.values().filter_map(|a| a.members.as_ref()).max_by_key(|members| members.index);
     let have: BTreeSet<VoterId> = answers.iter().filter(|(_, a)| a.members.is_some()).map(|(v, _)| *v).collect();
     Ok(match newest {
-        Some(members) if !members.contains(me) => members.are_led_by(&have).then_some(Origin::Joining),
-        // Somebody has begun already, with this machine among the first voters.
-        Some(_) => (answers.len() >= answers_needed(voters.len())).then_some(Origin::Founding),
-        // Those who have not answered may be a cluster that serves, and knows nothing of a majority of new machines.
-        None => (answers.len() + 1 >= voters.len()).then_some(Origin::Founding),
+        Some(members) if !members.contains(me) => members.is_quorum(&have).then_some(StartMode::Joining),
+        // A peer has already formed the cluster, with this machine among the initial members.
+        Some(_) => (answers.len() >= answers_needed(voters.len())).then_some(StartMode::Founding),
+        // The peers that have not answered may be a running cluster that does not know a majority
+        // of new machines.
+        None => (answers.len() + 1 >= voters.len()).then_some(StartMode::Founding),
     })
 }
 
-/// This machine's voter was started in this incarnation before.
-struct Forgotten(u64);
+/// The incarnation of this voter that a peer has recorded.
+struct KnownIncarnation(u64);
 
-/// Asks the others until enough have answered, for as long as that takes; refuses when one of them knows this voter.
-pub(super) async fn ask(
+/// Queries the peers until enough have answered, without a timeout. Fails if one of them knows this
+/// voter.
+pub(super) async fn query_peers(
     channel: &Arc<Channel>,
     me: VoterId,
     voters: &[VoterId],
     two_nodes: bool,
     formation: &Formation,
-) -> Result<Origin, QuorumError> {
-    let question =
-        wire::encode(&WhoAmI { voters: voters.to_vec() }).map_err(|source| QuorumError::Encoding { source })?;
-    let mut answers: BTreeMap<VoterId, YouAre> = BTreeMap::new();
-    let mut reminded = Instant::now();
+) -> Result<StartMode, QuorumError> {
+    let query =
+        wire::encode(&IdentityQuery { voters: voters.to_vec() }).map_err(|source| QuorumError::Encoding { source })?;
+    let mut answers: BTreeMap<VoterId, IdentityResponse> = BTreeMap::new();
+    let mut last_logged = Instant::now();
     let mut logged = Vec::new();
-    let missing = |answers: &BTreeMap<VoterId, YouAre>| -> Vec<VoterId> {
+    let missing = |answers: &BTreeMap<VoterId, IdentityResponse>| -> Vec<VoterId> {
         voters.iter().copied().filter(|voter| *voter != me && !answers.contains_key(voter)).collect()
     };
     formation.set(Some(missing(&answers)));
     loop {
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
-            // An answer of somebody who had no log himself says nothing for later.
+            // A peer that had no log may have one by now, so only the other answers are final.
             if !two_nodes && answers.get(&peer).is_some_and(|answer| answer.members.is_some()) {
                 continue;
             }
-            match channel.call(peer, method::WHO_AM_I, question.clone(), DEADLINE).await {
+            match channel.call(peer, method::IDENTITY, query.clone(), QUERY_TIMEOUT).await {
                 Ok(answer) => {
-                    let answer: YouAre = wire::decode(&answer).map_err(|source| QuorumError::Encoding { source })?;
+                    let answer: IdentityResponse =
+                        wire::decode(&answer).map_err(|source| QuorumError::Encoding { source })?;
                     let formed = answer.members.as_ref().is_some_and(|members| !members.contains(me));
                     if !formed && answer.incarnation == 0 && answer.voters != voters {
-                        return Err(QuorumError::OtherVoters { peer, theirs: answer.voters, mine: voters.to_vec() });
+                        return Err(QuorumError::VoterMismatch { peer, theirs: answer.voters, mine: voters.to_vec() });
                     }
                     answers.insert(peer, answer);
                     formation.set(Some(missing(&answers)));
                 }
-                Err(RpcError::Unknown(_)) => return Err(QuorumError::NoAddress { peer }),
+                Err(RpcError::UnknownPeer(_)) => return Err(QuorumError::NoAddress { peer }),
                 Err(error) => tracing::debug!(%peer, %error, "no answer yet"),
             }
         }
-        if let Some((peer, incarnation)) = channel.outlived() {
-            return Err(QuorumError::Forgotten { me, peer, incarnation });
+        if let Some((peer, incarnation)) = channel.superseded_by() {
+            return Err(QuorumError::DataLost { me, peer, incarnation });
         }
         let own = channel.own_incarnation();
         if let Some((peer, answer)) = answers.iter().find(|(_, answer)| two_nodes && answer.incarnation >= own) {
-            // Its next start may learn the log, once it is a later one than all that the other knows.
-            return Err(QuorumError::Forgotten { me, peer: *peer, incarnation: answer.incarnation });
+            // The next start can copy the log, once its incarnation is above all that the peer
+            // knows.
+            return Err(QuorumError::DataLost { me, peer: *peer, incarnation: answer.incarnation });
         }
-        match judge(me, voters, two_nodes, &answers) {
+        match evaluate_answers(me, voters, two_nodes, &answers) {
             Ok(Some(origin)) => return Ok(origin),
             Ok(None) => {}
-            Err((peer, Forgotten(incarnation))) => return Err(QuorumError::Forgotten { me, peer, incarnation }),
+            Err((peer, KnownIncarnation(incarnation))) => return Err(QuorumError::DataLost { me, peer, incarnation }),
         }
-        if reminded.elapsed() >= REMIND {
-            reminded = Instant::now();
+        if last_logged.elapsed() >= LOG_INTERVAL {
+            last_logged = Instant::now();
             // The backplane logs why each member is unreachable.
             let missing = missing(&answers);
             if missing != logged {
@@ -143,12 +152,12 @@ pub(super) async fn ask(
                 logged = missing;
             }
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// The entry that every new log begins with: the same at all voters, so that it needs no agreement.
-pub(super) fn membership(voters: &[VoterId]) -> LogEntry {
+/// Returns the first entry of a new log. It is identical on all voters, so it needs no consensus.
+pub(super) fn initial_membership(voters: &[VoterId]) -> LogEntry {
     let ids: BTreeSet<u64> = voters.iter().copied().map(node_id).collect();
     LogEntry { log_id: LogId::default(), payload: EntryPayload::Membership(Membership::new(vec![ids.clone()], ids)) }
 }
@@ -159,7 +168,7 @@ mod tests {
     use crate::members::Members;
 
     #[test]
-    fn the_answers_meet_every_majority_that_counted_this_voter() {
+    fn required_answers_intersect_every_majority() {
         assert_eq!([1, 2, 3, 4, 5, 7].map(answers_needed), [0, 1, 2, 2, 3, 4]);
         for voters in 2..=8 {
             assert!(answers_needed(voters) + majority(voters) - 1 > voters - 1, "{voters}");
@@ -170,10 +179,11 @@ mod tests {
         ids.iter().copied().map(VoterId).collect()
     }
 
-    /// What voter 4 makes of answers, each with the index and the lists that the other one knows.
-    fn judged(answers: &[(u8, u64, &[&[u8]])]) -> Result<Option<Origin>, u8> {
+    /// Evaluates answers as voter 4. Each answer is a peer, with the index and the lists of its
+    /// membership.
+    fn evaluate_as_voter_4(answers: &[(u8, u64, &[&[u8]])]) -> Result<Option<StartMode>, u8> {
         let voters = [1, 2, 3, 4].map(VoterId);
-        let of = |index: u64, lists: &[&[u8]]| YouAre {
+        let of = |index: u64, lists: &[&[u8]]| IdentityResponse {
             voters: voters.to_vec(),
             incarnation: 0,
             members: (!lists.is_empty())
@@ -181,28 +191,32 @@ mod tests {
             alone: false,
         };
         let answers = answers.iter().map(|(peer, index, lists)| (VoterId(*peer), of(*index, lists))).collect();
-        judge(VoterId(4), &voters, false, &answers).map_err(|(peer, _)| peer.0)
+        evaluate_answers(VoterId(4), &voters, false, &answers).map_err(|(peer, _)| peer.0)
     }
 
     #[test]
-    fn a_cluster_is_joined_once_a_majority_by_the_newest_list_does_not_know_this_machine() {
+    fn joins_once_a_majority_of_the_newest_membership_does_not_know_it() {
         let (three, five): (&[&[u8]], &[&[u8]]) = (&[&[1, 2, 3]], &[&[1, 2, 3, 5, 6]]);
-        assert_eq!(judged(&[(1, 0, three)]), Ok(None));
-        assert_eq!(judged(&[(1, 0, three), (2, 0, three)]), Ok(Some(Origin::Joining)));
-        // One of them has heard of more voters: two of five are none of their majorities.
-        assert_eq!(judged(&[(1, 0, three), (2, 9, five)]), Ok(None));
-        assert_eq!(judged(&[(1, 0, three), (2, 9, five), (3, 0, three)]), Ok(Some(Origin::Joining)));
-        // One that is behind does not know this machine, another does.
-        assert_eq!(judged(&[(1, 0, three), (2, 9, &[&[1, 2, 4]])]), Err(2));
-        assert_eq!(judged(&[(2, 9, &[&[1, 2, 3], &[1, 2, 3, 4]])]), Err(2));
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, three)]), Ok(None));
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, three), (2, 0, three)]), Ok(Some(StartMode::Joining)));
+        // One peer knows a membership of five, of which two are not a majority.
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, three), (2, 9, five)]), Ok(None));
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, three), (2, 9, five), (3, 0, three)]), Ok(Some(StartMode::Joining)));
+        // A lagging peer does not know this machine, but another peer does.
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, three), (2, 9, &[&[1, 2, 4]])]), Err(2));
+        assert_eq!(evaluate_as_voter_4(&[(2, 9, &[&[1, 2, 3], &[1, 2, 3, 4]])]), Err(2));
     }
 
     #[test]
-    fn a_cluster_is_formed_by_those_that_have_no_log_and_those_of_the_first_list() {
+    fn founds_a_cluster_with_empty_peers_or_the_initial_membership() {
         let first: &[&[u8]] = &[&[1, 2, 3, 4]];
-        assert_eq!(judged(&[(1, 0, &[])]), Ok(None));
-        assert_eq!(judged(&[(1, 0, &[]), (2, 0, &[])]), Ok(None), "voter 3 may be what is left of a cluster");
-        assert_eq!(judged(&[(1, 0, &[]), (2, 0, &[]), (3, 0, &[])]), Ok(Some(Origin::Founding)));
-        assert_eq!(judged(&[(1, 0, first), (2, 0, &[])]), Ok(Some(Origin::Founding)));
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, &[])]), Ok(None));
+        assert_eq!(
+            evaluate_as_voter_4(&[(1, 0, &[]), (2, 0, &[])]),
+            Ok(None),
+            "voter 3 may be what is left of a cluster"
+        );
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, &[]), (2, 0, &[]), (3, 0, &[])]), Ok(Some(StartMode::Founding)));
+        assert_eq!(evaluate_as_voter_4(&[(1, 0, first), (2, 0, &[])]), Ok(Some(StartMode::Founding)));
     }
 }

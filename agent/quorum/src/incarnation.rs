@@ -1,4 +1,4 @@
-//! The incarnation: a number on disk that grows at each start of the agent.
+//! The incarnation file, a counter on disk that increases at each start of the agent.
 
 use std::{
     fs, io,
@@ -6,42 +6,26 @@ use std::{
 };
 
 use baton_cluster::ids::Incarnation;
-use baton_host::files::{make_private, write_atomic};
+use baton_host::files::{create_private_dir, write_atomic};
 
 /// Heartbeats carry the incarnation in 24 bits.
 pub const INCARNATION_MAX: Incarnation = (1 << 24) - 1;
 
-/// Why the incarnation could not be grown.
+/// An error from advancing the incarnation.
 #[derive(Debug, thiserror::Error)]
 pub enum IncarnationError {
-    /// The file could not be read or written.
     #[error("cannot read or write the incarnation file {}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The file holds something else.
+    Io { path: PathBuf, source: io::Error },
     #[error("the incarnation file {} is corrupt; add this machine again with a new member ID and an empty data \
              directory", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-    },
-    /// It was found out that it is no folder to start from.
+    Corrupt { path: PathBuf },
+    /// An earlier start marked the data directory as a stale copy.
     #[error(
         "{} contains \"{text}\"; add this machine again with a new member ID and an empty data directory \
                  (see docs/operations/replace-a-failed-node.md)",
         path.display()
     )]
-    Outlived {
-        /// The file.
-        path: PathBuf,
-        /// What it holds.
-        text: String,
-    },
-    /// Too many starts.
+    Stale { path: PathBuf, text: String },
     #[error(
         "this member has reached the limit of {INCARNATION_MAX} starts; add this machine again with a new \
              member ID"
@@ -49,21 +33,22 @@ pub enum IncarnationError {
     Exhausted,
 }
 
-/// What the file begins with in a folder that is an old copy.
-const OUTLIVED: &str = "outlived";
+/// The prefix of the file in a data directory that is a stale copy.
+const STALE_MARKER: &str = "outlived";
 
-/// Grows the incarnation kept in `folder` (made when missing), durably, and returns it: 1 at the first start.
-pub fn advance(folder: &Path) -> Result<Incarnation, IncarnationError> {
-    let path = folder.join("incarnation");
+/// Durably increments the incarnation in `dir` and returns it, starting at 1. Creates `dir` if it
+/// is missing.
+pub fn advance(dir: &Path) -> Result<Incarnation, IncarnationError> {
+    let path = dir.join("incarnation");
     let io = |source| IncarnationError::Io { path: path.clone(), source };
-    make_private(folder).map_err(io)?;
+    create_private_dir(dir).map_err(io)?;
     let last: Incarnation = match fs::read_to_string(&path) {
         Ok(text) => match text.trim().parse() {
             Ok(last) => last,
-            Err(_) if text.starts_with(OUTLIVED) => {
-                return Err(IncarnationError::Outlived { path, text: text.trim().to_owned() });
+            Err(_) if text.starts_with(STALE_MARKER) => {
+                return Err(IncarnationError::Stale { path, text: text.trim().to_owned() });
             }
-            Err(_) => return Err(IncarnationError::Damaged { path }),
+            Err(_) => return Err(IncarnationError::Corrupt { path }),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(io(error)),
@@ -76,40 +61,36 @@ pub fn advance(folder: &Path) -> Result<Incarnation, IncarnationError> {
     Ok(next)
 }
 
-/// After a start that was refused because the folder is empty and the others know this voter: the next one counts from 1 again. Otherwise
-/// the very folder, once it is brought back, would seem to be older than the empty one.
+/// Resets the counter after a start was refused because the directory is empty and the peers know
+/// this voter.
 ///
-/// # Errors
-/// The file system's.
-pub fn forget(folder: &Path, own: Incarnation) -> io::Result<()> {
-    let path = folder.join("incarnation");
+/// Without the reset, the original directory would appear older than the empty one once it is
+/// restored.
+pub fn reset(dir: &Path, own: Incarnation) -> io::Result<()> {
+    let path = dir.join("incarnation");
     if is_newest(&path, own) { fs::remove_file(path) } else { Ok(()) }
 }
 
-/// The next start is later than any that the others know.
-///
-/// # Errors
-/// The file system's.
-pub fn resume(folder: &Path, known: Incarnation) -> io::Result<()> {
-    let path = folder.join("incarnation");
-    let here = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-    write_atomic(&path, format!("{}\n", known.max(here)).as_bytes())
+/// Makes the next incarnation greater than `known`, the newest one that the peers know.
+pub fn skip_past(dir: &Path, known: Incarnation) -> io::Result<()> {
+    let path = dir.join("incarnation");
+    let stored = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    write_atomic(&path, format!("{}\n", known.max(stored)).as_bytes())
 }
 
-/// After a start that was refused because the folder is an old copy: no later one may pass for the newest by being counted up.
-///
-/// # Errors
-/// The file system's.
-pub fn condemn(folder: &Path, own: Incarnation) -> io::Result<()> {
-    let path = folder.join("incarnation");
+/// Marks the directory as a stale copy after a refused start, so that repeated starts cannot count
+/// up to a valid incarnation.
+pub fn mark_stale(dir: &Path, own: Incarnation) -> io::Result<()> {
+    let path = dir.join("incarnation");
     if !is_newest(&path, own) {
         return Ok(());
     }
-    let text = format!("{OUTLIVED}: incarnation {own} was an old copy, or another machine uses this member ID\n");
+    let text = format!("{STALE_MARKER}: incarnation {own} was an old copy, or another machine uses this member ID\n");
     write_atomic(&path, text.as_bytes())
 }
 
-/// Whether no later start has counted in the file meanwhile: an agent that is replaced hears of that as well.
+/// Returns whether no later start has advanced the file. An agent that has been replaced also
+/// learns of a newer incarnation, and must not change the file.
 fn is_newest(path: &Path, own: Incarnation) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.trim().parse() == Ok(own))
 }
@@ -119,30 +100,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_at_each_start_and_refuses_nonsense() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let data = folder.path().join("data");
+    fn advance_increments_and_rejects_invalid_files() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let data = dir.path().join("data");
         assert_eq!(advance(&data).expect("first"), 1);
         assert_eq!(advance(&data).expect("second"), 2);
         fs::write(data.join("incarnation"), "many").expect("written");
-        assert!(matches!(advance(&data), Err(IncarnationError::Damaged { .. })));
+        assert!(matches!(advance(&data), Err(IncarnationError::Corrupt { .. })));
         fs::write(data.join("incarnation"), INCARNATION_MAX.to_string()).expect("written");
         assert!(matches!(advance(&data), Err(IncarnationError::Exhausted)));
     }
 
     #[test]
-    fn a_refused_start_counts_for_nothing_and_an_old_copy_starts_no_more() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let data = folder.path();
+    fn reset_restarts_the_count_and_a_stale_dir_is_rejected() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let data = dir.path();
         assert_eq!(advance(data).expect("first"), 1);
-        forget(data, 1).expect("removed");
+        reset(data, 1).expect("removed");
         assert_eq!(advance(data).expect("first again"), 1);
         assert_eq!(advance(data).expect("second"), 2);
-        // The first start ends only now.
-        forget(data, 1).expect("left alone");
-        condemn(data, 1).expect("left alone");
+        // The first agent exits only now, after the second has started.
+        reset(data, 1).expect("left alone");
+        mark_stale(data, 1).expect("left alone");
         assert_eq!(advance(data).expect("third"), 3);
-        condemn(data, 3).expect("written");
-        assert!(matches!(advance(data), Err(IncarnationError::Outlived { .. })));
+        mark_stale(data, 3).expect("written");
+        assert!(matches!(advance(data), Err(IncarnationError::Stale { .. })));
     }
 }

@@ -1,4 +1,4 @@
-//! The quorum: openraft over the backplane, with a durable log and snapshots, around the cluster's replicated state.
+//! Replicates the cluster state with openraft over the backplane, with a durable log and snapshots.
 
 pub mod disk;
 mod error;
@@ -9,12 +9,12 @@ pub mod log;
 mod members;
 mod mismatches;
 mod network;
-mod relearn_log;
-mod seat;
+mod resync;
 mod service;
 mod settings;
 pub mod snapshot;
 pub mod state_machine;
+mod tie_breaker;
 pub mod types;
 mod wire;
 
@@ -34,84 +34,81 @@ use tokio::{sync::watch, task::AbortHandle, time::timeout};
 pub use self::{
     error::{ElectError, ProposeError, QuorumError},
     formation::Formation,
-    members::MembersStep,
-    relearn_log::learn_anew,
-    seat::SeatError,
-    service::Complete,
+    members::MembershipChange,
+    resync::prepare_resync,
+    service::ProposalHook,
+    tie_breaker::TieBreakerError,
 };
 use self::{
-    first_start::Origin,
+    first_start::StartMode,
     log::{Log, LogConfig, LogError, SEGMENT_BYTES},
     members::Members,
     mismatches::Mismatches,
     network::Network,
-    seat::{SEAT, Seat, may_append},
-    service::Service,
-    state_machine::{AppliedEvents, Machine, Shared},
+    service::RpcService,
+    state_machine::{AppliedEvents, SharedAppliedState, StateMachine},
+    tie_breaker::{TIE_BREAKER, TieBreaker, may_append},
     types::{Applied, Raft, node_id, voter_id},
-    wire::{Proposed, WouldVote, method},
+    wire::{PreVoteRequest, ProposeResponse, method},
 };
 use baton_backplane::channel::{Channel, RpcError};
 use baton_cluster::{
     entry::Entry,
     ids::{Incarnation, Index, Nanos, VoterId},
-    state::{Seating, State},
+    state::{State, TieBreakerState},
     view::RaftView,
 };
 
-/// How long a proposal may take before its fate counts as unknown.
+/// How long a proposal may take before its outcome counts as unknown.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(1);
-/// How long a voter may take to say whether it would vote.
-const WOULD_VOTE_DEADLINE: Duration = Duration::from_millis(100);
-/// Bytes of an encoded entry, at most; well below a segment of the log.
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The maximum size of an encoded entry, which is well below the size of a log segment.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
-/// What a quorum needs to know.
 pub struct QuorumConfig {
-    /// The folder for log and snapshot; made when missing.
+    /// The directory for the log and the snapshot. It is created if it is missing.
     pub data_dir: PathBuf,
-    /// The cluster's name.
+    /// The cluster name.
     pub cluster: String,
-    /// This voter.
     pub me: VoterId,
-    /// All machines that vote or may come to vote, this one included.
+    /// All configured members, including this one and those that do not vote yet.
     pub voters: Vec<VoterId>,
-    /// Whether they are two machines without an arbiter, which share a third seat.
+    /// Whether this is a two-node cluster, which has a tie-breaker vote instead of an arbiter.
     pub two_nodes: bool,
-    /// Whether this machine has booted since it was a part of the pair, so that the other may have been started alone meanwhile.
-    pub asks_first: bool,
-    /// The cluster's lease; raft's own leader lease is not longer.
+    /// Whether this node has rebooted since it was last part of the pair. An operator may then have
+    /// started the other node alone.
+    pub check_overruled: bool,
+    /// The cluster's lease duration. Raft's leader lease is never longer.
     pub lease_ns: Nanos,
-    /// Entries after which a snapshot is taken; `None` for the usual number.
+    /// The number of entries between snapshots; `None` for the default.
     pub snapshot_entries: Option<u64>,
-    /// How long a proposal may take; the usual time is [`PROPOSE_DEADLINE`].
+    /// How long a proposal may take, normally [`PROPOSE_DEADLINE`].
     pub propose_deadline: Duration,
-    /// Runs first on the log's thread, to set its scheduling; see [`LogConfig::on_thread`].
+    /// Runs first on the log thread, to set its scheduling; see [`LogConfig::on_thread`].
     pub on_log_thread: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// The running quorum.
+/// A running Raft member.
 pub struct Quorum {
     me: VoterId,
     propose_deadline: Duration,
-    /// The machines of the configuration.
-    known: BTreeSet<VoterId>,
-    seat: Arc<Seat>,
-    /// The other one of two machines at the start, until raft knows its members.
+    configured: BTreeSet<VoterId>,
+    tie_breaker: Arc<TieBreaker>,
+    /// The other node of a two-node cluster, used until Raft has published its membership.
     first_partner: Option<VoterId>,
     raft: Raft,
-    service: Arc<Service>,
+    service: Arc<RpcService>,
     channel: Arc<Channel>,
     log: Log,
-    view: Shared,
+    view: SharedAppliedState,
     changes: watch::Receiver<RaftView>,
     watcher: AbortHandle,
 }
 
 impl Quorum {
-    /// Opens the log, finds out on a first start whether this voter may take part, and starts raft.
+    /// Opens the log, checks on a first start whether this voter may take part, and starts Raft.
     ///
-    /// On a first start this waits until enough other voters have answered; drop the future to give up.
+    /// A first start waits until enough peers have answered. Drop the future to cancel it.
     pub async fn start(config: QuorumConfig, channel: Arc<Channel>) -> Result<(Self, AppliedEvents), QuorumError> {
         Self::start_observed(config, channel, Formation::default()).await
     }
@@ -129,66 +126,66 @@ impl Quorum {
         voters.sort_unstable();
         voters.dedup();
         if voters.len() != configured || !voters.contains(&me) {
-            return Err(QuorumError::Voters { voters, me });
+            return Err(QuorumError::InvalidVoters { voters, me });
         }
         let log = Log::open(LogConfig {
-            folder: config.data_dir.clone(),
+            dir: config.data_dir.clone(),
             me,
             segment_bytes: SEGMENT_BYTES,
             on_thread: config.on_log_thread,
         })?;
-        let (machine, events) = Machine::open(&config.data_dir, log.disk())?;
-        let first = log.is_pristine() && !machine.has_snapshot();
+        let (machine, events) = StateMachine::open(&config.data_dir, log.disk())?;
+        let first = log.is_empty() && !machine.has_snapshot();
         if let Some(end) = machine.snapshot_end() {
-            let agreed = log.agree_with(end).await;
+            let agreed = log.reconcile_with_snapshot(end).await;
             agreed.map_err(|source| LogError::Io { path: config.data_dir.clone(), source })?;
         }
         let view = machine.view();
-        // What the log says goes before the configuration, which may name a third machine already.
+        // The log takes precedence over the configuration, which may already name a third member.
         let partner = match first {
             true => voters.iter().copied().find(|voter| *voter != me && config.two_nodes),
-            false => Members::in_log(&log, &view).partner(me),
+            false => Members::from_log(&log, &view).partner(me),
         };
-        let seat = Seat::new(me, &log, &view);
-        let service = Arc::new(Service {
+        let tie_breaker = TieBreaker::new(me, &log, &view);
+        let service = Arc::new(RpcService {
             me,
-            seat: seat.clone(),
+            tie_breaker: tie_breaker.clone(),
             voters: voters.clone(),
-            first,
+            is_first_start: first,
             log: log.clone(),
-            snapshots: machine.keeper(),
+            snapshots: machine.snapshot_store(),
             view: Arc::clone(&view),
             raft: OnceLock::new(),
-            complete: OnceLock::new(),
+            proposal_hook: OnceLock::new(),
             mismatches: Mismatches::default(),
         });
         let (recorded, own) = (service.incarnation(me), channel.own_incarnation());
         if recorded >= own {
-            return Err(QuorumError::OldIncarnation { recorded, own });
+            return Err(QuorumError::StaleIncarnation { recorded, own });
         }
         for peer in channel.peers() {
-            channel.know(peer, service.incarnation(peer));
+            channel.record_incarnation(peer, service.incarnation(peer));
         }
         channel.serve(service.handler());
-        if partner.is_some() && config.asks_first && seat.is_alone() {
-            relearn_log::ask_whether_overruled(&channel, me, &voters).await?;
+        if partner.is_some() && config.check_overruled && tie_breaker.is_alone() {
+            resync::ensure_not_overruled(&channel, me, &voters).await?;
         }
         if first {
-            let origin = first_start::ask(&channel, me, &voters, config.two_nodes, &formation).await;
+            let origin = first_start::query_peers(&channel, me, &voters, config.two_nodes, &formation).await;
             formation.set(None);
             match origin? {
-                Origin::Founding => {
-                    let members = voters.iter().copied().chain(partner.map(|_| SEAT)).collect::<Vec<_>>();
-                    let seeded = log.seed(first_start::membership(&members)).await;
+                StartMode::Founding => {
+                    let members = voters.iter().copied().chain(partner.map(|_| TIE_BREAKER)).collect::<Vec<_>>();
+                    let seeded = log.seed(first_start::initial_membership(&members)).await;
                     seeded.map_err(|source| LogError::Io { path: config.data_dir.clone(), source })?;
                 }
-                Origin::Joining => {
+                StartMode::Joining => {
                     tracing::info!("found an existing cluster; waiting for an operator to add this member")
                 }
             }
         }
-        let network = Network { channel: Arc::clone(&channel), log: log.clone(), seat: seat.clone() };
-        let settings = Arc::new(settings::raft(&config.cluster, config.lease_ns, config.snapshot_entries));
+        let network = Network { channel: Arc::clone(&channel), log: log.clone(), tie_breaker: tie_breaker.clone() };
+        let settings = Arc::new(settings::raft_config(&config.cluster, config.lease_ns, config.snapshot_entries));
         let raft = start_raft(me, settings, network, log.clone(), machine).await?;
         if service.raft.set(raft.clone()).is_err() {
             return Err(QuorumError::Raft("already started".to_owned()));
@@ -199,8 +196,8 @@ impl Quorum {
             Self {
                 me,
                 propose_deadline,
-                known: voters.into_iter().collect(),
-                seat,
+                configured: voters.into_iter().collect(),
+                tie_breaker,
                 first_partner: partner,
                 raft,
                 service,
@@ -214,10 +211,10 @@ impl Quorum {
         ))
     }
 
-    /// From now on entries that other voters propose here go into the log as what this makes of them. Only the first call counts.
-    pub fn complete_with(&self, complete: Complete) {
-        // A second one has nothing to add.
-        self.service.complete.set(complete).ok();
+    /// Sets a hook that transforms the entries that other voters forward to this one. Only the
+    /// first call has an effect.
+    pub fn set_proposal_hook(&self, hook: ProposalHook) {
+        self.service.proposal_hook.set(hook).ok();
     }
 
     /// Appends an entry through the leader and waits until it is applied there. A refusal is in [`Applied::outcome`].
@@ -226,60 +223,68 @@ impl Quorum {
         if body.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge(body.len()));
         }
-        // Here first: raft knows best whether it leads. Then one hop, and one more if the leader changed meanwhile.
-        let elsewhere = !may_append(self.me, &entry);
+        // Try locally first, because Raft knows best whether it is the leader. Then forward once,
+        // and once more if the leader has changed.
+        let must_forward = !may_append(self.me, &entry);
         let mut answer = match self.view().leader {
-            leader if elsewhere => Proposed::NotLeader(leader.map(node_id)),
-            // But not where it waits for the disk: a node whose disk hangs must still be able to give up what it owns.
-            Some(leader) if leader != self.me && self.disk_hangs() => Proposed::NotLeader(Some(node_id(leader))),
+            leader if must_forward => ProposeResponse::NotLeader(leader.map(node_id)),
+            // Skip the local attempt if it would block, so that a node with a hung disk can still
+            // release its groups.
+            Some(leader) if leader != self.me && self.is_disk_hung() => {
+                ProposeResponse::NotLeader(Some(node_id(leader)))
+            }
             _ => {
                 let local = timeout(self.propose_deadline, service::propose(&self.raft, entry)).await;
-                local.unwrap_or(Proposed::Unknown)
+                local.unwrap_or(ProposeResponse::Unknown)
             }
         };
         for _ in 0..2 {
             let leader = match answer {
-                Proposed::Applied(applied) => return Ok(applied),
-                Proposed::Unknown => return Err(ProposeError::Unknown),
-                Proposed::NotLeader(leader) => leader.and_then(voter_id).filter(|leader| *leader != self.me),
+                ProposeResponse::Applied(applied) => return Ok(applied),
+                ProposeResponse::Unknown => return Err(ProposeError::Unknown),
+                ProposeResponse::NotLeader(leader) => leader.and_then(voter_id).filter(|leader| *leader != self.me),
             };
             let leader = leader.ok_or(ProposeError::NoLeader)?;
             let reply = self.channel.call(leader, method::PROPOSE, body.clone(), self.propose_deadline).await;
             answer = match reply {
                 Ok(reply) => wire::decode(&reply).map_err(|_| ProposeError::Unknown)?,
-                // Refused before it came to an append: raft is not up there yet.
+                // The peer refused before appending, because its Raft is not running yet.
                 Err(RpcError::Failed { .. }) => return Err(ProposeError::NoLeader),
                 Err(error) if error.had_no_effect() => return Err(ProposeError::NoLeader),
                 Err(_) => return Err(ProposeError::Unknown),
             };
         }
         match answer {
-            Proposed::Applied(applied) => Ok(applied),
-            Proposed::Unknown => Err(ProposeError::Unknown),
-            Proposed::NotLeader(_) => Err(ProposeError::NoLeader),
+            ProposeResponse::Applied(applied) => Ok(applied),
+            ProposeResponse::Unknown => Err(ProposeError::Unknown),
+            ProposeResponse::NotLeader(_) => Err(ProposeError::NoLeader),
         }
     }
 
-    /// Stands for election, if a majority would vote for this voter now (its log is as long as theirs, and they answer).
-    /// Whether it won shows in [`Self::view`]. Does nothing when this voter leads already.
+    /// Starts an election if a pre-vote succeeds, which requires a majority that responds and whose
+    /// logs are not ahead of this one.
+    ///
+    /// The result of the election appears in [`Self::view`]. Does nothing if this voter is already
+    /// the leader.
     pub async fn elect(&self) -> Result<(), ElectError> {
         if self.view().leader == Some(self.me) {
             return Ok(());
         }
-        let question = wire::encode(&WouldVote { last: self.log.last() });
-        let question = question.map_err(|error| ElectError::Stopped(error.to_string()))?;
-        let members = Members::of(&self.raft);
+        let request = wire::encode(&PreVoteRequest { last: self.log.last() });
+        let request = request.map_err(|error| ElectError::Stopped(error.to_string()))?;
+        let members = Members::from_raft(&self.raft);
         if !members.contains(self.me) {
-            return Err(ElectError::NoVoter);
+            return Err(ElectError::NotAVoter);
         }
-        let ask = |peer| {
-            let answer = self.channel.call(peer, method::WOULD_VOTE, question.clone(), WOULD_VOTE_DEADLINE);
+        let pre_vote = |peer| {
+            let answer = self.channel.call(peer, method::PRE_VOTE, request.clone(), PRE_VOTE_TIMEOUT);
             async move { (peer, answer.await) }
         };
-        let mut answers: FuturesUnordered<_> = self.channel.peers().filter(|p| members.contains(*p)).map(ask).collect();
+        let mut answers: FuturesUnordered<_> =
+            self.channel.peers().filter(|p| members.contains(*p)).map(pre_vote).collect();
         let mut granted = BTreeSet::from([self.me]);
-        granted.extend(self.has_seat().then_some(SEAT));
-        while !members.are_led_by(&granted) {
+        granted.extend(self.holds_tie_breaker().then_some(TIE_BREAKER));
+        while !members.is_quorum(&granted) {
             match answers.next().await {
                 Some((peer, Ok(answer))) if wire::decode::<bool>(&answer).unwrap_or(false) => {
                     granted.insert(peer);
@@ -291,73 +296,84 @@ impl Quorum {
         self.raft.trigger().elect().await.map_err(|error| ElectError::Stopped(error.to_string()))
     }
 
-    /// Who is alone, and who has started, by the end of the log here; nobody where the cluster is no pair.
-    pub fn seating(&self) -> Seating {
-        self.seat.seating()
+    /// Returns which node of a pair runs alone and the nodes' incarnations, as of the end of the
+    /// local log. In other clusters, no node is alone.
+    pub fn pair_state(&self) -> TieBreakerState {
+        self.tie_breaker.pair_state()
     }
 
-    /// Whether this machine answers for the third seat of a pair.
-    pub fn has_seat(&self) -> bool {
-        self.seat.is_mine()
+    /// Returns whether this node holds the tie-breaker vote of a pair.
+    pub fn holds_tie_breaker(&self) -> bool {
+        self.tie_breaker.is_held()
     }
 
-    /// Answers for the third seat from now on: the other machine has been fenced. `incarnation` is its last start by the log here when its
-    /// device was asked. `forced`: an operator gives up what the other may have written alone.
+    /// Takes the tie-breaker vote after the other node has been fenced.
+    ///
+    /// `incarnation` is the other node's newest incarnation in the local log when fencing began.
+    /// `forced` means that an operator accepts the loss of anything that the other node wrote
+    /// alone.
     ///
     /// # Errors
-    /// The other has started again since, or one of the two is alone already.
-    pub async fn take_seat(&self, other: VoterId, incarnation: Incarnation, forced: bool) -> Result<(), SeatError> {
-        self.seat.take(other, incarnation, forced).await
+    /// Fails if the other node has restarted since then, or if one of the nodes is already alone.
+    pub async fn take_tie_breaker(
+        &self,
+        other: VoterId,
+        incarnation: Incarnation,
+        forced: bool,
+    ) -> Result<(), TieBreakerError> {
+        self.tie_breaker.take(other, incarnation, forced).await
     }
 
-    /// Stops the leader's heartbeats, so that another voter can be elected once raft's leader lease is over. They come
-    /// back by [`Self::resume`], and by themselves once another voter leads.
-    pub fn step_aside(&self) {
+    /// Stops the leader's Raft heartbeats, so that another voter can be elected once the leader
+    /// lease expires. They resume with [`Self::resume_heartbeats`], or automatically once another
+    /// voter leads.
+    pub fn pause_heartbeats(&self) {
         self.raft.runtime_config().heartbeat(false);
     }
 
-    /// Leads on after [`Self::step_aside`], if nobody took over.
-    pub fn resume(&self) {
+    /// Undoes [`Self::pause_heartbeats`] if no other voter has become the leader.
+    pub fn resume_heartbeats(&self) {
         self.raft.runtime_config().heartbeat(true);
     }
 
-    /// raft's view of itself, now.
+    /// Returns the current leader, term and last log index.
     pub fn view(&self) -> RaftView {
         raft_view(&self.raft)
     }
 
-    /// Whether this voter leads.
     pub fn is_leader(&self) -> bool {
         self.view().leader == Some(self.me)
     }
 
-    /// Wakes at every change of [`Self::view`].
+    /// Returns a receiver that is notified whenever [`Self::view`] changes.
     pub fn changes(&self) -> watch::Receiver<RaftView> {
         self.changes.clone()
     }
 
-    /// The replicated state now, and the index of the last entry in it.
+    /// Returns the replicated state and the index of the last applied entry.
     pub fn state(&self) -> (State, Index) {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         (view.state.clone(), view.applied.map_or(0, |id| id.index))
     }
 
-    /// Why raft has stopped, if it has: a disk that failed. The agent cannot go on then.
+    /// Returns the reason if Raft has stopped, for example after a disk error. The agent cannot
+    /// continue then.
     pub fn failure(&self) -> Option<String> {
         self.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// Whether the log has waited for its disk for so long that this voter is of no use as the leader.
-    pub fn disk_hangs(&self) -> bool {
-        self.log.disk().hangs(baton_host::clock::now())
+    /// Returns whether the log has been blocked on the disk for so long that this voter should not
+    /// lead.
+    pub fn is_disk_hung(&self) -> bool {
+        self.log.disk().is_hung(baton_host::clock::now())
     }
 
-    /// What an operator should know of the disk under the log.
+    /// Returns a warning if the disk that holds the log is hung or full.
     pub fn disk_warning(&self, now: Nanos) -> Option<String> {
         self.log.disk().warning(now)
     }
 
-    /// Returns once raft has stopped, with the reason.
+    /// Waits until Raft has stopped, and returns the reason.
     pub async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         if metrics.wait_for(|metrics| metrics.running_state.is_err()).await.is_err() {
@@ -366,7 +382,7 @@ impl Quorum {
         self.failure().unwrap_or_default()
     }
 
-    /// openraft's own metrics, for the status page.
+    /// Returns openraft's metrics.
     pub fn metrics(&self) -> openraft::RaftMetrics<u64, ()> {
         self.raft.metrics().borrow().clone()
     }
@@ -376,7 +392,7 @@ impl Quorum {
         self.raft.trigger().snapshot().await.map_err(|error| QuorumError::Raft(error.to_string()))
     }
 
-    /// Stops raft; the log closes once the last of its tasks has ended.
+    /// Stops Raft. The log is closed once the last of Raft's tasks has exited.
     pub async fn stop(self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not shut down cleanly");
@@ -390,13 +406,14 @@ impl Drop for Quorum {
     }
 }
 
-/// Boxed: otherwise all of raft would be compiled again in each crate that waits for it.
+/// Starts Raft. The future is boxed, because openraft would otherwise be compiled again in each
+/// crate that awaits it.
 fn start_raft(
     me: VoterId,
     settings: Arc<openraft::Config>,
     network: Network,
     log: Log,
-    machine: Machine,
+    machine: StateMachine,
 ) -> BoxFuture<'static, Result<Raft, QuorumError>> {
     Box::pin(async move {
         let started = Raft::new(node_id(me), settings, network, log, machine).await;
@@ -414,7 +431,7 @@ fn raft_view(raft: &Raft) -> RaftView {
     }
 }
 
-/// Turns openraft's metrics into a watch that wakes only on what matters, and lets heartbeats come back after a hand-over.
+/// Publishes changes of the [`RaftView`], and resumes Raft heartbeats once another voter leads.
 async fn watch_raft(raft: Raft, me: VoterId, changed: watch::Sender<RaftView>) {
     let mut metrics = raft.metrics();
     while metrics.changed().await.is_ok() {
@@ -431,7 +448,7 @@ async fn watch_raft(raft: Raft, me: VoterId, changed: watch::Sender<RaftView>) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn parsers_take_any_input() {
+    fn parsers_accept_fuzz_corpus() {
         baton_parsers::replay();
     }
 }

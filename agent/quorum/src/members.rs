@@ -1,7 +1,9 @@
-//! raft's own members: the voters of the log vote in raft too, all other machines of the configuration learn.
+//! Raft's membership. The cluster's voters also vote in Raft, and all other configured machines are
+//! learners.
 //!
-//! They follow the entries that change the lease's voters ([`baton_cluster::entry::Entry::Voters`]) and decide nothing there: openraft
-//! goes from one list to the next through a joint one by itself.
+//! The membership tracks the entries that change the lease's voters
+//! ([`baton_cluster::entry::Entry::Voters`]) and has no influence on them. openraft performs each
+//! change through joint consensus.
 
 use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
 
@@ -12,8 +14,8 @@ use tokio::time::timeout;
 use super::{
     Quorum, QuorumError,
     log::Log,
-    seat::SEAT,
-    state_machine::Shared,
+    state_machine::SharedAppliedState,
+    tie_breaker::TIE_BREAKER,
     types::{Raft, StoredMembership, node_id, voter_id},
 };
 use baton_cluster::{
@@ -22,35 +24,35 @@ use baton_cluster::{
     timing::majority,
 };
 
-/// How long a change of raft's members may take; it is tried again.
-const MEMBERS_DEADLINE: Duration = Duration::from_secs(10);
+/// The timeout for a membership change, after which it is retried.
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A change of raft's own members.
+/// One change of Raft's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MembersStep(ChangeMembers<u64, ()>);
+pub struct MembershipChange(ChangeMembers<u64, ()>);
 
-/// Who votes in raft, by the newest list in a log.
+/// Raft's voters according to the newest membership entry in a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Members {
-    /// The entry with the list.
+    /// The index of the membership entry.
     pub index: Index,
-    /// The list; two while one is replaced by the other: then a majority of each is needed.
+    /// One list of voters, or two during joint consensus, which requires a majority of each.
     pub lists: Vec<BTreeSet<VoterId>>,
 }
 
 impl Members {
-    /// The newest list that a running raft knows.
-    pub fn of(raft: &Raft) -> Self {
+    /// Returns the newest membership that a running Raft knows.
+    pub fn from_raft(raft: &Raft) -> Self {
         Self::from(raft.metrics().borrow().membership_config.as_ref())
     }
 
-    /// The newest list in a log, committed or not.
-    pub fn in_log(log: &Log, view: &Shared) -> Self {
+    /// Returns the newest membership in a log, whether or not it is committed.
+    pub fn from_log(log: &Log, view: &SharedAppliedState) -> Self {
         let (mut newest, applied) = {
             let view = view.lock().unwrap_or_else(PoisonError::into_inner);
             (view.membership.clone(), view.applied.map(|id| id.index))
         };
-        log.entries_behind(applied, |entry| {
+        log.for_each_entry_after(applied, |entry| {
             if let EntryPayload::Membership(membership) = &entry.payload {
                 newest = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
@@ -58,29 +60,29 @@ impl Members {
         Self::from(&newest)
     }
 
-    /// Who has the third vote of two machines.
+    /// Returns who casts the third vote in addition to two nodes.
     pub fn third_vote(&self) -> ThirdVote {
-        let with = self.lists.iter().filter(|list| list.contains(&SEAT)).count();
+        let with = self.lists.iter().filter(|list| list.contains(&TIE_BREAKER)).count();
         match with {
             0 => ThirdVote::Machine,
-            all if all == self.lists.len() => ThirdVote::Seat,
-            _ => ThirdVote::Both,
+            all if all == self.lists.len() => ThirdVote::TieBreaker,
+            _ => ThirdVote::Joint,
         }
     }
 
-    /// The other one of two machines, if one of the lists is theirs.
+    /// Returns the other node, if one of the lists is that of a two-node cluster.
     pub fn partner(&self, me: VoterId) -> Option<VoterId> {
-        let pair = self.lists.iter().find(|list| list.contains(&SEAT) && list.contains(&me))?;
-        pair.iter().copied().find(|voter| *voter != SEAT && *voter != me)
+        let pair = self.lists.iter().find(|list| list.contains(&TIE_BREAKER) && list.contains(&me))?;
+        pair.iter().copied().find(|voter| *voter != TIE_BREAKER && *voter != me)
     }
 
-    /// Whether a voter is on a list.
+    /// Returns whether a voter is in any list.
     pub fn contains(&self, voter: VoterId) -> bool {
         self.lists.iter().any(|list| list.contains(&voter))
     }
 
-    /// Whether these make a majority of every list.
-    pub fn are_led_by(&self, voters: &BTreeSet<VoterId>) -> bool {
+    /// Returns whether `voters` contains a majority of every list.
+    pub fn is_quorum(&self, voters: &BTreeSet<VoterId>) -> bool {
         !self.lists.is_empty() && self.lists.iter().all(|l| l.intersection(voters).count() >= majority(l.len()))
     }
 }
@@ -96,8 +98,9 @@ impl From<&StoredMembership> for Members {
     }
 }
 
-/// What brings raft's members one step closer to these; `None` when they are so. `learners` are the machines that can be reached and
-/// do not vote, `known` all that the configuration names.
+/// Returns the next change that brings Raft's membership closer to `voters`, or `None` if it
+/// matches. `learners` are the reachable machines that do not vote, and `known` are all configured
+/// machines.
 pub(super) fn next_step(
     stored: &StoredMembership,
     voters: &BTreeSet<VoterId>,
@@ -119,40 +122,48 @@ pub(super) fn next_step(
 }
 
 impl Quorum {
-    /// What brings raft's own members closer to the voters of the log, if they differ and this voter leads. `reached` are the machines
-    /// that are heard: one that does not vote yet learns the log from then on. `seat`: the third seat of a pair votes, too.
-    pub fn members_step(
+    /// Returns the next change that brings Raft's membership closer to `voters`, if they differ and
+    /// this voter is the leader.
+    ///
+    /// Machines in `reachable` that do not vote become learners. With `tie_breaker`, the
+    /// tie-breaker of a pair is also a voter.
+    pub fn next_membership_change(
         &self,
         voters: &BTreeSet<VoterId>,
-        seat: bool,
-        reached: &BTreeSet<VoterId>,
-    ) -> Option<MembersStep> {
+        tie_breaker: bool,
+        reachable: &BTreeSet<VoterId>,
+    ) -> Option<MembershipChange> {
         if voters.is_empty() || !self.is_leader() {
             return None;
         }
-        let learners = reached.intersection(&self.known).copied().collect();
-        let with_seat = |voters: &BTreeSet<VoterId>| voters.iter().copied().chain(seat.then_some(SEAT)).collect();
-        let (voters, known) = (with_seat(voters), with_seat(&self.known));
-        next_step(&self.raft.metrics().borrow().membership_config, &voters, &learners, &known).map(MembersStep)
+        let learners = reachable.intersection(&self.configured).copied().collect();
+        let with_tie_breaker =
+            |voters: &BTreeSet<VoterId>| voters.iter().copied().chain(tie_breaker.then_some(TIE_BREAKER)).collect();
+        let (voters, known) = (with_tie_breaker(voters), with_tie_breaker(&self.configured));
+        next_step(&self.raft.metrics().borrow().membership_config, &voters, &learners, &known).map(MembershipChange)
     }
 
-    /// The other one of two machines, by the newest list in the log here.
+    /// Returns the other node of a two-node cluster, according to the newest local membership.
     pub fn partner(&self) -> Option<VoterId> {
-        let members = Members::of(&self.raft);
+        let members = Members::from_raft(&self.raft);
         if members.lists.is_empty() { self.first_partner } else { members.partner(self.me) }
     }
 
-    /// Who has the third vote of two machines, by the newest list in the log here.
+    /// Returns who casts the third vote, according to the newest local membership.
     pub fn third_vote(&self) -> ThirdVote {
-        let members = Members::of(&self.raft);
-        // Raft publishes its members only some time after the start.
-        if members.lists.is_empty() && self.first_partner.is_some() { ThirdVote::Seat } else { members.third_vote() }
+        let members = Members::from_raft(&self.raft);
+        // Raft publishes its membership only some time after it starts.
+        if members.lists.is_empty() && self.first_partner.is_some() {
+            ThirdVote::TieBreaker
+        } else {
+            members.third_vote()
+        }
     }
 
-    /// Carries such a step out; waits until it is committed.
-    pub async fn change_members(&self, step: MembersStep) -> Result<(), QuorumError> {
-        // openraft never answers a leader that was deposed and then overtaken by a snapshot.
-        let done = timeout(MEMBERS_DEADLINE, self.raft.change_membership(step.0, true)).await;
+    /// Applies a membership change and waits until it is committed.
+    pub async fn change_membership(&self, step: MembershipChange) -> Result<(), QuorumError> {
+        // openraft never responds if the leader is deposed and then receives a snapshot.
+        let done = timeout(MEMBERSHIP_CHANGE_TIMEOUT, self.raft.change_membership(step.0, true)).await;
         let done = done.map_err(|_| QuorumError::Raft("the membership change timed out".to_owned()))?;
         done.map(drop).map_err(|error| QuorumError::Raft(error.to_string()))
     }
@@ -175,14 +186,14 @@ mod tests {
     #[test]
     fn a_majority_of_every_list_is_needed() {
         let of = |lists: &[&[u8]]| Members { index: 1, lists: lists.iter().map(|l| set(l)).collect() };
-        assert!(of(&[&[1, 2, 3]]).are_led_by(&set(&[1, 3, 4])));
-        assert!(!of(&[&[1, 2, 3], &[2, 3, 4, 5]]).are_led_by(&set(&[1, 2, 3])));
-        assert!(of(&[&[1, 2, 3], &[2, 3, 4, 5]]).are_led_by(&set(&[2, 3, 4])));
-        assert!(!of(&[]).are_led_by(&set(&[1])));
+        assert!(of(&[&[1, 2, 3]]).is_quorum(&set(&[1, 3, 4])));
+        assert!(!of(&[&[1, 2, 3], &[2, 3, 4, 5]]).is_quorum(&set(&[1, 2, 3])));
+        assert!(of(&[&[1, 2, 3], &[2, 3, 4, 5]]).is_quorum(&set(&[2, 3, 4])));
+        assert!(!of(&[]).is_quorum(&set(&[1])));
     }
 
     #[test]
-    fn who_votes_has_learnt_before_and_who_left_the_configuration_goes_last() {
+    fn voters_start_as_learners_and_removed_nodes_go_last() {
         let step = |stored: &StoredMembership, voters: &[u8], learners: &[u8], known: &[u8]| {
             next_step(stored, &set(voters), &set(learners), &set(known))
         };
@@ -195,7 +206,7 @@ mod tests {
         assert_eq!(step(&four, &[1, 2, 3], &[4], &[1, 2, 3, 4]), None);
         let all = Some(ChangeMembers::ReplaceAllVoters([1, 2, 3, 4].into()));
         assert_eq!(step(&four, &[1, 2, 3, 4], &[], &[1, 2, 3, 4]), all);
-        // A leader that died between the two lists left them: the next one goes on.
+        // If a leader fails during joint consensus, the next leader completes the change.
         let joint = stored(&[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4]);
         assert_eq!(step(&joint, &[1, 2, 3, 4], &[], &[1, 2, 3, 4]), all);
         let forget = ChangeMembers::RemoveNodes([3].into());

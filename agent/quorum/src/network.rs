@@ -1,4 +1,4 @@
-//! openraft's network, over the channel.
+//! Implements openraft's network traits on the RPC channel.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -15,61 +15,62 @@ use serde::de::DeserializeOwned;
 
 use super::{
     log::Log,
-    seat::{SEAT, Seat, is_about_seat},
+    tie_breaker::{TIE_BREAKER, TieBreaker, is_tie_breaker_entry},
     types::{Snapshot, TypeConfig, Vote, voter_id},
-    wire::{self, Append, RequestVote, SnapshotHead, method},
+    wire::{self, Append, RequestVote, SnapshotHeader, method},
 };
 use baton_backplane::channel::{Channel, MESSAGE_BYTES_MAX, RpcError};
 use baton_cluster::ids::VoterId;
 
-/// How long an append or a vote may take, a slow disk at the other end included. A dead link costs nothing of it: the
-/// request is on its way over the others, or goes again over the next connection.
+/// The timeout for an append or a vote, which allows for a slow disk on the peer. A failed link
+/// adds no delay, because the request is also sent on the other links, or resent on the next
+/// connection.
 const RPC_DEADLINE: Duration = Duration::from_millis(500);
-/// How long a snapshot may take, its fsync at the other end included.
+/// The timeout for a snapshot transfer, including the peer's fsync.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(3);
-/// Bytes of an append, at most; a larger one is sent as several.
+/// The maximum size of an append request. Larger requests are split.
 const APPEND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
-/// Before a peer that could not be reached is tried again.
+/// The delay before an unreachable peer is retried.
 const BACKOFF: Duration = Duration::from_millis(20);
 
-/// Makes the network to each peer.
+/// Creates the client for each peer.
 pub(super) struct Network {
     pub channel: Arc<Channel>,
     pub log: Log,
-    pub seat: Arc<Seat>,
+    pub tie_breaker: Arc<TieBreaker>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, _node: &()) -> Peer {
-        // A number that is no voter's is answered by the channel: "no peer".
+        // The channel rejects an ID that belongs to no voter.
         let peer = voter_id(target).unwrap_or(VoterId(0));
-        let seat = (peer == SEAT).then(|| Arc::clone(&self.seat));
-        Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), seat }
+        let tie_breaker = (peer == TIE_BREAKER).then(|| Arc::clone(&self.tie_breaker));
+        Peer { peer, channel: Arc::clone(&self.channel), log: self.log.clone(), tie_breaker }
     }
 }
 
-/// The network to one peer.
+/// The Raft client for one peer.
 pub(super) struct Peer {
     peer: VoterId,
     channel: Arc<Channel>,
     log: Log,
-    /// Set where the peer is no machine, and this one may answer for it.
-    seat: Option<Arc<Seat>>,
+    /// Set if the peer is the tie-breaker, for which this node may respond locally.
+    tie_breaker: Option<Arc<TieBreaker>>,
 }
 
-/// Nobody answers for the third seat here.
+/// This node does not hold the tie-breaker vote.
 #[derive(Debug, thiserror::Error)]
 #[error("the other node holds its own vote")]
-struct Empty;
+struct TieBreakerUnavailable;
 
-/// Why a request brought no answer.
-enum Failure {
-    /// Try again after the backoff.
+/// The reason why a request got no response.
+enum CallFailure {
+    /// Retry after the backoff.
     Unreachable(Unreachable),
-    /// The deadline took its time already: try again at once.
-    Late(NetworkError),
+    /// Retry immediately, because the timeout has already caused a delay.
+    TimedOut(NetworkError),
 }
 
 impl Peer {
@@ -78,25 +79,25 @@ impl Peer {
         method: u8,
         body: Result<Bytes, serde_json::Error>,
         deadline: Duration,
-    ) -> Result<T, Failure> {
-        let body = body.map_err(|error| Failure::Unreachable(Unreachable::new(&error)))?;
+    ) -> Result<T, CallFailure> {
+        let body = body.map_err(|error| CallFailure::Unreachable(Unreachable::new(&error)))?;
         match self.channel.call(self.peer, method, body, deadline).await {
-            Ok(reply) => wire::decode(&reply).map_err(|error| Failure::Unreachable(Unreachable::new(&error))),
-            Err(error @ (RpcError::Deadline(_) | RpcError::Restarted(_))) => {
-                Err(Failure::Late(NetworkError::new(&error)))
+            Ok(reply) => wire::decode(&reply).map_err(|error| CallFailure::Unreachable(Unreachable::new(&error))),
+            Err(error @ (RpcError::Timeout(_) | RpcError::Restarted(_))) => {
+                Err(CallFailure::TimedOut(NetworkError::new(&error)))
             }
-            Err(error) => Err(Failure::Unreachable(Unreachable::new(&error))),
+            Err(error) => Err(CallFailure::Unreachable(Unreachable::new(&error))),
         }
     }
 }
 
 type CallError<E> = RPCError<u64, (), RaftError<u64, E>>;
 
-impl<E: std::error::Error> From<Failure> for CallError<E> {
-    fn from(failure: Failure) -> Self {
+impl<E: std::error::Error> From<CallFailure> for CallError<E> {
+    fn from(failure: CallFailure) -> Self {
         match failure {
-            Failure::Unreachable(error) => Self::Unreachable(error),
-            Failure::Late(error) => Self::Network(error),
+            CallFailure::Unreachable(error) => Self::Unreachable(error),
+            CallFailure::TimedOut(error) => Self::Network(error),
         }
     }
 }
@@ -107,19 +108,28 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: Append,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError<openraft::error::Infallible>> {
-        if let Some(seat) = &self.seat {
+        if let Some(tie_breaker) = &self.tie_breaker {
             let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-            let answers = seat.answers(last.map(|id| id.index)).await;
-            return if answers { Ok(AppendEntriesResponse::Success) } else { Err(Unreachable::new(&Empty).into()) };
+            let responds = tie_breaker.responds(last.map(|id| id.index)).await;
+            return if responds {
+                Ok(AppendEntriesResponse::Success)
+            } else {
+                Err(Unreachable::new(&TieBreakerUnavailable).into())
+            };
         }
-        // Who is alone says so on its own disk first: if only the other had it, neither could lead.
-        if let Some(entry) = rpc.entries.iter().rfind(|entry| is_about_seat(&entry.payload)) {
-            let durable = self.log.durable(entry.log_id.index).await;
+        // A tie-breaker entry must be on this node's disk first. If only the other node had it,
+        // neither could lead.
+        if let Some(entry) = rpc.entries.iter().rfind(|entry| is_tie_breaker_entry(&entry.payload)) {
+            let durable = self.log.wait_durable(entry.log_id.index).await;
             durable.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
         }
-        // A leader appends before its own disk has the entry; nobody may hear of a commit before that (see `log`).
+        // A leader appends before the entry is on its own disk, and must not reveal a commit until
+        // it is (see `log`).
         if let Some(committed) = rpc.leader_commit {
-            self.log.durable(committed.index).await.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+            self.log
+                .wait_durable(committed.index)
+                .await
+                .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
         }
         let body = wire::encode(&rpc);
         if body.as_ref().is_ok_and(|body| body.len() > APPEND_BYTES_MAX) && rpc.entries.len() > 1 {
@@ -134,10 +144,10 @@ impl RaftNetwork<TypeConfig> for Peer {
         rpc: RequestVote,
         _option: RPCOption,
     ) -> Result<VoteResponse<u64>, CallError<openraft::error::Infallible>> {
-        if let Some(seat) = &self.seat {
-            let answers = seat.answers(rpc.last_log_id.map(|id| id.index)).await;
+        if let Some(tie_breaker) = &self.tie_breaker {
+            let responds = tie_breaker.responds(rpc.last_log_id.map(|id| id.index)).await;
             let granted = || VoteResponse::new(rpc.vote, rpc.last_log_id, true);
-            return if answers { Ok(granted()) } else { Err(Unreachable::new(&Empty).into()) };
+            return if responds { Ok(granted()) } else { Err(Unreachable::new(&TieBreakerUnavailable).into()) };
         }
         Ok(self.call(method::VOTE, wire::encode(&rpc), RPC_DEADLINE).await?)
     }
@@ -147,7 +157,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         _rpc: InstallSnapshotRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, CallError<openraft::error::InstallSnapshotError>> {
-        // openraft calls this from its own full_snapshot alone, which is replaced below.
+        // openraft calls this only from its default `full_snapshot`, which is overridden below.
         let error = std::io::Error::other("snapshots are sent as a whole, not in chunks");
         Err(RPCError::Unreachable(Unreachable::new(&error)))
     }
@@ -159,19 +169,23 @@ impl RaftNetwork<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        if let Some(seat) = &self.seat {
-            // What it covers is on this machine's disk.
-            let answers = seat.answers(None).await;
-            return if answers { Ok(SnapshotResponse::new(vote)) } else { Err(Unreachable::new(&Empty).into()) };
+        if let Some(tie_breaker) = &self.tie_breaker {
+            // The entries that the snapshot covers are already on the local disk.
+            let responds = tie_breaker.responds(None).await;
+            return if responds {
+                Ok(SnapshotResponse::new(vote))
+            } else {
+                Err(Unreachable::new(&TieBreakerUnavailable).into())
+            };
         }
-        let head = SnapshotHead { vote, meta: snapshot.meta };
+        let head = SnapshotHeader { vote, meta: snapshot.meta };
         let body = wire::encode_snapshot(&head, snapshot.snapshot.get_ref());
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             reply = self.call(method::SNAPSHOT, body, SNAPSHOT_DEADLINE) => match reply {
                 Ok(reply) => Ok(reply),
-                Err(Failure::Unreachable(error)) => Err(StreamingError::Unreachable(error)),
-                Err(Failure::Late(error)) => Err(StreamingError::Network(error)),
+                Err(CallFailure::Unreachable(error)) => Err(StreamingError::Unreachable(error)),
+                Err(CallFailure::TimedOut(error)) => Err(StreamingError::Network(error)),
             },
         }
     }

@@ -1,4 +1,4 @@
-//! Answers the requests of the other voters.
+//! Handles the RPC requests of the other voters.
 
 use std::{
     io::Cursor,
@@ -16,10 +16,10 @@ use super::{
     log::Log,
     members::Members,
     mismatches::Mismatches,
-    seat::{Seat, may_append},
-    state_machine::{Keeper, Shared},
+    state_machine::{SharedAppliedState, SnapshotStore},
+    tie_breaker::{TieBreaker, may_append},
     types::{LogId, Raft, Snapshot, node_id},
-    wire::{self, Append, Proposed, RequestVote, WhoAmI, WouldVote, YouAre, method},
+    wire::{self, Append, IdentityQuery, IdentityResponse, PreVoteRequest, ProposeResponse, RequestVote, method},
 };
 use baton_backplane::channel::Handler;
 use baton_cluster::{
@@ -28,77 +28,79 @@ use baton_cluster::{
     pair::ThirdVote,
 };
 
-/// What the answers are made from.
-pub(super) struct Service {
+pub(super) struct RpcService {
     pub me: VoterId,
     pub voters: Vec<VoterId>,
-    /// Whether this voter's log was empty at its start.
-    pub first: bool,
+    /// Whether this voter's log was empty when it started.
+    pub is_first_start: bool,
     pub log: Log,
-    pub snapshots: Keeper,
-    pub view: Shared,
-    pub seat: Arc<Seat>,
-    /// Empty until this voter may take part.
+    pub snapshots: SnapshotStore,
+    pub view: SharedAppliedState,
+    pub tie_breaker: Arc<TieBreaker>,
+    /// Unset until this voter may take part in Raft.
     pub raft: OnceLock<Raft>,
-    /// What is done with what other voters propose, before it goes into the log here.
-    pub complete: OnceLock<Complete>,
+    pub proposal_hook: OnceLock<ProposalHook>,
     /// The differing member lists that have been logged.
     pub mismatches: Mismatches,
 }
 
-/// What an entry of another voter becomes before it goes into the log here.
-pub type Complete = Box<dyn Fn(Entry) -> BoxFuture<'static, Entry> + Send + Sync>;
+/// Transforms an entry that another voter has forwarded, before it is appended to the log.
+pub type ProposalHook = Box<dyn Fn(Entry) -> BoxFuture<'static, Entry> + Send + Sync>;
 
-impl Service {
-    /// The handler for the channel.
+impl RpcService {
+    /// Returns the request handler for the channel.
     pub fn handler(self: &Arc<Self>) -> Handler {
         let service = Arc::clone(self);
         Arc::new(move |peer, method, body| {
             let service = Arc::clone(&service);
-            Box::pin(async move { service.answer(peer, method, body).await })
+            Box::pin(async move { service.handle(peer, method, body).await })
         })
     }
 
-    async fn answer(&self, peer: VoterId, method: u8, body: Bytes) -> Result<Bytes, String> {
+    async fn handle(&self, peer: VoterId, method: u8, body: Bytes) -> Result<Bytes, String> {
         let text = |error: serde_json::Error| error.to_string();
-        if method == method::WHO_AM_I {
-            let asked: WhoAmI = wire::decode(&body).map_err(text)?;
-            if asked.voters != self.voters && self.mismatches.is_new(peer, &asked.voters) {
+        if method == method::IDENTITY {
+            let query: IdentityQuery = wire::decode(&body).map_err(text)?;
+            if query.voters != self.voters && self.mismatches.is_new(peer, &query.voters) {
                 let list = |voters: &[VoterId]| voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 tracing::warn!(
                     member = %peer.name(),
-                    remote_ids = list(&asked.voters),
+                    remote_ids = list(&query.voters),
                     local_ids = list(&self.voters),
                     "member list mismatch; use the same [[voter]] sections on all members"
                 );
             }
-            let members = self.raft.get().map(Members::of).filter(|members| !members.lists.is_empty());
-            if members.is_none() && !self.first {
-                // There is a log, and so perhaps a cluster: the asker must not think that there is none.
+            let members = self.raft.get().map(Members::from_raft).filter(|members| !members.lists.is_empty());
+            if members.is_none() && !self.is_first_start {
+                // This voter has a log, so a cluster may exist. The caller must not conclude that
+                // there is none.
                 return Err("this member is starting".to_owned());
             }
-            let alone = self.seat.is_alone();
-            let answer = YouAre { voters: self.voters.clone(), incarnation: self.incarnation(peer), members, alone };
+            let alone = self.tie_breaker.is_alone();
+            let answer =
+                IdentityResponse { voters: self.voters.clone(), incarnation: self.incarnation(peer), members, alone };
             return wire::encode(&answer).map_err(text);
         }
         let raft = self.raft.get().ok_or("this member is starting")?;
-        let votes = matches!(method, method::VOTE | method::WOULD_VOTE);
-        // A third machine that comes or goes has a vote too, and refuses it where its log is longer.
+        let is_vote = matches!(method, method::VOTE | method::PRE_VOTE);
+        // A third member that is joining or leaving also votes, and refuses its vote if its log is
+        // longer.
         let yields = || {
             let leads = raft.metrics().borrow().current_leader == Some(node_id(self.me));
-            !leads && Members::of(raft).third_vote() != ThirdVote::Seat
+            !leads && Members::from_raft(raft).third_vote() != ThirdVote::TieBreaker
         };
-        let _inside = self
-            .seat
-            .let_in(peer, votes, yields)
+        let _guard = self
+            .tie_breaker
+            .admit_request(peer, is_vote, yields)
             .await
             .ok_or("this node has fenced the other node and is running alone")?;
         match method {
             method::APPEND => {
                 let request: Append = wire::decode(&body).map_err(text)?;
                 let applied = raft.metrics().borrow().last_applied;
-                if let Some(commit) = commit_alone(&request, applied) {
-                    // What is wrong with it is wrong with the whole request too, whose answer says so.
+                if let Some(commit) = commit_only_request(&request, applied) {
+                    // If this request is rejected, so is the full request, whose response reports
+                    // that.
                     raft.append_entries(commit).await.map_err(|error| error.to_string())?;
                 }
                 let reply = raft.append_entries(request).await.map_err(|error| error.to_string())?;
@@ -118,33 +120,34 @@ impl Service {
             }
             method::PROPOSE => {
                 let mut entry: Entry = wire::decode(&body).map_err(text)?;
-                if let Some(complete) = self.complete.get() {
-                    entry = complete(entry).await;
+                if let Some(hook) = self.proposal_hook.get() {
+                    entry = hook(entry).await;
                 }
                 if !may_append(self.me, &entry) {
                     return Err("this change must be confirmed by the other node first".to_owned());
                 }
                 wire::encode(&propose(raft, entry).await).map_err(text)
             }
-            method::WOULD_VOTE => {
-                let asked: WouldVote = wire::decode(&body).map_err(text)?;
+            method::PRE_VOTE => {
+                let query: PreVoteRequest = wire::decode(&body).map_err(text)?;
                 if let Err(reason) = &raft.metrics().borrow().running_state {
-                    // The agent may live on for a moment.
+                    // The agent may keep running briefly after Raft has stopped.
                     return Err(format!("Raft has stopped on this member: {reason}"));
                 }
-                wire::encode(&(asked.last >= self.log.last())).map_err(text)
+                wire::encode(&(query.last >= self.log.last())).map_err(text)
             }
             _ => Err(format!("unknown method {method}")),
         }
     }
 
-    /// A voter's newest incarnation in the state or in the log behind it, committed or not.
+    /// Returns a voter's newest incarnation in the state or in later log entries, whether or not
+    /// they are committed.
     pub fn incarnation(&self, voter: VoterId) -> Incarnation {
         let (mut newest, applied) = {
             let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
             (view.state.newest_incarnation(voter).unwrap_or(0), view.applied.map(|id| id.index))
         };
-        self.log.entries_behind(applied, |entry| {
+        self.log.for_each_entry_after(applied, |entry| {
             if let EntryPayload::Normal(Entry::Barrier { voter: of, incarnation }) = &entry.payload
                 && *of == voter
             {
@@ -155,20 +158,24 @@ impl Service {
     }
 }
 
-/// The same request without its entries, where it also says that earlier ones are committed: a heartbeat that the leader might have sent.
+/// Returns a copy of `request` without its entries, if it also commits earlier entries. The copy is
+/// a heartbeat that the leader could have sent.
 ///
-/// openraft applies nothing before a request's entries are on disk. A new owner would wait for the write of whatever follows its takeover.
-fn commit_alone(request: &Append, applied: Option<LogId>) -> Option<Append> {
+/// openraft applies nothing until a request's entries are on disk. Without the copy, a new owner
+/// would wait for the write of the entries that follow its takeover.
+fn commit_only_request(request: &Append, applied: Option<LogId>) -> Option<Append> {
     let Append { vote, prev_log_id, leader_commit, .. } = *request;
-    let is_news = !request.entries.is_empty() && leader_commit.min(prev_log_id) > applied;
-    is_news.then(|| Append { vote, prev_log_id, entries: Vec::new(), leader_commit })
+    let advances_commit = !request.entries.is_empty() && leader_commit.min(prev_log_id) > applied;
+    advances_commit.then(|| Append { vote, prev_log_id, entries: Vec::new(), leader_commit })
 }
 
-/// Appends an entry here, if this voter leads.
-pub(super) async fn propose(raft: &Raft, entry: Entry) -> Proposed {
+/// Appends an entry to the local log, if this voter is the leader.
+pub(super) async fn propose(raft: &Raft, entry: Entry) -> ProposeResponse {
     match raft.client_write(entry).await {
-        Ok(written) => Proposed::Applied(written.data),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Proposed::NotLeader(forward.leader_id),
-        Err(_) => Proposed::Unknown,
+        Ok(written) => ProposeResponse::Applied(written.data),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+            ProposeResponse::NotLeader(forward.leader_id)
+        }
+        Err(_) => ProposeResponse::Unknown,
     }
 }

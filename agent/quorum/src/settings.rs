@@ -1,39 +1,44 @@
-//! openraft's settings, and why they are what they are.
+//! openraft's settings and the reasons for them.
 //!
-//! **0.9.25, not 0.10.** 0.10 has leader transfer and pre-vote but is an alpha whose storage interfaces still move. Both
-//! can be had in 0.9: a leader that steps aside stops its heartbeats and another voter is elected; and
-//! [`super::Quorum::elect`] asks the voters before it spends a term.
+//! **Version 0.9.25, not 0.10.** Version 0.10 has leader transfer and pre-vote, but is an alpha
+//! with unstable storage interfaces. Both features are emulated here. A leader transfers leadership
+//! by stopping its heartbeats until another voter is elected, and [`super::Quorum::elect`] queries
+//! the voters before it increases the term.
 //!
-//! **Elections** are called by the cluster core alone (`enable_elect = false`), which sees the heartbeats of the kernel;
-//! raft's own heartbeats detect nothing. They are rare, and only repair: an append that failed is tried again at once
-//! anyway, so what a heartbeat brings is the committed position when the request that carried it was lost, and the news
-//! of a newer term to a leader that was cut off.
+//! **Elections** are started only by the cluster core (`enable_elect = false`), based on the
+//! kernel's heartbeats. Raft's own heartbeats are infrequent and are not used for failure
+//! detection. A failed append is retried immediately anyway, so they only deliver a commit index
+//! whose request was lost, and reveal a newer term to a leader that was partitioned.
 //!
-//! **Commit.** A new committed position is sent to each follower at once (openraft's `ReplicateCommitted` turns into an
-//! append without entries when nothing else is on its way), not with the next heartbeat.
+//! **Commit.** A new commit index is sent to each follower immediately, without waiting for a
+//! heartbeat. openraft's `ReplicateCommitted` becomes an empty append if no other request is in
+//! flight.
 //!
-//! **The leader lease** (`election_timeout_max`): a voter refuses to vote for this long after it heard of the leader. A
-//! candidate stands only after the hold (1.3 L + 0.5 ms), so with a lease of L it is never in the way of a takeover; it
-//! only delays a planned hand-over by up to L. `election_timeout_min` must be smaller and does nothing else here: the
-//! deadlines of requests are our own (see [`super::types::Runtime`]).
+//! **The leader lease** (`election_timeout_max`) is the time for which a voter refuses to vote
+//! after a message from the leader. A candidate starts an election only after the hold (1.3 L + 0.5
+//! ms), so a leader lease of L never delays a failover. It delays a planned leader transfer by up
+//! to L. `election_timeout_min` must be smaller and has no other effect, because Baton sets its own
+//! request timeouts (see [`super::types::Runtime`]).
 //!
-//! **The tick** is one and a half heartbeats and wakes the thread about ten times a second.
+//! **The tick** is one and a half heartbeat intervals, and wakes the thread about ten times per
+//! second.
 
 use openraft::{Config, SnapshotPolicy};
 
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
-/// Between two heartbeats of raft, in milliseconds.
+/// The interval of Raft's heartbeats.
 const HEARTBEAT_MS: u64 = 70;
-/// Entries after which a snapshot is taken.
+/// The default number of entries between snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1024;
-/// Entries kept behind a snapshot, so that a voter that was away briefly needs no snapshot.
+/// The number of entries that are kept although a snapshot covers them, so that a briefly absent
+/// voter needs no snapshot.
 const KEPT_ENTRIES: u64 = 512;
-/// Entries in one append.
+/// The maximum number of entries in one append request.
 const APPEND_ENTRIES_MAX: u64 = 128;
 
-/// The settings for a cluster with this lease.
-pub(super) fn raft(cluster: &str, lease_ns: Nanos, snapshot_entries: Option<u64>) -> Config {
+/// Returns the settings for a cluster with this lease duration.
+pub(super) fn raft_config(cluster: &str, lease_ns: Nanos, snapshot_entries: Option<u64>) -> Config {
     let lease_ms = (lease_ns / MILLISECOND).max(2);
     let snapshot_entries = snapshot_entries.unwrap_or(SNAPSHOT_ENTRIES);
     Config {
@@ -43,7 +48,8 @@ pub(super) fn raft(cluster: &str, lease_ns: Nanos, snapshot_entries: Option<u64>
         heartbeat_interval: HEARTBEAT_MS,
         max_payload_entries: APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
-        // A follower this far behind gets a snapshot; more than the entries that are always kept.
+        // A follower that lags this far gets a snapshot. The value must exceed the number of
+        // entries that are always kept.
         replication_lag_threshold: 2 * snapshot_entries,
         max_in_snapshot_log_to_keep: KEPT_ENTRIES.min(snapshot_entries / 2),
         purge_batch_size: 64.min(snapshot_entries),

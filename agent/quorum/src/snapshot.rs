@@ -1,6 +1,9 @@
-//! The snapshot file: the state after some entry, so that the log behind it can be short.
+//! The snapshot file, which stores the state as of one entry so that the log can be purged. It is
+//! replaced atomically by a rename.
 //!
-//! `magic 7 bytes | version 1 byte | crc32c u32 | length of the description u32 | description (JSON) | state (JSON)`, replaced by rename.
+//! ```text
+//! magic [u8; 7] | version u8 | crc32c u32 | metadata length u32 | metadata JSON | state JSON
+//! ```
 
 use baton_host::files::write_atomic;
 use std::{
@@ -12,68 +15,61 @@ use std::{
 use super::types::{Snapshot, SnapshotMeta};
 
 const MAGIC: &[u8; 7] = b"BTNSNAP";
-/// How a state is written: the digit behind the magic word. A program that knows the first version alone would leave out what the
-/// second one adds, and decide by the rest: so it must not take the file for its own.
+/// The format version, which is the digit after the magic bytes.
+///
+/// An agent that knows only version 1 would ignore the fields that version 2 adds and make wrong
+/// decisions, so it must reject such a file.
 pub type Version = u8;
-/// What every version of the program reads.
-pub const FIRST: Version = b'1';
-/// Voters or lease have changed since the cluster was formed.
-pub const VOTERS: Version = b'2';
+/// The format that all versions of the agent can read.
+pub const VERSION_1: Version = b'1';
+/// The format for a state whose voters or lease duration have changed since the cluster was formed.
+pub const VERSION_2: Version = b'2';
 const HEADER_BYTES: usize = 16;
 
-/// Why the snapshot could not be read.
+/// An error from reading or writing the snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The file could not be read or written.
     #[error("cannot read or write the snapshot at {}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The file is damaged; it is only ever replaced as a whole, so this is the disk's doing.
+    Io { path: PathBuf, source: io::Error },
+    /// The file is only ever replaced atomically, so corruption indicates a disk fault.
     #[error(
         "the snapshot {} is corrupt, and the Raft log cannot be used without it. To rejoin, stop the \
                  agent, move the data directory away, check the disk, and add this machine again with a new \
                  member ID", path.display()
     )]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The file is sound, but its state is not what this version expects.
+    Corrupt { path: PathBuf },
+    /// The file is intact, but this version cannot decode its state.
     #[error("cannot decode the snapshot in {}; start the agent version that wrote it", path.display())]
     Unreadable {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// The cause.
         source: serde_json::Error,
     },
 }
 
 /// The newest snapshot, in memory and on disk.
 #[derive(Clone)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotFile {
     path: PathBuf,
-    current: Arc<Mutex<Option<Stored>>>,
-    /// Held while the file is replaced: a snapshot that is being built and one that is installed may meet.
+    current: Arc<Mutex<Option<StoredSnapshot>>>,
+    /// Held while the file is replaced, because one snapshot may be built while another is
+    /// installed.
     writing: Arc<Mutex<()>>,
 }
 
 #[derive(Clone)]
-struct Stored {
+struct StoredSnapshot {
     meta: SnapshotMeta,
     version: Version,
     data: Arc<Vec<u8>>,
 }
 
-impl Snapshots {
-    /// Reads the snapshot in `folder`, if there is one.
-    pub fn open(folder: &Path) -> Result<Self, SnapshotError> {
-        let path = folder.join("snapshot");
+impl SnapshotFile {
+    /// Reads the snapshot in `dir`, if there is one.
+    pub fn open(dir: &Path) -> Result<Self, SnapshotError> {
+        let path = dir.join("snapshot");
         let current = match fs::read(&path) {
-            Ok(bytes) => Some(decode(&bytes).ok_or_else(|| SnapshotError::Damaged { path: path.clone() })?),
+            Ok(bytes) => Some(decode(&bytes).ok_or_else(|| SnapshotError::Corrupt { path: path.clone() })?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(SnapshotError::Io { path, source }),
         };
@@ -89,17 +85,18 @@ impl Snapshots {
         })
     }
 
-    /// Makes a snapshot the current one, durably, unless a newer one is. `version` is that of the state in `data`. Blocks on the disk.
+    /// Durably stores a snapshot, unless the current one is newer. `version` is the format of
+    /// `data`. Blocks on the disk.
     pub fn store(&self, meta: SnapshotMeta, version: Version, data: Vec<u8>) -> Result<(), SnapshotError> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         {
             let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-            let covers = |stored: &Stored| stored.meta.last_log_id > meta.last_log_id || stored.meta == meta;
+            let covers = |stored: &StoredSnapshot| stored.meta.last_log_id > meta.last_log_id || stored.meta == meta;
             if current.as_ref().is_some_and(covers) {
                 return Ok(());
             }
         }
-        let stored = Stored { meta, version, data: Arc::new(data) };
+        let stored = StoredSnapshot { meta, version, data: Arc::new(data) };
         encode(&stored)
             .and_then(|bytes| write_atomic(&self.path, &bytes))
             .map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
@@ -108,7 +105,7 @@ impl Snapshots {
     }
 }
 
-fn encode(stored: &Stored) -> io::Result<Vec<u8>> {
+fn encode(stored: &StoredSnapshot) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; HEADER_BYTES];
     serde_json::to_writer(&mut bytes, &stored.meta)?;
     let length = u32::try_from(bytes.len() - HEADER_BYTES).map_err(io::Error::other)?;
@@ -121,16 +118,17 @@ fn encode(stored: &Stored) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn decode(bytes: &[u8]) -> Option<Stored> {
+fn decode(bytes: &[u8]) -> Option<StoredSnapshot> {
     let header = bytes.get(..HEADER_BYTES)?;
     let checksum = u32::from_le_bytes(header[8..12].try_into().ok()?);
     let version = header[7];
-    if &header[..7] != MAGIC || !(FIRST..=VOTERS).contains(&version) || crc32c::crc32c(&bytes[12..]) != checksum {
+    if &header[..7] != MAGIC || !(VERSION_1..=VERSION_2).contains(&version) || crc32c::crc32c(&bytes[12..]) != checksum
+    {
         return None;
     }
     let length = usize::try_from(u32::from_le_bytes(header[12..16].try_into().ok()?)).ok()?;
     let (meta, data) = bytes[HEADER_BYTES..].split_at_checked(length)?;
-    Some(Stored { meta: serde_json::from_slice(meta).ok()?, version, data: Arc::new(data.to_vec()) })
+    Some(StoredSnapshot { meta: serde_json::from_slice(meta).ok()?, version, data: Arc::new(data.to_vec()) })
 }
 
 #[cfg(any(test, fuzzing))]
@@ -157,24 +155,24 @@ mod tests {
 
     #[test]
     fn the_newest_snapshot_survives_a_restart_and_an_older_one_does_not_replace_it() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let snapshots = Snapshots::open(folder.path()).expect("opens");
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let snapshots = SnapshotFile::open(dir.path()).expect("opens");
         assert!(snapshots.current().is_none());
-        snapshots.store(meta(7), FIRST, b"seven".to_vec()).expect("stored");
-        snapshots.store(meta(3), FIRST, b"three".to_vec()).expect("left alone");
-        let current = Snapshots::open(folder.path()).expect("opens").current().expect("there is one");
+        snapshots.store(meta(7), VERSION_1, b"seven".to_vec()).expect("stored");
+        snapshots.store(meta(3), VERSION_1, b"three".to_vec()).expect("left alone");
+        let current = SnapshotFile::open(dir.path()).expect("opens").current().expect("there is one");
         assert_eq!((current.meta, current.snapshot.into_inner()), (meta(7), b"seven".to_vec()));
     }
 
     #[test]
-    fn an_earlier_program_does_not_take_a_state_for_its_own_that_says_more() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let snapshots = Snapshots::open(folder.path()).expect("opens");
-        for (index, version, magic) in [(1, FIRST, b"BTNSNAP1"), (2, VOTERS, b"BTNSNAP2")] {
+    fn format_version_is_stored_after_the_magic() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let snapshots = SnapshotFile::open(dir.path()).expect("opens");
+        for (index, version, magic) in [(1, VERSION_1, b"BTNSNAP1"), (2, VERSION_2, b"BTNSNAP2")] {
             snapshots.store(meta(index), version, b"state".to_vec()).expect("stored");
-            assert!(fs::read(folder.path().join("snapshot")).expect("read").starts_with(magic));
+            assert!(fs::read(dir.path().join("snapshot")).expect("read").starts_with(magic));
             assert_eq!(
-                Snapshots::open(folder.path()).expect("opens").current().expect("there is one").meta,
+                SnapshotFile::open(dir.path()).expect("opens").current().expect("there is one").meta,
                 meta(index)
             );
         }
@@ -182,15 +180,15 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_is_refused() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        Snapshots::open(folder.path()).expect("opens").store(meta(7), FIRST, b"seven".to_vec()).expect("stored");
-        let path = folder.path().join("snapshot");
-        let sound = fs::read(&path).expect("read");
-        for bit in 0..sound.len() * 8 {
-            let mut bytes = sound.clone();
+        let dir = tempfile::tempdir().expect("temporary folder");
+        SnapshotFile::open(dir.path()).expect("opens").store(meta(7), VERSION_1, b"seven".to_vec()).expect("stored");
+        let path = dir.path().join("snapshot");
+        let intact = fs::read(&path).expect("read");
+        for bit in 0..intact.len() * 8 {
+            let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             fs::write(&path, bytes).expect("written");
-            assert!(matches!(Snapshots::open(folder.path()), Err(SnapshotError::Damaged { .. })), "bit {bit}");
+            assert!(matches!(SnapshotFile::open(dir.path()), Err(SnapshotError::Corrupt { .. })), "bit {bit}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! raft's state machine: it wraps the cluster's replicated state and hands each applied entry on to the core's driver.
+//! Raft's state machine, which wraps the replicated cluster state and forwards each applied entry
+//! to the event loop.
 
 use std::{
     io::Cursor,
@@ -15,17 +16,17 @@ use tokio::sync::mpsc;
 
 use super::{
     disk::DiskHealth,
-    snapshot::{self, SnapshotError, Snapshots},
+    snapshot::{self, SnapshotError, SnapshotFile},
     types::{Applied, LogEntry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig},
 };
 use baton_cluster::{entry::Entry, ids::Index, state::State};
 
-/// Between two looks whether a full disk has room again.
-const ROOM_LOOK: Duration = Duration::from_secs(1);
+/// The delay between attempts to write a snapshot to a full disk.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// How a state is to be written, so that no program reads it that would leave something out.
+/// Returns the format version that prevents older agents from reading only part of `state`.
 fn version(state: &State) -> snapshot::Version {
-    if state.has_first_voters() { snapshot::FIRST } else { snapshot::VOTERS }
+    if state.has_first_voters() { snapshot::VERSION_1 } else { snapshot::VERSION_2 }
 }
 
 #[cfg(any(test, fuzzing))]
@@ -38,52 +39,51 @@ baton_parsers::parser!("entries", |bytes| {
     }
 });
 
-/// What happened to the replicated state.
+/// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppliedEvent {
     /// An entry was applied.
     Entry {
-        /// Its index.
         index: Index,
-        /// The entry; `None` for raft's own blank and membership entries.
+        /// The entry; `None` for Raft's own blank and membership entries.
         entry: Option<Entry>,
-        /// What its compare-and-set said.
+        /// The result of the entry's compare-and-set.
         outcome: Result<(), String>,
     },
     /// The state was replaced by a snapshot.
     Restored {
-        /// The last entry that it covers.
+        /// The index of the last entry that the snapshot covers.
         index: Index,
-        /// The state.
         state: Box<State>,
     },
 }
 
-/// The events for the driver, in order. Not bounded, because raft cannot wait for the driver; accounted by [`Self::depth`].
+/// The ordered queue of events for the event loop. It is unbounded because Raft cannot wait for its
+/// consumer. [`Self::depth`] reports its length.
 pub struct AppliedEvents {
     receiver: mpsc::UnboundedReceiver<AppliedEvent>,
     depth: Arc<AtomicUsize>,
 }
 
 impl AppliedEvents {
-    /// The next event; `None` once raft has stopped.
+    /// Returns the next event, or `None` once Raft has stopped.
     pub async fn recv(&mut self) -> Option<AppliedEvent> {
         let event = self.receiver.recv().await;
-        self.taken(event)
+        self.count_received(event)
     }
 
-    /// The next event, if one waits.
+    /// Returns the next event, if one is queued.
     pub fn try_recv(&mut self) -> Option<AppliedEvent> {
         let event = self.receiver.try_recv().ok();
-        self.taken(event)
+        self.count_received(event)
     }
 
-    /// How many events wait.
+    /// Returns the number of queued events.
     pub fn depth(&self) -> usize {
         self.depth.load(Relaxed)
     }
 
-    fn taken(&self, event: Option<AppliedEvent>) -> Option<AppliedEvent> {
+    fn count_received(&self, event: Option<AppliedEvent>) -> Option<AppliedEvent> {
         if event.is_some() {
             self.depth.fetch_sub(1, Relaxed);
         }
@@ -91,80 +91,83 @@ impl AppliedEvents {
     }
 }
 
-/// The state as others may look at it.
-pub(super) type Shared = Arc<Mutex<View>>;
+pub(super) type SharedAppliedState = Arc<Mutex<AppliedState>>;
 
-/// The replicated state and the entry that it reflects.
+/// The replicated state and the last entry that was applied to it.
 #[derive(Clone, Default)]
-pub(super) struct View {
+pub(super) struct AppliedState {
     pub state: State,
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
 }
 
-/// The state machine.
-pub struct Machine {
-    view: Shared,
-    keeper: Keeper,
+pub struct StateMachine {
+    view: SharedAppliedState,
+    snapshot_store: SnapshotStore,
     events: mpsc::UnboundedSender<AppliedEvent>,
     depth: Arc<AtomicUsize>,
 }
 
-impl Machine {
-    /// The machine as the snapshot in `folder` says, or empty; with the events for the driver.
-    pub fn open(folder: &Path, disk: Arc<DiskHealth>) -> Result<(Self, AppliedEvents), SnapshotError> {
-        let snapshots = Snapshots::open(folder)?;
+impl StateMachine {
+    /// Restores the state machine from the snapshot in `dir`, or creates an empty one. Also returns
+    /// its event queue.
+    pub fn open(dir: &Path, disk: Arc<DiskHealth>) -> Result<(Self, AppliedEvents), SnapshotError> {
+        let snapshots = SnapshotFile::open(dir)?;
         let (events, receiver) = mpsc::unbounded_channel();
         let depth = Arc::new(AtomicUsize::new(0));
-        let machine =
-            Self { view: Shared::default(), keeper: Keeper { snapshots, disk }, events, depth: Arc::clone(&depth) };
-        if let Some(snapshot) = machine.keeper.snapshots.current() {
+        let machine = Self {
+            view: SharedAppliedState::default(),
+            snapshot_store: SnapshotStore { snapshots, disk },
+            events,
+            depth: Arc::clone(&depth),
+        };
+        if let Some(snapshot) = machine.snapshot_store.snapshots.current() {
             machine
                 .restore(&snapshot.meta, snapshot.snapshot.get_ref())
-                .map_err(|source| SnapshotError::Unreadable { path: folder.to_owned(), source })?;
+                .map_err(|source| SnapshotError::Unreadable { path: dir.to_owned(), source })?;
         }
         Ok((machine, AppliedEvents { receiver, depth }))
     }
 
-    /// What keeps the snapshots that other voters send.
-    pub(super) fn keeper(&self) -> Keeper {
-        self.keeper.clone()
+    /// Returns the store for snapshots that other voters send.
+    pub(super) fn snapshot_store(&self) -> SnapshotStore {
+        self.snapshot_store.clone()
     }
 
-    /// Whether there is a snapshot.
     pub(super) fn has_snapshot(&self) -> bool {
-        self.keeper.snapshots.current().is_some()
+        self.snapshot_store.snapshots.current().is_some()
     }
 
-    /// The last entry that the snapshot covers.
+    /// Returns the ID of the last entry that the snapshot covers.
     pub(super) fn snapshot_end(&self) -> Option<LogId> {
-        self.keeper.snapshots.current()?.meta.last_log_id
+        self.snapshot_store.snapshots.current()?.meta.last_log_id
     }
 
-    pub(super) fn view(&self) -> Shared {
+    pub(super) fn view(&self) -> SharedAppliedState {
         Arc::clone(&self.view)
     }
 
     fn restore(&self, meta: &SnapshotMeta, data: &[u8]) -> Result<(), serde_json::Error> {
         let state: State = serde_json::from_slice(data)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let view = View { state: state.clone(), applied: meta.last_log_id, membership: meta.last_membership.clone() };
+        let view =
+            AppliedState { state: state.clone(), applied: meta.last_log_id, membership: meta.last_membership.clone() };
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = view;
-        self.tell(AppliedEvent::Restored { index, state: Box::new(state) });
+        self.emit(AppliedEvent::Restored { index, state: Box::new(state) });
         Ok(())
     }
 
-    fn tell(&self, event: AppliedEvent) {
+    fn emit(&self, event: AppliedEvent) {
         self.depth.fetch_add(1, Relaxed);
         if self.events.send(event).is_err() {
-            // The driver is gone: the agent is stopping.
+            // The receiver was dropped, so the agent is stopping.
             self.depth.fetch_sub(1, Relaxed);
         }
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
@@ -191,21 +194,22 @@ impl RaftStateMachine<TypeConfig> for Machine {
                     (None, Ok(()))
                 }
                 EntryPayload::Normal(entry) => {
-                    // The effects are for the core, which applies the same entry to its own copy.
+                    // Discard the effects. The core obtains them by applying the entry to its own
+                    // copy of the state.
                     let outcome = view.state.apply(index, &entry).map(drop).map_err(|refusal| refusal.to_string());
                     (Some(entry), outcome)
                 }
             };
             view.applied = Some(log_id);
-            self.tell(AppliedEvent::Entry { index, entry, outcome: outcome.clone() });
+            self.emit(AppliedEvent::Entry { index, entry, outcome: outcome.clone() });
             all.push(Applied { index, outcome });
         }
         Ok(all)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Builder { view, keeper: self.keeper.clone() }
+        SnapshotBuilder { view, snapshot_store: self.snapshot_store.clone() }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
@@ -218,48 +222,59 @@ impl RaftStateMachine<TypeConfig> for Machine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let data = snapshot.into_inner();
-        // Read it first: what cannot be read must not become the snapshot on disk.
+        // Decode first, so that an unreadable snapshot never replaces the one on disk.
         let state: State =
             serde_json::from_slice(&data).map_err(|error| StorageIOError::read_snapshot(None, &error))?;
-        self.keeper.keep(meta, version(&state), &data).await?;
+        self.snapshot_store.store_with_retry(meta, version(&state), &data).await?;
         self.restore(meta, &data).map_err(|error| StorageIOError::read_snapshot(None, &error).into())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(self.keeper.snapshots.current())
+        Ok(self.snapshot_store.snapshots.current())
     }
 }
 
-/// Writes snapshots off the runtime's thread: the failover path must not wait for them.
+/// Writes snapshots on a blocking thread, so that the failover path never waits for them.
 #[derive(Clone)]
-pub(super) struct Keeper {
-    snapshots: Snapshots,
+pub(super) struct SnapshotStore {
+    snapshots: SnapshotFile,
     disk: Arc<DiskHealth>,
 }
 
-impl Keeper {
-    /// Keeps a snapshot that another voter sends, before raft hears of it. One try: whoever sent it repeats it.
+impl SnapshotStore {
+    /// Stores a snapshot from another voter before it is passed to Raft. This tries only once,
+    /// because the sender retries.
     ///
-    /// raft lets go of the entries that a snapshot covers while the machine still writes it. An agent that ended in between, with a disk
-    /// that is full or hangs, would have neither.
+    /// Raft purges the entries that a snapshot covers while the state machine is still writing it.
+    /// With a full or hung disk, a crash in between would lose both.
     pub async fn receive(&self, meta: &SnapshotMeta, data: &[u8]) -> Result<(), String> {
         let state: State = serde_json::from_slice(data).map_err(|error| error.to_string())?;
-        match self.store(meta, version(&state), data).await {
+        match self.try_store(meta, version(&state), data).await {
             Ok(true) => Ok(()),
             Ok(false) => Err("the disk is full".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Stores a snapshot. An error would end raft. A full disk is no reason for that while the log still has room, so this waits until it is
-    /// emptied.
-    async fn keep(&self, meta: &SnapshotMeta, version: snapshot::Version, data: &[u8]) -> Result<(), StorageError> {
-        while !self.store(meta, version, data).await? {}
+    /// Stores a snapshot, retrying while the disk is full. An error would stop Raft, which is
+    /// unnecessary while the log still has space.
+    async fn store_with_retry(
+        &self,
+        meta: &SnapshotMeta,
+        version: snapshot::Version,
+        data: &[u8],
+    ) -> Result<(), StorageError> {
+        while !self.try_store(meta, version, data).await? {}
         Ok(())
     }
 
-    /// Tries once; `false`, after a pause, if there is no room.
-    async fn store(&self, meta: &SnapshotMeta, version: snapshot::Version, data: &[u8]) -> Result<bool, StorageError> {
+    /// Tries to store a snapshot once. If the disk is full, returns `false` after a delay.
+    async fn try_store(
+        &self,
+        meta: &SnapshotMeta,
+        version: snapshot::Version,
+        data: &[u8],
+    ) -> Result<bool, StorageError> {
         let (snapshots, meta, data) = (self.snapshots.clone(), meta.clone(), data.to_vec());
         let stored = tokio::task::spawn_blocking(move || snapshots.store(meta, version, data)).await;
         let stored = stored.map_err(|error| StorageIOError::write_snapshot(None, &error))?;
@@ -267,8 +282,8 @@ impl Keeper {
             Err(SnapshotError::Io { source, .. }) => Some(source),
             _ => None,
         };
-        if self.disk.must_wait("the snapshot", failure) {
-            tokio::time::sleep(ROOM_LOOK).await;
+        if self.disk.record_if_full("the snapshot", failure) {
+            tokio::time::sleep(DISK_FULL_RETRY).await;
             return Ok(false);
         }
         stored.map_err(|error| StorageIOError::write_snapshot(None, &error))?;
@@ -277,19 +292,19 @@ impl Keeper {
 }
 
 /// Builds a snapshot of the state at one moment.
-pub struct Builder {
-    view: View,
-    keeper: Keeper,
+pub struct SnapshotBuilder {
+    view: AppliedState,
+    snapshot_store: SnapshotStore,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         let data =
             serde_json::to_vec(&self.view.state).map_err(|error| StorageIOError::write_snapshot(None, &error))?;
         let last_log_id = self.view.applied;
         let snapshot_id = last_log_id.map_or_else(|| "empty".to_owned(), |id| id.to_string());
         let meta = SnapshotMeta { last_log_id, last_membership: self.view.membership.clone(), snapshot_id };
-        self.keeper.keep(&meta, version(&self.view.state), &data).await?;
+        self.snapshot_store.store_with_retry(&meta, version(&self.view.state), &data).await?;
         Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(data)) })
     }
 }

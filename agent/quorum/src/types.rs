@@ -1,4 +1,4 @@
-//! openraft's types, filled in.
+//! The type parameters for openraft.
 
 use std::{future::Future, io::Cursor, time::Duration};
 
@@ -11,7 +11,7 @@ use baton_cluster::{
 };
 
 openraft::declare_raft_types!(
-    /// The types of Baton's raft: cluster entries in, their fate out.
+    /// Baton's Raft types. A request is a cluster entry, and a response is its outcome.
     pub TypeConfig:
         D = Entry,
         R = Applied,
@@ -22,52 +22,51 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// An entry's place in the log.
+/// The position of an entry in the log.
 pub type LogId = openraft::LogId<u64>;
-/// A term and who leads it.
+/// A term and its leader or candidate.
 pub type Vote = openraft::Vote<u64>;
-/// An entry of the log: a cluster entry, a membership, or a new leader's blank one.
+/// A log entry: a cluster entry, a membership, or the blank entry of a new leader.
 pub type LogEntry = openraft::Entry<TypeConfig>;
 /// Raft's own membership as of an entry.
 pub type StoredMembership = openraft::StoredMembership<u64, ()>;
-/// What a snapshot says of itself.
 pub type SnapshotMeta = openraft::SnapshotMeta<u64, ()>;
-/// A snapshot with its data.
 pub type Snapshot = openraft::Snapshot<TypeConfig>;
-/// An error that stops raft.
+/// An error that stops Raft.
 pub type StorageError = openraft::StorageError<u64>;
-/// The running raft.
 pub type Raft = openraft::Raft<TypeConfig>;
 
-/// The fate of an entry: where it stands in the log, and whether the state took it.
+/// The outcome of an applied entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// Its index.
     pub index: Index,
-    /// What its compare-and-set said; a refusal is a normal outcome, the text names what no longer matched.
+    /// The result of the entry's compare-and-set. A rejection is a normal outcome, and its text
+    /// names what no longer matched.
     pub outcome: Result<(), String>,
 }
 
-/// raft's number of a voter.
+/// Returns the Raft node ID of a voter.
 pub fn node_id(voter: VoterId) -> u64 {
     u64::from(voter.0)
 }
 
-/// The voter with a raft number; `None` when it is none (a damaged log).
+/// Returns the voter with a Raft node ID, or `None` if the ID is out of range, as in a corrupt log.
 pub fn voter_id(node: u64) -> Option<VoterId> {
     u8::try_from(node).ok().map(VoterId)
 }
 
-/// tokio, with one difference: openraft's own time limits are only a backstop.
+/// The tokio runtime, except that openraft's timeouts are raised so that they act only as a
+/// backstop.
 ///
-/// openraft 0.9 gives an append the heartbeat interval and a vote request `election_timeout_min`, which must lie below
-/// the leader lease. Ours is a few milliseconds, less than a slow disk takes to store a vote. The limits that count are
+/// openraft 0.9 limits an append to the heartbeat interval, and a vote request to
+/// `election_timeout_min`, which must be below the leader lease. That lease can be a few
+/// milliseconds, which is less than a slow disk needs to store a vote. The effective timeouts are
 /// in [`super::network`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
 
-/// Longer than every deadline of [`super::network`].
-const BACKSTOP: Duration = Duration::from_secs(5);
+/// This is longer than every timeout in [`super::network`].
+const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -98,7 +97,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(BACKSTOP), future)
+        TokioRuntime::timeout(duration.max(TIMEOUT_MIN), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

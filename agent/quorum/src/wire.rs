@@ -1,4 +1,4 @@
-//! The requests between quorums: their numbers, and what they carry. Bodies are JSON, as in the log.
+//! The RPC methods between voters and their bodies, which are JSON as in the log.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -10,78 +10,77 @@ use super::{
 };
 use baton_cluster::ids::{Incarnation, VoterId};
 
-/// The methods on the channel.
+/// The method numbers on the channel.
 pub(super) mod method {
     pub const APPEND: u8 = 1;
     pub const VOTE: u8 = 2;
     pub const SNAPSHOT: u8 = 3;
     pub const PROPOSE: u8 = 4;
-    pub const WOULD_VOTE: u8 = 5;
-    pub const WHO_AM_I: u8 = 6;
+    pub const PRE_VOTE: u8 = 5;
+    pub const IDENTITY: u8 = 6;
 }
 
-/// The leader's entries and its committed position.
+/// The leader's entries and commit index.
 pub(super) type Append = AppendEntriesRequest<TypeConfig>;
 /// A candidate's request.
 pub(super) type RequestVote = VoteRequest<u64>;
 
-/// What a snapshot transfer says before the data.
+/// The header that precedes the data of a snapshot transfer.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SnapshotHead {
+pub(super) struct SnapshotHeader {
     pub vote: Vote,
     pub meta: SnapshotMeta,
 }
 
-/// The answer to a forwarded entry.
+/// The response to a forwarded entry.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Proposed {
+pub(super) enum ProposeResponse {
     Applied(Applied),
-    /// Not appended: the receiver does not lead; whom it knows as the leader.
+    /// The receiver is not the leader and appended nothing. Contains the leader that it knows.
     NotLeader(Option<u64>),
-    /// Appended, perhaps: its fate is unknown.
+    /// The entry may or may not have been appended.
     Unknown,
 }
 
-/// Asks whether a vote would be granted, before a term is spent on it.
+/// Asks whether a vote would be granted, before the candidate increases its term.
 #[derive(Serialize, Deserialize)]
-pub(super) struct WouldVote {
+pub(super) struct PreVoteRequest {
     pub last: Option<LogId>,
 }
 
-/// What a voter on its first start asks the others.
+/// Asks a peer what it knows about the caller, for example on a first start.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct WhoAmI {
-    /// The voters of the asker's configuration.
+pub(super) struct IdentityQuery {
+    /// The voters in the caller's configuration.
     pub voters: Vec<VoterId>,
 }
 
-/// The answer: what the log knows of the asker.
+/// The responder's knowledge of the caller and of the cluster.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct YouAre {
-    /// The voters of the answerer's configuration.
+pub(super) struct IdentityResponse {
+    /// The voters in the responder's configuration.
     pub voters: Vec<VoterId>,
-    /// The asker's newest incarnation on record.
+    /// The caller's newest recorded incarnation.
     pub incarnation: Incarnation,
-    /// Who votes in raft, as far as the answerer knows; none while its own log is empty, and from earlier versions.
+    /// Raft's membership as the responder knows it; `None` if its log is empty, and from earlier
+    /// versions.
     #[serde(default)]
     pub members: Option<Members>,
-    /// Whether the answerer is one of two machines, and goes on alone.
+    /// Whether the responder is a node of a pair that runs alone.
     #[serde(default)]
     pub alone: bool,
 }
 
-/// Encodes a body.
 pub(super) fn encode(value: &impl Serialize) -> Result<Bytes, serde_json::Error> {
     serde_json::to_vec(value).map(Bytes::from)
 }
 
-/// Decodes a body.
 pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
     serde_json::from_slice(body)
 }
 
-/// Encodes a snapshot: `length of the head u32 little-endian | head | data`.
-pub(super) fn encode_snapshot(head: &SnapshotHead, data: &[u8]) -> Result<Bytes, serde_json::Error> {
+/// Encodes a snapshot as `header length (u32, little-endian) | header | data`.
+pub(super) fn encode_snapshot(head: &SnapshotHeader, data: &[u8]) -> Result<Bytes, serde_json::Error> {
     let head = serde_json::to_vec(head)?;
     let mut body = BytesMut::with_capacity(4 + head.len() + data.len());
     body.put_u32_le(u32::try_from(head.len()).map_err(serde::ser::Error::custom)?);
@@ -90,8 +89,7 @@ pub(super) fn encode_snapshot(head: &SnapshotHead, data: &[u8]) -> Result<Bytes,
     Ok(body.freeze())
 }
 
-/// Decodes a snapshot.
-pub(super) fn decode_snapshot(body: &[u8]) -> Option<(SnapshotHead, &[u8])> {
+pub(super) fn decode_snapshot(body: &[u8]) -> Option<(SnapshotHeader, &[u8])> {
     let (length, rest) = body.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let (head, data) = rest.split_at_checked(length)?;
@@ -102,9 +100,9 @@ pub(super) fn decode_snapshot(body: &[u8]) -> Option<(SnapshotHead, &[u8])> {
 baton_parsers::parser!("quorum", |bytes| {
     drop(decode::<Append>(bytes));
     drop(decode::<RequestVote>(bytes));
-    drop(decode::<Proposed>(bytes));
-    drop(decode::<WouldVote>(bytes));
-    drop(decode::<WhoAmI>(bytes));
-    drop(decode::<YouAre>(bytes));
+    drop(decode::<ProposeResponse>(bytes));
+    drop(decode::<PreVoteRequest>(bytes));
+    drop(decode::<IdentityQuery>(bytes));
+    drop(decode::<IdentityResponse>(bytes));
     decode_snapshot(bytes);
 });

@@ -1,5 +1,6 @@
-//! System calls that may hang in the kernel (mount, umount, a dead server's files): made on threads that may wait, one at a
-//! time for each resource, so that what hangs is named and does not eat up threads.
+//! Runs system calls that can hang in the kernel, such as mount(2) or file access on a dead server,
+//! on blocking threads. Each resource runs one call at a time, so that a hung call can be named and
+//! cannot exhaust the thread pool.
 
 use std::{
     fmt,
@@ -9,87 +10,87 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Between two looks whether an earlier call has come back.
-const AGAIN: Duration = Duration::from_millis(10);
+/// How often to check whether an earlier call has returned.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// An operation ends by itself this much before its limit, so that it can say why.
+/// An operation gives up this long before its timeout, so that it can report the cause.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// When an operation ends by itself: shortly before it is given up, to say why.
-pub fn limit(timeout: Duration) -> Instant {
+/// Returns the deadline for an operation's calls, which is shortly before its timeout.
+pub fn deadline(timeout: Duration) -> Instant {
     Instant::now() + timeout.saturating_sub(MARGIN.min(timeout / 10))
 }
 
-/// The calls of one resource.
+/// Serializes the blocking calls of one resource.
 #[derive(Clone, Debug, Default)]
-pub struct Calls(Arc<Mutex<Option<Under>>>);
+pub struct BlockingCalls(Arc<Mutex<Option<CallInProgress>>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Under {
+struct CallInProgress {
     what: &'static str,
     since: Instant,
 }
 
-/// A call has not come back.
+/// A call that has not returned in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hung {
-    /// Which.
+pub struct HungCall {
+    /// The name of the call.
     pub what: &'static str,
-    /// Since how long.
+    /// How long the call has been blocked.
     pub since: Duration,
 }
 
-impl fmt::Display for Hung {
+impl fmt::Display for HungCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} has been blocked for {:.1} s", self.what, self.since.as_secs_f64())
     }
 }
 
-impl Calls {
-    /// Makes a call. One that was given up earlier, and has not come back, is waited for first.
+impl BlockingCalls {
+    /// Runs `call`. If an earlier call was abandoned and has not returned, this waits for it first.
     ///
     /// # Errors
-    /// [`Hung`] when it, or the earlier one, has not come back by `until`.
+    /// Returns [`HungCall`] if this call or the earlier one has not returned by `until`.
     pub async fn run<T: Send + 'static>(
         &self,
         what: &'static str,
         until: Instant,
         call: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Hung> {
+    ) -> Result<T, HungCall> {
         while let Err(other) = self.enter(what) {
             if Instant::now() >= until {
-                return Err(Hung { what: other.what, since: other.since.elapsed() });
+                return Err(HungCall { what: other.what, since: other.since.elapsed() });
             }
-            sleep(AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         let since = Instant::now();
-        let leave = Leave(self.clone());
+        let guard = CallGuard(self.clone());
         let done = tokio::task::spawn_blocking(move || {
-            let _leave = leave;
+            let _leave = guard;
             call()
         });
         match timeout_at(until, done).await {
             Ok(Ok(done)) => Ok(done),
-            // The call panicked, or the runtime ends: nothing came of it.
-            Ok(Err(_)) | Err(_) => Err(Hung { what, since: since.elapsed() }),
+            // The call timed out or panicked, or the runtime is shutting down.
+            Ok(Err(_)) | Err(_) => Err(HungCall { what, since: since.elapsed() }),
         }
     }
 
-    fn enter(&self, what: &'static str) -> Result<(), Under> {
-        let mut under = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match *under {
+    fn enter(&self, what: &'static str) -> Result<(), CallInProgress> {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match *current {
             Some(other) => Err(other),
             None => {
-                *under = Some(Under { what, since: Instant::now() });
+                *current = Some(CallInProgress { what, since: Instant::now() });
                 Ok(())
             }
         }
     }
 }
 
-struct Leave(Calls);
+struct CallGuard(BlockingCalls);
 
-impl Drop for Leave {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
@@ -102,8 +103,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_that_hangs_is_named_and_the_next_waits_for_it() {
-        let calls = Calls::default();
+    async fn hung_call_is_reported_and_blocks_the_next_one() {
+        let calls = BlockingCalls::default();
         let (free, held) = channel::<()>();
         let soon = Instant::now() + Duration::from_millis(50);
         let hung = calls.run("mount(2)", soon, move || held.recv()).await.unwrap_err();

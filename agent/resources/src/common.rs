@@ -1,4 +1,4 @@
-//! What all kinds of `[[group.resource]]` know of themselves, and how their errors are made.
+//! The context that every resource kind receives, and helpers that build its errors and events.
 
 use std::{
     collections::BTreeMap,
@@ -10,50 +10,51 @@ use std::{
 
 use serde::Serialize;
 
-use super::{Operation, ResourceError, ResourceEvent, Timeouts, What};
+use super::{HealthEvent, Operation, ResourceError, ResourceEvent, Timeouts};
 use baton_cluster::ids::{GroupId, VoterId};
-use baton_config::{self as config, Config, Group, Shared};
+use baton_config::{self as config, ClusterConfig, Config, Group};
 
-/// Another node of a group.
+/// Another node of the resource's group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Other {
-    /// Its name.
+pub struct PeerNode {
     pub name: String,
-    /// Its addresses on the backplane.
+    /// The node's backplane addresses.
     pub addresses: Vec<IpAddr>,
 }
 
 /// The other nodes of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Others(pub BTreeMap<VoterId, Other>);
+pub struct PeerNodes(pub BTreeMap<VoterId, PeerNode>);
 
-impl Others {
-    /// Those of a group, without this machine.
-    pub fn of(shared: &Shared, me: VoterId, group: &Group) -> Self {
+impl PeerNodes {
+    /// Returns the nodes of a group, except this machine.
+    pub fn of(shared: &ClusterConfig, me: VoterId, group: &Group) -> Self {
         let others = group.nodes.iter().filter(|id| **id != me);
         let addresses = |id: VoterId| shared.voters.get(&id).map(|v| v.links.iter().map(|l| l.address).collect());
-        let other = |id| Other { name: shared.name_of(id).to_string(), addresses: addresses(id).unwrap_or_default() };
+        let other =
+            |id| PeerNode { name: shared.name_of(id).to_string(), addresses: addresses(id).unwrap_or_default() };
         Self(others.map(|id| (*id, other(*id))).collect())
     }
 
-    /// The node at an address. Where there is only one, it may have others than those on the backplane.
-    pub fn at(&self, address: Option<IpAddr>) -> Option<VoterId> {
-        self.at_any(address.into_iter())
+    /// Returns the node with this address. If there is only one peer, it is returned for any
+    /// address, because it can have addresses outside the backplane.
+    pub fn by_address(&self, address: Option<IpAddr>) -> Option<VoterId> {
+        self.by_any_address(address.into_iter())
     }
 
-    /// The same of a node that has several addresses.
-    pub fn at_any(&self, mut addresses: impl Iterator<Item = IpAddr>) -> Option<VoterId> {
+    /// Like [`Self::by_address`], for a node with several addresses.
+    pub fn by_any_address(&self, mut addresses: impl Iterator<Item = IpAddr>) -> Option<VoterId> {
         let of = |a: IpAddr| self.0.iter().find(|(_, other)| other.addresses.contains(&a)).map(|(id, _)| id);
         let only = || self.0.keys().next().filter(|_| self.0.len() == 1);
         addresses.find_map(of).or_else(only).copied()
     }
 
-    /// This machine's group whose storage is a resource of DRBD, and which other node the peer at an address is.
+    /// Returns the local group that uses a DRBD resource, and the node with the given peer address.
     ///
     /// # Errors
-    /// What there is not, in words.
-    pub fn with_drbd(
-        shared: &Shared,
+    /// Returns a message if there is no such group or node.
+    pub fn find_drbd_peer(
+        shared: &ClusterConfig,
         me: VoterId,
         resource: &str,
         peer: Option<IpAddr>,
@@ -66,17 +67,16 @@ impl Others {
                 shared.name_of(me)
             )
         })?;
-        let replica = Self::of(shared, me, group).at(peer);
+        let replica = Self::of(shared, me, group).by_address(peer);
         let replica =
             replica.ok_or_else(|| format!("no other node of group {} has the DRBD peer address {peer:?}", group.id))?;
         Ok((group.id.clone(), replica))
     }
 }
 
-/// What a resource knows of itself, whatever its kind.
+/// The identity and settings of a resource, independent of its kind.
 #[derive(Clone, Debug)]
-pub struct Common {
-    /// The group.
+pub struct ResourceInfo {
     pub group: GroupId,
     /// The resource's name within its group.
     pub name: String,
@@ -84,24 +84,21 @@ pub struct Common {
     pub node: String,
     /// The names of all machines that may own the group.
     pub nodes: Vec<String>,
-    /// The other nodes of the group.
-    pub others: Others,
-    /// The time limits of its operations.
+    pub peers: PeerNodes,
     pub timeouts: Timeouts,
-    /// How often it is looked at; none: it reports by itself.
+    /// The time between monitor operations, or `None` if the resource reports its failures as
+    /// events.
     pub monitor_interval: Option<Duration>,
-    /// Where what must outlive the agent is kept.
+    /// The directory for state that must survive an agent restart.
     pub run_dir: PathBuf,
-    /// Where what must outlive a loss of power is kept.
+    /// The directory for state that must survive a power loss.
     pub data_dir: PathBuf,
-    /// Whether what watches it has realtime priority.
+    /// Whether the threads that supervise the resource get real-time priority.
     pub realtime: bool,
 }
 
-/// Writes what the next agent is to know of something that outlives this one: all of it, or nothing. It need not outlive a loss of power.
-///
-/// # Errors
-/// The kernel's.
+/// Atomically writes state for the next agent. The file is not synced, so it may not survive a
+/// power loss.
 pub fn save_state(file: &Path, what: &impl Serialize) -> io::Result<()> {
     let mut new = file.as_os_str().to_owned();
     new.push(".new");
@@ -109,8 +106,8 @@ pub fn save_state(file: &Path, what: &impl Serialize) -> io::Result<()> {
     fs::rename(new, file)
 }
 
-impl Common {
-    /// That of a resource of a group, on this machine.
+impl ResourceInfo {
+    /// Describes a configured resource on this machine.
     pub fn of(config: &Config, group: &Group, resource: &config::Resource) -> Self {
         let time = Duration::from_nanos;
         Self {
@@ -118,10 +115,10 @@ impl Common {
             name: resource.name.clone(),
             node: config.this.name.to_string(),
             nodes: group.nodes.iter().map(|node| config.shared.name_of(*node).to_string()).collect(),
-            others: Others::of(&config.shared, config.this.id, group),
+            peers: PeerNodes::of(&config.shared, config.this.id, group),
             timeouts: {
-                let look = time(resource.monitor_timeout_ns);
-                Timeouts::new(look, time(resource.start_timeout_ns), time(resource.stop_timeout_ns), look)
+                let monitor = time(resource.monitor_timeout_ns);
+                Timeouts::new(monitor, time(resource.start_timeout_ns), time(resource.stop_timeout_ns), monitor)
             },
             monitor_interval: (resource.monitor_interval_ns > 0).then(|| time(resource.monitor_interval_ns)),
             run_dir: config.this.run_dir.clone(),
@@ -130,7 +127,7 @@ impl Common {
         }
     }
 
-    /// That of a check that weighs, which has no operations.
+    /// Describes a weighted check, which has no operations.
     pub fn of_track(config: &Config, group: &Group, name: &str) -> Self {
         let none = Duration::ZERO;
         Self {
@@ -138,7 +135,7 @@ impl Common {
             name: name.to_owned(),
             node: config.this.name.to_string(),
             nodes: Vec::new(),
-            others: Others::default(),
+            peers: PeerNodes::default(),
             timeouts: Timeouts::all(none),
             monitor_interval: None,
             run_dir: config.this.run_dir.clone(),
@@ -147,22 +144,23 @@ impl Common {
         }
     }
 
-    /// Its label in texts: "db/data".
+    /// Returns the name for messages, such as "db/data".
     pub fn name(&self) -> String {
         format!("{}/{}", self.group, self.name)
     }
 
-    /// Its name in names of files and folders: "db@data". Neither name can hold an "@", so no two resources share one.
-    pub fn plain_name(&self) -> String {
+    /// Returns the name for files and directories, such as "db@data". It is unique, because group
+    /// and resource names cannot contain "@".
+    pub fn file_stem(&self) -> String {
         format!("{}@{}", self.group, self.name)
     }
 
-    /// A file of its own in the run directory: "db@data.json".
-    pub fn file(&self, ending: &str) -> PathBuf {
-        self.run_dir.join(format!("{}.{ending}", self.plain_name()))
+    /// Returns the path of a file in the run directory, such as "db@data.json".
+    pub fn file(&self, extension: &str) -> PathBuf {
+        self.run_dir.join(format!("{}.{extension}", self.file_stem()))
     }
 
-    /// An operation failed: on which object, why, and what to do.
+    /// Builds the error of a failed operation from the object, the cause and the remedy.
     pub fn failed(
         &self,
         operation: Operation,
@@ -173,8 +171,9 @@ impl Common {
         self.error(operation, object.into(), cause.into(), None, remedy.into())
     }
 
-    /// An operation failed by an answer of the kernel; `what` could not be done.
-    pub fn refused(
+    /// Builds the error of an operation that failed with an I/O error. `what` describes the failed
+    /// step.
+    pub fn io_error(
         &self,
         operation: Operation,
         object: impl Into<String>,
@@ -196,33 +195,33 @@ impl Common {
         ResourceError::Failed { resource: self.name(), operation, object, cause, errno, remedy }
     }
 
-    /// What it reports by itself.
-    pub fn event(&self, what: What) -> ResourceEvent {
-        ResourceEvent { group: self.group.clone(), resource: self.name(), what }
+    /// Builds an event about this resource.
+    pub fn event(&self, what: HealthEvent) -> ResourceEvent {
+        ResourceEvent { group: self.group.clone(), resource: self.name(), kind: what }
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
-    //! What the tests of all kinds need.
+    //! Helpers for the tests of all kinds.
 
     use std::path::Path;
 
     use super::*;
     use crate::{Context, Work};
 
-    /// So long may anything take in a test; nothing is expected to.
-    pub const PATIENCE: Duration = Duration::from_secs(60);
+    /// The timeout for every operation in a test. No test should reach it.
+    pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// A resource of group "g" on machine "here".
-    pub fn common(run_dir: &Path, name: &str) -> Common {
-        Common {
+    /// Describes a resource of group "g" on the node "here".
+    pub fn common(run_dir: &Path, name: &str) -> ResourceInfo {
+        ResourceInfo {
             group: GroupId::new("g"),
             name: name.to_owned(),
             node: "here".to_owned(),
             nodes: vec!["here".to_owned(), "there".to_owned()],
-            others: Others::default(),
-            timeouts: Timeouts::all(PATIENCE),
+            peers: PeerNodes::default(),
+            timeouts: Timeouts::all(TIMEOUT),
             monitor_interval: None,
             run_dir: run_dir.to_owned(),
             data_dir: run_dir.to_owned(),
@@ -234,12 +233,12 @@ pub(super) mod tests {
         Context::new(GroupId::new("g"), epoch)
     }
 
-    /// The result of an operation.
+    /// Waits for the result of an operation.
     pub async fn done<T>(work: Work<'_, T>) -> Result<T, ResourceError> {
-        work.within(PATIENCE, "g/unit", Operation::Monitor).await
+        work.within(TIMEOUT, "g/unit", Operation::Monitor).await
     }
 
-    /// Runs a test as the executor does: on one thread.
+    /// Runs a test on a single thread, as the executor does.
     pub fn block_on<T>(future: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(future)
@@ -247,7 +246,7 @@ pub(super) mod tests {
 
     /// Waits for a condition.
     pub async fn until(mut holds: impl FnMut() -> bool) {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !holds() {
             assert!(tokio::time::Instant::now() < deadline, "it did not come true");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -255,20 +254,20 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn another_node_is_known_by_its_address_or_by_being_the_only_one() {
+    fn peer_is_found_by_address_or_as_the_only_peer() {
         let address = |host| Some(IpAddr::from([10, 0, 0, host]));
-        let node = |host: u8| Other { name: host.to_string(), addresses: vec![address(host).unwrap()] };
-        let mut others = Others([(VoterId(2), node(2))].into());
-        assert_eq!([address(2), address(9), None].map(|a| others.at(a)), [Some(VoterId(2)); 3]);
+        let node = |host: u8| PeerNode { name: host.to_string(), addresses: vec![address(host).unwrap()] };
+        let mut others = PeerNodes([(VoterId(2), node(2))].into());
+        assert_eq!([address(2), address(9), None].map(|a| others.by_address(a)), [Some(VoterId(2)); 3]);
         others.0.insert(VoterId(3), node(3));
-        assert_eq!([address(3), address(9), None].map(|a| others.at(a)), [Some(VoterId(3)), None, None]);
+        assert_eq!([address(3), address(9), None].map(|a| others.by_address(a)), [Some(VoterId(3)), None, None]);
     }
 
     #[test]
     fn names_of_files_are_unique() {
         let dir = Path::new("/run/baton");
         let [a, b] = [("a-b", "c"), ("a", "b-c")].map(|(group, name)| {
-            let common = Common { group: GroupId::new(group), ..common(dir, name) };
+            let common = ResourceInfo { group: GroupId::new(group), ..common(dir, name) };
             common.file("json")
         });
         assert_eq!(a, Path::new("/run/baton/a-b@c.json"));

@@ -1,48 +1,31 @@
-//! Why an operation on a resource failed: the object, the cause with its errno, and the next step.
+//! The errors of resource operations. Each names the object, the cause with its errno, and the
+//! remedy.
 
 use std::{fmt, time::Duration};
 
 use super::Context;
 use baton_netlink::NetlinkError;
 
-/// An operation of [`super::Resource`].
+/// An operation on a resource. It selects the timeout and appears in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
-    /// `probe`.
     Probe,
-    /// `start`.
     Start,
-    /// `stop`.
     Stop,
-    /// `monitor`.
     Monitor,
-    /// `promote`.
     Promote,
-    /// `demote`.
     Demote,
-    /// `reload`.
     Reload,
-    /// `restart_in_place`.
     Restart,
-    /// `announce`.
     Announce,
-    /// `attend`.
-    Attend,
-    /// `readiness`.
+    StartStandby,
     Readiness,
-    /// `receive`.
     Receive,
-    /// `export`.
     Export,
-    /// `import`.
     Import,
-    /// `migrate`.
     Migrate,
-    /// `stay`.
-    Stay,
-    /// `drain`.
+    AbortMigration,
     Drain,
-    /// `drained`.
     Drained,
 }
 
@@ -58,13 +41,13 @@ impl fmt::Display for Operation {
             Self::Reload => "reload",
             Self::Restart => "restart",
             Self::Announce => "announce",
-            Self::Attend => "attend",
+            Self::StartStandby => "attend",
             Self::Readiness => "readiness",
             Self::Receive => "receive",
             Self::Export => "export",
             Self::Import => "import",
             Self::Migrate => "migrate",
-            Self::Stay => "stay",
+            Self::AbortMigration => "stay",
             Self::Drain => "drain",
             Self::Drained => "drained",
         })
@@ -75,13 +58,13 @@ impl Operation {
     /// The name of the operation in error messages. [`fmt::Display`] gives its stable identifier.
     fn noun(self) -> String {
         let noun = match self {
-            Self::Attend => "standby start",
+            Self::StartStandby => "standby start",
             Self::Readiness => "readiness check",
             Self::Receive => "switchover preparation",
             Self::Export => "state export",
             Self::Import => "state import",
             Self::Migrate => "live migration",
-            Self::Stay => "switchover rollback",
+            Self::AbortMigration => "switchover rollback",
             Self::Drained => "drain check",
             other => return other.to_string(),
         };
@@ -89,94 +72,54 @@ impl Operation {
     }
 }
 
-/// The error of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResourceError {
-    /// The kernel refused something, or several things.
+    /// The kernel refused one or more netlink requests.
     #[error("{} of {resource} failed: {}", operation.noun(), join(failures))]
     Network {
-        /// The resource.
         resource: String,
-        /// The operation.
         operation: Operation,
-        /// Each object with its errno and remedy; never empty.
+        /// Each failed object with its errno and remedy. The list is never empty.
         failures: Vec<NetlinkError>,
     },
-    /// Anything else failed.
+    /// Any other failure.
     #[error("{} of {resource} ({object}) failed: {cause}; {remedy}", operation.noun())]
     Failed {
-        /// The resource.
         resource: String,
-        /// The operation.
         operation: Operation,
-        /// The object: a path, a unit, a process.
+        /// The affected object, such as a path, a unit or a process.
         object: String,
-        /// What happened.
         cause: String,
-        /// The errno, if the kernel gave one.
         errno: Option<i32>,
-        /// What to do.
         remedy: String,
     },
-    /// The time limit ran out.
     #[error(
         "{} of {resource} timed out after {limit:?}; find out what is blocking it, or increase its timeout",
         operation.noun()
     )]
-    TimedOut {
-        /// The resource.
-        resource: String,
-        /// The operation.
-        operation: Operation,
-        /// The limit.
-        limit: Duration,
-    },
-    /// What the other node exported cannot be used here.
+    TimedOut { resource: String, operation: Operation, limit: Duration },
+    /// The state that the other node exported cannot be used here.
     #[error(
         "{} of {resource} failed because the state from the other node is unusable: {cause}; {remedy}",
         operation.noun()
     )]
-    Foreign {
-        /// The resource.
-        resource: String,
-        /// The operation.
-        operation: Operation,
-        /// What is wrong with it.
-        cause: String,
-        /// What to do.
-        remedy: String,
-    },
-    /// The resource has no way to reload.
+    UnusableState { resource: String, operation: Operation, cause: String, remedy: String },
     #[error("cannot reload {resource} because {why}; use `baton resource restart`")]
-    NoReload {
-        /// The resource.
-        resource: String,
-        /// What is missing.
-        why: &'static str,
-    },
-    /// The kind has no roles.
+    NoReload { resource: String, why: &'static str },
     #[error(
         "cannot {operation} {resource} in group {group} because this resource kind has no roles; remove its role \
          from the configuration"
     )]
-    NoRoles {
-        /// The resource.
-        resource: String,
-        /// The operation.
-        operation: Operation,
-        /// The group.
-        group: String,
-    },
+    NoRoles { resource: String, operation: Operation, group: String },
 }
 
 impl ResourceError {
-    /// What was done when it failed.
     pub const fn operation(&self) -> Operation {
         match self {
             Self::Network { operation, .. }
             | Self::Failed { operation, .. }
             | Self::TimedOut { operation, .. }
-            | Self::Foreign { operation, .. }
+            | Self::UnusableState { operation, .. }
             | Self::NoRoles { operation, .. } => *operation,
             Self::NoReload { .. } => Operation::Reload,
         }
@@ -191,7 +134,8 @@ impl ResourceError {
     }
 }
 
-/// How many failures a text names one by one: a thousand addresses may fail for one reason.
+/// The maximum number of failures to list, because a thousand addresses can fail for the same
+/// reason.
 const NAMED_MAX: usize = 5;
 
 fn join(failures: &[NetlinkError]) -> String {

@@ -1,117 +1,121 @@
-//! What a resource reports by itself, at the moment it happens.
+//! Events that a resource reports as they happen, without being polled.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
-use super::{check::CheckState, ocf::peers::Memory};
+use super::{check::CheckState, ocf::peers::AttributeStore};
 use baton_cluster::{
     ids::GroupId,
-    storage_questions::{Ask, AskRefused},
+    storage_requests::{StorageRequest, StorageRequestRefused},
 };
 
-/// How long a claim waits when too many are under way.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
+/// The delay before a claim is retried when too many requests are pending.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Something happened to a resource.
+/// An event and the resource that it concerns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceEvent {
-    /// The resource's group.
     pub group: GroupId,
-    /// The resource's name.
     pub resource: String,
-    /// What happened.
-    pub what: What,
+    pub kind: HealthEvent,
 }
 
-/// What happened to a resource.
+/// A change in the health of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
-    /// Its process ended without being asked to.
+pub enum HealthEvent {
+    /// The resource's process exited unexpectedly.
     Died {
-        /// How it ended, as far as the kernel tells: "killed by signal 9".
+        /// How the process ended, such as "killed by signal 9".
         status: String,
-        /// Whether an owner shall give the group up at once; otherwise it is restarted in place, and [`What::Restarted`] or
-        /// another [`What::Died`] follows.
+        /// Whether the owner must release the group immediately. Otherwise, the resource is
+        /// restarted in place, and [`HealthEvent::Restarted`] or another [`HealthEvent::Died`]
+        /// follows.
         release: bool,
     },
-    /// It runs again, after it had died.
+    /// The resource is running again after it died.
     Restarted,
-    /// Something is wrong with it that does not count as a failure; the text says what.
-    Ill(String),
-    /// It is well again, after it was ill.
-    Well,
+    /// The resource has the described problem, which does not count as a failure.
+    Degraded(String),
+    /// The resource is no longer degraded.
+    Recovered,
     /// Something needs an operator's attention until this is reported with `None`.
     Warning(Option<String>),
     /// The state of a health check has changed.
     Checked(CheckState),
 }
 
-/// Where a resource reports to, and asks the log. It is called from the resource's own threads, so it must hand the event on and not
-/// work on it.
+/// A resource's channel for reporting events and for querying the Raft log. The callbacks run on
+/// the resource's own threads, so they must only forward the event.
 #[derive(Clone)]
 pub struct Notifier {
-    tell: Arc<dyn Fn(ResourceEvent) + Send + Sync>,
-    ask: Arc<AskLog>,
-    memory: Option<Memory>,
+    report: Arc<dyn Fn(ResourceEvent) + Send + Sync>,
+    query_log: Arc<LogQueryFn>,
+    memory: Option<AttributeStore>,
 }
 
-type AskLog = dyn Fn(GroupId, Ask) -> BoxFuture<'static, Result<(), AskRefused>> + Send + Sync;
+type LogQueryFn =
+    dyn Fn(GroupId, StorageRequest) -> BoxFuture<'static, Result<(), StorageRequestRefused>> + Send + Sync;
 
 impl Notifier {
-    /// Reports to a function. Whoever asks the log is refused.
-    pub fn new(tell: impl Fn(ResourceEvent) + Send + Sync + 'static) -> Self {
-        let ask = |group, _| -> BoxFuture<'static, _> { Box::pin(std::future::ready(Err(AskRefused::NotHere(group)))) };
-        Self { tell: Arc::new(tell), ask: Arc::new(ask), memory: None }
+    /// Creates a notifier that passes events to `report` and refuses all log queries.
+    pub fn new(report: impl Fn(ResourceEvent) + Send + Sync + 'static) -> Self {
+        let ask = |group, _| -> BoxFuture<'static, _> {
+            Box::pin(std::future::ready(Err(StorageRequestRefused::NotOwner(group))))
+        };
+        Self { report: Arc::new(report), query_log: Arc::new(ask), memory: None }
     }
 
-    /// The same, with a way to the log.
+    /// Adds access to the Raft log.
     #[must_use]
-    pub fn asking(
+    pub fn with_log_queries(
         self,
-        ask: impl Fn(GroupId, Ask) -> BoxFuture<'static, Result<(), AskRefused>> + Send + Sync + 'static,
+        ask: impl Fn(GroupId, StorageRequest) -> BoxFuture<'static, Result<(), StorageRequestRefused>>
+        + Send
+        + Sync
+        + 'static,
     ) -> Self {
-        Self { ask: Arc::new(ask), ..self }
+        Self { query_log: Arc::new(ask), ..self }
     }
 
-    /// The same, with a way to what the cluster remembers for OCF agents.
+    /// Adds access to the attributes that the cluster stores for OCF agents.
     #[must_use]
-    pub fn remembering(self, memory: Memory) -> Self {
+    pub fn with_memory(self, memory: AttributeStore) -> Self {
         Self { memory: Some(memory), ..self }
     }
 
-    /// The same; `observe` sees each event before it is handed on.
+    /// Returns a notifier that passes each event to `observe` before it reports it.
     #[must_use]
     pub fn observed_by(&self, observe: impl Fn(&ResourceEvent) + Send + Sync + 'static) -> Self {
-        let tell = Arc::clone(&self.tell);
-        let tell = Arc::new(move |event| {
+        let report = Arc::clone(&self.report);
+        let report = Arc::new(move |event| {
             observe(&event);
-            tell(event);
+            report(event);
         });
-        Self { tell, ..self.clone() }
+        Self { report, ..self.clone() }
     }
 
-    /// The way to that, if there is one.
-    pub fn memory(&self) -> Option<Memory> {
+    /// Returns the store of OCF attributes, if there is one.
+    pub fn memory(&self) -> Option<AttributeStore> {
         self.memory.clone()
     }
 
-    /// Report an event.
-    pub fn tell(&self, event: ResourceEvent) {
-        (self.tell)(event);
+    pub fn report(&self, event: ResourceEvent) {
+        (self.report)(event);
     }
 
-    /// Tells the log what a client of a resource's storage is known by, and waits until it has it: only then may the client write.
-    /// Without a majority it asks on, until the start's time is over and the future is dropped.
+    /// Records the identity of a storage client in the Raft log, and waits for the commit. The
+    /// client may write only after that. Without a quorum, this retries until the start times out
+    /// and the future is dropped.
     ///
     /// # Errors
-    /// The group is another node's by now: the client must not write.
-    pub async fn claim(&self, group: &GroupId, resource: &str, client: &str) -> Result<(), AskRefused> {
+    /// Fails if another node now owns the group. The client must not write in that case.
+    pub async fn claim(&self, group: &GroupId, resource: &str, client: &str) -> Result<(), StorageRequestRefused> {
         loop {
-            let ask = Ask::Claim { resource: resource.to_owned(), client: client.to_owned() };
-            match (self.ask)(group.clone(), ask).await {
-                Err(AskRefused::Late) => {}
-                Err(AskRefused::Busy) => tokio::time::sleep(BUSY_PAUSE).await,
+            let ask = StorageRequest::Claim { resource: resource.to_owned(), client: client.to_owned() };
+            match (self.query_log)(group.clone(), ask).await {
+                Err(StorageRequestRefused::TimedOut) => {}
+                Err(StorageRequestRefused::Busy) => tokio::time::sleep(BUSY_RETRY_DELAY).await,
                 answer => return answer,
             }
         }

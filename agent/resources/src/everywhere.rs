@@ -1,7 +1,9 @@
-//! `everywhere = true`: a service that runs on every node of its group, which Pacemaker calls a clone.
+//! Implements `everywhere = true`: a service that runs on every node of its group, which Pacemaker
+//! calls a clone.
 //!
-//! This wraps a resource of any kind that allows it. The service is started on a standby too, and is left running when the group leaves. So
-//! a takeover starts nothing, and a planned move keeps its connections.
+//! [`Everywhere`] wraps a resource of any kind that allows it. The service also runs on standbys,
+//! and keeps running when the group leaves. A takeover therefore starts nothing, and a planned move
+//! keeps the service's connections.
 
 #[cfg(test)]
 mod tests;
@@ -11,85 +13,89 @@ use std::{
     time::Duration,
 };
 
-use super::{Common, Context, Health, Notifier, Readiness, ReloadStep, Resource, ResourceError, Timeouts, What, Work};
+use super::{
+    Context, Health, HealthEvent, Notifier, Readiness, ReloadStep, Resource, ResourceError, ResourceInfo, Timeouts,
+    Work,
+};
 
-/// Between two looks at a kind that otherwise only reports by itself: on a standby nothing else starts it again.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// The monitor interval for a kind that otherwise only reports events. On a standby, nothing else
+/// would restart the service.
+const DEFAULT_MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What was last found out about the service.
+/// The last known state of the service.
 #[derive(Clone, Debug)]
-enum Known {
-    /// Nothing: it was not looked at yet, or a start was cut short.
-    Nothing,
-    /// It runs.
-    Runs,
-    /// It does not, and why not.
+enum ServiceState {
+    /// The service has not been checked yet, or a start was interrupted.
+    Unknown,
+    Running,
+    /// The service is not running, for this reason.
     Down(String),
-    /// It is to be stopped and started, whether it runs or not.
+    /// The service must be stopped and started, whether or not it is running.
     MustRestart,
 }
 
-/// Shared with whoever reports the service's death.
+/// The state is shared with the callback that observes the service's death.
 #[derive(Clone, Debug)]
-struct LastKnown(Arc<Mutex<Known>>);
+struct SharedServiceState(Arc<Mutex<ServiceState>>);
 
-impl LastKnown {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl SharedServiceState {
+    fn lock(&self) -> MutexGuard<'_, ServiceState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn replace(&self, known: Known) -> Known {
-        std::mem::replace(&mut self.lock(), known)
+    fn replace(&self, state: ServiceState) -> ServiceState {
+        std::mem::replace(&mut self.lock(), state)
     }
 }
 
 /// A resource that runs on every node of its group.
 pub struct Everywhere {
     service: Box<dyn Resource>,
-    /// Its start belongs to no epoch of the group.
+    /// The context for starting the service, which belongs to no epoch of the group.
     context: Context,
-    known: LastKnown,
-    /// Whether a node where it does not run is unfit for the group.
+    state: SharedServiceState,
+    /// Whether a node is ineligible for the group while the service is not running there.
     required: bool,
 }
 
 impl Everywhere {
-    /// Wraps what `build` makes. Nothing is started, and nothing is looked at.
+    /// Wraps the resource that `build` returns. Nothing is started or probed.
     pub fn new(
-        common: &Common,
+        common: &ResourceInfo,
         required: bool,
         notifier: &Notifier,
         build: impl FnOnce(&Notifier) -> Box<dyn Resource>,
     ) -> Self {
-        let known = LastKnown(Arc::new(Mutex::new(Known::Nothing)));
+        let state = SharedServiceState(Arc::new(Mutex::new(ServiceState::Unknown)));
         let notifier = notifier.observed_by({
-            let known = known.clone();
+            let state = state.clone();
             move |event| {
-                if let What::Died { status, .. } = &event.what {
-                    known.replace(Known::Down(status.clone()));
+                if let HealthEvent::Died { status, .. } = &event.kind {
+                    state.replace(ServiceState::Down(status.clone()));
                 }
             }
         });
-        Self { service: build(&notifier), context: Context::new(common.group.clone(), 0), known, required }
+        Self { service: build(&notifier), context: Context::new(common.group.clone(), 0), state, required }
     }
 
-    /// Looks at the service, and starts it unless it runs.
+    /// Checks the service, and starts it unless it is running.
     fn ensure_running(&mut self) -> Work<'_, ()> {
         Work::pending(async {
-            // What is known stands while it is looked at: a takeover that cuts a look short has nothing to wait for.
-            let restart = matches!(*self.known.lock(), Known::MustRestart);
+            // Keep the last known state during the check, so that a takeover that interrupts the
+            // check has nothing to wait for.
+            let restart = matches!(*self.state.lock(), ServiceState::MustRestart);
             let health = self.service.monitor().done().await;
             if !restart && health == Ok(Health::Running) {
-                self.known.replace(Known::Runs);
+                self.state.replace(ServiceState::Running);
                 return Ok(());
             }
-            self.known.replace(Known::Nothing);
+            self.state.replace(ServiceState::Unknown);
             let started = self.start_service(health != Ok(Health::Stopped)).await;
-            let mut known = self.known.lock();
+            let mut state = self.state.lock();
             match &started {
-                Err(error) => *known = Known::Down(error.to_string()),
-                // Else it has died again already.
-                Ok(()) if matches!(*known, Known::Nothing) => *known = Known::Runs,
+                Err(error) => *state = ServiceState::Down(error.to_string()),
+                // Any other state means that the service has already died again.
+                Ok(()) if matches!(*state, ServiceState::Unknown) => *state = ServiceState::Running,
                 Ok(()) => {}
             }
             started
@@ -97,7 +103,7 @@ impl Everywhere {
     }
 
     async fn start_service(&mut self, stop_first: bool) -> Result<(), ResourceError> {
-        self.service.attend().done().await?;
+        self.service.start_standby().done().await?;
         if stop_first {
             self.service.stop(&self.context).done().await?;
         }
@@ -112,7 +118,7 @@ impl Resource for Everywhere {
 
     fn timeouts(&self) -> Timeouts {
         let own = self.service.timeouts();
-        // A start is a look, a stop of what has failed, and the start itself.
+        // A start consists of a check, a stop of a failed instance, and the actual start.
         Timeouts { start: own.monitor + own.stop + own.start, ..own }
     }
 
@@ -128,20 +134,20 @@ impl Resource for Everywhere {
         self.service.probe()
     }
 
-    fn attend(&mut self) -> Work<'_, ()> {
+    fn start_standby(&mut self) -> Work<'_, ()> {
         self.ensure_running()
     }
 
-    fn attend_interval(&self) -> Option<Duration> {
+    fn standby_interval(&self) -> Option<Duration> {
         self.monitor_interval()
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        // No program is called on the way of a takeover.
-        if matches!(*self.known.lock(), Known::Runs) { Work::ok(()) } else { self.ensure_running() }
+        // A takeover runs no command if the service is known to be running.
+        if matches!(*self.state.lock(), ServiceState::Running) { Work::ok(()) } else { self.ensure_running() }
     }
 
-    /// A planned move has the time for a look.
+    /// Checks the service first, because a planned move has time for that.
     fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
         if self.required { self.ensure_running() } else { Work::ok(()) }
     }
@@ -155,34 +161,34 @@ impl Resource for Everywhere {
     }
 
     fn restart_at_next_start(&mut self) {
-        self.known.replace(Known::MustRestart);
+        self.state.replace(ServiceState::MustRestart);
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
         Work::pending(async {
             let health = self.service.monitor().done().await;
-            self.known.replace(match &health {
-                Ok(Health::Running) => Known::Runs,
-                Ok(Health::Stopped) => Known::Down("not running".to_owned()),
-                Ok(Health::Failed(why)) => Known::Down(why.clone()),
-                Err(error) => Known::Down(error.to_string()),
+            self.state.replace(match &health {
+                Ok(Health::Running) => ServiceState::Running,
+                Ok(Health::Stopped) => ServiceState::Down("not running".to_owned()),
+                Ok(Health::Failed(why)) => ServiceState::Down(why.clone()),
+                Err(error) => ServiceState::Down(error.to_string()),
             });
             health
         })
     }
 
     fn monitor_interval(&self) -> Option<Duration> {
-        Some(self.service.monitor_interval().unwrap_or(LOOK_EVERY))
+        Some(self.service.monitor_interval().unwrap_or(DEFAULT_MONITOR_INTERVAL))
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        Work::ok(match &*self.known.lock() {
-            Known::Down(why) if self.required => Readiness::NotReady(why.clone()),
+        Work::ok(match &*self.state.lock() {
+            ServiceState::Down(why) if self.required => Readiness::NotReady(why.clone()),
             _ => Readiness::Ready,
         })
     }
 
-    fn leave_alone(&mut self, on: bool) {
-        self.service.leave_alone(on);
+    fn set_unmanaged(&mut self, on: bool) {
+        self.service.set_unmanaged(on);
     }
 }

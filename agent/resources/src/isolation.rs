@@ -1,23 +1,23 @@
-//! Guests and containers off the network: they speak by addresses of their own, which no gate holds.
+//! Disconnects guests and containers from the network. They use their own addresses, which the gate
+//! does not cover.
 
 use std::io;
 
-use baton_netlink::ends::Ends;
+use baton_netlink::guest_ports::GuestPorts;
 
-/// Says through which devices what runs of a resource speaks, whatever else is being done with the resource.
+/// Finds the network interfaces of a guest or container, even while another operation on its
+/// resource is running.
 pub trait Isolate: Send + Sync {
-    /// The guest or container, for the log: "guest web1".
+    /// Describes the guest or container for the log, such as "guest web1".
     fn object(&self) -> String;
 
-    /// The host's ends of its network devices, as far as they can be switched off; none while nothing runs. Blocks for some milliseconds at most.
-    ///
-    /// # Errors
-    /// The kernel's.
-    fn devices(&self, ends: &mut Ends) -> io::Result<Vec<u32>>;
+    /// Returns the indexes of the host-side interfaces that can be taken down. The list is empty
+    /// while nothing is running. This blocks for at most a few milliseconds.
+    fn interfaces(&self, ends: &mut GuestPorts) -> io::Result<Vec<u32>>;
 }
 
-/// One that has ended meanwhile has no devices.
-pub(super) fn of_living<E: std::error::Error + Send + Sync + 'static>(
+/// Returns `found`, or no interfaces if the process has exited in the meantime.
+pub(super) fn unless_exited<E: std::error::Error + Send + Sync + 'static>(
     found: Result<Vec<u32>, E>,
     ended: bool,
 ) -> io::Result<Vec<u32>> {

@@ -3,10 +3,11 @@
 //! An operation returns [`Work`]: done already, or a future. Kinds on the critical path of a takeover (addresses) do their
 //! work inside the call, without a task switch or an allocation for a future; slower kinds return a future.
 
+mod block_device;
 mod blocking_calls;
 pub mod check;
+pub mod command_runner;
 pub mod common;
-mod device;
 pub mod drbd;
 pub mod error;
 pub mod event;
@@ -22,7 +23,6 @@ pub mod lxc;
 pub mod ocf;
 pub mod output;
 pub mod process;
-pub mod program_call;
 pub mod rbd;
 pub mod requirements;
 pub mod script;
@@ -31,9 +31,9 @@ pub mod vip;
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-pub use common::{Common, Other, Others};
+pub use common::{PeerNode, PeerNodes, ResourceInfo};
 pub use error::{Operation, ResourceError};
-pub use event::{Notifier, ResourceEvent, What};
+pub use event::{HealthEvent, Notifier, ResourceEvent};
 pub use factory::Build;
 pub use isolation::Isolate;
 
@@ -94,13 +94,13 @@ pub struct Context {
     /// The group's epoch: fences and logs carry it.
     pub epoch: Epoch,
     /// Whether the group came by a planned move that has brought along what runs ([`Resource::migrate`]).
-    pub arrived: bool,
+    pub migrated: bool,
 }
 
 impl Context {
     /// That of a group in an epoch, whichever way it came.
     pub const fn new(group: GroupId, epoch: Epoch) -> Self {
-        Self { group, epoch, arrived: false }
+        Self { group, epoch, migrated: false }
     }
 }
 
@@ -195,9 +195,9 @@ impl Timeouts {
             Operation::Promote => self.promote,
             Operation::Demote => self.demote,
             Operation::Start
-            | Operation::Stay
+            | Operation::AbortMigration
             | Operation::Reload
-            | Operation::Attend
+            | Operation::StartStandby
             | Operation::Receive
             | Operation::Export
             | Operation::Import => self.start,
@@ -220,7 +220,7 @@ pub trait Resource: Send {
     fn probe(&mut self) -> Work<'_, Health>;
 
     /// Another node has its group: nothing that is written here counts any more. What may still run is stopped next.
-    fn lost(&mut self) -> Work<'_, ()> {
+    fn release_storage(&mut self) -> Work<'_, ()> {
         Work::ok(())
     }
 
@@ -271,7 +271,7 @@ pub trait Resource: Send {
     }
 
     /// How often [`Self::attend`] is called again where its group does not run; none for kinds that see to that themselves.
-    fn attend_interval(&self) -> Option<Duration> {
+    fn standby_interval(&self) -> Option<Duration> {
         None
     }
 
@@ -292,13 +292,13 @@ pub trait Resource: Send {
 
     /// Bring up what must run on a standby too, or adopt what runs already. Called at the agent's start on every node of the
     /// group, before anything is started; calling it again is the way to try again after a failure.
-    fn attend(&mut self) -> Work<'_, ()> {
+    fn start_standby(&mut self) -> Work<'_, ()> {
         Work::ok(())
     }
 
     /// Operators have it in hand from now on, or have given it back. A kind that looks after itself leaves it as it is meanwhile, also the
     /// next agent's: that hears of it only after [`Self::attend`].
-    fn leave_alone(&mut self, on: bool) {
+    fn set_unmanaged(&mut self, on: bool) {
         // Most kinds do nothing that they are not asked for.
         let _ = on;
     }
@@ -326,7 +326,7 @@ pub trait Resource: Send {
         if bytes.is_empty() {
             return Work::ok(());
         }
-        Work::Done(Err(ResourceError::Foreign {
+        Work::Done(Err(ResourceError::UnusableState {
             resource: self.name().to_owned(),
             operation: Operation::Import,
             cause: format!("received {} bytes, but this resource kind has no state to import", bytes.len()),
@@ -349,7 +349,7 @@ pub trait Resource: Send {
 
     /// The planned move for which it was sent, or was being sent, is over, and its group is still here: it runs on here if it can. Says
     /// whether it does.
-    fn stay(&mut self) -> Work<'_, Health> {
+    fn abort_migration(&mut self) -> Work<'_, Health> {
         self.monitor()
     }
 
@@ -387,10 +387,10 @@ pub trait Resource: Send {
         // Most kinds do not depend on it.
         match event {
             Event::Link { .. }
-            | Event::LinkGone(_)
+            | Event::LinkRemoved(_)
             | Event::Address(_)
-            | Event::AddressGone(_)
-            | Event::PathGone
+            | Event::AddressRemoved(_)
+            | Event::RouteOrRuleRemoved
             | Event::Resynced => Work::ok(()),
         }
     }

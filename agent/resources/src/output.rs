@@ -1,5 +1,5 @@
-//! The file that a program's output goes to: appended to, readable by its owner alone, and bounded. It may lie in a folder of the user
-//! that the program runs as.
+//! The file that receives a command's output. It is append-only, private to its owner and limited
+//! in size. Its directory may belong to the user that runs the command.
 
 use std::{
     fs::{self, File},
@@ -9,56 +9,52 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-use baton_host::{secrets, shown, trusted};
+use baton_host::{sanitize, secrets, trusted};
 
-/// Beyond this the file is emptied, and its last part kept beside it.
+/// The size beyond which the file is rotated.
 pub const BYTES_MAX: u64 = 4 << 20;
-/// So much is kept.
+/// The number of bytes that a rotation keeps.
 const KEPT_BYTES: u64 = 1 << 20;
-/// Of the output so much is read for an error.
+/// The number of bytes that are read for an error message.
 const TAIL_BYTES: u64 = 4 << 10;
-/// And so many of its lines are shown.
+/// The number of lines that an error message shows.
 const TAIL_LINES: usize = 5;
 
-/// An output file.
 #[derive(Clone, Debug)]
-pub struct Output {
+pub struct OutputFile {
     path: PathBuf,
 }
 
-impl Output {
-    /// That of a path; nothing is opened yet.
+impl OutputFile {
+    /// Creates the handle without opening the file.
     pub fn new(path: PathBuf) -> Self {
         Self { path }
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Opens it for a program, and says how long it is already. Makes its folder where that is missing.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Opens the file for appending, and returns it with its current length. A missing directory is
+    /// created.
     pub fn open(&self) -> io::Result<(File, u64)> {
-        self.bound();
+        self.rotate_if_full();
         let file = open(&self.path, OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE)?;
         let length = file.metadata()?.len();
         Ok((file, length))
     }
 
-    /// Empties it when it has grown beyond [`BYTES_MAX`]; its last part goes to `FILE.1`. Programs append, so they write on at
-    /// its beginning. Best effort: a log that cannot be kept short stops nothing.
-    pub fn bound(&self) {
+    /// Truncates the file if it exceeds [`BYTES_MAX`], and keeps its end in `FILE.1`. Writers
+    /// append, so they continue at the start. A failure is only logged.
+    pub fn rotate_if_full(&self) {
         if fs::metadata(&self.path).is_ok_and(|m| m.is_file() && m.len() > BYTES_MAX)
-            && let Err(error) = self.empty()
+            && let Err(error) = self.rotate()
         {
             tracing::warn!(log = %self.path.display(), %error, "cannot rotate output file");
         }
     }
 
-    fn empty(&self) -> io::Result<()> {
+    fn rotate(&self) -> io::Result<()> {
         let mut file = open(&self.path, OFlags::RDWR)?;
         let length = file.metadata()?.len();
         file.seek(SeekFrom::Start(length.saturating_sub(KEPT_BYTES)))?;
@@ -69,11 +65,12 @@ impl Output {
         file.set_len(0)
     }
 
-    /// The last lines written since it was `from` bytes long, in one line; `None` when there are none.
+    /// Returns the last lines written after offset `from`, joined into one line, or `None` if there
+    /// are none.
     pub fn tail(&self, from: u64) -> Option<String> {
         let mut file = open(&self.path, OFlags::RDONLY).ok()?;
         let length = file.metadata().ok()?.len();
-        // It may have been emptied meanwhile.
+        // The file may have been rotated in the meantime.
         let from = if from > length { 0 } else { from };
         file.seek(SeekFrom::Start(from.max(length.saturating_sub(TAIL_BYTES)))).ok()?;
         let mut bytes = Vec::new();
@@ -86,16 +83,16 @@ fn open(path: &Path, flags: OFlags) -> io::Result<File> {
     trusted::open(path, flags, Mode::RUSR | Mode::WUSR)
 }
 
-/// The last lines of a text in one line, without secrets and what would confuse a terminal.
+/// Joins the last lines of a text into one line, without secrets and control characters.
 pub fn last_lines(bytes: &[u8]) -> Option<String> {
-    let text = shown::plain(&String::from_utf8_lossy(bytes)).replace('\t', " ");
+    let text = sanitize::strip_controls(&String::from_utf8_lossy(bytes)).replace('\t', " ");
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let last = lines.get(lines.len().saturating_sub(TAIL_LINES)..).unwrap_or_default();
-    (!last.is_empty()).then(|| last.iter().map(|line| secrets::clean(line)).collect::<Vec<_>>().join(" | "))
+    (!last.is_empty()).then(|| last.iter().map(|line| secrets::redact_text(line)).collect::<Vec<_>>().join(" | "))
 }
 
-/// What a program said last, for an error.
-pub fn said(output: &str) -> String {
+/// Returns the end of a command's output for an error message.
+pub fn summarize(output: &str) -> String {
     last_lines(output.as_bytes()).unwrap_or_else(|| "no output".to_owned())
 }
 
@@ -108,7 +105,7 @@ mod tests {
     #[test]
     fn the_last_lines_since_a_point_are_shown() {
         let dir = tempfile::tempdir().unwrap();
-        let output = Output::new(dir.path().join("below/out.log"));
+        let output = OutputFile::new(dir.path().join("below/out.log"));
         let (mut file, start) = output.open().unwrap();
         assert_eq!((start, output.tail(0)), (0, None));
         assert_eq!(fs::metadata(output.path()).unwrap().permissions().mode() & 0o777, 0o600);
@@ -122,29 +119,29 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_the_programs_user_has_made_is_neither_written_nor_read() {
+    fn symlink_owned_by_another_user_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let (secret, log) = (dir.path().join("secret"), dir.path().join("log"));
         fs::write(&secret, vec![b's'; 5 << 20]).unwrap();
         std::os::unix::fs::symlink(&secret, &log).unwrap();
         std::os::unix::fs::lchown(&log, Some(1), Some(1)).unwrap();
-        let output = Output::new(log);
+        let output = OutputFile::new(log);
         let error = output.open().unwrap_err().to_string();
         assert!(error.contains("log is a symbolic link owned by user 1"), "{error}");
         assert_eq!((output.tail(0), fs::metadata(&secret).unwrap().len()), (None, 5 << 20));
     }
 
     #[test]
-    fn it_is_bounded_and_its_last_part_is_kept() {
+    fn full_file_is_rotated_and_its_tail_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let output = Output::new(dir.path().join("out.log"));
+        let output = OutputFile::new(dir.path().join("out.log"));
         let (mut file, _) = output.open().unwrap();
         let line = [b'x'; 1023].into_iter().chain([b'\n']).collect::<Vec<u8>>();
         for _ in 0..=BYTES_MAX / 1024 {
             file.write_all(&line).unwrap();
         }
         file.write_all(b"the end\n").unwrap();
-        output.bound();
+        output.rotate_if_full();
         assert_eq!(fs::metadata(output.path()).unwrap().len(), 0);
         let kept = fs::read(dir.path().join("out.log.1")).unwrap();
         assert!(kept.len() as u64 == KEPT_BYTES && kept.ends_with(b"\nthe end\n"));

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{check::tls, drbd, fencing::device::metadata, haproxy, libvirt, lvm, lxc, rbd, systemd::SYSTEMCTL};
 use baton_config::{
-    AlertTo, Config, Fence, Group, Kind,
+    AlertReceiver, Config, Fence, Group, Kind,
     kinds::{Check, Probe, Ready, Tls},
 };
 use baton_host::process::{self, Account};
@@ -18,12 +18,12 @@ use baton_netlink::{RequestSocket, link};
 
 /// The kernel reads this many bytes of a script's first line.
 const SHEBANG_BYTES: u64 = 256;
-const SYSTEMCTL_LIMIT: Duration = Duration::from_secs(5);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Something that the configuration needs on a node.
 #[derive(Debug)]
-enum Need {
-    Program(String),
+enum Requirement {
+    Executable(String),
     /// A user, and optionally a group.
     Account(String, Option<String>),
     File(String),
@@ -36,13 +36,13 @@ enum Need {
 
 /// Describes everything that is missing on this machine, and would make a start or a failover fail here.
 pub fn missing(config: &Config) -> Vec<String> {
-    let mut found = metadata::missing(config);
+    let mut found = metadata::missing_requirements(config);
     for alert in &config.this.alerts {
-        if let AlertTo::Url { ca_file: Some(file), .. } = &alert.to {
+        if let AlertReceiver::Url { ca_file: Some(file), .. } = &alert.receiver {
             found.extend(tls::read_certificates(file).err().map(|problem| format!("alert `ca_file`: {problem}")));
         }
-        if let AlertTo::Command { words, user } = &alert.to {
-            let problems = of_command(words, user.as_ref()).into_iter().filter_map(|need| need.problem());
+        if let AlertReceiver::Command { words: argv, user } = &alert.receiver {
+            let problems = of_command(argv, user.as_ref()).into_iter().filter_map(|need| need.problem());
             found.extend(problems.map(|problem| format!("alert command: {problem}")));
         }
     }
@@ -51,7 +51,8 @@ pub fn missing(config: &Config) -> Vec<String> {
         let tracks = group.tracks.iter().map(|track| (&track.name, of_check(&track.check)));
         let notifies = group.notifies.iter().map(|n| (&n.name, of_command(&n.command, n.user.as_ref())));
         for (name, needs) in resources.chain(tracks).chain(notifies) {
-            let problems = needs.iter().filter(|need| !is_on_own_storage(config, need)).filter_map(Need::problem);
+            let problems =
+                needs.iter().filter(|need| !is_on_own_storage(config, need)).filter_map(Requirement::problem);
             found.extend(problems.map(|problem| format!("{}/{name}: {problem}", group.id)));
         }
         found.extend(haproxy::problems(config, group));
@@ -63,7 +64,7 @@ pub fn missing(config: &Config) -> Vec<String> {
 pub fn watchdog_warnings(config: &Config) -> Vec<String> {
     let groups = local_groups(config).filter(|group| group.fence.contains(&Fence::Watchdog));
     groups
-        .flat_map(|group| of_watchdog(&config.this.watchdog).map(|why| format!("warning: {}: {why}", group.id)))
+        .flat_map(|group| watchdog_problems(&config.this.watchdog).map(|why| format!("warning: {}: {why}", group.id)))
         .collect()
 }
 
@@ -72,21 +73,24 @@ fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {
 }
 
 /// Whether a path exists only once a group has mounted its filesystem.
-fn is_on_own_storage(config: &Config, need: &Need) -> bool {
+fn is_on_own_storage(config: &Config, need: &Requirement) -> bool {
     let path = match need {
-        Need::Program(path) | Need::File(path) | Need::Directory(path) | Need::Certificates(path) => Path::new(path),
-        Need::MountPoint(path) => Path::new(path).parent().unwrap_or(Path::new("")),
-        Need::Account(..) | Need::Interface(_) | Need::Unit(_) => return false,
+        Requirement::Executable(path)
+        | Requirement::File(path)
+        | Requirement::Directory(path)
+        | Requirement::Certificates(path) => Path::new(path),
+        Requirement::MountPoint(path) => Path::new(path).parent().unwrap_or(Path::new("")),
+        Requirement::Account(..) | Requirement::Interface(_) | Requirement::Unit(_) => return false,
     };
     let mut resources = local_groups(config).flat_map(|group| &group.resources);
     resources.any(|resource| matches!(&resource.kind, Kind::Filesystem(fs) if path.starts_with(&fs.mount)))
 }
 
 /// What speaks against the watchdog of this machine as a fence.
-fn of_watchdog(device: &Path) -> impl Iterator<Item = String> {
+fn watchdog_problems(device: &Path) -> impl Iterator<Item = String> {
     let shown = device.display();
-    let says = |path: &str, word: &str| fs::read_to_string(path).is_ok_and(|text| text.contains(word));
-    let is_virtual = says("/proc/cpuinfo", " hypervisor").then(|| {
+    let file_contains = |path: &str, word: &str| fs::read_to_string(path).is_ok_and(|text| text.contains(word));
+    let is_virtual = file_contains("/proc/cpuinfo", " hypervisor").then(|| {
         "this is a virtual machine, and its watchdog stops while the VM is \
          paused; use `fence = [\"device\"]` instead"
             .to_owned()
@@ -94,7 +98,7 @@ fn of_watchdog(device: &Path) -> impl Iterator<Item = String> {
     let real = fs::canonicalize(device).unwrap_or_default();
     let name = real.file_name().and_then(|name| name.to_str()).unwrap_or_default().replace("watchdog", "");
     let number = if name.is_empty() { "0".to_owned() } else { name };
-    let unstoppable = says(&format!("/sys/class/watchdog/watchdog{number}/nowayout"), "1")
+    let unstoppable = file_contains(&format!("/sys/class/watchdog/watchdog{number}/nowayout"), "1")
         .then(|| format!("{shown} cannot be disarmed (`nowayout`), so stopping the agent resets this machine"));
     [is_virtual, unstoppable].into_iter().flatten()
 }
@@ -103,17 +107,17 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-fn of_command(words: &[String], user: Option<&String>) -> Vec<Need> {
-    let program = words.first().cloned().map(Need::Program);
-    program.into_iter().chain(user.map(|user| Need::Account(user.clone(), None))).collect()
+fn of_command(argv: &[String], user: Option<&String>) -> Vec<Requirement> {
+    let program = argv.first().cloned().map(Requirement::Executable);
+    program.into_iter().chain(user.map(|user| Requirement::Account(user.clone(), None))).collect()
 }
 
-fn of_check(check: &Check) -> Vec<Need> {
+fn of_check(check: &Check) -> Vec<Requirement> {
     match &check.probe {
-        Probe::Command(words) => of_command(words, check.user.as_ref()),
-        Probe::Link(name) => vec![Need::Interface(name.clone())],
+        Probe::Command(argv) => of_command(argv, check.user.as_ref()),
+        Probe::Link(name) => vec![Requirement::Interface(name.clone())],
         Probe::Http(http) => match &http.tls {
-            Some(Tls::CaFile(file)) => vec![Need::Certificates(text(file))],
+            Some(Tls::CaFile(file)) => vec![Requirement::Certificates(text(file))],
             _ => Vec::new(),
         },
         // The absence of these is a result of the check.
@@ -121,20 +125,21 @@ fn of_check(check: &Check) -> Vec<Need> {
     }
 }
 
-fn of_kind(kind: &Kind) -> Vec<Need> {
-    let tool = |path: &str| Need::Program(path.to_owned());
-    let with_file =
-        |path: &str, file: Option<&Path>| [tool(path)].into_iter().chain(file.map(text).map(Need::File)).collect();
+fn of_kind(kind: &Kind) -> Vec<Requirement> {
+    let tool = |path: &str| Requirement::Executable(path.to_owned());
+    let with_file = |path: &str, file: Option<&Path>| {
+        [tool(path)].into_iter().chain(file.map(text).map(Requirement::File)).collect()
+    };
     match kind {
         Kind::Script(script) => of_command(&script.command, None),
         Kind::Check(check) => of_check(check),
         Kind::Process(process) => {
             let mut needs = of_command(&process.command, None);
-            if let Some(Ready::Command(words)) = &process.ready {
-                needs.extend(of_command(words, None));
+            if let Some(Ready::Command(argv)) = &process.ready {
+                needs.extend(of_command(argv, None));
             }
             if process.user.is_some() || process.group.is_some() {
-                needs.push(Need::Account(
+                needs.push(Requirement::Account(
                     process.user.clone().unwrap_or_else(|| "root".to_owned()),
                     process.group.clone(),
                 ));
@@ -142,25 +147,25 @@ fn of_kind(kind: &Kind) -> Vec<Need> {
             let directories =
                 [process.directory.as_path()].into_iter().chain(process.log.as_deref().and_then(Path::parent));
             // An earlier resource may create what is below /run.
-            needs.extend(directories.filter(|path| !path.starts_with("/run")).map(text).map(Need::Directory));
+            needs.extend(directories.filter(|path| !path.starts_with("/run")).map(text).map(Requirement::Directory));
             needs
         }
-        Kind::Systemd(systemd) => vec![Need::Unit(systemd.unit.clone())],
-        Kind::Filesystem(fs) => (!fs.create).then(|| Need::MountPoint(text(&fs.mount))).into_iter().collect(),
-        Kind::Ocf(ocf) => vec![Need::Program(text(&ocf.path()))],
+        Kind::Systemd(systemd) => vec![Requirement::Unit(systemd.unit.clone())],
+        Kind::Filesystem(fs) => (!fs.create).then(|| Requirement::MountPoint(text(&fs.mount))).into_iter().collect(),
+        Kind::Ocf(ocf) => vec![Requirement::Executable(text(&ocf.path()))],
         Kind::Drbd(_) => vec![tool(drbd::DRBDADM)],
         Kind::Lvm(_) => vec![tool(lvm::tools::LVM)],
         Kind::Rbd(image) => with_file(rbd::tool::TOOL, Some(&image.keyring)),
         Kind::Libvirt(guest) => with_file(libvirt::virsh::VIRSH, guest.definition.as_deref()),
-        Kind::Lxc(container) => with_file(&format!("{}/lxc-start", lxc::tools::FOLDER), container.config.as_deref()),
+        Kind::Lxc(container) => with_file(&format!("{}/lxc-start", lxc::tools::BIN_DIR), container.config.as_deref()),
     }
 }
 
-impl Need {
+impl Requirement {
     /// Why the need is not met, and what to do.
     fn problem(&self) -> Option<String> {
         match self {
-            Self::Program(path) => {
+            Self::Executable(path) => {
                 cannot_run(Path::new(path)).map(|why| format!("{path} {why}; install it, or correct the path"))
             }
             Self::Account(user, group) => Account::find(user, group.as_deref())
@@ -176,7 +181,7 @@ impl Need {
             }
             Self::Unit(name) => {
                 let arguments = ["show", "--value", "--property=LoadState", "--", name];
-                match process::run(Path::new(SYSTEMCTL), &arguments, SYSTEMCTL_LIMIT) {
+                match process::run(Path::new(SYSTEMCTL), &arguments, SYSTEMCTL_TIMEOUT) {
                     Ok(done) if done.success && done.output.trim() == "loaded" => None,
                     Ok(done) if done.success => Some(format!(
                         "systemd cannot load {name} ({}); install it, or correct the name",
@@ -201,12 +206,12 @@ fn cannot_run(program: &Path) -> Option<String> {
         if line.ends_with('\r') {
             return Some("has Windows line endings, so its interpreter cannot be found".to_owned());
         }
-        let mut words = line.split_whitespace();
-        let interpreter = words.next()?;
+        let mut argv = line.split_whitespace();
+        let interpreter = argv.next()?;
         if let Some(why) = not_executable(Path::new(interpreter)) {
             return Some(format!("needs the interpreter {interpreter:?}, which {why}"));
         }
-        let named = words
+        let named = argv
             .find(|word| !word.starts_with('-') && !word.contains('='))
             .filter(|_| interpreter.ends_with("/env"))?;
         let is_found =

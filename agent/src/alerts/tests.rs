@@ -92,8 +92,8 @@ async fn send(webhook: &mut Webhook, since_ns: u64) -> Result<(), String> {
 
 /// Runs a sender with one active alert until it has recorded the alert as delivered.
 async fn run_until_delivered(receiver: Receiver, dir: &Path) {
-    let to = AlertTo::Command { words: Vec::new(), user: None };
-    let config = config::Alert { to, on: [AlertKind::Outage].into(), pause_ns: SECOND / 100 };
+    let to = AlertReceiver::Command { words: Vec::new(), user: None };
+    let config = config::Alert { receiver: to, on: [AlertKind::Outage].into(), min_interval_ns: SECOND / 100 };
     let record = dir.join("alert-1.told");
     let sender = AlertSender { number: 1, config, receiver, record: record.clone(), names: Default::default() };
     let (active, subscription) = watch::channel(Arc::default());
@@ -137,7 +137,7 @@ async fn a_command_is_retried_until_it_exits_with_0() {
     let dir = tempfile::tempdir().unwrap();
     let calls = dir.path().join("calls");
     let script = format!("echo $BATON_STATE >>{0}; test $(wc -l <{0}) = 3", calls.display());
-    let caller = Caller::new(dir.path().join("log"), dir.path().join("process"));
+    let caller = CommandRunner::new(dir.path().join("log"), dir.path().join("process"));
     run_until_delivered(Receiver::Command(vec!["/bin/sh".into(), "-c".into(), script], caller), dir.path()).await;
     assert_eq!(fs::read_to_string(calls).unwrap(), "firing\n".repeat(3));
 }

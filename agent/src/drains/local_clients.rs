@@ -8,10 +8,10 @@ use std::{
 
 use tracing::{info, warn};
 
-use super::{COUNT_SHARE, detour::Detour};
+use super::{COUNT_SHARE, move_settings::MoveSettings};
 use baton_cluster::{command::GateRole, ids::GroupId};
 use baton_config::Config;
-use baton_netlink::{NetlinkError, conntrack, sockets::Sockets};
+use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 
 /// The shortest interval between two listings of the sockets.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,7 +19,7 @@ const LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// The state of the local clients' connections.
 #[derive(Debug)]
 pub(super) struct LocalClients {
-    detour: Detour,
+    settings: MoveSettings,
     all_vips: BTreeSet<IpAddr>,
     /// The VIPs to which local programs were connected at the last listing, and when the next one is due.
     connected: (BTreeSet<IpAddr>, Instant),
@@ -31,12 +31,12 @@ impl LocalClients {
     pub(super) fn new(config: &Config) -> Self {
         let all_vips = config.shared.groups.values().flat_map(|group| &group.vips).map(|vip| vip.address).collect();
         let connected = (BTreeSet::new(), Instant::now());
-        Self { detour: Detour::new(config), all_vips, connected, taken_over: BTreeSet::new() }
+        Self { settings: MoveSettings::new(config), all_vips, connected, taken_over: BTreeSet::new() }
     }
 
     /// Whether [`Self::check`] has anything to do.
     pub(super) fn is_busy(&self) -> bool {
-        self.detour.is_active() || !self.taken_over.is_empty()
+        self.settings.is_active() || !self.taken_over.is_empty()
     }
 
     /// Follows a change of a group's gate.
@@ -45,20 +45,20 @@ impl LocalClients {
             self.taken_over.remove(vip);
         }
         match role {
-            GateRole::Closed => self.detour.leave(&group),
+            GateRole::Closed => self.settings.leave(&group),
             GateRole::Owner { steer: None } => {
-                self.detour.leave(&group);
+                self.settings.leave(&group);
                 self.taken_over.extend(vips);
             }
-            GateRole::Owner { .. } | GateRole::Receive { .. } => self.detour.join(group, vips, false),
-            GateRole::Drain { .. } => self.detour.join(group, vips, true),
+            GateRole::Owner { .. } | GateRole::Receive { .. } => self.settings.join(group, vips, false),
+            GateRole::Drain { .. } => self.settings.join(group, vips, true),
         }
-        self.update_detour();
+        self.update_settings();
     }
 
     /// The periodic check.
     pub(super) fn check(&mut self) {
-        self.update_detour();
+        self.update_settings();
         match reset_orphans(&std::mem::take(&mut self.taken_over)) {
             Ok(0) => {}
             Ok(connections) => info!(connections, "reset local connections to the former owner"),
@@ -66,14 +66,14 @@ impl LocalClients {
         }
     }
 
-    fn update_detour(&mut self) {
+    fn update_settings(&mut self) {
         let began = Instant::now();
-        if self.detour.is_active() && began >= self.connected.1 {
-            let connected = Sockets::open().and_then(|mut sockets| sockets.connected_to(&self.all_vips));
+        if self.settings.is_active() && began >= self.connected.1 {
+            let connected = TcpSockets::open().and_then(|mut sockets| sockets.connected_to(&self.all_vips));
             let pause = LIST_INTERVAL.max(began.elapsed() * COUNT_SHARE as u32);
             self.connected = (connected.unwrap_or_default(), began + pause);
         }
-        self.detour.apply(&self.connected.0);
+        self.settings.apply(&self.connected.0);
     }
 }
 
@@ -83,5 +83,5 @@ fn reset_orphans(vips: &BTreeSet<IpAddr>) -> Result<usize, NetlinkError> {
         return Ok(0);
     }
     // A connection that is translated to a container has no second socket here either.
-    Sockets::open()?.reset_without_server(vips, || conntrack::translated(vips).is_ok_and(|count| count == 0))
+    TcpSockets::open()?.reset_without_server(vips, || conntrack::count_translated(vips).is_ok_and(|count| count == 0))
 }

@@ -8,13 +8,13 @@ use crate::{
     peer_message::PeerMessage,
 };
 use baton_cluster::{
-    command::{Command, Fact},
+    command::{ClusterEvent, Command},
     entry::{Cause, VotersEntry},
     ids::VoterId,
 };
 use baton_config::duration;
 use baton_host::clock;
-use baton_telemetry::{mark::Mark, record::cause_sentence};
+use baton_telemetry::{mark::Mark, record::describe_cause};
 
 impl Driver {
     /// Returns why the agent cannot go on, if it cannot.
@@ -47,7 +47,7 @@ impl Driver {
             }
             Command::SetGateIndex(index) => {
                 self.gate.kernel.tables().set_gate_index(index);
-                self.retire_keeper();
+                self.retire_restart_helper();
             }
             Command::Start { group, epoch, cause } => {
                 let state = self.core.state().groups.get(&group);
@@ -57,23 +57,23 @@ impl Driver {
                 }
                 let by_move = self.by_move(&group);
                 let stage = Stage::Running { epoch, by_move };
-                self.order(&group, |wanted| wanted.order(stage));
+                self.order(&group, |wanted| wanted.set_stage(stage));
                 // Clients wait for the start, and not for these.
                 self.moves.drains.end(group.clone());
-                info!(%group, epoch, cause = cause_sentence(cause, reason), "starting group");
+                info!(%group, epoch, cause = describe_cause(cause, reason), "starting group");
             }
             Command::Stop { group, epoch } => {
                 info!(%group, epoch, "stopping group");
                 self.moves.drains.end(group.clone());
-                self.order(&group, |wanted| wanted.order_stop(epoch));
+                self.order(&group, |wanted| wanted.request_stop(epoch));
             }
             Command::Receive { group, movement } => {
-                self.order(&group, |wanted| wanted.order(Stage::Receiving(movement)));
+                self.order(&group, |wanted| wanted.set_stage(Stage::Receiving(movement)));
             }
             Command::Export { group, movement, to } => self.export(&group, movement, to),
             Command::Drain { group, epoch } => self.drain(group, epoch),
             Command::Fence { group, epoch, writer, claims } => self.fence(group, epoch, writer, claims),
-            Command::Answer { number, answer } => self.answered(clock::now(), number, answer),
+            Command::StorageResponse { number, answer } => self.answered(clock::now(), number, answer),
             Command::Announce { group } => self.executor.send(Job::Announce(group)),
             Command::Send { to, message } => self.send(to, &PeerMessage::Core(message)),
             Command::Propose(entry) => {
@@ -82,39 +82,43 @@ impl Driver {
             }
             Command::Elect => self.elect(),
             Command::Pair(command) => self.carry_out_pair(command),
-            Command::Resume => self.raft.quorum.resume(),
+            Command::ResumeLeadership => self.raft.quorum.resume_heartbeats(),
             Command::StepAside { to } => {
                 info!(to = %to.name(), "transferring leadership");
-                self.raft.quorum.step_aside();
+                self.raft.quorum.pause_heartbeats();
             }
             Command::Record(fact) => self.record(fact),
-            Command::Halt(reason) => return Some(reason),
+            Command::Abort(reason) => return Some(reason),
         }
         None
     }
 
-    fn record(&mut self, fact: Fact) {
+    fn record(&mut self, fact: ClusterEvent) {
         let now = clock::now();
-        if let Fact::Silent(node) = fact {
+        if let ClusterEvent::Unreachable(node) = fact {
             let seen = self.gate.kernel.tables().peer_view(node).last_seen;
-            self.recorder.mark(seen, Mark::LastBeat { node });
+            self.recorder.mark(seen, Mark::LastHeartbeat { node });
         }
-        if let Fact::Refused(entry) = fact {
+        if let ClusterEvent::EntryRejected(entry) = fact {
             self.raft.entries_refused += 1;
             debug!(entry, "Raft entry rejected by compare-and-set");
         }
-        if let Fact::Seat(what) = &fact {
+        if let ClusterEvent::TieBreaker(what) = &fact {
             self.seat_changed(what);
         }
         match &fact {
-            Fact::Voters(VotersEntry::Both) => info!("membership change in progress; old and new majority required"),
-            Fact::Voters(VotersEntry::Settled) => info!("membership or lease change is in effect on all members"),
-            Fact::OwnerChanged { group, epoch, from: Some(owner), cause: Cause::Silent, .. } => {
+            ClusterEvent::Voters(VotersEntry::Both) => {
+                info!("membership change in progress; old and new majority required")
+            }
+            ClusterEvent::Voters(VotersEntry::Settled) => {
+                info!("membership or lease change is in effect on all members")
+            }
+            ClusterEvent::OwnerChanged { group, epoch, from: Some(owner), cause: Cause::Silent, .. } => {
                 self.owner_lost(now, group, epoch.saturating_sub(1), *owner);
             }
             _ => {}
         }
-        self.moves.shown.fact(now, &fact, self.core.state());
+        self.moves.shown.record(now, &fact, self.core.state());
         self.recorder.fact(now, fact);
     }
 }

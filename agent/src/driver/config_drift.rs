@@ -8,7 +8,7 @@ use baton_cluster::{
     ids::{MILLISECOND, Nanos, VoterId},
     protocol::Protocol,
 };
-use baton_config::{Sections, Shared, differences, sections};
+use baton_config::{ClusterConfig, Sections, differences, sections};
 
 /// Between two looks: none of this is worth a microsecond of a failover.
 const LOOK: Nanos = 200 * MILLISECOND;
@@ -35,7 +35,7 @@ pub struct ConfigDrift {
 
 impl ConfigDrift {
     /// Nothing is known of the others.
-    pub fn new(shared: &Shared) -> Self {
+    pub fn new(shared: &ClusterConfig) -> Self {
         Self {
             mine: sections(shared),
             others: BTreeMap::new(),
@@ -63,7 +63,7 @@ impl Driver {
             self.observed.config_drift.taken = now;
         }
         // A switch floods the heartbeats for a member that is down to all ports. Those do not count as recent.
-        if self.core.silent() != 0 {
+        if self.core.unreachable_mask() != 0 {
             let stray = self.discarded().into_iter().filter(|(reason, _)| *reason == "stray").collect::<Vec<_>>();
             for counts in &mut self.observed.config_drift.before {
                 counts.extend(stray.iter().copied());

@@ -20,8 +20,8 @@ use baton_cluster::{
 };
 use baton_config::duration::brief;
 use baton_telemetry::{
-    notice::{Happened, Notice},
-    outage::Service,
+    notice::{Notice, NoticeKind},
+    outage::ServiceState,
     recorder::MoveRequest,
     run::RunState,
 };
@@ -38,7 +38,7 @@ const NO_QUORUM: &str = "no quorum";
 pub struct ServiceReport {
     group: GroupId,
     epoch: Epoch,
-    service: Service,
+    service: ServiceState,
     /// For how long the group has been served, or not served. The members' clocks are not comparable.
     for_ns: Nanos,
 }
@@ -59,7 +59,7 @@ pub struct ServiceWatch {
 #[derive(Debug, Default)]
 struct Known {
     epoch: Epoch,
-    service: Service,
+    service: ServiceState,
     /// When the group last went from served to not served, or back.
     since: Nanos,
     /// The last epoch whose start finished on this node.
@@ -70,9 +70,9 @@ struct Known {
 
 impl Known {
     /// Takes an observation, and returns whether it is new.
-    fn update(&mut self, at: Nanos, epoch: Epoch, service: &Service) -> bool {
+    fn update(&mut self, at: Nanos, epoch: Epoch, service: &ServiceState) -> bool {
         // A first start, a start after `baton group stop` and the adoption after a reload are not outages.
-        let expected = self.service == Service::Off && *service == Service::Starting;
+        let expected = self.service == ServiceState::Off && *service == ServiceState::Starting;
         if expected || epoch < self.epoch || (epoch == self.epoch && *service == self.service) {
             return false;
         }
@@ -87,7 +87,7 @@ impl Known {
     }
 
     /// An outage with this cause, unless the epoch already has one. The first cause is the interesting one.
-    fn down(&self, epoch: Epoch, at: Nanos, cause: impl FnOnce() -> Service) -> Option<(Nanos, Service)> {
+    fn down(&self, epoch: Epoch, at: Nanos, cause: impl FnOnce() -> ServiceState) -> Option<(Nanos, ServiceState)> {
         (self.epoch != epoch || !self.service.is_outage()).then(|| (at, cause()))
     }
 }
@@ -121,8 +121,8 @@ impl Driver {
                 known.lossless = group.epoch;
             }
             let is_mine = group.owner == Some(self.me);
-            let observed = if self.core.state().ends(id) {
-                Some((now, Service::Off))
+            let observed = if self.core.state().must_stop(id) {
+                Some((now, ServiceState::Off))
             } else if is_mine {
                 self.own_service(now, id, group, known)
             } else {
@@ -131,7 +131,7 @@ impl Driver {
             if let Some((at, service)) = observed
                 && known.update(at, group.epoch, &service)
             {
-                if is_mine && service != Service::Off {
+                if is_mine && service != ServiceState::Off {
                     self.observed.service.unsent.push(known.report(now, id));
                 }
                 self.recorder.service(at, id.clone(), group.epoch, service);
@@ -142,17 +142,23 @@ impl Driver {
     }
 
     /// The state of a group that this node owns, and since when; `None` if it is unchanged.
-    fn own_service(&self, now: Nanos, id: &GroupId, group: &GroupState, known: &Known) -> Option<(Nanos, Service)> {
+    fn own_service(
+        &self,
+        now: Nanos,
+        id: &GroupId,
+        group: &GroupState,
+        known: &Known,
+    ) -> Option<(Nanos, ServiceState)> {
         let (tables, epoch) = (self.gate.kernel.tables(), group.epoch);
-        let was_up = known.epoch == epoch && known.service == Service::Up;
+        let was_up = known.epoch == epoch && known.service == ServiceState::Up;
         let lease_end = tables.lease_end();
-        if lease_end <= now && known.service != Service::Off {
+        if lease_end <= now && known.service != ServiceState::Off {
             return known.down(epoch, lease_end, || match self.observed.lease_log.cut_off {
-                true => Service::Down(NO_QUORUM.to_owned()),
-                false => Service::Down(format!("{} lost its lease", self.me.name())),
+                true => ServiceState::Down(NO_QUORUM.to_owned()),
+                false => ServiceState::Down(format!("{} lost its lease", self.me.name())),
             });
         }
-        let runs = known.started == epoch && (was_up || self.core.runs(id));
+        let runs = known.started == epoch && (was_up || self.core.is_running(id));
         match tables.gate_state(self.gate.slots.of(id)?).1 {
             GateRole::Drain { .. } => None,
             GateRole::Owner { .. } if runs && lease_end > now => {
@@ -161,25 +167,31 @@ impl Driver {
                 let missing = run.into_iter().flat_map(|run| &run.resources).filter(|r| !r.optional && !is_up(r.state));
                 // Prefer the resource that failed to those that are only restarted with it.
                 let Some(resource) = missing.min_by_key(|r| r.last_error.is_none()) else {
-                    return Some((now, Service::Up));
+                    return Some((now, ServiceState::Up));
                 };
                 known.down(epoch, now, || match &resource.last_error {
-                    Some(error) if resource.failures > 0 => Service::Failed(shorten(error)),
-                    _ => Service::Down(format!("{id}/{} was not running", resource.name)),
+                    Some(error) if resource.failures > 0 => ServiceState::Failed(shorten(error)),
+                    _ => ServiceState::Down(format!("{id}/{} was not running", resource.name)),
                 })
             }
-            _ if was_up => Some((now, Service::Down(format!("{id} was stopped on {}", self.me.name())))),
+            _ if was_up => Some((now, ServiceState::Down(format!("{id} was stopped on {}", self.me.name())))),
             _ if known.lossless == epoch => None,
-            _ => known.down(epoch, now, || Service::Starting),
+            _ => known.down(epoch, now, || ServiceState::Starting),
         }
     }
 
     /// What can be concluded about another node's group without a report; `None` if nothing can.
-    fn remote_service(&self, now: Nanos, id: &GroupId, group: &GroupState, known: &Known) -> Option<(Nanos, Service)> {
+    fn remote_service(
+        &self,
+        now: Nanos,
+        id: &GroupId,
+        group: &GroupState,
+        known: &Known,
+    ) -> Option<(Nanos, ServiceState)> {
         let Some(owner) = group.owner else {
             return known.down(group.epoch, now, || match group.cause {
-                Cause::Initial | Cause::Order => Service::Starting,
-                _ => Service::Down("no node was eligible".to_owned()),
+                Cause::Initial | Cause::Order => ServiceState::Starting,
+                _ => ServiceState::Down("no node was eligible".to_owned()),
             });
         };
         if self.observed.service.quorum_lost_at.is_some() {
@@ -188,12 +200,12 @@ impl Driver {
             // The kernels of members whose agents have died keep renewing the owner's lease.
             if !is_heard || !row.holds_lease {
                 let since = if is_heard { now } else { self.served_until(now, owner) };
-                return known.down(group.epoch, since, || Service::Down(NO_QUORUM.to_owned()));
+                return known.down(group.epoch, since, || ServiceState::Down(NO_QUORUM.to_owned()));
             }
         }
         // An older agent sends no reports, so its start is taken to be immediate.
         let is_older = self.core.report_of(owner).is_some() && !self.supports_events(owner);
-        (is_older && self.core.state().unfenced(id).is_none()).then_some((now, Service::Up))
+        (is_older && self.core.state().unfenced(id).is_none()).then_some((now, ServiceState::Up))
     }
 
     /// Estimates when an unreachable node stopped serving. If only its agent died, its kernel served until the
@@ -207,7 +219,7 @@ impl Driver {
     /// Records that a group was taken from an unreachable owner, which could not report the outage.
     pub(super) fn owner_lost(&mut self, now: Nanos, group: &GroupId, ended: Epoch, owner: VoterId) {
         if owner != self.me {
-            let service = Service::Down(format!("{} was unreachable", owner.name()));
+            let service = ServiceState::Down(format!("{} was unreachable", owner.name()));
             self.set_service(self.served_until(now, owner), group, ended, service);
         }
     }
@@ -218,7 +230,7 @@ impl Driver {
         now: Nanos,
         group: &GroupId,
         epoch: Epoch,
-        kind: fn(String) -> Service,
+        kind: fn(String) -> ServiceState,
         error: &str,
     ) {
         if self.set_service(now, group, epoch, kind(shorten(error))) {
@@ -230,13 +242,13 @@ impl Driver {
     /// Takes the reports of another node.
     pub(super) fn service_reported(&mut self, now: Nanos, reports: Vec<ServiceReport>) {
         for ServiceReport { group, epoch, service, for_ns } in reports {
-            if !self.core.state().ends(&group) {
+            if !self.core.state().must_stop(&group) {
                 self.set_service(now.saturating_sub(for_ns), &group, epoch, service);
             }
         }
     }
 
-    fn set_service(&mut self, at: Nanos, group: &GroupId, epoch: Epoch, service: Service) -> bool {
+    fn set_service(&mut self, at: Nanos, group: &GroupId, epoch: Epoch, service: ServiceState) -> bool {
         let known = self.observed.service.groups.get_mut(group);
         let is_new = known.is_some_and(|known| known.update(at, epoch, &service));
         if is_new {
@@ -248,7 +260,7 @@ impl Driver {
     fn send_service_reports(&mut self, now: Nanos) {
         let reports = self.facts.peers.iter().filter_map(|peer| self.core.report_of(*peer));
         let incarnations = reports.fold(0, |sum, report| report.incarnation.wrapping_add(sum));
-        let peers = (self.core.silent(), self.core.disconnected(), incarnations);
+        let peers = (self.core.unreachable_mask(), self.core.disconnected_mask(), incarnations);
         let watch = &mut self.observed.service;
         let mut reports = std::mem::take(&mut watch.unsent);
         if std::mem::replace(&mut watch.peers, peers) != peers || !reports.is_empty() {
@@ -260,7 +272,8 @@ impl Driver {
                 let group = self.core.state().groups.get(id);
                 group.is_some_and(|group| group.owner == Some(self.me) && group.epoch == known.epoch)
             };
-            let mine = watch.groups.iter().filter(|(id, known)| known.service != Service::Off && is_mine(id, known));
+            let mine =
+                watch.groups.iter().filter(|(id, known)| known.service != ServiceState::Off && is_mine(id, known));
             reports.extend(mine.map(|(id, known)| known.report(now, id)));
         }
         if !reports.is_empty() {
@@ -273,16 +286,16 @@ impl Driver {
         let members = || self.core.state().members();
         let unreachable = || members().filter(|member| *member != self.me && !self.is_heard(now, *member));
         let all = members().count();
-        let has_quorum = all - unreachable().count() >= majority(all) || self.raft.quorum.has_seat();
+        let has_quorum = all - unreachable().count() >= majority(all) || self.raft.quorum.holds_tie_breaker();
         match (has_quorum, self.observed.service.quorum_lost_at) {
             (false, None) => {
                 let text = format!("cannot reach {}", names::list(unreachable()));
-                self.recorder.notice(Notice::plain(Happened::QuorumLost, text));
+                self.recorder.notice(Notice::new(NoticeKind::QuorumLost, text));
                 self.observed.service.quorum_lost_at = Some(now);
             }
             (true, Some(lost_at)) => {
                 let text = format!("there was no quorum for {}", brief(now.saturating_sub(lost_at)));
-                self.recorder.notice(Notice::plain(Happened::QuorumRestored, text));
+                self.recorder.notice(Notice::new(NoticeKind::QuorumRestored, text));
                 self.observed.service.quorum_lost_at = None;
             }
             _ => {}
@@ -338,20 +351,20 @@ mod tests {
     #[test]
     fn a_start_is_an_outage_only_if_the_group_was_served_before() {
         let mut known = Known::default();
-        assert!(!known.update(10, 1, &Service::Starting));
-        assert!(known.update(20, 1, &Service::Up) && !known.update(30, 1, &Service::Up));
-        assert!(known.update(40, 2, &Service::Starting));
+        assert!(!known.update(10, 1, &ServiceState::Starting));
+        assert!(known.update(20, 1, &ServiceState::Up) && !known.update(30, 1, &ServiceState::Up));
+        assert!(known.update(40, 2, &ServiceState::Starting));
     }
 
     #[test]
     fn a_report_covers_the_whole_outage_and_an_old_epoch_is_ignored() {
         let mut known = Known::default();
-        known.update(10, 1, &Service::Up);
-        known.update(100, 1, &Service::Down(NO_QUORUM.into()));
-        assert_eq!(known.down(1, 120, || Service::Starting), None);
-        known.update(150, 2, &Service::Starting);
-        assert!(!known.update(160, 1, &Service::Up));
+        known.update(10, 1, &ServiceState::Up);
+        known.update(100, 1, &ServiceState::Down(NO_QUORUM.into()));
+        assert_eq!(known.down(1, 120, || ServiceState::Starting), None);
+        known.update(150, 2, &ServiceState::Starting);
+        assert!(!known.update(160, 1, &ServiceState::Up));
         let report = known.report(200, &GroupId::new("web"));
-        assert_eq!((report.epoch, report.service, report.for_ns), (2, Service::Starting, 100));
+        assert_eq!((report.epoch, report.service, report.for_ns), (2, ServiceState::Starting, 100));
     }
 }

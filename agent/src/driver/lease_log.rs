@@ -100,7 +100,7 @@ impl Driver {
 
     /// Why the kernel does not send this machine's heartbeats, if it does not.
     pub(crate) fn refused_heartbeats(&self) -> Option<String> {
-        let errno = i32::try_from(self.backplane.pulse.refusal.load(Relaxed)).ok().filter(|errno| *errno != 0)?;
+        let errno = i32::try_from(self.backplane.pulse.send_errno.load(Relaxed)).ok().filter(|errno| *errno != 0)?;
         let error = io::Error::from_raw_os_error(errno);
         let port = self.facts.config.shared.port;
         let next = if error.kind() == io::ErrorKind::PermissionDenied {

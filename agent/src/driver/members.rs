@@ -18,9 +18,9 @@ impl Driver {
             return;
         }
         let (voters, seat) = self.core.raft_members();
-        let heard = |peer: &VoterId| self.backplane.pulse.heard_on(*peer) != 0;
+        let heard = |peer: &VoterId| self.backplane.pulse.live_links(*peer) != 0;
         let reached = self.facts.peers.iter().copied().filter(heard).collect();
-        let Some(step) = self.raft.quorum.members_step(&voters, seat, &reached) else {
+        let Some(step) = self.raft.quorum.next_membership_change(&voters, seat, &reached) else {
             return;
         };
         // A step is retried five times per second while there is no quorum.
@@ -31,7 +31,7 @@ impl Driver {
         self.raft.changing_members = true;
         let (quorum, sender) = (std::sync::Arc::clone(&self.raft.quorum), self.sender.clone());
         tokio::task::spawn_local(async move {
-            if let Err(error) = quorum.change_members(step).await {
+            if let Err(error) = quorum.change_membership(step).await {
                 if is_logged {
                     warn!(%error, "cannot update Raft membership; retrying");
                 }

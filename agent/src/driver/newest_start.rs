@@ -48,11 +48,11 @@ impl Driver {
     pub(super) fn follow_others(&self, input: &Input) {
         match input {
             Input::Applied { entry: Some(Entry::Barrier { voter, incarnation }), .. } => {
-                self.backplane.channel.know(*voter, *incarnation);
+                self.backplane.channel.record_incarnation(*voter, *incarnation);
             }
             Input::Restored(state) => {
                 for peer in self.backplane.channel.peers() {
-                    self.backplane.channel.know(peer, state.newest_incarnation(peer).unwrap_or(0));
+                    self.backplane.channel.record_incarnation(peer, state.newest_incarnation(peer).unwrap_or(0));
                 }
             }
             _ => {}
@@ -61,15 +61,15 @@ impl Driver {
 
     /// Ends this start when another voter has refused it for a later one.
     pub(super) fn follow_starts(&mut self) {
-        if let Some((peer, incarnation)) = self.backplane.channel.outlived() {
+        if let Some((peer, incarnation)) = self.backplane.channel.superseded_by() {
             let own = self.facts.incarnation;
-            self.lifecycle.broken = Some(QuorumError::OldCopy { me: self.me, peer, incarnation, own }.to_string());
+            self.lifecycle.broken = Some(QuorumError::StaleDataDir { me: self.me, peer, incarnation, own }.to_string());
         }
     }
 
     /// Whether the folder from which this was started is of no use any more.
     pub fn is_outlived(&self) -> bool {
         let later = self.core.state().newest_incarnation(self.me).is_some_and(|known| known > self.facts.incarnation);
-        later || self.raft.starts_known.outlived || self.backplane.channel.outlived().is_some()
+        later || self.raft.starts_known.outlived || self.backplane.channel.superseded_by().is_some()
     }
 }

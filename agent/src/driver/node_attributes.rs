@@ -82,7 +82,7 @@ impl Driver {
             instances.iter().filter(|(group, of)| self.waiting.attribute_writes.instances.get(*group) != Some(*of));
         for (group, _) in changed {
             if self.facts.config.shared.groups.get(group).is_some_and(|g| g.nodes.contains(&self.me)) {
-                self.executor.send(Job::LookAround(group.clone()));
+                self.executor.send(Job::MonitorNow(group.clone()));
             }
         }
         self.waiting.attribute_writes.instances = instances;
@@ -91,7 +91,7 @@ impl Driver {
     /// The cluster as OCF agents see it.
     pub(super) fn peers(&self) -> Peers {
         let (state, config) = (self.core.state(), &self.facts.config);
-        let silent = self.core.silent();
+        let silent = self.core.unreachable_mask();
         let nodes = config.shared.voters.values().filter(|voter| voter.role == Role::Node);
         let peer = |id: VoterId| {
             let online = id == self.me || silent & id.bit() == 0;

@@ -52,7 +52,7 @@ impl Driver {
         let (mut present, mut lost) = (BTreeMap::new(), BTreeMap::new());
         for group in self.facts.config.shared.groups.values() {
             for vip in &group.vips {
-                let Some(interface) = vip.device.get(&self.me) else { continue };
+                let Some(interface) = vip.interface.get(&self.me) else { continue };
                 let network = map_host_bits(vip.address, vip.prefix, |_, _| 0);
                 let has = present.entry((interface, network, vip.prefix)).or_insert_with(|| {
                     let subnet = (interface.clone(), format!("{network}/{}", vip.prefix));

@@ -7,20 +7,22 @@ use tokio::{runtime, sync::oneshot};
 use tracing::{debug, error, info, warn};
 
 use super::Driver;
-use crate::{fence_permission::Permission, front_probe, inputs::Input};
+use crate::{client_probe, fence_permission::FencePermission, inputs::Input};
 use baton_api::pair::{PairBlocker, PairStatus};
 use baton_cluster::{
     command::GateRole,
-    entry::SeatEntry,
+    entry::TieBreakerEntry,
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
-    pair::{Attempt, FrontProbe, LoneStart, PairCommand, PairSettings, SeatView, ThirdVote, VouchRefused},
+    pair::{
+        ClientProbe, ConfirmationRefused, FenceAttempt, LoneStart, PairCommand, PairSettings, ThirdVote, TieBreakerView,
+    },
 };
 use baton_config::Config;
 use baton_resources::fencing::device::{Devices, Fenced, Power};
-use baton_telemetry::notice::{Happened, Notice};
+use baton_telemetry::notice::{Notice, NoticeKind};
 
 /// The earliest regular turn to fence. systemd has restarted a crashed agent by then.
-const PATIENCE: Nanos = 2_000 * MILLISECOND;
+const TIMEOUT: Nanos = 2_000 * MILLISECOND;
 /// The shortest and the longest time that a probe waits for replies in each round.
 const PROBE_ROUND: (Nanos, Nanos) = (5 * MILLISECOND, 100 * MILLISECOND);
 
@@ -30,7 +32,7 @@ pub struct Pair {
     other: VoterId,
     settings: PairSettings,
     devices: Devices,
-    permission: Permission,
+    permission: FencePermission,
     /// Runs fence agents and probes, off the real-time thread.
     worker: runtime::Handle,
     /// The worker thread exits when this is dropped.
@@ -54,7 +56,7 @@ pub enum PairReport {
     /// Whether the devices report the other node as off.
     PowerState(u64, bool),
     /// The result of a probe of the client network.
-    Front(u64, FrontProbe),
+    Front(u64, ClientProbe),
     /// The third seat could not be taken.
     SeatRefused(u64, String),
     /// It is taken.
@@ -70,10 +72,10 @@ impl Pair {
         other: Option<VoterId>,
         config: &Config,
         devices: &Devices,
-        permission: io::Result<Permission>,
+        permission: io::Result<FencePermission>,
     ) -> io::Result<Option<Self>> {
         let Some(other) = other else { return Ok(None) };
-        if !devices.has(other) {
+        if !devices.has_device_for(other) {
             // `baton check` asks for the devices where the file says that there are two machines, and this one names a third.
             warn!(
                 node = %config.shared.name_of(other),
@@ -89,7 +91,12 @@ impl Pair {
         let early_ns = fencing.stall_tolerance_ns + (fencing.stall_tolerance_ns / 4).max(4 * interval);
         Ok(Some(Self {
             other,
-            settings: PairSettings { other, early_ns, patience_ns: PATIENCE.max(early_ns), fence_ns: fencing.delay_ns },
+            settings: PairSettings {
+                other,
+                early_ns,
+                first_turn_ns: TIMEOUT.max(early_ns),
+                fence_ns: fencing.delay_ns,
+            },
             devices: devices.clone().power_only(),
             permission: permission?,
             worker: handle,
@@ -119,34 +126,34 @@ impl Driver {
         if other == self.raft.pair.as_ref().map(|pair| pair.other) {
             return None;
         }
-        let permission = Permission::open(&config.this.run_dir, self.facts.incarnation);
+        let permission = FencePermission::open(&config.this.run_dir, self.facts.incarnation);
         match Pair::of(other, config, &self.raft.power.devices, permission) {
             Ok(pair) => self.raft.pair = pair,
             Err(error) => return Some(format!("cannot set up two-node fencing: {error}")),
         }
-        self.core.on_partner(self.raft.pair.as_ref().map(Pair::settings));
+        self.core.on_pair_changed(self.raft.pair.as_ref().map(Pair::settings));
         None
     }
 
     /// Why one of two machines cannot go on after a sleep. Asked before the core steps, which would write a permission to fence.
     pub(super) fn has_overslept(&self) -> Option<String> {
         let why = "this machine was suspended and the other node may have taken over; the agent must restart";
-        (self.raft.pair.is_some() && self.backplane.pulse.slept.load(Relaxed)).then(|| why.to_owned())
+        (self.raft.pair.is_some() && self.backplane.pulse.suspended.load(Relaxed)).then(|| why.to_owned())
     }
 
     /// The seat as the core sees it.
-    pub(super) fn seat_view(&self) -> SeatView {
+    pub(super) fn seat_view(&self) -> TieBreakerView {
         let third = self.third_vote();
-        let may_fence = self.raft.pair.as_ref().is_some_and(|pair| pair.permission.is_given());
+        let may_fence = self.raft.pair.as_ref().is_some_and(|pair| pair.permission.is_granted());
         let Some(pair) = self.raft.pair.as_ref().filter(|_| third != ThirdVote::Machine) else {
-            return SeatView { third, may_fence, ..SeatView::default() };
+            return TieBreakerView { third, may_fence, ..TieBreakerView::default() };
         };
-        let seating = self.raft.quorum.seating();
-        SeatView {
+        let seating = self.raft.quorum.pair_state();
+        TieBreakerView {
             third,
-            mine: self.raft.quorum.has_seat(),
+            mine: self.raft.quorum.holds_tie_breaker(),
             alone: seating.alone(),
-            other_start: seating.start(pair.other),
+            other_incarnation: seating.incarnation(pair.other),
             may_fence,
         }
     }
@@ -159,11 +166,11 @@ impl Driver {
         let report = move |report| drop(sender.send(Input::Pair(report)));
         match command {
             PairCommand::Permit(on) => {
-                if let Err(error) = pair.permission.give(on) {
+                if let Err(error) = pair.permission.set(on) {
                     error!(node = %name, %error, "cannot save the permission to fence; failover is disabled");
                 }
             }
-            PairCommand::ProbeFront(number) => {
+            PairCommand::ProbeClientNetwork(number) => {
                 let (core, tables) = (&self.core, self.gate.kernel.tables());
                 let served_here =
                     |id| self.gate.slots.of(id).is_some_and(|slot| tables.gate_state(slot).1 != GateRole::Closed);
@@ -173,10 +180,11 @@ impl Driver {
                 let selected: Vec<&GroupId> =
                     groups.filter(|id| if core.is_started() { owned_there(*id) } else { !served_here(*id) }).collect();
                 let round =
-                    (pair.settings.early_ns / u64::from(4 * front_probe::ROUNDS)).clamp(PROBE_ROUND.0, PROBE_ROUND.1);
+                    (pair.settings.early_ns / u64::from(4 * client_probe::ROUNDS)).clamp(PROBE_ROUND.0, PROBE_ROUND.1);
                 let (config, selected) = (self.facts.config.clone(), selected.into_iter().cloned().collect::<Vec<_>>());
                 pair.worker.spawn(async move {
-                    let plan = front_probe::Plan::new(&config, |id| selected.contains(id), Duration::from_nanos(round));
+                    let plan =
+                        client_probe::ProbePlan::new(&config, |id| selected.contains(id), Duration::from_nanos(round));
                     report(PairReport::Front(number, plan.run().await));
                 });
             }
@@ -192,18 +200,18 @@ impl Driver {
                     report(PairReport::PowerOff(number, devices.off(other).await.map_err(|error| error.to_string())));
                 });
             }
-            PairCommand::SwitchOn => {
-                let due = self.raft.power.due.clone();
+            PairCommand::PowerOn => {
+                let due = self.raft.power.pending_power_on.clone();
                 pair.worker.spawn(async move {
                     if let Err(error) = due.add(other).await {
                         warn!(node = %name, %error, "cannot schedule the power-on; run `baton fence on {name}`");
                     }
                 });
             }
-            PairCommand::TakeSeat(number, incarnation, forced) => {
+            PairCommand::TakeTieBreaker(number, incarnation, forced) => {
                 let quorum = self.raft.quorum.clone();
                 tokio::task::spawn_local(async move {
-                    report(match quorum.take_seat(other, incarnation, forced).await {
+                    report(match quorum.take_tie_breaker(other, incarnation, forced).await {
                         Ok(()) => PairReport::Seated,
                         Err(why) => PairReport::SeatRefused(number, why.to_string()),
                     });
@@ -218,28 +226,28 @@ impl Driver {
                 match &outcome {
                     Ok(Fenced { took, devices }) => {
                         let how = format!("powered off by {} in {:.1} s", devices.join(" and "), took.as_secs_f64());
-                        self.record_fence(Happened::NodeFenced, how);
+                        self.record_fence(NoticeKind::NodeFenced, how);
                     }
                     // A retry that fails in the same way is not a new event.
                     Err(why) if self.core.pair_status().is_some_and(|pair| pair.failed.as_ref() == Some(why)) => {}
-                    Err(why) => self.record_fence(Happened::FenceFailed, why.clone()),
+                    Err(why) => self.record_fence(NoticeKind::FenceFailed, why.clone()),
                 }
                 self.core.on_power_off(now, number, outcome.map(drop));
             }
             PairReport::PowerState(number, off) => self.core.on_power_state(now, number, off),
-            PairReport::Front(number, probe) => self.core.on_front_probe(now, number, probe),
+            PairReport::Front(number, probe) => self.core.on_client_probe(now, number, probe),
             PairReport::SeatRefused(number, why) => {
                 info!(reason = why, "this node cannot continue alone");
-                self.core.on_seat_refused(now, number, why);
+                self.core.on_tie_breaker_refused(now, number, why);
             }
             // The next view shows it.
             PairReport::Seated => {}
         }
     }
 
-    fn record_fence(&self, what: Happened, text: String) {
+    fn record_fence(&self, what: NoticeKind, text: String) {
         if let Some(pair) = &self.raft.pair {
-            self.recorder.notice(Notice::about_node(what, self.name(pair.other), text));
+            self.recorder.notice(Notice::for_node(what, self.name(pair.other), text));
         }
     }
 
@@ -252,25 +260,25 @@ impl Driver {
                 transient: false,
             });
         }
-        self.core.on_power_vouched(now, forced).map_err(|refused| ConfirmRefused {
-            transient: matches!(refused, VouchRefused::Alive | VouchRefused::Serving),
+        self.core.on_power_off_confirmed(now, forced).map_err(|refused| ConfirmRefused {
+            transient: matches!(refused, ConfirmationRefused::Alive | ConfirmationRefused::Serving),
             message: match refused {
-                VouchRefused::Alive => {
+                ConfirmationRefused::Alive => {
                     format!("{name} is still sending heartbeats; to move its groups, run `baton standby {name}`")
                 }
-                VouchRefused::Serving => format!(
+                ConfirmationRefused::Serving => format!(
                     "another machine answers for a VIP, so {name} may be running; power it off with \
                      `baton fence off {name} --force`, and confirm again"
                 ),
-                VouchRefused::Alone => "this node is already running alone".to_owned(),
-                VouchRefused::Behind => format!(
+                ConfirmationRefused::Alone => "this node is already running alone".to_owned(),
+                ConfirmationRefused::Behind => format!(
                     "{name} may have continued alone and have newer state: start {name}. If it is lost, discard that \
                      state with `baton fence confirm {name} --forget`, and keep it off until the backplane works"
                 ),
             },
         })?;
         let how = if forced { "confirmed by an operator with --forget" } else { "confirmed by an operator" };
-        self.record_fence(Happened::NodeFenced, how.to_owned());
+        self.record_fence(NoticeKind::NodeFenced, how.to_owned());
         Ok(())
     }
 
@@ -278,8 +286,8 @@ impl Driver {
     pub(crate) fn pair_status(&self, now: Nanos) -> Option<PairStatus> {
         let pair = self.core.pair_status()?;
         let name = |voter| self.facts.config.shared.name_of(voter).to_string();
-        let answered = pair.front.is_some_and(|probe| probe.vip_answered == Some(true));
-        let waits = pair.missed_since.is_some() && pair.fence_at.is_none() && pair.attempt == Attempt::None;
+        let answered = pair.client_probe.is_some_and(|probe| probe.vip_answered == Some(true));
+        let waits = pair.contact_lost_at.is_some() && pair.fence_at.is_none() && pair.attempt == FenceAttempt::None;
         let is_alone = pair.alone.is_some_and(|(node, _)| node == self.me);
         let blocked_by = match pair.lone_start {
             LoneStart::Contested if answered => Some(PairBlocker::VipAnswered),
@@ -296,24 +304,24 @@ impl Driver {
             other: name(pair.other),
             alone: pair.alone.map(|(node, _)| name(node)),
             left: pair.alone.is_some_and(|(_, left)| left),
-            missed_ns: pair.missed_since.map(|since| now.saturating_sub(since)),
-            fencing: pair.attempt != Attempt::None,
+            unreachable_ns: pair.contact_lost_at.map(|since| now.saturating_sub(since)),
+            fencing: pair.attempt != FenceAttempt::None,
             failed: pair.failed,
             may_fence: pair.may_fence,
         })
     }
 
     /// Tells what has become of the pair.
-    pub(super) fn seat_changed(&self, what: &SeatEntry) {
+    pub(super) fn seat_changed(&self, what: &TieBreakerEntry) {
         let name = |voter| self.facts.config.shared.name_of(voter);
         match what {
-            SeatEntry::Alone { node, other, left: false, .. } => {
+            TieBreakerEntry::Alone { node, other, left: false, .. } => {
                 warn!(node = %name(*node), fenced = %name(*other), "continuing with one node after fencing");
             }
-            SeatEntry::Alone { node, other, left: true, .. } => {
+            TieBreakerEntry::Alone { node, other, left: true, .. } => {
                 info!(node = %name(*node), stopped = %name(*other), "continuing with one node after a clean shutdown");
             }
-            SeatEntry::Pair => info!("both nodes are in the cluster again"),
+            TieBreakerEntry::Pair => info!("both nodes are in the cluster again"),
         }
     }
 }

@@ -12,13 +12,14 @@ use super::{
     RunQueries, Starts, Stopping, WithheldVips,
 };
 use crate::{
-    drains::Drains, event_exchange::EventMessage, first_packet::Started, isolator::Isolator, link_quality::Quality,
-    network::Network, peer_message::HandoverInbox, planned_moves::Moves, slots::Slots, steering::Steering,
+    drains::Drains, event_exchange::EventMessage, first_packet::Started, isolator::Isolator, link_quality::LinkQuality,
+    move_history::MoveHistory, network::NetworkState, peer_message::HandoverInbox, slots::GateSlots,
+    steering::Steering,
 };
-use baton_backplane::{channel::Channel, pulse::PulseShared};
+use baton_backplane::{channel::Channel, heartbeat::HeartbeatState};
 use baton_cluster::ids::{Epoch, GroupId, Index, VoterId};
-use baton_keeper::{KeeperConnection, Left};
-use baton_kernel::{Device, Kernel};
+use baton_keeper::{HelperConnection, HelperProcess};
+use baton_kernel::{Interface, Kernel};
 use baton_quorum::Quorum;
 use baton_resources::fencing::watchdog::Watchdog;
 use baton_telemetry::run::GroupRun;
@@ -28,11 +29,11 @@ pub struct Gate {
     /// The maps and programs in the kernel.
     pub kernel: Arc<Kernel>,
     /// The groups' rows in them.
-    pub slots: Slots,
+    pub slots: GateSlots,
     /// The front devices, as the network reports them.
-    pub network: Network,
+    pub network: NetworkState,
     /// The same, as they were at the start.
-    pub fronts: Vec<Device>,
+    pub fronts: Vec<Interface>,
     /// The VIPs that have come from other groups.
     pub withheld_vips: WithheldVips,
     /// Keeps the programs attached to every interface.
@@ -44,13 +45,13 @@ pub struct Gate {
 /// The way to the other voters.
 pub struct Backplane {
     /// What the heartbeats say, and are to say.
-    pub pulse: Arc<PulseShared>,
+    pub pulse: Arc<HeartbeatState>,
     /// For messages.
     pub channel: Arc<Channel>,
     /// On which links the heartbeats of each voter arrive, as the channel was last told.
     pub links: BTreeMap<(VoterId, usize), bool>,
     /// How well the links carry heartbeats.
-    pub quality: Quality,
+    pub quality: LinkQuality,
     /// Steers packets to other nodes.
     pub steering: Steering,
     /// The peers to which that works, as bits.
@@ -70,16 +71,16 @@ pub struct Raft {
     /// In a cluster of two machines: the other one.
     pub pair: Option<Pair>,
     /// What switches nodes off, for a pair that begins while the agent runs.
-    pub power: baton_resources::fencing::device::PowerSwitch,
+    pub power: baton_resources::fencing::device::PowerControl,
 }
 
 /// How this agent took over from the one before it, and how it ends.
 #[derive(Default)]
 pub struct Lifecycle {
     /// The keeper that beats for this machine until the own barrier is reflected by the gates.
-    pub keeper: Option<KeeperConnection>,
+    pub restart_helper: Option<HelperConnection>,
     /// The keeper that takes over when this agent restarts.
-    pub leaving: Option<Left>,
+    pub leaving: Option<HelperProcess>,
     /// Whether a restart has begun.
     pub restarting: bool,
     /// An orderly stop under way.
@@ -90,15 +91,15 @@ pub struct Lifecycle {
 
 impl Lifecycle {
     /// That of a start: with the keeper of the agent before, if its gates are kept.
-    pub fn begin(keeper: Option<KeeperConnection>) -> Self {
-        Self { keeper, ..Self::default() }
+    pub fn begin(restart_helper: Option<HelperConnection>) -> Self {
+        Self { restart_helper, ..Self::default() }
     }
 }
 
 /// Groups that change their owner as planned, and the connections that they leave behind.
 pub struct OwnerChanges {
     /// What `baton status` shows of planned moves.
-    pub shown: Moves,
+    pub shown: MoveHistory,
     /// The planned move that each group changed its owner by, with the index of the entry that did it.
     pub diverted: BTreeMap<GroupId, (Index, Index)>,
     /// Serves what stays here of groups that went to other nodes.

@@ -4,7 +4,7 @@ use tracing::{info, warn};
 
 use super::Driver;
 use crate::{
-    drains::{Drain, Lost},
+    drains::{Drain, LostGroup},
     executor::{Job, Stage, Ticket},
     inputs::Plan,
     peer_message::PeerMessage,
@@ -12,10 +12,10 @@ use crate::{
 };
 use baton_cluster::{
     command::GateRole,
-    core::OrderRefused,
+    core::RequestRefused,
     entry::Entry,
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
-    message::{Order, Routing},
+    message::{AdminRequest, Routing},
 };
 use baton_host::clock;
 use baton_telemetry::mark::Mark;
@@ -29,15 +29,15 @@ const ALSO_SERVES: &str = "a router's group moves in one step, which closes conn
 
 impl Driver {
     /// What an order would do.
-    pub(super) fn plan(&self, now: Nanos, order: &Order) -> Result<Plan, OrderRefused> {
-        self.core.check_order(now, order)?;
-        let Order::Move { group, to, .. } = order else { return Ok(Plan::default()) };
+    pub(super) fn plan(&self, now: Nanos, order: &AdminRequest) -> Result<Plan, RequestRefused> {
+        self.core.check_request(now, order)?;
+        let AdminRequest::Move { group, to, .. } = order else { return Ok(Plan::default()) };
         Ok(self.plan_move(group, *to))
     }
 
     /// The groups of a node whose connections would break wherever they went.
     pub(super) fn plan_leaving(&self, node: VoterId, only: Option<&GroupId>) -> Vec<(GroupId, Plan)> {
-        let (state, silent) = (self.core.state(), self.core.silent());
+        let (state, silent) = (self.core.state(), self.core.unreachable_mask());
         let is_target = |to: &&VoterId| {
             **to != node && silent & to.bit() == 0 && state.voters.get(to).is_some_and(|voter| !voter.standby)
         };
@@ -58,14 +58,16 @@ impl Driver {
         let routing = if owner == Some(self.me) { own } else { self.core.routing(group) };
         let breaks = match routing {
             Some(Routing::Replicated) => None,
-            Some(Routing::NotReplicated) => Some(Obstacle { why: NOT_REPLICATED, lasts: true }),
-            Some(Routing::AlsoServes) => Some(Obstacle { why: ALSO_SERVES, lasts: true }),
+            Some(Routing::NotReplicated) => Some(Obstacle { why: NOT_REPLICATED, permanent: true }),
+            Some(Routing::AlsoServes) => Some(Obstacle { why: ALSO_SERVES, permanent: true }),
             None => (!self.core.would_steer(group, to)).then(|| {
-                let here = peer.and_then(|peer| self.backplane.steering.obstacle(peer, self.gate.kernel.answers()));
+                let here = peer.and_then(|peer| {
+                    self.backplane.steering.obstacle(peer, self.gate.kernel.acknowledges_heartbeats())
+                });
                 // An agent that has just started has not told the others yet, and has not heard them.
                 here.unwrap_or(Obstacle {
                     why: "one of the two nodes cannot forward packets to the other (see its agent log)",
-                    lasts: false,
+                    permanent: false,
                 })
             }),
         };
@@ -88,22 +90,20 @@ impl Driver {
                 }
             }
             PeerMessage::Configuration { digest, sections } => self.compare_with(from, digest, &sections),
-            PeerMessage::ResourceOrder { number, resource_order } => {
-                self.resource_order(now, &resource_order, Ticket { asker: from, number });
+            PeerMessage::ResourceRequest { number, request: resource_order } => {
+                self.resource_order(now, &resource_order, Ticket { requester: from, number });
             }
             PeerMessage::Service(reports) => self.service_reported(now, reports),
             PeerMessage::MoveRequest(request) => self.recorder.request(request),
             // If the inbox is full, the request times out.
             PeerMessage::Events(message) => drop(self.observed.event_inbox.try_send((from, message))),
-            PeerMessage::WhoHas(question) => self.ask_the_front(from, question),
-            PeerMessage::Heard(heard) => self.heard(now, from, heard),
-            PeerMessage::ResourceOrderAnswer { number, answer } => {
-                self.resource_order_answered(now, from, number, answer)
+            PeerMessage::ProbeRequest(question) => self.ask_the_front(from, question),
+            PeerMessage::ProbeReply(heard) => self.heard(now, from, heard),
+            PeerMessage::ResourceReply { number, answer } => self.resource_order_answered(now, from, number, answer),
+            PeerMessage::RunQuery { number, group } => {
+                self.send(from, &PeerMessage::RunReply { number, run: self.observed.runs.get(&group).cloned() });
             }
-            PeerMessage::AskRun { number, group } => {
-                self.send(from, &PeerMessage::Run { number, run: self.observed.runs.get(&group).cloned() });
-            }
-            PeerMessage::Run { number, run } => self.run_answered(now, from, number, run),
+            PeerMessage::RunReply { number, run } => self.run_answered(now, from, number, run),
             PeerMessage::Handover { group, movement, resources, refused } => {
                 self.moves.handovers.put(group, movement, refused.map_or(Ok(resources), Err));
             }
@@ -159,7 +159,7 @@ impl Driver {
             GateRole::Owner { .. } => {
                 let configured = self.facts.config.shared.groups.get(&group);
                 if configured.is_some_and(|group| self.witness(group, None).is_some()) {
-                    self.recorder.mark(now, Mark::Watched { group: group.clone(), epoch });
+                    self.recorder.mark(now, Mark::ProbeScheduled { group: group.clone(), epoch });
                 }
                 self.recorder.mark(now, Mark::GateOpen { group, epoch });
             }
@@ -187,7 +187,7 @@ impl Driver {
             // It may be about to come back.
             if tables.gate_state(slot).1 == GateRole::Closed {
                 let vips = configured.vips.iter().map(|vip| vip.address).collect();
-                self.moves.drains.lost(Lost { group: id.clone(), slot, vips });
+                self.moves.drains.lost(LostGroup { group: id.clone(), slot, vips });
                 self.moves.cleared.insert(id.clone(), group.epoch);
             }
         }
@@ -208,6 +208,6 @@ impl Driver {
             vips,
             timeout: configured.drain_timeout_ns,
         });
-        self.order(&group, |wanted| wanted.order(Stage::Draining(epoch)));
+        self.order(&group, |wanted| wanted.set_stage(Stage::Draining(epoch)));
     }
 }

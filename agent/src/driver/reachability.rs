@@ -19,11 +19,11 @@ use super::Driver;
 use crate::{
     executor::Job,
     inputs::Input,
-    neighbours::{ASK_EVERY, Claimed, Neighbours, News, Place},
-    peer_message::{Heard, PeerMessage, Question},
-    slots::Slots,
+    neighbor_listener::{NeighborEvent, NeighborListener, PROBE_INTERVAL, VipConflict, VipLocation},
+    peer_message::{PeerMessage, ProbeReply, ProbeRequest},
+    slots::GateSlots,
 };
-use baton_api::status::{ClaimStatus, SeenStatus};
+use baton_api::status::{AddressConflict, ProbeStatus};
 use baton_cluster::{
     command::GateRole,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
@@ -33,7 +33,7 @@ use baton_config::{Config, Group};
 use baton_kernel::Tables;
 use baton_netlink::{address::host_prefix, link::Mac, watch::Event};
 use baton_resources::check::ping::ping;
-use baton_telemetry::{mark::Mark, outage::Service};
+use baton_telemetry::{mark::Mark, outage::ServiceState};
 
 /// After a start, so that the announcement has arrived everywhere.
 const FIRST: Nanos = 20 * MILLISECOND;
@@ -61,7 +61,7 @@ const CLAIM_SHOWN: Nanos = 60_000 * MILLISECOND;
 /// What is known of all groups.
 #[derive(Debug)]
 pub struct Reachability {
-    neighbours: Neighbours,
+    neighbours: NeighborListener,
     checks: BTreeMap<GroupId, Check>,
     claims: BTreeMap<IpAddr, (Nanos, Mac)>,
     /// When and of whom that was last written to the log.
@@ -104,23 +104,23 @@ impl Reachability {
     /// As [`Neighbours::start`].
     pub fn start(
         config: &Config,
-        slots: &Slots,
+        slots: &GateSlots,
         tables: Arc<Tables>,
         reports: UnboundedSender<Input>,
     ) -> io::Result<Self> {
-        let asks = config.me().and_then(|me| me.asks.as_ref());
+        let asks = config.me().and_then(|me| me.probe_interface.as_ref());
         let mut places = HashMap::new();
         for group in config.shared.groups.values() {
             let Some(slot) = slots.of(&group.id) else { continue };
             for vip in &group.vips {
-                let Some(device) = vip.device.get(&config.this.id).or(asks).cloned() else { continue };
+                let Some(device) = vip.interface.get(&config.this.id).or(asks).cloned() else { continue };
                 let virtual_mac = group.virtual_mac.map(Mac);
                 let place =
-                    Place { group: group.id.clone(), slot, device, on_conflict: group.on_conflict, virtual_mac };
+                    VipLocation { group: group.id.clone(), slot, device, on_conflict: group.on_conflict, virtual_mac };
                 places.insert(vip.address, place);
             }
         }
-        let neighbours = Neighbours::start(places, tables, reports)?;
+        let neighbours = NeighborListener::start(places, tables, reports)?;
         let (checks, claims, conflicts) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         Ok(Self {
             neighbours,
@@ -161,10 +161,10 @@ impl Reachability {
     }
 
     /// Who else claims a VIP.
-    pub fn claim(&self, now: Nanos, address: IpAddr) -> Option<ClaimStatus> {
+    pub fn claim(&self, now: Nanos, address: IpAddr) -> Option<AddressConflict> {
         let (at, mac) = self.claims.get(&address)?;
         let ago_ns = now.saturating_sub(*at);
-        (ago_ns < CLAIM_SHOWN).then(|| ClaimStatus { mac: mac.to_string(), ago_ns })
+        (ago_ns < CLAIM_SHOWN).then(|| AddressConflict { mac: mac.to_string(), ago_ns })
     }
 }
 
@@ -208,19 +208,19 @@ impl Driver {
             // The first question belongs to the failover's record, where an echo request would pass for a client's first packet.
             let ping = check.found.is_some();
             if let Some(witness) = witness {
-                self.send(witness, &PeerMessage::WhoHas(Question { group, epoch, number, ping, addresses }));
+                self.send(witness, &PeerMessage::ProbeRequest(ProbeRequest { group, epoch, number, ping, addresses }));
             }
         }
     }
 
     /// Another machine on the front that can be asked about a group; not the last one, if there is a choice.
     pub(super) fn witness(&self, group: &Group, last: Option<VoterId>) -> Option<VoterId> {
-        let silent = self.core.silent();
+        let silent = self.core.unreachable_mask();
         let can = |voter: &&baton_config::Voter| {
-            let stands = group.nodes.contains(&voter.id) || voter.asks.is_some();
+            let stands = group.nodes.contains(&voter.id) || voter.probe_interface.is_some();
             let report = self.core.report_of(voter.id);
-            let knows =
-                report.is_some_and(|report| report.protocol >= Protocol::RELEASED && !report.lacks_front(&group.id));
+            let knows = report
+                .is_some_and(|report| report.protocol >= Protocol::RELEASED && !report.has_interface_down(&group.id));
             !group.vips.is_empty() && voter.id != self.me && stands && knows && silent & voter.id.bit() == 0
         };
         let voters = &self.facts.config.shared.voters;
@@ -230,8 +230,8 @@ impl Driver {
     }
 
     /// Another machine has asked on its front.
-    pub(super) fn heard(&mut self, now: Nanos, by: VoterId, heard: Heard) {
-        let Heard { group, epoch, number, found, pinged } = heard;
+    pub(super) fn heard(&mut self, now: Nanos, by: VoterId, heard: ProbeReply) {
+        let ProbeReply { group, epoch, number, found, pinged } = heard;
         let mut wrong: Vec<String> = found.iter().filter_map(|(ip, macs)| self.is_wrong(&group, *ip, macs)).collect();
         let answered_before = &mut self.observed.reachability.answered_pings;
         for (address, answered) in pinged {
@@ -262,7 +262,7 @@ impl Driver {
                 self.executor.send(Job::Announce(group.clone()));
             }
             if first {
-                self.recorder.mark(now, Mark::Seen { group, epoch, by: name.to_string() });
+                self.recorder.mark(now, Mark::ProbeSucceeded { group, epoch, by: name.to_string() });
             }
         } else {
             check.next = now + ILL;
@@ -275,7 +275,7 @@ impl Driver {
             }
             if first {
                 let what = format!("{name}: {what}");
-                self.recorder.mark(now, Mark::Unseen { group: group.clone(), epoch, what });
+                self.recorder.mark(now, Mark::ProbeFailed { group: group.clone(), epoch, detail: what });
             }
             if tells || check.ill <= TRIES {
                 self.executor.send(Job::Announce(group.clone()));
@@ -287,7 +287,7 @@ impl Driver {
     /// What is wrong with who answers for a VIP of a group; `None`: this node alone does.
     fn is_wrong(&self, group: &GroupId, address: IpAddr, macs: &[[u8; 6]]) -> Option<String> {
         let group = self.facts.config.shared.groups.get(group).filter(|_| !self.waits(&address))?;
-        let device = group.vips.iter().find(|vip| vip.address == address)?.device.get(&self.me)?;
+        let device = group.vips.iter().find(|vip| vip.address == address)?.interface.get(&self.me)?;
         self.gate.network.find(device)?;
         let virtual_mac = group.virtual_mac.filter(|_| self.gate.kernel.enforced()).map(Mac);
         // A bond that balances by ARP has each client speak to another one of its members.
@@ -305,17 +305,21 @@ impl Driver {
     }
 
     /// Something was heard on a front.
-    pub(super) fn neighbours_say(&mut self, now: Nanos, news: News) {
+    pub(super) fn neighbours_say(&mut self, now: Nanos, news: NeighborEvent) {
         match news {
-            News::Heard(to, heard, true) if self.is_remote(&heard.group) => {
+            NeighborEvent::ProbeResult(to, heard, true) if self.is_remote(&heard.group) => {
                 let sender = self.sender.clone();
                 tokio::spawn(async move {
                     let pinged = ping_all(heard.found.iter().map(|(address, _)| *address)).await;
-                    drop(sender.send(Input::Neighbours(News::Heard(to, Heard { pinged, ..heard }, false))));
+                    drop(sender.send(Input::Neighbours(NeighborEvent::ProbeResult(
+                        to,
+                        ProbeReply { pinged, ..heard },
+                        false,
+                    ))));
                 });
             }
-            News::Heard(to, heard, _) => self.send(to, &PeerMessage::Heard(heard)),
-            News::Claimed(claimed) => self.claimed(now, claimed),
+            NeighborEvent::ProbeResult(to, heard, _) => self.send(to, &PeerMessage::ProbeReply(heard)),
+            NeighborEvent::Conflict(claimed) => self.claimed(now, claimed),
         }
     }
 
@@ -325,8 +329,8 @@ impl Driver {
     }
 
     /// Somebody else claims a VIP that is served here.
-    fn claimed(&mut self, now: Nanos, claimed: Claimed) {
-        let Claimed { group, epoch, address, mac, times, release } = claimed;
+    fn claimed(&mut self, now: Nanos, claimed: VipConflict) {
+        let VipConflict { group, epoch, address, mac, times, release } = claimed;
         if self.waits(&address) {
             return;
         }
@@ -343,24 +347,24 @@ impl Driver {
         if release && here && !self.in_maintenance(&group) {
             warn!(%group, epoch, "releasing group because of a VIP conflict (`on_conflict`)");
             let reason = format!("{mac} claims {address}");
-            self.group_failed(now, &group, epoch, Service::Failed, &reason);
+            self.group_failed(now, &group, epoch, ServiceState::Failed, &reason);
             self.recorder.mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason });
             self.core.on_yielded(now, &group, epoch);
         }
     }
 
     /// What another machine has found of a group that is served here.
-    pub(crate) fn seen(&self, now: Nanos, group: &GroupId) -> Option<SeenStatus> {
+    pub(crate) fn seen(&self, now: Nanos, group: &GroupId) -> Option<ProbeStatus> {
         let state = self.core.state().groups.get(group)?;
         let check = self.observed.reachability.checks.get(group)?;
         let found = check.found.as_ref().filter(|_| state.owner == Some(self.me) && state.epoch == check.epoch)?;
         let by = self.facts.config.shared.name_of(found.by).to_string();
-        Some(SeenStatus { by, ago_ns: now.saturating_sub(found.at), wrong: found.wrong.clone() })
+        Some(ProbeStatus { by, ago_ns: now.saturating_sub(found.at), problems: found.wrong.clone() })
     }
 
     /// Asks the front for another machine.
-    pub(super) fn ask_the_front(&self, from: VoterId, question: Question) {
-        self.observed.reachability.neighbours.ask(from, question, ASK_EVERY);
+    pub(super) fn ask_the_front(&self, from: VoterId, question: ProbeRequest) {
+        self.observed.reachability.neighbours.probe(from, question, PROBE_INTERVAL);
     }
 }
 

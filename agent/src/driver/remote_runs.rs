@@ -14,7 +14,7 @@ use baton_cluster::{
 use baton_telemetry::run::GroupRun;
 
 /// How long the other nodes may take to answer.
-const PATIENCE: Nanos = 500 * MILLISECOND;
+const TIMEOUT: Nanos = 500 * MILLISECOND;
 /// How many questions may wait for answers; more are answered with what is known here.
 const OPEN_MAX: usize = 64;
 
@@ -45,7 +45,7 @@ impl Driver {
     /// Somebody wants to know how a group runs, wherever it does.
     pub(super) fn query_runs(&mut self, now: Nanos, group: &GroupId, reply: oneshot::Sender<Vec<NodeRun>>) {
         let nodes = self.facts.config.shared.groups.get(group).map_or(&[][..], |g| &g.nodes[..]);
-        let silent = self.core.silent();
+        let silent = self.core.unreachable_mask();
         // One of an earlier version could not read the question.
         let answers = |n: &VoterId| {
             silent & n.bit() == 0 && self.core.report_of(*n).is_some_and(|report| report.protocol >= Protocol::RELEASED)
@@ -57,9 +57,9 @@ impl Driver {
         self.waiting.run_queries.last += 1;
         let number = self.waiting.run_queries.last;
         for node in &waiting {
-            self.send(*node, &PeerMessage::AskRun { number, group: group.clone() });
+            self.send(*node, &PeerMessage::RunQuery { number, group: group.clone() });
         }
-        let query = RunQuery { reply, waiting, found: self.node_runs(group), until: now + PATIENCE };
+        let query = RunQuery { reply, waiting, found: self.node_runs(group), until: now + TIMEOUT };
         self.waiting.run_queries.open.insert(number, query);
         self.end_run_queries(now);
     }

@@ -12,11 +12,11 @@ use baton_cluster::{
     message::Veto,
 };
 use baton_config::{Kind, kinds::Scope};
-use baton_resources::{ResourceEvent, What, check::CheckState};
+use baton_resources::{HealthEvent, ResourceEvent, check::CheckState};
 use baton_telemetry::{
     mark::Mark,
-    notice::{CHECK, Happened, Notice},
-    outage::Service,
+    notice::{CHECK, Notice, NoticeKind},
+    outage::ServiceState,
 };
 
 impl Driver {
@@ -50,7 +50,7 @@ impl Driver {
             }
             Report::Failed(group, epoch, reason) => {
                 error!(%group, epoch, error = reason, "group failed; releasing it");
-                self.group_failed(now, &group, epoch, Service::Failed, &reason);
+                self.group_failed(now, &group, epoch, ServiceState::Failed, &reason);
                 self.core.on_start_failed(now, &group, epoch);
             }
             Report::Run(group, run) => {
@@ -58,7 +58,7 @@ impl Driver {
             }
             Report::StartFailed(group, epoch, reason) => {
                 error!(%group, epoch, error = reason, "group failed to start");
-                self.group_failed(now, &group, epoch, Service::StartFailed, &reason);
+                self.group_failed(now, &group, epoch, ServiceState::StartFailed, &reason);
                 self.core.on_start_failed(now, &group, epoch);
             }
         }
@@ -66,36 +66,36 @@ impl Driver {
 
     /// A resource reports by itself. One that died and is not mended in place costs its owner the group, at once.
     pub(super) fn resource_says(&mut self, now: Nanos, event: ResourceEvent) {
-        let ResourceEvent { group, resource, what } = event;
+        let ResourceEvent { group, resource, kind: what } = event;
         // It calls itself "db/data".
         let name = resource.strip_prefix(&format!("{group}/")).unwrap_or(&resource);
         let tell = |happened, text: &str| {
-            self.recorder.notice(Notice::of(happened, &group, text).resource(name));
+            self.recorder.notice(Notice::for_group(happened, &group, text).resource(name));
         };
         match what {
-            What::Died { status, release } => {
-                tell(Happened::ResourceFailed, &status);
+            HealthEvent::Died { status, release } => {
+                tell(NoticeKind::ResourceFailed, &status);
                 self.executor.send(Job::Died(group.clone(), resource.clone(), status.clone()));
                 // In maintenance a failure is reported, and no more.
                 let release = release && !self.in_maintenance(&group);
                 if let Some(epoch) = self.owned_epoch(&group).filter(|_| release) {
                     let reason = format!("{resource}: {status}");
-                    self.group_failed(now, &group, epoch, Service::Failed, &reason);
+                    self.group_failed(now, &group, epoch, ServiceState::Failed, &reason);
                     self.recorder.mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason });
                     self.core.on_start_failed(now, &group, epoch);
                 }
             }
-            What::Restarted => tell(Happened::ResourceRestarted, "automatic restart"),
-            What::Ill(why) => tell(Happened::ResourceIll, &why),
-            What::Well => tell(Happened::ResourceWell, ""),
-            What::Warning(text) => {
+            HealthEvent::Restarted => tell(NoticeKind::ResourceRestarted, "automatic restart"),
+            HealthEvent::Degraded(why) => tell(NoticeKind::ResourceUnhealthy, &why),
+            HealthEvent::Recovered => tell(NoticeKind::ResourceRecovered, ""),
+            HealthEvent::Warning(text) => {
                 text.iter().for_each(|text| warn!("{text}"));
                 self.core.on_warning(now, &resource, text);
             }
-            What::Checked(state) => self.check_changed(now, &group, name, state),
+            HealthEvent::Checked(state) => self.check_changed(now, &group, name, state),
         }
         // Whether the group could be taken over may have changed.
-        self.executor.send(Job::Look);
+        self.executor.send(Job::CheckReadiness);
     }
 
     /// The epoch in which this node owns a group.
@@ -111,7 +111,7 @@ impl Driver {
         let follows_primary = matches!(&resource.kind, Kind::Check(check) if check.scope == Scope::Primary);
         let owned = self.owned_epoch(group);
         let notice = |happened, text: &str| {
-            let notice = Notice::of(happened, group, text).resource(name);
+            let notice = Notice::for_group(happened, group, text).resource(name);
             self.recorder.notice(Notice { action: Some(CHECK.to_owned()), ..notice });
         };
         let key = (group.clone(), name.to_owned());
@@ -121,7 +121,7 @@ impl Driver {
                 if follows_primary {
                     info!(resource = %format_args!("{group}/{name}"), "this node is the primary");
                 } else if self.observed.failing_checks.contains(&key) {
-                    notice(Happened::ResourceWell, "");
+                    notice(NoticeKind::ResourceRecovered, "");
                 }
                 if self.observed.failing_checks.remove(&key) {
                     // The node may take the group again without `baton group cleanup`.
@@ -135,12 +135,18 @@ impl Driver {
                 Some((Veto::NotPrimary, why))
             }
             CheckState::Failing(why) => {
-                notice(if owned.is_some() { Happened::ResourceFailed } else { Happened::ResourceIll }, &why);
+                notice(if owned.is_some() { NoticeKind::ResourceFailed } else { NoticeKind::ResourceUnhealthy }, &why);
                 let reason = format!("{name}: {why}");
                 if !decides {
                     self.executor.send(Job::Died(group.clone(), name.to_owned(), why));
                 } else if let Some(epoch) = owned.filter(|_| !self.in_maintenance(group)) {
-                    self.group_failed(now, group, epoch, Service::Failed, &format!("health check {group}/{reason}"));
+                    self.group_failed(
+                        now,
+                        group,
+                        epoch,
+                        ServiceState::Failed,
+                        &format!("health check {group}/{reason}"),
+                    );
                     self.recorder
                         .mark(now, Mark::ResourceFailed { group: group.clone(), epoch, reason: reason.clone() });
                 }

@@ -9,14 +9,14 @@ use crate::{
     executor::{Action, Job, Ticket},
     peer_message::PeerMessage,
 };
-use baton_api::resource_order::ResourceOrder;
+use baton_api::resource_request::ResourceRequest;
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos, VoterId};
-use baton_config::Shared;
+use baton_config::ClusterConfig;
 use baton_resources::ReloadStep;
-use baton_telemetry::notice::{Happened, Notice};
+use baton_telemetry::notice::{Notice, NoticeKind};
 
 /// How long the other nodes may take to answer.
-const PATIENCE: Nanos = 2_000 * MILLISECOND;
+const TIMEOUT: Nanos = 2_000 * MILLISECOND;
 /// The time for an operation on HAProxy or the addresses, which have no configurable timeouts.
 const BUILT_IN_TIME: Nanos = 30_000 * MILLISECOND;
 /// How many requests may wait for answers.
@@ -26,13 +26,13 @@ const OPEN_MAX: usize = 16;
 pub type Answer = Result<String, String>;
 
 /// How long the nodes may take to carry out an order.
-pub fn order_timeout(shared: &Shared, order: &ResourceOrder) -> Nanos {
+pub fn order_timeout(shared: &ClusterConfig, order: &ResourceRequest) -> Nanos {
     let resources = shared.groups.get(order.group()).into_iter().flat_map(|group| &group.resources);
     let restart_all: Nanos = resources.map(|resource| resource.stop_timeout_ns + resource.start_timeout_ns).sum();
     match order {
-        ResourceOrder::Cleanup { .. } => PATIENCE,
-        ResourceOrder::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIME,
-        ResourceOrder::Reload { .. } | ResourceOrder::Restart { .. } => restart_all + 2 * BUILT_IN_TIME,
+        ResourceRequest::Cleanup { .. } => TIMEOUT,
+        ResourceRequest::Reload { step: ReloadStep::Validate, .. } => BUILT_IN_TIME,
+        ResourceRequest::Reload { .. } | ResourceRequest::Restart { .. } => restart_all + 2 * BUILT_IN_TIME,
     }
 }
 
@@ -64,7 +64,7 @@ impl Driver {
     pub(super) fn begin_resource_order(
         &mut self,
         now: Nanos,
-        resource_order: &ResourceOrder,
+        resource_order: &ResourceRequest,
         reply: oneshot::Sender<Answer>,
     ) {
         let concerned = match self.concerned(resource_order) {
@@ -84,20 +84,20 @@ impl Driver {
         self.waiting.resource_orders.open.insert(number, pending);
         for node in concerned {
             if node == self.me {
-                self.resource_order(now, resource_order, Ticket { asker: node, number });
+                self.resource_order(now, resource_order, Ticket { requester: node, number });
             } else {
-                self.send(node, &PeerMessage::ResourceOrder { number, resource_order: resource_order.clone() });
+                self.send(node, &PeerMessage::ResourceRequest { number, request: resource_order.clone() });
             }
         }
         self.end_resource_orders(now);
     }
 
     /// Gives this node's answer to whoever gave the order.
-    pub(super) fn answer_order(&mut self, now: Nanos, Ticket { asker, number }: Ticket, answer: Answer) {
+    pub(super) fn answer_order(&mut self, now: Nanos, Ticket { requester: asker, number }: Ticket, answer: Answer) {
         if asker == self.me {
             self.resource_order_answered(now, asker, number, answer);
         } else {
-            self.send(asker, &PeerMessage::ResourceOrderAnswer { number, answer });
+            self.send(asker, &PeerMessage::ResourceReply { number, answer });
         }
     }
 
@@ -113,7 +113,7 @@ impl Driver {
 
     /// Answers what is complete, or has waited for long enough.
     pub(super) fn end_resource_orders(&mut self, now: Nanos) {
-        let is_silent = |node: &VoterId| self.core.silent() & node.bit() != 0;
+        let is_silent = |node: &VoterId| self.core.unreachable_mask() & node.bit() != 0;
         let over = |m: &PendingResourceOrder| m.waiting.iter().all(is_silent) || m.until <= now;
         let done: Vec<u64> =
             self.waiting.resource_orders.open.iter().filter(|(_, m)| over(m)).map(|(number, _)| *number).collect();
@@ -135,7 +135,7 @@ impl Driver {
     }
 
     /// Whose matter it is.
-    fn concerned(&self, resource_order: &ResourceOrder) -> Result<Vec<VoterId>, String> {
+    fn concerned(&self, resource_order: &ResourceRequest) -> Result<Vec<VoterId>, String> {
         let group = resource_order.group();
         let (Some(state), Some(configured)) =
             (self.core.state().groups.get(group), self.facts.config.shared.groups.get(group))
@@ -143,21 +143,21 @@ impl Driver {
             return Err(format!("group {group} is not in the cluster state yet; see `baton status`"));
         };
         match resource_order {
-            ResourceOrder::Restart { .. } => match state.owner {
+            ResourceRequest::Restart { .. } => match state.owner {
                 Some(owner) => Ok(vec![owner]),
                 None => Err(format!("group {group} is not running on any node; see `baton explain {group}`")),
             },
-            ResourceOrder::Reload { node, .. } => Ok(vec![*node]),
-            ResourceOrder::Cleanup { .. } => Ok(configured.nodes.clone()),
+            ResourceRequest::Reload { node, .. } => Ok(vec![*node]),
+            ResourceRequest::Cleanup { .. } => Ok(configured.nodes.clone()),
         }
     }
 
     /// Carries out an order on this node. The executor answers a restart or a reload when it is done.
-    pub(super) fn resource_order(&mut self, now: Nanos, resource_order: &ResourceOrder, ticket: Ticket) {
+    pub(super) fn resource_order(&mut self, now: Nanos, resource_order: &ResourceRequest, ticket: Ticket) {
         let (group, resource, action) = match resource_order {
-            ResourceOrder::Restart { group, resource } => (group, resource, Action::Restart),
-            ResourceOrder::Reload { group, resource, step, .. } => (group, resource, Action::Reload(*step)),
-            ResourceOrder::Cleanup { group, resource } => {
+            ResourceRequest::Restart { group, resource } => (group, resource, Action::Restart),
+            ResourceRequest::Reload { group, resource, step, .. } => (group, resource, Action::Reload(*step)),
+            ResourceRequest::Cleanup { group, resource } => {
                 let done = self.clean_up(now, group, resource.as_deref());
                 return self.answer_order(now, ticket, Ok(done));
             }
@@ -177,7 +177,7 @@ impl Driver {
             Err(format!("this node's configuration does not allow it to run {group}"))
         } else if action == Action::Restart && !owns {
             Err(format!("this node no longer owns {group}; run the command again"))
-        } else if owns && !self.core.runs(group) {
+        } else if owns && !self.core.is_running(group) {
             Err(format!("{group} is starting or stopping; try again when it has finished"))
         } else if state.unmanaged(group).contains(resource) {
             Err(format!("{group}/{resource} is unmanaged; run `baton resource manage {group} {resource}` first"))
@@ -204,7 +204,7 @@ impl Driver {
             done.push("retrying the failed stop".to_owned());
         }
         let text = if done.is_empty() { "nothing to clean up".to_owned() } else { done.join(", ") };
-        let notice = Notice::of(Happened::CleanedUp, group, &*text);
+        let notice = Notice::for_group(NoticeKind::CleanedUp, group, &*text);
         self.recorder.notice(Notice { resource: resource.map(str::to_owned), ..notice });
         text
     }

@@ -10,7 +10,7 @@ use crate::executor::Stage;
 use baton_cluster::{
     entry::Writer,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
-    storage_questions::{Ask, AskRefused},
+    storage_requests::{StorageRequest, StorageRequestRefused},
 };
 use baton_host::causes::causes;
 use baton_resources::fencing::Target;
@@ -35,13 +35,13 @@ impl LogThrottle {
 }
 
 /// Who waits for an answer of the log about which group, by the core's number of the question.
-pub type Questions = BTreeMap<u64, (GroupId, oneshot::Sender<Result<(), AskRefused>>)>;
+pub type Questions = BTreeMap<u64, (GroupId, oneshot::Sender<Result<(), StorageRequestRefused>>)>;
 
 impl Driver {
     pub(super) fn fence(&self, group: GroupId, epoch: Epoch, writer: Writer, claims: BTreeMap<String, String>) {
         let name = self.facts.config.shared.name_of(writer.node);
         let target = Target { group: group.clone(), epoch, writer, name, claims };
-        self.order(&group, |wanted| wanted.order(Stage::Fenced(target)));
+        self.order(&group, |wanted| wanted.set_stage(Stage::Fenced(target)));
     }
 
     pub(super) fn fenced(&mut self, now: Nanos, group: &GroupId, writer: Writer, outcome: Result<String, String>) {
@@ -57,8 +57,14 @@ impl Driver {
     }
 
     /// Asks the log.
-    pub(super) fn ask(&mut self, now: Nanos, group: GroupId, ask: Ask, reply: oneshot::Sender<Result<(), AskRefused>>) {
-        let number = self.core.on_ask(now, group.clone(), ask);
+    pub(super) fn ask(
+        &mut self,
+        now: Nanos,
+        group: GroupId,
+        ask: StorageRequest,
+        reply: oneshot::Sender<Result<(), StorageRequestRefused>>,
+    ) {
+        let number = self.core.on_storage_request(now, group.clone(), ask);
         self.waiting.questions.insert(number, (group, reply));
     }
 
@@ -71,11 +77,11 @@ impl Driver {
                 warn!(%group, node = %name, "replica is out of date; marking it as outdated");
             }
             let (reply, _nobody) = oneshot::channel();
-            self.ask(now, group, Ask::Outdate { replica: node }, reply);
+            self.ask(now, group, StorageRequest::Outdate { replica: node }, reply);
         }
     }
 
-    pub(super) fn answered(&mut self, now: Nanos, number: u64, answer: Result<(), AskRefused>) {
+    pub(super) fn answered(&mut self, now: Nanos, number: u64, answer: Result<(), StorageRequestRefused>) {
         if let Some((group, reply)) = self.waiting.questions.remove(&number) {
             if let Err(refused) = &answer {
                 let why = causes(refused);

@@ -1,35 +1,35 @@
 //! The driver's part of the operators' switches: what they mean for a group on this node.
 
 use super::Driver;
-use crate::executor::Mode;
+use crate::executor::AdminMode;
 use baton_cluster::{
-    entry::{Scope, Switch},
+    entry::{AdminFlag, Scope},
     ids::GroupId,
 };
 
 impl Driver {
     /// What operators have switched of a group on this node.
-    pub(super) fn mode(&self, group: &GroupId) -> Mode {
-        let switches = &self.core.state().switches;
+    pub(super) fn mode(&self, group: &GroupId) -> AdminMode {
+        let switches = &self.core.state().admin_flags;
         let unmanaged = switches.iter().filter_map(|switch| match switch {
-            Switch::Unmanaged(of, resource) if of == group => Some(resource.clone()),
+            AdminFlag::Unmanaged(of, resource) if of == group => Some(resource.clone()),
             _ => None,
         });
-        Mode { maintenance: self.in_maintenance(group), unmanaged: unmanaged.collect() }
+        AdminMode { maintenance: self.in_maintenance(group), unmanaged: unmanaged.collect() }
     }
 
     /// Whether nothing of the group is stopped or moved here for a failure.
     pub(super) fn in_maintenance(&self, group: &GroupId) -> bool {
-        let switches = &self.core.state().switches;
+        let switches = &self.core.state().admin_flags;
         let scopes = [Scope::Cluster, Scope::Node(self.me), Scope::Group(group.clone())];
-        !switches.is_empty() && scopes.into_iter().any(|scope| switches.contains(&Switch::Maintenance(scope)))
+        !switches.is_empty() && scopes.into_iter().any(|scope| switches.contains(&AdminFlag::Maintenance(scope)))
     }
 
     /// What is in maintenance: the kind of scope, and its name.
     pub(crate) fn maintenances(&self) -> Vec<(&'static str, String)> {
-        let scopes = self.core.state().switches.iter().filter_map(|switch| match switch {
-            Switch::Maintenance(scope) => Some(scope),
-            Switch::Stopped(_) | Switch::Unmanaged(..) => None,
+        let scopes = self.core.state().admin_flags.iter().filter_map(|switch| match switch {
+            AdminFlag::Maintenance(scope) => Some(scope),
+            AdminFlag::Stopped(_) | AdminFlag::Unmanaged(..) => None,
         });
         let named = scopes.map(|scope| match scope {
             Scope::Cluster => ("cluster", String::new()),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tracing::{info, warn};
 
 use super::Driver;
-use crate::track_checks::{REMEMBERED, Verdict};
+use crate::weighted_checks::{CheckResult, FLAP_WINDOW};
 use baton_api::status::CheckStatus;
 use baton_cluster::ids::{GroupId, Nanos};
 use baton_config::{Group, duration};
@@ -15,8 +15,8 @@ pub type Checks = BTreeMap<(GroupId, String), String>;
 
 impl Driver {
     /// A check that weighs has changed its verdict.
-    pub(super) fn checked(&mut self, now: Nanos, verdict: Verdict) {
-        let Verdict { group, name, holds, flaps } = verdict;
+    pub(super) fn checked(&mut self, now: Nanos, verdict: CheckResult) {
+        let CheckResult { group, name, outcome: holds, flaps } = verdict;
         let check = (group.clone(), name);
         self.flaps(now, &check, flaps);
         let (group, name) = &check;
@@ -40,7 +40,7 @@ impl Driver {
     pub(super) fn update_score(&mut self, now: Nanos, group: &GroupId) {
         let Some(configured) = self.facts.config.shared.groups.get(group) else { return };
         let lost: i64 = self.failed_checks(configured).iter().map(|check| check.weight).sum();
-        self.core.on_checks(now, group, -lost);
+        self.core.on_check_weight(now, group, -lost);
     }
 
     /// A check comes and goes here: everybody hears of it, since the group leaves its nodes later for that.
@@ -54,7 +54,7 @@ impl Driver {
         if before.unwrap_or(0) == times {
             return;
         }
-        let lately = duration::show(REMEMBERED);
+        let lately = duration::show(FLAP_WINDOW);
         if times > before.unwrap_or(0) {
             let node = self.name(self.me);
             warn!(%group, check = %name, %node, failures = times, window = %lately, "weighted check is flapping");

@@ -17,10 +17,10 @@ impl Driver {
         let now = clock::now();
         let pulse = &self.backplane.pulse;
         pulse.hold.fetch_max(self.core.hold_ns(), Relaxed);
-        let gained = pulse.gained(now, raw);
+        let gained = pulse.clock_gain(now, raw);
         let raft = self.raft.quorum.view();
         // A leader whose disk hangs commits nothing: its beats deny that it leads, and the others elect another one.
-        let leader = raft.leader.filter(|leader| *leader != self.me || !self.raft.quorum.disk_hangs());
+        let leader = raft.leader.filter(|leader| *leader != self.me || !self.raft.quorum.is_disk_hung());
         self.backplane.pulse.leader.store(leader.map_or(0, |l| u32::from(l.0)), Relaxed);
         self.backplane.pulse.term.store(raft.term, Relaxed);
         self.backplane.pulse.log_index.store(raft.log_index, Relaxed);
@@ -28,22 +28,22 @@ impl Driver {
         let peers = self.facts.peers.iter().map(|peer| (*peer, peer_view(&tables.peer_view(*peer), self.me))).collect();
         View {
             now,
-            gained,
+            clock_gain: gained,
             configuration_differs: self.configuration_differs(now),
             peers,
             lease_end: tables.lease_end(),
             stalls: pulse.stalls(now, pulse.interval(self.facts.config.shared.timing.interval_ns)),
-            front_up: self.gate.network.fronts_up(),
-            spared: self.gate.network.spared(&self.facts.config),
+            interfaces_up: self.gate.network.all_interfaces_up(),
+            unaffected_groups: self.gate.network.unaffected_groups(&self.facts.config),
             steers: self.backplane.steers,
             routers: self.observed.routers.clone(),
-            disk_hangs: self.raft.quorum.disk_hangs(),
+            disk_hangs: self.raft.quorum.is_disk_hung(),
             withholds_disputed_vips: self.gate.withheld_vips.covers_disputed(),
             cannot_fence: self.raft.power.unusable.load(Relaxed),
             kept_off: self.raft.power.kept_off.mask(),
-            today: clock::today(),
+            wall_clock: clock::unix_time(),
             raft,
-            seat: self.seat_view(),
+            tie_breaker: self.seat_view(),
         }
     }
 
@@ -70,10 +70,10 @@ fn peer_view(row: &baton_kernel::PeerView, me: VoterId) -> PeerView {
         holds_lease: row.holds_lease,
         gate_index: row.gate_index,
         log_index: row.log_index,
-        token_since: row.token_since,
+        progress_changed_at: row.token_since,
         leader: row.leader,
         term: row.term,
         // In a beat a voter's bit is its number less one.
-        misses_me: u16::from(row.silent) << 1 & me.bit() != 0,
+        cannot_reach_me: u16::from(row.unreachable) << 1 & me.bit() != 0,
     }
 }

@@ -8,7 +8,7 @@ use tracing::{error, info, warn};
 use super::Driver;
 use crate::{
     stacks,
-    vip_history::{VipHistory, Withheld, listed},
+    vip_history::{VipHistory, Withheld, format_list},
 };
 use baton_cluster::ids::{MILLISECOND, Nanos, Role, VoterId};
 use baton_host::causes::causes;
@@ -73,7 +73,7 @@ impl Driver {
         }
         self.gate.withheld_vips.agreed = others.is_empty();
         let agreed = self.gate.withheld_vips.agreed;
-        let write = self.gate.withheld_vips.history.note(
+        let write = self.gate.withheld_vips.history.update(
             &self.facts.config,
             self.gate.slots.rows(),
             &self.gate.withheld_vips.withheld,
@@ -96,7 +96,7 @@ impl Driver {
             if vips.is_empty() {
                 continue;
             }
-            info!(group = %group.id, vips = listed(&vips), "enabling new VIPs");
+            info!(group = %group.id, vips = format_list(&vips), "enabling new VIPs");
             let still_withheld = group.vips.iter().map(|vip| vip.address).filter(|vip| withheld.has(vip)).collect();
             self.executor.publish(&group.id, |wanted| {
                 wanted.withheld = Some(still_withheld);
@@ -125,7 +125,7 @@ impl Driver {
         let has_part = |g: &baton_cluster::state::GroupState| {
             g.owner == Some(node) || g.drain == Some(node) || g.movement.is_some_and(|m| m.involves(node))
         };
-        self.core.silent() & node.bit() != 0 && !groups.any(has_part)
+        self.core.unreachable_mask() & node.bit() != 0 && !groups.any(has_part)
     }
 
     /// Whether a VIP is held here: another machine may well answer for it.

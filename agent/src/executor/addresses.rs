@@ -6,18 +6,18 @@ use tracing::{error, info, warn};
 
 use super::{
     AddressSource,
-    group::Group,
+    group::GroupReconciler,
+    operations::{run_on_each, run_with_timeout},
     recurring::log_attempt,
     stack::{Slot, Stack},
-    time_limits::{each, settle},
 };
 use baton_cluster::ids::GroupId;
 use baton_config::ADDRESSES;
 use baton_host::{clock, repeats::Repeats};
-use baton_netlink::{announce::Schedule, sockets::Sockets};
+use baton_netlink::{announce::Schedule, sock_diag::TcpSockets};
 use baton_resources::{Context, Operation, ResourceError, Work};
 
-impl Group {
+impl GroupReconciler {
     /// Has the group serve all its VIPs but these.
     pub(super) async fn withhold(&mut self, vips: &BTreeSet<IpAddr>) {
         // Also while what runs of it is with the target of a planned move: they are served here still.
@@ -35,14 +35,14 @@ impl Group {
                 self.record_failure(at, &error);
             }
         }
-        self.schedule = epoch.map(|_| Schedule::from(clock::now()));
+        self.schedule = epoch.map(|_| Schedule::starting_at(clock::now()));
     }
 
     /// Announces the addresses on the schedule of a takeover, and then periodically for neighbors that missed it.
     pub(super) async fn repeat_announcement(&mut self) {
         let (now, interval) = (clock::now(), self.stack.announce_interval);
         let due = match &mut self.schedule {
-            Some(schedule) => schedule.claim(now),
+            Some(schedule) => schedule.take_due(now),
             None => self.running.is_some() && interval > 0 && now >= self.announced_at + interval,
         };
         if !due {
@@ -51,10 +51,10 @@ impl Group {
         self.announced_at = now;
         self.schedule.take_if(|schedule| schedule.due().is_none());
         // The gate would drop the frames, which the kernel reports as a full queue. All is announced again when the lease is back.
-        if !(self.shared.leased)() {
+        if !(self.shared.holds_lease)() {
             return;
         }
-        let errors = each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await;
+        let errors = run_on_each(self.stack.slots.iter_mut(), Operation::Announce, |r| r.announce()).await;
         log_attempt(
             &mut self.reported.failures.announcements,
             &errors,
@@ -69,7 +69,7 @@ impl Group {
             return;
         }
         let (_turn, vips) = (self.shared.resets.acquire().await, self.stack.vips.clone());
-        match tokio::task::spawn_blocking(move || Sockets::open()?.reset(&vips)).await {
+        match tokio::task::spawn_blocking(move || TcpSockets::open()?.reset(&vips)).await {
             Ok(Ok(0)) | Err(_) => {}
             Ok(Ok(connections)) => info!(group = %self.id, connections, "reset the open connections"),
             Ok(Err(error)) => warn!(group = %self.id, %error, "cannot reset the open connections"),
@@ -98,7 +98,8 @@ pub(super) async fn renew<'s>(
     );
     let (vip, count) = prepared.ok()?;
     (slot.resource, *addresses) = (Box::new(vip), count);
-    let started =
-        settle(slot.resource.as_mut(), Operation::Start, |r| context.map_or_else(|| Work::ok(()), |c| r.start(c)));
+    let started = run_with_timeout(slot.resource.as_mut(), Operation::Start, |r| {
+        context.map_or_else(|| Work::ok(()), |c| r.start(c))
+    });
     Some(started.await.map_err(|error| (at, error)))
 }

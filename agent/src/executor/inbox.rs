@@ -15,7 +15,7 @@ use tokio::sync::{
     watch,
 };
 
-use super::{jobs::Job, wanted::Wanted};
+use super::{desired::DesiredState, jobs::Job};
 use baton_cluster::ids::Index;
 
 /// Network events that may wait for one group; what comes beyond is dropped, and everything is looked at once instead.
@@ -24,39 +24,39 @@ pub(super) const EVENTS_MAX: usize = 4096;
 /// The sending side.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    newest: watch::Sender<Wanted>,
-    jobs: UnboundedSender<Sent>,
-    events: Arc<Events>,
+    newest: watch::Sender<DesiredState>,
+    jobs: UnboundedSender<QueuedJob>,
+    events: Arc<EventCounter>,
 }
 
 /// The receiving side.
 #[derive(Debug)]
 pub(super) struct Inbox {
-    newest: watch::Receiver<Wanted>,
+    newest: watch::Receiver<DesiredState>,
     /// What was wanted when it was looked at last.
-    pub wanted: Wanted,
+    pub desired: DesiredState,
     /// It has changed since the task followed it.
-    pub fresh: bool,
+    pub changed: bool,
     /// The number of the order that the task carries out, or has carried out last.
     pub taken: u64,
-    queue: UnboundedReceiver<Sent>,
+    queue: UnboundedReceiver<QueuedJob>,
     /// Taken out of the queue while something was under way, oldest first.
-    pending: VecDeque<Sent>,
+    pending: VecDeque<QueuedJob>,
     /// The agent ends.
-    ending: bool,
-    pub events: Arc<Events>,
+    shutting_down: bool,
+    pub events: Arc<EventCounter>,
 }
 
 /// A job, and how many orders there were when it was sent.
 #[derive(Debug)]
-pub(super) struct Sent {
-    pub orders: u64,
+pub(super) struct QueuedJob {
+    pub generation: u64,
     pub job: Job,
 }
 
 /// The network events in a queue.
 #[derive(Debug, Default)]
-pub(super) struct Events {
+pub(super) struct EventCounter {
     waiting: AtomicUsize,
     /// Some were dropped since everything was last looked at.
     missed: AtomicBool,
@@ -64,17 +64,17 @@ pub(super) struct Events {
 
 /// What ends something that is under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Until {
+pub(super) enum CancelOn {
     /// Nothing: it is done to its end.
-    Done,
+    Never,
     /// The end of the agent. All that follow include it.
-    End,
+    Shutdown,
     /// The group is not wanted here any more.
     Stop,
     /// Any newer order: the group comes otherwise, or not at all.
-    Order,
+    NewStage,
     /// A stop, or the end of this planned move away from here.
-    MoveOver(Index),
+    MoveEnded(Index),
     /// Whatever there is to do.
     Anything,
 }
@@ -83,17 +83,17 @@ pub(super) enum Until {
 #[derive(Debug)]
 pub(super) enum Arrival<'w> {
     Job(Job),
-    Wanted(&'w Wanted),
+    Desired(&'w DesiredState),
 }
 
 /// The way to a group's task.
 pub(super) fn channel() -> (Outbox, Inbox) {
     let (jobs, queue) = unbounded_channel();
-    let (sender, newest) = watch::channel(Wanted::default());
-    let events = Arc::new(Events::default());
+    let (sender, newest) = watch::channel(DesiredState::default());
+    let events = Arc::new(EventCounter::default());
     let outbox = Outbox { newest: sender, jobs, events: Arc::clone(&events) };
-    let (wanted, pending) = (Wanted::default(), VecDeque::new());
-    (outbox, Inbox { newest, wanted, fresh: false, taken: 0, queue, pending, ending: false, events })
+    let (wanted, pending) = (DesiredState::default(), VecDeque::new());
+    (outbox, Inbox { newest, desired: wanted, changed: false, taken: 0, queue, pending, shutting_down: false, events })
 }
 
 impl Outbox {
@@ -104,7 +104,7 @@ impl Outbox {
     }
 
     /// Changes what is wanted. The task hears of it if `change` says that something is different.
-    pub fn publish(&self, change: impl FnOnce(&mut Wanted) -> bool) {
+    pub fn publish(&self, change: impl FnOnce(&mut DesiredState) -> bool) {
         self.newest.send_if_modified(change);
     }
 
@@ -116,12 +116,12 @@ impl Outbox {
         if matches!(job, Job::Network(_)) && !self.events.admit() {
             return Ok(());
         }
-        let orders = self.newest.borrow().orders;
-        self.jobs.send(Sent { orders, job }).map_err(|refused| refused.0.job)
+        let orders = self.newest.borrow().generation;
+        self.jobs.send(QueuedJob { generation: orders, job }).map_err(|refused| refused.0.job)
     }
 }
 
-impl Events {
+impl EventCounter {
     /// Whether one more may wait.
     fn admit(&self) -> bool {
         if self.waiting.fetch_add(1, SeqCst) < EVENTS_MAX {
@@ -142,18 +142,18 @@ impl Events {
 
 impl Inbox {
     /// The next job, or `None` once something else is wanted. The last one is [`Job::End`].
-    pub async fn next(&mut self) -> Option<Sent> {
-        if self.fresh {
+    pub async fn next(&mut self) -> Option<QueuedJob> {
+        if self.changed {
             return None;
         }
-        let end = Sent { orders: self.taken, job: Job::End };
+        let end = QueuedJob { generation: self.taken, job: Job::Shutdown };
         let sent = match self.pending.pop_front() {
             Some(sent) => sent,
-            None if self.ending => end,
+            None if self.shutting_down => end,
             None => tokio::select! {
                 biased;
                 Ok(()) = self.newest.changed() => {
-                    self.look();
+                    self.refresh();
                     return None;
                 }
                 sent = self.queue.recv() => sent.unwrap_or(end),
@@ -161,43 +161,43 @@ impl Inbox {
         };
         // What was wanted when it was sent comes first.
         if self.newest.has_changed().unwrap_or(false) {
-            self.look();
+            self.refresh();
         }
         Some(sent)
     }
 
-    fn look(&mut self) {
-        self.wanted.clone_from(&self.newest.borrow_and_update());
-        self.fresh = true;
+    fn refresh(&mut self) {
+        self.desired.clone_from(&self.newest.borrow_and_update());
+        self.changed = true;
     }
 
     /// Does something to its end, unless something arrives that ends it: then it is dropped, and `None` returned. Jobs that arrive
     /// meanwhile wait.
-    pub async fn unless<T>(&mut self, until: Until, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run_cancellable<T>(&mut self, cancel_on: CancelOn, work: impl Future<Output = T>) -> Option<T> {
         let waits = async |arrival: Arrival<'_>| if let Arrival::Job(job) = arrival { Some(job) } else { None };
-        self.meanwhile(until, work, waits).await
+        self.run_cancellable_with(cancel_on, work, waits).await
     }
 
     /// The same; what arrives meanwhile goes to `takes` first, which hands back the jobs that have to wait.
-    pub async fn meanwhile<T>(
+    pub async fn run_cancellable_with<T>(
         &mut self,
-        until: Until,
+        cancel_on: CancelOn,
         work: impl Future<Output = T>,
-        mut takes: impl AsyncFnMut(Arrival<'_>) -> Option<Job>,
+        mut intercept: impl AsyncFnMut(Arrival<'_>) -> Option<Job>,
     ) -> Option<T> {
         let mut work = pin!(work);
-        while !self.is_over(until) {
+        while !self.is_cancelled(cancel_on) {
             tokio::select! {
                 biased;
                 done = &mut work => return Some(done),
                 Ok(()) = self.newest.changed() => {
-                    self.look();
-                    takes(Arrival::Wanted(&self.wanted)).await;
+                    self.refresh();
+                    intercept(Arrival::Desired(&self.desired)).await;
                 }
                 sent = self.queue.recv() => match sent {
-                    None | Some(Sent { job: Job::End, .. }) => self.ending = true,
-                    Some(Sent { orders, job }) => {
-                        self.pending.extend(takes(Arrival::Job(job)).await.map(|job| Sent { orders, job }));
+                    None | Some(QueuedJob { job: Job::Shutdown, .. }) => self.shutting_down = true,
+                    Some(QueuedJob { generation: orders, job }) => {
+                        self.pending.extend(intercept(Arrival::Job(job)).await.map(|job| QueuedJob { generation: orders, job }));
                     }
                 }
             }
@@ -205,15 +205,15 @@ impl Inbox {
         None
     }
 
-    fn is_over(&self, until: Until) -> bool {
-        let stops = self.ending || self.wanted.stops_after(self.taken);
-        match until {
-            Until::Done => false,
-            Until::End => self.ending,
-            Until::Stop => stops,
-            Until::Order => self.ending || self.wanted.orders > self.taken,
-            Until::MoveOver(movement) => stops || !self.wanted.leaves_by(movement),
-            Until::Anything => self.ending || self.fresh || !self.pending.is_empty(),
+    fn is_cancelled(&self, cancel_on: CancelOn) -> bool {
+        let stops = self.shutting_down || self.desired.stops_after(self.taken);
+        match cancel_on {
+            CancelOn::Never => false,
+            CancelOn::Shutdown => self.shutting_down,
+            CancelOn::Stop => stops,
+            CancelOn::NewStage => self.shutting_down || self.desired.generation > self.taken,
+            CancelOn::MoveEnded(movement) => stops || !self.desired.leaves_by(movement),
+            CancelOn::Anything => self.shutting_down || self.changed || !self.pending.is_empty(),
         }
     }
 }

@@ -28,9 +28,9 @@ pub enum Job {
     /// Announce a group's addresses again, and repeat it on the schedule.
     Announce(GroupId),
     /// Look again whether the groups could be taken over here.
-    Look,
+    CheckReadiness,
     /// The instances of the group's agents have changed somewhere: look at the ones here now.
-    LookAround(GroupId),
+    MonitorNow(GroupId),
     /// A resource of a group reports that it has died.
     Died(GroupId, String, String),
     /// Something changed in the network.
@@ -49,7 +49,7 @@ pub enum Job {
     /// Forget what failed of a resource, or of all of the group, and try again at once what could not be stopped.
     Cleanup(GroupId, Option<String>),
     /// End the group's task.
-    End,
+    Shutdown,
 }
 
 /// What an operator can order for a resource.
@@ -65,7 +65,7 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     /// The member on which the order was given.
-    pub asker: VoterId,
+    pub requester: VoterId,
     /// The order's number there.
     pub number: u64,
 }
@@ -76,11 +76,11 @@ impl Job {
         match self {
             Self::SendFlows { group, .. }
             | Self::Announce(group)
-            | Self::LookAround(group)
+            | Self::MonitorNow(group)
             | Self::Operate { group, .. }
             | Self::Cleanup(group, _)
             | Self::Died(group, ..) => Some(group),
-            Self::Look | Self::Network(_) | Self::End => None,
+            Self::CheckReadiness | Self::Network(_) | Self::Shutdown => None,
         }
     }
 }

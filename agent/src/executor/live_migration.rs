@@ -7,13 +7,13 @@ use tracing::warn;
 
 use super::{
     addresses::renew,
-    group::Group,
-    inbox::{Arrival, Until},
+    desired::DesiredState,
+    group::GroupReconciler,
+    inbox::{Arrival, CancelOn},
     jobs::Job,
+    operations::{run_on_each, run_with_timeout},
     planned_move::PendingHandover,
     stack::{Condition, Stack},
-    time_limits::{each, settle},
-    wanted::Wanted,
 };
 use baton_cluster::ids::{Epoch, Index, MILLISECOND, Nanos, VoterId};
 use baton_config::duration;
@@ -24,9 +24,9 @@ use baton_telemetry::mark::Mark;
 
 /// After a resource could not be sent it stays for so long, the first time; twice as long each time after that. What cannot go would
 /// otherwise be slowed down again and again.
-const STAYS_MIN: Nanos = 10_000 * MILLISECOND;
+const BACKOFF_MIN: Nanos = 10_000 * MILLISECOND;
 /// And at most.
-const STAYS_MAX: Nanos = 600_000 * MILLISECOND;
+const BACKOFF_MAX: Nanos = 600_000 * MILLISECOND;
 
 /// What goes to another node by a planned move, or has come by one, before the group changes its owner.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(super) struct Migration {
     /// move is over, nothing of the group is started here: the other node may have it.
     pub sent: Option<(Index, Epoch)>,
     /// What could not be sent, and stays for a while.
-    pub stays: Option<FailedMigration>,
+    pub backoff: Option<FailedMigration>,
     /// The planned move for which the target was told last what the resources here know, or why they stay.
     pub exported: Option<Index>,
     /// What it was told, until that move is over.
@@ -48,11 +48,11 @@ pub(super) struct Migration {
 #[derive(Debug)]
 pub(super) struct FailedMigration {
     until: Nanos,
-    pause: Nanos,
-    why: String,
+    delay: Nanos,
+    reason: String,
 }
 
-impl Group {
+impl GroupReconciler {
     /// Sends what runs to the target, if the stack has such a resource, and says which. `None`: a job ended it. Unless it went well,
     /// [`Self::resume`] follows.
     pub(super) async fn migrate(&mut self, movement: Index, to: VoterId) -> Option<Result<Option<String>, String>> {
@@ -66,30 +66,32 @@ impl Group {
             return Some(Err(format!("{name} is unmanaged; run `baton resource manage {id} {name}`")));
         }
         let now = clock::now();
-        if let Some(stays) = self.migration.stays.as_ref().filter(|stays| now < stays.until) {
+        if let Some(stays) = self.migration.backoff.as_ref().filter(|stays| now < stays.until) {
             let left = duration::show((stays.until - now).next_multiple_of(1_000 * MILLISECOND));
-            let why = &stays.why;
+            let why = &stays.reason;
             return Some(Err(format!("{why}; will retry in {left}, or after `baton group cleanup {id}`")));
         }
         let shared = Rc::clone(&self.shared);
-        let Ok(_turn) = shared.sends.try_acquire() else {
+        let Ok(_turn) = shared.migrations.try_acquire() else {
             return Some(Err("waiting for other live migrations to finish".to_owned()));
         };
         // The other node may have it from here on: it is not started here again on anybody's own accord.
         (self.migration.sent, self.running) = (Some((movement, epoch)), None);
         match self.send(at, movement, to).await? {
             Ok(()) => {
-                self.migration.stays = None;
+                self.migration.backoff = None;
                 let (group, resource) = (self.id.clone(), self.stack.slots[at].resource.name().to_owned());
-                let mark = Mark::ResourceSent { group, epoch, resource: resource.clone() };
+                let mark = Mark::ResourceMigrated { group, epoch, resource: resource.clone() };
                 self.shared.recorder.mark(clock::now(), mark);
                 Some(Ok(Some(resource)))
             }
             Err(error) => {
                 self.record_failure(at, &error);
-                let pause = self.migration.stays.take().map_or(STAYS_MIN, |before| STAYS_MAX.min(2 * before.pause));
+                let pause =
+                    self.migration.backoff.take().map_or(BACKOFF_MIN, |before| BACKOFF_MAX.min(2 * before.delay));
                 let why = error.to_string();
-                self.migration.stays = Some(FailedMigration { until: clock::now() + pause, pause, why: why.clone() });
+                self.migration.backoff =
+                    Some(FailedMigration { until: clock::now() + pause, delay: pause, reason: why.clone() });
                 Some(Err(why))
             }
         }
@@ -103,17 +105,19 @@ impl Group {
         let (before, rest) = slots.split_at_mut(at);
         let (slot, after) = rest.split_first_mut()?;
         let events = Arc::clone(&inbox.events);
-        let work = settle(slot.resource.as_mut(), Operation::Migrate, |r| r.migrate(to));
+        let work = run_with_timeout(slot.resource.as_mut(), Operation::Migrate, |r| r.migrate(to));
         let takes = async |arrival: Arrival<'_>| {
             let others = before.iter_mut().chain(after.iter_mut());
             let failed = match arrival {
                 Arrival::Job(Job::Network(event)) => {
                     let event = if events.taken() { &Event::Resynced } else { &*event };
-                    each(others, Operation::Monitor, |r| r.on_network(event)).await
+                    run_on_each(others, Operation::Monitor, |r| r.on_network(event)).await
                 }
-                Arrival::Job(Job::Announce(_)) => each(others, Operation::Announce, |r| r.announce()).await,
+                Arrival::Job(Job::Announce(_)) => run_on_each(others, Operation::Announce, |r| r.announce()).await,
                 Arrival::Job(job) => return Some(job),
-                Arrival::Wanted(Wanted { withheld: Some(vips), .. }) if reported.withheld.as_ref() != Some(vips) => {
+                Arrival::Desired(DesiredState { withheld: Some(vips), .. })
+                    if reported.withheld.as_ref() != Some(vips) =>
+                {
                     let source = &shared.addresses;
                     let repeats = &mut reported.failures.addresses;
                     let renewed =
@@ -123,12 +127,12 @@ impl Group {
                     }
                     renewed.and_then(Result::err).into_iter().map(|(_, error)| error).collect()
                 }
-                Arrival::Wanted(_) => return None,
+                Arrival::Desired(_) => return None,
             };
             failed.iter().for_each(|error| warn!(group = %id, %error, "cannot apply network change"));
             None
         };
-        inbox.meanwhile(Until::MoveOver(movement), work, takes).await
+        inbox.run_cancellable_with(CancelOn::MoveEnded(movement), work, takes).await
     }
 
     /// What was sent for a planned move that cannot take it goes on here, or is started anew.
@@ -137,11 +141,14 @@ impl Group {
         let Some(at) = self.stack.migrating() else { return };
         self.running = Some(epoch);
         let Self { stack, inbox, .. } = self;
-        let back = settle(stack.slots[at].resource.as_mut(), Operation::Stay, |r| r.stay());
-        match inbox.unless(Until::Stop, back).await {
+        let back =
+            run_with_timeout(stack.slots[at].resource.as_mut(), Operation::AbortMigration, |r| r.abort_migration());
+        match inbox.run_cancellable(CancelOn::Stop, back).await {
             None => {}
-            Some(Ok(Health::Running)) => self.look_later(),
-            Some(_) => drop(self.again(at, epoch, "the move was aborted after the guest had been migrated").await),
+            Some(Ok(Health::Running)) => self.postpone_monitors(),
+            Some(_) => drop(
+                self.restart_with_dependents(at, epoch, "the move was aborted after the guest had been migrated").await,
+            ),
         }
         self.migration.sent = None;
     }

@@ -7,23 +7,23 @@ use tracing::warn;
 
 use super::{
     Action, Report,
-    group::Group,
-    inbox::Until,
+    desired::AdminMode,
+    group::GroupReconciler,
+    inbox::CancelOn,
+    operations::run_with_timeout,
     stack::{Condition, Policy, Slot},
-    time_limits::settle,
-    wanted::Mode,
 };
 use baton_host::clock;
 use baton_resources::{Health, Operation, ReloadStep, common};
 use baton_telemetry::{
-    notice::{Happened, Notice},
+    notice::{Notice, NoticeKind},
     run::{GroupRun, ResourceState, RunState},
 };
 
 /// The kind that only asks: to start it changes nothing, and before that it does not count as running anywhere.
 const ASKS: &str = "check";
 
-impl Group {
+impl GroupReconciler {
     /// The slots that may be touched. What is on its way to another node, or has come, must be seen to at its end in any case.
     pub(super) fn managed(&self) -> BTreeSet<usize> {
         let travels =
@@ -33,25 +33,25 @@ impl Group {
     }
 
     /// Operators have switched something.
-    pub(super) fn switch(&mut self, mode: Mode) {
+    pub(super) fn apply_mode(&mut self, mode: AdminMode) {
         let before = std::mem::replace(&mut self.mode, mode);
-        self.reported.switched = true;
+        self.reported.mode_applied = true;
         for slot in &mut self.stack.slots {
-            slot.resource.leave_alone(self.mode.maintenance || self.mode.unmanaged.contains(&slot.name));
+            slot.resource.set_unmanaged(self.mode.maintenance || self.mode.unmanaged.contains(&slot.name));
         }
         if before.maintenance && !self.mode.maintenance {
             // What has failed meanwhile is mended now.
             let now = clock::now();
             let failed = |slot: &Slot| matches!(slot.condition, Condition::Failed(_));
-            let looks = self.stack.slots.iter().zip(&mut self.watch.looks).filter(|(slot, _)| failed(slot));
+            let looks = self.stack.slots.iter().zip(&mut self.watch.due).filter(|(slot, _)| failed(slot));
             looks.for_each(|(_, due)| *due = now);
         }
     }
 
     /// What was unmanaged when the agent before this one was told last. After a loss of power nothing runs, and nothing is known.
     pub(super) fn load_unmanaged(&self) -> BTreeSet<String> {
-        let word = self.stack.unmanaged.as_ref().and_then(|file| fs::read(file).ok());
-        word.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+        let names = self.stack.unmanaged.as_ref().and_then(|file| fs::read(file).ok());
+        names.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
     }
 
     /// Tells the next agent what is unmanaged: what it finds running it stops before the log has said so.
@@ -60,8 +60,8 @@ impl Group {
             return;
         };
         self.reported.unmanaged.clone_from(&self.mode.unmanaged);
-        let word = self.reported.unmanaged.clone();
-        let left = tokio::task::spawn_blocking(move || common::save_state(&file, &word)).await;
+        let names = self.reported.unmanaged.clone();
+        let left = tokio::task::spawn_blocking(move || common::save_state(&file, &names)).await;
         if let Err(error) = left.unwrap_or_else(|error| Err(error.into())) {
             warn!(
                 group = %self.id,
@@ -74,17 +74,17 @@ impl Group {
 
     /// In maintenance what does not run stays so, whoever has stopped it: it may be a guest whose disk is being worked on, or that somebody
     /// has migrated. `None`: a job ended the look.
-    pub(super) async fn spare(&mut self) -> Option<()> {
+    pub(super) async fn mark_stopped_as_failed(&mut self) -> Option<()> {
         let managed = self.managed();
         let Self { stack, inbox, .. } = self;
         let unknown = |(at, slot): &(usize, &mut Slot)| {
-            let touched = slot.policy != Policy::Own && slot.kind != ASKS;
+            let touched = slot.policy != Policy::SelfManaged && slot.kind != ASKS;
             touched && slot.condition == Condition::Stopped && managed.contains(at)
         };
         let looks = stack.slots.iter_mut().enumerate().filter(unknown).map(|(at, slot)| async move {
-            (at, settle(slot.resource.as_mut(), Operation::Probe, |r| r.probe()).await)
+            (at, run_with_timeout(slot.resource.as_mut(), Operation::Probe, |r| r.probe()).await)
         });
-        for (at, found) in inbox.unless(Until::Stop, join_all(looks)).await? {
+        for (at, found) in inbox.run_cancellable(CancelOn::Stop, join_all(looks)).await? {
             let slot = &mut self.stack.slots[at];
             let what = match found {
                 Ok(Health::Running) => continue,
@@ -128,9 +128,9 @@ impl Group {
         if running.is_none() && !slot.resource.runs_everywhere() && !slot.resource.replicates() {
             return None;
         }
-        let work = settle(slot.resource.as_mut(), Operation::Reload, |r| r.reload(step));
+        let work = run_with_timeout(slot.resource.as_mut(), Operation::Reload, |r| r.reload(step));
         // A takeover does not wait for a reload.
-        Some(inbox.unless(Until::Order, work).await?.map_err(|error| error.to_string()))
+        Some(inbox.run_cancellable(CancelOn::NewStage, work).await?.map_err(|error| error.to_string()))
     }
 
     async fn restart(&mut self, at: usize) -> Option<Result<(), String>> {
@@ -139,19 +139,22 @@ impl Group {
         let resource = &mut self.stack.slots[at].resource;
         let limit = resource.timeouts().of(Operation::Restart);
         if let Some(work) = resource.restart_in_place() {
-            let restarted = self.inbox.unless(Until::Stop, work.within(limit, &name, Operation::Restart)).await?;
+            let restarted =
+                self.inbox.run_cancellable(CancelOn::Stop, work.within(limit, &name, Operation::Restart)).await?;
             if restarted.is_ok() {
-                self.shared.recorder.notice(Notice::of(Happened::ResourceRestarted, &self.id, WHY).resource(&name));
+                self.shared
+                    .recorder
+                    .notice(Notice::for_group(NoticeKind::ResourceRestarted, &self.id, WHY).resource(&name));
             }
             return Some(restarted.map_err(|error| error.to_string()));
         }
-        let left_running = self.left_running(Until::Stop).await?;
-        let on_it = &self.stack.dependents(&BTreeSet::from([at])) & &left_running;
+        let running_unmanaged = self.running_unmanaged(CancelOn::Stop).await?;
+        let on_it = &self.stack.dependents(&BTreeSet::from([at])) & &running_unmanaged;
         if let Some(why) = self.blocked_by_unmanaged(&on_it) {
             return Some(Err(format!("{name} was not restarted, because another resource requires it: {why}")));
         }
         self.stack.slots[at].resource.restart_at_next_start();
-        let restarted = self.again(at, epoch, WHY).await?;
+        let restarted = self.restart_with_dependents(at, epoch, WHY).await?;
         // The group continues without a resource whose failures are ignored.
         Some(restarted.and_then(|()| match &self.stack.slots[at].condition {
             Condition::Failed(why) => Err(why.clone()),
@@ -166,30 +169,30 @@ impl Group {
             self.watch.failures.forget(at);
             slot.last_error = None;
         }
-        self.migration.stays = None;
-        if let Some((_, at)) = &mut self.stop.again {
+        self.migration.backoff = None;
+        if let Some((_, at)) = &mut self.stop.retry {
             *at = clock::now();
         }
     }
 
     /// The slots that are unmanaged and may run: nobody can say that the group is stopped, and what they require is not taken from under
     /// them. `None`: a job ended the look.
-    pub(super) async fn left_running(&mut self, until: Until) -> Option<BTreeSet<usize>> {
+    pub(super) async fn running_unmanaged(&mut self, until: CancelOn) -> Option<BTreeSet<usize>> {
         let managed = self.managed();
         let Self { stack, inbox, .. } = self;
         let unmanaged = stack.slots.iter_mut().enumerate().filter(|(at, _)| !managed.contains(at));
         // Its group counts as stopped while it runs.
         let unmanaged = unmanaged.filter(|(_, slot)| !slot.is_clone());
         let looks = unmanaged.map(|(at, slot)| async move {
-            (at, settle(slot.resource.as_mut(), Operation::Probe, |r| r.probe()).await)
+            (at, run_with_timeout(slot.resource.as_mut(), Operation::Probe, |r| r.probe()).await)
         });
-        let found = inbox.unless(until, join_all(looks)).await?;
+        let found = inbox.run_cancellable(until, join_all(looks)).await?;
         Some(found.into_iter().filter(|(_, found)| *found != Ok(Health::Stopped)).map(|(at, _)| at).collect())
     }
 
     /// Why a group is not stopped while one of these runs.
-    pub(super) fn blocked_by_unmanaged(&self, left_running: &BTreeSet<usize>) -> Option<String> {
-        let (group, name) = (&self.id, &self.stack.slots[*left_running.first()?].name);
+    pub(super) fn blocked_by_unmanaged(&self, running_unmanaged: &BTreeSet<usize>) -> Option<String> {
+        let (group, name) = (&self.id, &self.stack.slots[*running_unmanaged.first()?].name);
         Some(format!(
             "{name} is unmanaged and may still be running; stop it, or run `baton resource manage {group} \
                  {name}`"
@@ -230,7 +233,7 @@ impl Group {
                 last_error: slot.last_error.clone(),
             }
         });
-        let epoch = self.running.filter(|_| self.stop.again.is_none());
+        let epoch = self.running.filter(|_| self.stop.retry.is_none());
         let run = GroupRun { epoch, blocked: self.stop.blocked.clone(), resources: resources.collect() };
         if self.reported.run.as_ref() != Some(&run) {
             self.reported.run = Some(run.clone());

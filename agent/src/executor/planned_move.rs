@@ -6,10 +6,10 @@ use tracing::{error, warn};
 
 use super::{
     Report,
-    group::Group,
-    inbox::Until,
+    group::GroupReconciler,
+    inbox::CancelOn,
     monitoring::unready,
-    time_limits::{each, settle},
+    operations::{run_on_each, run_with_timeout},
 };
 use crate::{
     inputs::Input,
@@ -24,14 +24,14 @@ use baton_telemetry::mark::Mark;
 
 /// How long a target waits for what the owner's resources know: longer than they take to tell. Without an answer they start with what
 /// they have.
-const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the owner tells what they know, until the move is over: a letter may be lost.
-const RESEND_AFTER: Nanos = 1_000 * MILLISECOND;
+const RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
 /// How long after its addresses a group's services are asked to drain. HAProxy is reloaded for that, and sends its clients away: by then the
 /// neighbours have heard three announcements, and the move has the processors to itself.
-const SERVICES_DRAIN_AFTER: Duration = Duration::from_millis(250);
+const SERVICE_DRAIN_DELAY: Duration = Duration::from_millis(250);
 /// What it tells of a resource that it has sent as it ran.
-const SENT: &str = "sent as it runs";
+const MIGRATED_MARKER: &str = "sent as it runs";
 // It goes over as text within text, which may double it.
 const _: () = assert!(2 * EXPORT_BYTES_MAX < MESSAGE_BYTES_MAX);
 
@@ -45,7 +45,7 @@ pub(super) struct PendingHandover {
     pub due: Nanos,
 }
 
-impl Group {
+impl GroupReconciler {
     /// Makes the group able to receive: what the owner's resources know first.
     pub(super) async fn receive(&mut self, movement: Index) {
         let report = match self.try_receive(movement).await {
@@ -73,19 +73,20 @@ impl Group {
             }
             if comes_along
                 && slot.resource.runs_everywhere()
-                && let Err(error) = settle(slot.resource.as_mut(), Operation::Receive, |r| r.receive(&context)).await
+                && let Err(error) =
+                    run_with_timeout(slot.resource.as_mut(), Operation::Receive, |r| r.receive(&context)).await
             {
                 return Some(Err(error.to_string()));
             }
         }
         let mut known = BTreeMap::new();
-        if self.stack.knowledge {
+        if self.stack.transfers_state {
             let sending =
                 self.stack.migrating().map(|at| self.stack.slots[at].resource.timeouts().of(Operation::Migrate));
-            let within = HANDOVER_WITHIN + sending.unwrap_or_default();
+            let within = HANDOVER_TIMEOUT + sending.unwrap_or_default();
             let Self { inbox, shared, id, .. } = self;
             let reported = shared.handovers.take(id, movement, within);
-            match inbox.unless(Until::Order, reported).await? {
+            match inbox.run_cancellable(CancelOn::NewStage, reported).await? {
                 Some(Ok(resources)) => known = resources,
                 Some(Err(why)) => return Some(Err(format!("the owner cannot hand over the group now: {why}"))),
                 // What runs may have left there, or not.
@@ -107,12 +108,12 @@ impl Group {
                 continue;
             }
             if let Some(text) = known.get(resource.name())
-                && let Err(error) = settle(resource, Operation::Import, |r| r.import(text.as_bytes())).await
+                && let Err(error) = run_with_timeout(resource, Operation::Import, |r| r.import(text.as_bytes())).await
             {
                 return Some(Err(error.to_string()));
             }
             let resource = slot.resource.as_mut();
-            if let Err(error) = settle(resource, Operation::Receive, |r| r.receive(&context)).await {
+            if let Err(error) = run_with_timeout(resource, Operation::Receive, |r| r.receive(&context)).await {
                 return Some(Err(error.to_string()));
             }
         }
@@ -121,13 +122,13 @@ impl Group {
 
     /// Tells the target of a planned move what the resources here know.
     pub(super) async fn export(&mut self, movement: Index, to: VoterId) {
-        if !self.stack.knowledge {
+        if !self.stack.transfers_state {
             return;
         }
         let (mut resources, mut refused) = (BTreeMap::new(), None);
         for slot in &mut self.stack.slots {
             let name = slot.resource.name().to_owned();
-            let known = settle(slot.resource.as_mut(), Operation::Export, |r| r.export()).await;
+            let known = run_with_timeout(slot.resource.as_mut(), Operation::Export, |r| r.export()).await;
             match known.map(String::from_utf8) {
                 Ok(Ok(text)) if text.is_empty() => {}
                 Ok(Ok(text)) => drop(resources.insert(name, text)),
@@ -147,7 +148,7 @@ impl Group {
         } else {
             match self.migrate(movement, to).await {
                 None => return,
-                Some(Ok(sent)) => resources.extend(sent.map(|name| (name, SENT.to_owned()))),
+                Some(Ok(sent)) => resources.extend(sent.map(|name| (name, MIGRATED_MARKER.to_owned()))),
                 Some(Err(why)) => refused = Some(why),
             }
         }
@@ -164,7 +165,7 @@ impl Group {
     pub(super) fn resend_handover(&mut self) {
         let now = clock::now();
         let Some(handover) = self.migration.handover.as_mut().filter(|handover| handover.due <= now) else { return };
-        handover.due = now + RESEND_AFTER;
+        handover.due = now + RESEND_INTERVAL;
         let (to, message) = (handover.to, handover.message.clone());
         self.report(Report::Message(to, message));
     }
@@ -199,14 +200,18 @@ impl Group {
         self.drain_slots(addresses..self.stack.slots.len(), epoch).await;
         self.shared.recorder.mark(clock::now(), Mark::Draining { group: self.id.clone(), epoch });
         // A group that comes back meanwhile waits for nothing, and its services go on as they are.
-        if addresses > 0 && self.inbox.unless(Until::Order, tokio::time::sleep(SERVICES_DRAIN_AFTER)).await.is_some() {
+        if addresses > 0
+            && self.inbox.run_cancellable(CancelOn::NewStage, tokio::time::sleep(SERVICE_DRAIN_DELAY)).await.is_some()
+        {
             self.drain_slots(0..addresses, epoch).await;
         }
     }
 
     async fn drain_slots(&mut self, slots: Range<usize>, epoch: Epoch) {
         let context = self.context(epoch);
-        for error in each(self.stack.slots[slots].iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await {
+        for error in
+            run_on_each(self.stack.slots[slots].iter_mut().rev(), Operation::Drain, |r| r.drain(&context)).await
+        {
             error!(group = %self.id, %error, "cannot drain resource; open connections may break");
         }
     }

@@ -18,7 +18,7 @@ pub struct Stack {
     /// The interval at which the owner announces the addresses again; 0 for never.
     pub announce_interval: Nanos,
     /// Whether a resource needs to know what the owner's knows before a planned move.
-    pub knowledge: bool,
+    pub transfers_state: bool,
     /// The other nodes that have a replica of its storage.
     pub replicas: Vec<VoterId>,
     /// What keeps a node that lost it from writing to its storage.
@@ -59,7 +59,7 @@ pub struct Slot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     /// It sees to itself, and reports a failure that shall cost its owner the group; a start that fails does so at once.
-    Own,
+    SelfManaged,
     /// It is restarted in place, until it has failed too often.
     Restart,
     /// The group is given up at once.
@@ -98,7 +98,7 @@ impl Condition {
 impl Slot {
     /// A resource that sees to itself and requires nothing.
     pub fn plain(name: &str, kind: &'static str, resource: Box<dyn Resource>) -> Self {
-        let (requires, policy, condition) = (Vec::new(), Policy::Own, Condition::Stopped);
+        let (requires, policy, condition) = (Vec::new(), Policy::SelfManaged, Condition::Stopped);
         Self { resource, name: name.to_owned(), kind, holds: None, requires, policy, condition, last_error: None }
     }
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{info, warn};
 
-use super::{Report, group::Group, inbox::Until, recurring::log_attempt, stack::Slot, time_limits::settle};
+use super::{
+    Report, group::GroupReconciler, inbox::CancelOn, operations::run_with_timeout, recurring::log_attempt, stack::Slot,
+};
 use baton_cluster::ids::{Index, MILLISECOND, Nanos, VoterId};
 use baton_host::clock;
 use baton_host::rcu;
@@ -12,9 +14,9 @@ use baton_resources::fencing::{Target, fence_all};
 use baton_resources::{Operation, Replica, ResourceError};
 
 /// How often replicas that lack writes are looked at.
-const REPLICAS_EVERY: Nanos = 1_000 * MILLISECOND;
+const LAGGING_CHECK_INTERVAL: Nanos = 1_000 * MILLISECOND;
 /// How often those that do not.
-const QUIET_EVERY: Nanos = 5_000 * MILLISECOND;
+const IDLE_CHECK_INTERVAL: Nanos = 5_000 * MILLISECOND;
 
 /// What is known of a group's replicas on other nodes.
 #[derive(Debug, Default)]
@@ -39,21 +41,24 @@ impl Replicas {
     }
 }
 
-impl Group {
+impl GroupReconciler {
     /// Fences a node, and reports what came of it. A newer order calls it off, without a report: the group is not wanted here any more, or
     /// the node has said itself that it has stopped, and must not be switched off for that.
     pub(super) async fn fence(&mut self, target: &Target) {
         rcu::expedite();
         let Self { stack, inbox, .. } = self;
         info!(group = %target.group, node = %target.name, epoch = target.writer.epoch, "fencing the previous owner");
-        let Some(outcome) = inbox.unless(Until::Order, fence_all(&mut stack.fences, target)).await else { return };
+        let Some(outcome) = inbox.run_cancellable(CancelOn::NewStage, fence_all(&mut stack.fences, target)).await
+        else {
+            return;
+        };
         let outcome = outcome.map_err(|error| error.to_string());
         self.report(Report::Fenced(self.id.clone(), target.writer, outcome));
     }
 
     /// Reports whose replicas have all writes again, and whose lack some although the log does not say so: a disk that was lost while the
     /// connection stayed, say, or a node that came back under another number.
-    pub(super) async fn look_for_replicas(&mut self) {
+    pub(super) async fn check_replicas(&mut self) {
         let now = clock::now();
         let nodes: BTreeSet<VoterId> =
             self.stack.replicas.iter().chain(self.replicas.outdated.keys()).copied().collect();
@@ -63,7 +68,8 @@ impl Group {
         let mut errors = Vec::new();
         for node in nodes {
             let Self { stack, inbox, .. } = self;
-            let Some(found) = inbox.unless(Until::Stop, replica(&mut stack.slots, node, &mut errors)).await else {
+            let Some(found) = inbox.run_cancellable(CancelOn::Stop, replica(&mut stack.slots, node, &mut errors)).await
+            else {
                 return;
             };
             let was_behind = self.replicas.behind.contains(&node);
@@ -91,7 +97,7 @@ impl Group {
             |failures| info!(group = %self.id, failures, "replica checks recovered"),
         );
         let quiet = self.replicas.outdated.is_empty() && self.replicas.behind.is_empty();
-        self.replicas.due = now + if quiet { QUIET_EVERY } else { REPLICAS_EVERY };
+        self.replicas.due = now + if quiet { IDLE_CHECK_INTERVAL } else { LAGGING_CHECK_INTERVAL };
     }
 }
 
@@ -101,7 +107,7 @@ impl Group {
 async fn replica(slots: &mut [Slot], node: VoterId, errors: &mut Vec<(String, VoterId, ResourceError)>) -> Replica {
     let mut worst = Replica::None;
     for slot in slots {
-        let found = settle(slot.resource.as_mut(), Operation::Monitor, |r| r.replica(node)).await;
+        let found = run_with_timeout(slot.resource.as_mut(), Operation::Monitor, |r| r.replica(node)).await;
         worst = worst.max(found.unwrap_or_else(|error| {
             errors.push((slot.name.clone(), node, error));
             Replica::Unknown

@@ -1,4 +1,5 @@
-//! The executor on a resource that resists.
+//! Tests of the executor with a resource that fails on demand, and helpers for the other test
+//! modules.
 
 mod migration;
 mod random_failures;
@@ -21,20 +22,21 @@ use baton_resources::{Context, Health, Operation, Resource, ResourceError, Timeo
 use baton_telemetry::{
     event::Event,
     history::History,
-    notice::{Happened, Notice},
+    notice::{Notice, NoticeKind},
     run::{GroupRun, RunState},
 };
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A resource whose first stops fail, and that counts how often it is told to look at everything.
+/// A resource whose first stops fail, and that counts its resync events.
 struct Stubborn {
-    /// Every start fails.
+    /// Whether every start fails.
     broken: bool,
     stops_to_fail: u32,
-    /// Says that a start has begun, and holds the executor's thread in it until the sender is gone.
+    /// Signals that a start has begun, and then blocks the executor's thread until the sender is
+    /// dropped.
     hold: Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>,
-    looks: Arc<AtomicU32>,
+    resyncs: Arc<AtomicU32>,
 }
 
 impl Resource for Stubborn {
@@ -43,7 +45,7 @@ impl Resource for Stubborn {
     }
 
     fn timeouts(&self) -> Timeouts {
-        Timeouts::all(LIMIT)
+        Timeouts::all(TIMEOUT)
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
@@ -72,7 +74,7 @@ impl Resource for Stubborn {
 
     fn on_network(&mut self, event: &Change) -> Work<'_, ()> {
         if matches!(event, Change::Resynced) {
-            self.looks.fetch_add(1, SeqCst);
+            self.resyncs.fetch_add(1, SeqCst);
         }
         Work::ok(())
     }
@@ -97,12 +99,12 @@ fn executor(resource: Stubborn) -> (Executor, UnboundedReceiver<Input>) {
     start(Stack { slots: vec![Slot::plain("stubborn", "test", Box::new(resource))], ..Stack::default() })
 }
 
-/// An executor of one group.
+/// Starts an executor with one group.
 pub(super) fn start(stack: Stack) -> (Executor, UnboundedReceiver<Input>) {
     start_all(BTreeMap::from([(group(), stack)]), 4)
 }
 
-/// One that finds here what other agents tell.
+/// Starts an executor that receives handover messages from `handovers`.
 pub(super) fn start_with(stack: Stack, handovers: Arc<HandoverInbox>) -> (Executor, UnboundedReceiver<Input>) {
     start_recorded(BTreeMap::from([(group(), stack)]), 4, History::in_memory(), handovers)
 }
@@ -118,10 +120,17 @@ fn start_recorded(
     handovers: Arc<HandoverInbox>,
 ) -> (Executor, UnboundedReceiver<Input>) {
     let (executor_context, reports) = executor_context(history);
-    (Executor::start(stacks, ExecutorContext { handovers, starts_at_once, ..executor_context }).unwrap(), reports)
+    (
+        Executor::start(
+            stacks,
+            ExecutorContext { handovers, max_concurrent_starts: starts_at_once, ..executor_context },
+        )
+        .unwrap(),
+        reports,
+    )
 }
 
-/// Those of an executor that is alone.
+/// Returns the context of an executor that has no peers.
 pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedReceiver<Input>) {
     let recorder = Recorder::start(VoterId(1), BTreeMap::new(), history).unwrap();
     let (sender, reports) = unbounded_channel();
@@ -130,39 +139,39 @@ pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedR
         recorder,
         handovers: Arc::default(),
         flows: Arc::new(|_| Ok(Vec::new())),
-        leased: Box::new(|| true),
+        holds_lease: Box::new(|| true),
         addresses: Box::new(|_, _| Err("there are none".to_owned())),
         adopted: BTreeSet::new(),
-        starts_at_once: 4,
+        max_concurrent_starts: 4,
         realtime: false,
     };
     (executor_context, reports)
 }
 
-/// The log gives a group to this node, and the core orders its start.
-pub(super) fn begin(executor: &Executor, group: &GroupId, epoch: Epoch, by_move: Option<Index>) {
+/// Assigns a group to this node and requests its start, as the core would.
+pub(super) fn request_start(executor: &Executor, group: &GroupId, epoch: Epoch, by_move: Option<Index>) {
     executor.publish(group, |wanted| {
-        (wanted.owned, wanted.elsewhere) = (Some(epoch), false);
-        wanted.order(Stage::Running { epoch, by_move })
+        (wanted.owned, wanted.owned_elsewhere) = (Some(epoch), false);
+        wanted.set_stage(Stage::Running { epoch, by_move })
     });
 }
 
-/// The core orders a stop of the group.
-pub(super) fn end(executor: &Executor, epoch: Epoch) {
-    executor.publish(&group(), |wanted| wanted.order_stop(epoch));
+/// Requests a stop of the group, as the core would.
+pub(super) fn request_stop(executor: &Executor, epoch: Epoch) {
+    executor.publish(&group(), |wanted| wanted.request_stop(epoch));
 }
 
-/// The next report, whatever it is.
+/// Returns the next report of any type.
 pub(super) fn report(reports: &mut UnboundedReceiver<Input>) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let input = runtime.block_on(async { tokio::time::timeout(LIMIT, reports.recv()).await });
+    let input = runtime.block_on(async { tokio::time::timeout(TIMEOUT, reports.recv()).await });
     match input.expect("a report within the limit") {
         Some(Input::Executor(report)) => report,
         other => panic!("{other:?}"),
     }
 }
 
-/// The next report but for those of how resources run.
+/// Returns the next report other than [`Report::Run`].
 pub(super) fn next(reports: &mut UnboundedReceiver<Input>) -> Report {
     loop {
         match report(reports) {
@@ -172,7 +181,7 @@ pub(super) fn next(reports: &mut UnboundedReceiver<Input>) -> Report {
     }
 }
 
-/// Waits until the group is blocked, and says why.
+/// Waits until the group's stop is blocked, and returns the reason.
 fn blocked(reports: &mut UnboundedReceiver<Input>) -> String {
     loop {
         match report(reports) {
@@ -187,19 +196,19 @@ fn blocked(reports: &mut UnboundedReceiver<Input>) -> String {
 }
 
 #[test]
-fn a_stop_that_fails_is_tried_until_it_can_be_reported() {
+fn failed_stop_is_retried_until_it_succeeds() {
     let (executor, mut reports) =
-        executor(Stubborn { broken: false, stops_to_fail: 2, hold: None, looks: Arc::default() });
-    end(&executor, 4);
+        executor(Stubborn { broken: false, stops_to_fail: 2, hold: None, resyncs: Arc::default() });
+    request_stop(&executor, 4);
     assert!(blocked(&mut reports).contains("it will not"));
     assert!(matches!(next(&mut reports), Report::Stopped(id, 4) if id == group()));
-    begin(&executor, &group(), 5, None);
+    request_start(&executor, &group(), 5, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 5)));
 }
 
-/// What is on record once there are so many notices, or none more came.
+/// Returns the recorded notices once there are `count` of them, or after the timeout.
 fn notices(history: &History, count: usize) -> Vec<Notice> {
-    let deadline = std::time::Instant::now() + LIMIT;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         let events = history.since(0);
         let notices = events.iter().filter_map(|event| match &**event {
@@ -215,44 +224,48 @@ fn notices(history: &History, count: usize) -> Vec<Notice> {
 }
 
 #[test]
-fn failures_restarts_and_a_blocked_stop_are_on_record() {
+fn failures_restarts_and_blocked_stops_are_recorded() {
     let history = History::in_memory();
-    let resource = Stubborn { broken: false, stops_to_fail: 0, hold: None, looks: Arc::default() };
+    let resource = Stubborn { broken: false, stops_to_fail: 0, hold: None, resyncs: Arc::default() };
     let slot = Slot { policy: Policy::Restart, ..Slot::plain("data", "test", Box::new(resource)) };
-    let stuck = Stubborn { broken: false, stops_to_fail: 2, hold: None, looks: Arc::default() };
+    let stuck = Stubborn { broken: false, stops_to_fail: 2, hold: None, resyncs: Arc::default() };
     let stuck = Slot::plain("log", "test", Box::new(stuck));
     let stack = Stack { slots: vec![slot, stuck], threshold: 3, failure_timeout: u64::MAX, ..Stack::default() };
     let (executor, mut reports) =
         start_recorded(BTreeMap::from([(group(), stack)]), 4, history.clone(), Arc::default());
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     executor.send(Job::Died(group(), "data".into(), "killed".into()));
-    // A stop would end the restart.
+    // Wait for the restart, because a stop would cancel it.
     assert_eq!(notices(&history, 1).len(), 1);
-    end(&executor, 1);
+    request_stop(&executor, 1);
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     let expected = [
-        (Happened::ResourceRestarted, Some("data"), None, "failure 1 of 3 before failover"),
-        (Happened::ResourceFailed, Some("log"), Some("stop"), "it will not; wait"),
-        (Happened::GroupBlocked, None, None, "run `baton group cleanup web` to retry now"),
-        (Happened::GroupUnblocked, None, None, "the group has stopped"),
+        (NoticeKind::ResourceRestarted, Some("data"), None, "failure 1 of 3 before failover"),
+        (NoticeKind::ResourceFailed, Some("log"), Some("stop"), "it will not; wait"),
+        (NoticeKind::GroupBlocked, None, None, "run `baton group cleanup web` to retry now"),
+        (NoticeKind::GroupUnblocked, None, None, "the group has stopped"),
     ];
     let notices = notices(&history, expected.len());
     assert_eq!(notices.len(), expected.len(), "{notices:#?}");
     for (notice, (what, resource, action, words)) in notices.iter().zip(expected) {
-        assert_eq!((notice.what, notice.resource.as_deref(), notice.action.as_deref()), (what, resource, action));
+        assert_eq!((notice.kind, notice.resource.as_deref(), notice.action.as_deref()), (what, resource, action));
         assert!(notice.group.as_deref() == Some("web") && notice.text.contains(words), "{notice:?}");
     }
 }
 
 #[test]
-fn a_flood_of_network_events_costs_no_order_and_ends_in_a_look_at_everything() {
+fn network_event_flood_loses_no_request_and_triggers_a_resync() {
     let ((begins, begun), (release, hold)) = (mpsc::channel(), mpsc::channel());
-    let looks = Arc::new(AtomicU32::new(0));
-    let (executor, mut reports) =
-        executor(Stubborn { broken: false, stops_to_fail: 0, hold: Some((begins, hold)), looks: Arc::clone(&looks) });
-    begin(&executor, &group(), 1, None);
-    begun.recv_timeout(LIMIT).unwrap();
+    let resyncs = Arc::new(AtomicU32::new(0));
+    let (executor, mut reports) = executor(Stubborn {
+        broken: false,
+        stops_to_fail: 0,
+        hold: Some((begins, hold)),
+        resyncs: Arc::clone(&resyncs),
+    });
+    request_start(&executor, &group(), 1, None);
+    begun.recv_timeout(TIMEOUT).unwrap();
     let front = Link {
         index: 1,
         name: "front".to_owned(),
@@ -263,29 +276,29 @@ fn a_flood_of_network_events_costs_no_order_and_ends_in_a_look_at_everything() {
         ..Link::default()
     };
     for _ in 0..2 * EVENTS_MAX {
-        executor.send(Job::Network(Arc::new(Change::LinkGone(front.clone()))));
+        executor.send(Job::Network(Arc::new(Change::LinkRemoved(front.clone()))));
     }
-    end(&executor, 1);
+    request_stop(&executor, 1);
     drop(release);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
-    let deadline = std::time::Instant::now() + LIMIT;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while executor.groups[&group()].waiting() > 0 {
         assert!(std::time::Instant::now() < deadline, "the events that waited are not looked at");
         std::thread::sleep(Duration::from_millis(1));
     }
-    assert_eq!(looks.load(SeqCst), 1);
+    assert_eq!(resyncs.load(SeqCst), 1);
 }
 
 #[test]
-fn a_failure_that_is_ignored_holds_nothing_back() {
+fn ignored_failure_does_not_block_dependents() {
     let resource = |broken| {
-        Box::new(Stubborn { broken, stops_to_fail: 0, hold: None, looks: Arc::default() }) as Box<dyn Resource>
+        Box::new(Stubborn { broken, stops_to_fail: 0, hold: None, resyncs: Arc::default() }) as Box<dyn Resource>
     };
     let ignored = Slot { policy: Policy::Ignore, ..Slot::plain("extra", "test", resource(true)) };
     let above = Slot { requires: vec![0], ..Slot::plain("vip", "test", resource(false)) };
     let (executor, mut reports) = start(Stack { slots: vec![ignored, above], ..Stack::default() });
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     let mut states = Vec::new();
     loop {
         match report(&mut reports) {
@@ -294,7 +307,7 @@ fn a_failure_that_is_ignored_holds_nothing_back() {
             other => panic!("{other:?}"),
         }
     }
-    executor.send(Job::Look);
+    executor.send(Job::CheckReadiness);
     while states != [RunState::Failed, RunState::Running] {
         match report(&mut reports) {
             Report::Run(_, run) => states = run.resources.iter().map(|r| r.state).collect(),
@@ -304,9 +317,9 @@ fn a_failure_that_is_ignored_holds_nothing_back() {
 }
 
 #[test]
-fn a_group_that_waits_before_its_next_attempt_keeps_no_other_from_starting() {
+fn group_in_backoff_does_not_block_other_starts() {
     let stack = |broken| {
-        let resource = Stubborn { broken, stops_to_fail: 0, hold: None, looks: Arc::default() };
+        let resource = Stubborn { broken, stops_to_fail: 0, hold: None, resyncs: Arc::default() };
         let slot = Slot { policy: Policy::Restart, ..Slot::plain("stubborn", "test", Box::new(resource)) };
         Stack { slots: vec![slot], stops_first: true, threshold: 3, failure_timeout: u64::MAX, ..Stack::default() }
     };
@@ -314,14 +327,14 @@ fn a_group_that_waits_before_its_next_attempt_keeps_no_other_from_starting() {
     let stacks = BTreeMap::from([(bad.clone(), stack(true)), (good.clone(), stack(false))]);
     let (executor, mut reports) = start_all(stacks, 1);
     for group in [&bad, &good] {
-        begin(&executor, group, 1, None);
+        request_start(&executor, group, 1, None);
     }
     assert!(matches!(next(&mut reports), Report::Started(id, 1) if id == good));
     assert!(matches!(next(&mut reports), Report::StartFailed(id, 1, _) if id == bad));
 }
 
-/// An operator's order to restart a resource.
+/// Returns an operator's request to restart a resource.
 fn restart(resource: &str) -> Job {
-    let ticket = Ticket { asker: baton_cluster::ids::VoterId(1), number: 1 };
+    let ticket = Ticket { requester: baton_cluster::ids::VoterId(1), number: 1 };
     Job::Operate { group: group(), resource: resource.to_owned(), action: Action::Restart, ticket }
 }

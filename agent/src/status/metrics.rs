@@ -5,18 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::driver::Driver;
 use baton_api::{
     health::{Health, Level},
-    status::{GroupStatus, Life, StatusReport, VoterStatus},
+    status::{GroupStatus, Liveness, StatusReport, VoterStatus},
 };
 use baton_cluster::ids::{GroupId, Nanos};
 use baton_telemetry::{
-    log2::Log2,
-    metrics::{GroupMetrics, HealthLevel, LeaseMetrics, LinkMetrics, PeerMetrics, Snapshot},
+    histogram::Log2Histogram,
+    metrics::{GroupMetrics, HealthLevel, LeaseMetrics, LinkMetrics, MetricsSnapshot, PeerMetrics},
 };
 
 impl Driver {
     /// The verdict that `baton status` shows for this report.
     pub(crate) fn health_level(status: &StatusReport) -> HealthLevel {
-        match Health::of(status).level() {
+        match Health::evaluate(status).level() {
             Level::Ok => HealthLevel::Ok,
             Level::Degraded => HealthLevel::Degraded,
             Level::Down => HealthLevel::Down,
@@ -24,12 +24,12 @@ impl Driver {
     }
 
     /// The numbers of a scrape, and the status that they were taken from.
-    pub(crate) fn metrics(&self, now: Nanos) -> (Snapshot, StatusReport) {
+    pub(crate) fn metrics(&self, now: Nanos) -> (MetricsSnapshot, StatusReport) {
         let config = &self.facts.config;
         let tables = self.gate.kernel.tables();
         let status = self.status(now);
         let lease_end = tables.lease_end();
-        let snapshot = Snapshot {
+        let snapshot = MetricsSnapshot {
             cluster: config.shared.name.clone(),
             node: config.this.name.to_string(),
             // `Handle::overview` sets the verdict once the status is complete.
@@ -41,7 +41,7 @@ impl Driver {
             gate_index: status.gate_index,
             lease: LeaseMetrics {
                 margin_ns: (lease_end != 0).then(|| lease_end.cast_signed() - now.cast_signed()),
-                lapsed: status.lease.lapsed,
+                expiries: status.lease.lapsed,
                 enforced: status.lease.enforced,
             },
             peers: status.voters.iter().filter(|v| !v.me).map(|v| self.peer_metrics(v)).collect(),
@@ -50,8 +50,8 @@ impl Driver {
             fence_devices: Vec::new(),
             discarded: self.discarded().to_vec(),
             rejected: self.backplane.channel.counters().all(),
-            pulse_late_max_ns: self.backplane.pulse.late_max.load(Relaxed),
-            pulses_late: self.backplane.pulse.late.load(Relaxed),
+            heartbeat_late_max_ns: self.backplane.pulse.late_max.load(Relaxed),
+            heartbeats_late: self.backplane.pulse.late.load(Relaxed),
             entries_refused: self.raft.entries_refused,
             maintenance: self.maintenances(),
         };
@@ -76,7 +76,7 @@ impl Driver {
         let links = (0..voter.links.len()).filter_map(|link| tables.link_view(voter.id, link));
         PeerMetrics {
             name: voter.name.clone(),
-            alive: voter.life == Life::Alive,
+            alive: voter.liveness == Liveness::Alive,
             holds_lease: voter.holds_lease == Some(true),
             same_configuration: voter.same_configuration,
             last_seen_ns: voter.last_seen_ns,
@@ -86,10 +86,10 @@ impl Driver {
                     lost: row.lost,
                     reordered: row.reordered,
                     replayed: row.replayed,
-                    acknowledged: row.answered,
-                    acknowledgements: row.acknowledged,
-                    rtt: Log2 { buckets: row.rtt, sum_ns: Some(row.rtt_sum) },
-                    interarrival: Log2 { buckets: row.gap, sum_ns: Some(row.gap_sum) },
+                    acks_sent: row.answered,
+                    acks_received: row.acknowledged,
+                    rtt: Log2Histogram { buckets: row.rtt, sum_ns: Some(row.rtt_sum) },
+                    interarrival: Log2Histogram { buckets: row.gap, sum_ns: Some(row.gap_sum) },
                 })
                 .collect(),
         }
@@ -111,7 +111,7 @@ impl Driver {
             at_risk: false,
             conflicts: self.observed.reachability.conflicts(&GroupId::new(&group.name)),
             failed_checks: group.checks.iter().map(|check| check.name.clone()).collect(),
-            unseen: group.seen.as_ref().map(|seen| !seen.wrong.is_empty()),
+            probe_failed: group.probe.as_ref().map(|seen| !seen.problems.is_empty()),
             run: self.observed.runs.get(&GroupId::new(&group.name)).cloned(),
             steering: counters.map_or_else(Vec::new, |row| {
                 vec![

@@ -1,22 +1,24 @@
-//! One line of the history: a change of owner with all its phases, or something else that happened.
+//! An entry of the event history: either a change of owner with its phases, or a notice.
 
 use serde::{Deserialize, Serialize};
 
-use super::{notice::Notice, record::Record};
+use super::{notice::Notice, record::FailoverRecord};
 
-/// What `baton events` tells. In JSON each is an object of its own shape: only notices have `what`, so files of earlier versions,
-/// which know changes of owner alone, are read as they are.
+/// An event, as shown by `baton events`.
+///
+/// The JSON form is untagged, and only notices have the key `what`. Files from earlier versions,
+/// which contain only changes of owner, are therefore still readable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Event {
-    /// Something that is no change of owner.
+    /// Any event other than a change of owner.
     Notice(Notice),
-    /// A change of owner, or a round that moved nothing.
-    Failover(Record),
+    /// A change of owner, or a round that moved no group.
+    Failover(FailoverRecord),
 }
 
 impl Event {
-    /// Its number.
+    /// Returns the sequence number.
     pub const fn seq(&self) -> u64 {
         match self {
             Self::Notice(notice) => notice.seq,
@@ -32,7 +34,7 @@ impl Event {
         }
     }
 
-    /// The time of the event by that member's clock, in nanoseconds since 1970.
+    /// The time of the event on that member's clock, in nanoseconds since the Unix epoch.
     pub const fn wall_ns(&self) -> u64 {
         match self {
             Self::Notice(notice) => notice.wall_ns,
@@ -47,7 +49,7 @@ impl Event {
         }
     }
 
-    /// The group that it is about, if it is about one.
+    /// Returns the group that the event concerns, if any.
     pub fn group(&self) -> Option<&str> {
         match self {
             Self::Notice(notice) => notice.group.as_deref(),
@@ -55,15 +57,15 @@ impl Event {
         }
     }
 
-    /// The change of owner, if it is one.
-    pub const fn failover(&self) -> Option<&Record> {
+    /// Returns the record if the event is a change of owner.
+    pub const fn failover(&self) -> Option<&FailoverRecord> {
         match self {
             Self::Notice(_) => None,
             Self::Failover(record) => Some(record),
         }
     }
 
-    /// For people: one line, and one more for each phase of a change of owner.
+    /// Formats the event as one line, followed by one line per phase for a change of owner.
     pub fn render(&self) -> String {
         match self {
             Self::Notice(notice) => notice.render(),
@@ -72,8 +74,8 @@ impl Event {
     }
 }
 
-impl From<Record> for Event {
-    fn from(record: Record) -> Self {
+impl From<FailoverRecord> for Event {
+    fn from(record: FailoverRecord) -> Self {
         Self::Failover(record)
     }
 }

@@ -1,4 +1,5 @@
-//! What this machine has recorded: the newest in memory, more in a bounded file, what is new to whoever follows.
+//! This member's event history. The newest events are kept in memory, more are kept in a
+//! size-limited file, and new ones are sent to subscribers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,10 +18,10 @@ use tokio::sync::broadcast;
 
 use super::{
     event::Event,
-    log2::Log2,
-    notice::{Happened, Notice},
-    outage::{Change, Counter},
-    record::{PhaseName, Record},
+    histogram::Log2Histogram,
+    notice::{Notice, NoticeKind},
+    outage::{DowntimeChange, DowntimeCounter},
+    record::{FailoverRecord, PhaseName},
     recorder::STACK_BYTES,
 };
 use baton_cluster::{
@@ -29,75 +30,77 @@ use baton_cluster::{
 };
 use baton_host::clock;
 
-/// Changes of owner in memory; and as many other events, so that a resource that fails again and again drives no failover out.
+/// The number of changes of owner that are kept in memory. Notices have a separate limit of the
+/// same size, so that a repeatedly failing resource evicts no failovers.
 const KEPT_MAX: usize = 256;
-/// Records that a slow follower may be behind.
-const BEHIND_MAX: usize = 64;
-/// Records that wait for a slow disk; more are not written, and counted.
-const UNWRITTEN_MAX: usize = 64;
-/// The file is put aside (one generation) when it is larger than this.
+/// The number of events by which a subscriber may lag before it misses some.
+const SUBSCRIBER_LAG_MAX: usize = 64;
+/// The capacity of the queue for the file. Further events are not written, and are counted.
+const WRITE_QUEUE_MAX: usize = 64;
+/// The size at which the file is rotated. One older file is kept.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The file in the data directory.
+/// The name of the file in the data directory.
 const FILE: &str = "failovers.jsonl";
 
-/// A handle to the history; clones share it.
+/// A handle to the history. Clones share the same history.
 #[derive(Clone, Debug)]
-pub struct History(Arc<Inner>);
+pub struct History(Arc<HistoryInner>);
 
 #[derive(Debug)]
-struct Inner {
-    state: Mutex<State>,
-    news: broadcast::Sender<Arc<Event>>,
+struct HistoryInner {
+    state: Mutex<HistoryState>,
+    subscribers: broadcast::Sender<Arc<Event>>,
     journal: Option<SyncSender<Arc<Event>>>,
     dropped: Arc<AtomicU64>,
     unwritten: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct HistoryState {
     last_seq: u64,
     kept: VecDeque<Arc<Event>>,
     stats: Stats,
-    downtime: BTreeMap<GroupId, Counter>,
+    downtime: BTreeMap<GroupId, DowntimeCounter>,
 }
 
-/// Numbers over all records since the agent's start, for the metrics.
+/// Statistics over all events since the agent started, for the metrics.
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
-    /// Changes of owner by cause.
+    /// The number of changes of owner, by cause.
     pub failovers: BTreeMap<Cause, u64>,
-    /// Everything else: what happened, to which group and resource; both are empty where it was about neither.
-    pub notices: BTreeMap<(Happened, String, String), u64>,
-    /// For how long each group was not served, including an outage that is still going on.
+    /// The number of notices, by kind, group and resource. A name is empty if it does not apply.
+    pub notices: BTreeMap<(NoticeKind, String, String), u64>,
+    /// The total downtime of each group, including a current outage.
     pub downtime: BTreeMap<String, Nanos>,
-    /// Rounds that moved nothing.
+    /// The number of rounds that moved no group.
     pub fruitless_rounds: u64,
-    /// How long each phase took, from the phase before it.
-    pub phases: BTreeMap<PhaseName, Log2>,
-    /// How long all of it took.
-    pub total: Log2,
-    /// Facts and marks that found the recorder's queue full.
+    /// The duration of each phase, measured from the previous phase.
+    pub phases: BTreeMap<PhaseName, Log2Histogram>,
+    /// The total duration of each change of owner.
+    pub total: Log2Histogram,
+    /// The number of inputs that were dropped because the recorder's queue was full.
     pub dropped: u64,
-    /// Records that could not be written to the file.
+    /// The number of events that could not be written to the file.
     pub unwritten: u64,
 }
 
 impl History {
-    /// A history without a file.
+    /// Returns a history that has no file.
     pub fn in_memory() -> Self {
-        Self::with(State::default(), None)
+        Self::with(HistoryState::default(), None)
     }
 
-    /// The history in a data directory: reads what is there, and writes on from a thread of its own.
+    /// Loads the history from a data directory, and starts a thread that appends new events to the
+    /// file.
     ///
-    /// Call it from a thread of ordinary priority: a thread inherits the priority of the one that starts it.
+    /// Call this from a thread with normal priority, because the new thread inherits the priority.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(FILE);
-        let mut state = State::default();
-        for file in [aside(&path), path.clone()] {
+        let mut state = HistoryState::default();
+        for file in [rotated_path(&path), path.clone()] {
             read_records(&file, &mut state)?;
         }
-        let (journal, waiting) = sync_channel(UNWRITTEN_MAX);
+        let (journal, waiting) = sync_channel(WRITE_QUEUE_MAX);
         let history = Self::with(state, Some(journal));
         let unwritten = Arc::downgrade(&history.0);
         let count = move || {
@@ -112,18 +115,19 @@ impl History {
         Ok(history)
     }
 
-    fn with(state: State, journal: Option<SyncSender<Arc<Event>>>) -> Self {
-        let (news, _) = broadcast::channel(BEHIND_MAX);
-        Self(Arc::new(Inner {
+    fn with(state: HistoryState, journal: Option<SyncSender<Arc<Event>>>) -> Self {
+        let (subscribers, _) = broadcast::channel(SUBSCRIBER_LAG_MAX);
+        Self(Arc::new(HistoryInner {
             state: Mutex::new(state),
-            news,
+            subscribers,
             journal,
             dropped: Arc::default(),
             unwritten: AtomicU64::new(0),
         }))
     }
 
-    /// Numbers an event and keeps it; never waits for a disk or a reader.
+    /// Assigns a sequence number to an event and stores it. Never waits for the disk or a
+    /// subscriber.
     pub fn add(&self, event: impl Into<Event>) {
         let mut event = event.into();
         let event = {
@@ -132,7 +136,7 @@ impl History {
             event.set_seq(state.last_seq);
             state.stats.count(&event);
             let event = Arc::new(event);
-            state.keep(event.clone());
+            state.insert(event.clone());
             event
         };
         if let Some(journal) = &self.0.journal
@@ -140,21 +144,21 @@ impl History {
         {
             self.0.unwritten.fetch_add(1, Ordering::Relaxed);
         }
-        // An error means that nobody follows.
-        drop(self.0.news.send(event));
+        // An error means that there are no subscribers.
+        drop(self.0.subscribers.send(event));
     }
 
-    /// The events in memory with a larger number than `since`, oldest first.
+    /// Returns the events in memory whose sequence number is greater than `since`, oldest first.
     pub fn since(&self, since: u64) -> Vec<Arc<Event>> {
         self.state().kept.iter().filter(|event| event.seq() > since).cloned().collect()
     }
 
-    /// New events from now on. Subscribe first, then read [`Self::since`], and skip what came twice.
-    pub fn follow(&self) -> broadcast::Receiver<Arc<Event>> {
-        self.0.news.subscribe()
+    /// Subscribes to new events. To miss none, subscribe first, then call [`Self::since`], and skip
+    /// the duplicates.
+    pub fn subscribe(&self) -> broadcast::Receiver<Arc<Event>> {
+        self.0.subscribers.subscribe()
     }
 
-    /// The numbers for the metrics.
     pub fn stats(&self) -> Stats {
         let mut state = self.state();
         let (mut stats, now) = (state.stats.clone(), clock::now());
@@ -165,31 +169,31 @@ impl History {
     }
 
     /// Starts the downtime counters of these groups at zero.
-    pub fn track<'a>(&self, groups: impl IntoIterator<Item = &'a GroupId>) {
-        self.state().downtime.extend(groups.into_iter().map(|group| (group.clone(), Counter::default())));
+    pub fn track_groups<'a>(&self, groups: impl IntoIterator<Item = &'a GroupId>) {
+        self.state().downtime.extend(groups.into_iter().map(|group| (group.clone(), DowntimeCounter::default())));
     }
 
     /// Updates the downtime counter of a group.
-    pub(super) fn count_downtime(&self, group: GroupId, change: Change) {
+    pub(super) fn count_downtime(&self, group: GroupId, change: DowntimeChange) {
         self.state().downtime.entry(group).or_default().apply(change);
     }
 
-    /// The counter of facts and marks that were dropped.
+    /// Returns the counter of the recorder's dropped inputs.
     pub(super) fn dropped_inputs(&self) -> Arc<AtomicU64> {
         self.0.dropped.clone()
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        // A panic elsewhere leaves at worst one record uncounted; the history goes on.
+    fn state(&self) -> std::sync::MutexGuard<'_, HistoryState> {
+        // A panic elsewhere leaves at most one event uncounted, so the state is still usable.
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn keep(&mut self, event: Arc<Event>) {
-        let alike = |other: &Arc<Event>| other.failover().is_some() == event.failover().is_some();
-        if self.kept.iter().filter(|other| alike(other)).count() >= KEPT_MAX
-            && let Some(oldest) = self.kept.iter().position(alike)
+impl HistoryState {
+    fn insert(&mut self, event: Arc<Event>) {
+        let same_kind = |other: &Arc<Event>| other.failover().is_some() == event.failover().is_some();
+        if self.kept.iter().filter(|other| same_kind(other)).count() >= KEPT_MAX
+            && let Some(oldest) = self.kept.iter().position(same_kind)
         {
             self.kept.remove(oldest);
         }
@@ -207,10 +211,10 @@ impl Stats {
 
     fn count_notice(&mut self, notice: &Notice) {
         let [group, resource] = [&notice.group, &notice.resource].map(|name| name.clone().unwrap_or_default());
-        *self.notices.entry((notice.what, group, resource)).or_default() += 1;
+        *self.notices.entry((notice.kind, group, resource)).or_default() += 1;
     }
 
-    fn count_failover(&mut self, record: &Record) {
+    fn count_failover(&mut self, record: &FailoverRecord) {
         if record.group.is_none() {
             self.fruitless_rounds += 1;
             return;
@@ -223,23 +227,23 @@ impl Stats {
     }
 }
 
-/// The name of the older file.
-fn aside(path: &Path) -> PathBuf {
+/// Returns the path of the older file.
+fn rotated_path(path: &Path) -> PathBuf {
     path.with_extension("jsonl.1")
 }
 
-/// Reads a file's events; a line that is none (a crash cut it, say) is passed over.
-fn read_records(path: &Path, state: &mut State) -> io::Result<()> {
+/// Reads the events in a file. Skips invalid lines, such as one that a crash truncated.
+fn read_records(path: &Path, state: &mut HistoryState) -> io::Result<()> {
     let file = match fs::File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(e),
     };
-    // Twice the bound: the last record written may have gone over it.
+    // Read up to twice the limit, because the last event may have exceeded it.
     for line in io::BufReader::new(file.take(2 * FILE_BYTES_MAX)).split(b'\n') {
         if let Ok(event) = serde_json::from_slice::<Event>(&line?) {
             state.last_seq = state.last_seq.max(event.seq());
-            state.keep(Arc::new(event));
+            state.insert(Arc::new(event));
         }
     }
     Ok(())
@@ -257,12 +261,13 @@ fn write_records(path: &Path, waiting: &Receiver<Arc<Event>>, failed: impl Fn())
 fn append(path: &Path, event: &Event) -> io::Result<()> {
     let mut line = serde_json::to_vec(event)?;
     line.push(b'\n');
-    // A leading newline ends a line that a crash cut short; empty lines are passed over.
+    // The leading newline terminates a line that a crash truncated. Empty lines are skipped when
+    // reading.
     line.insert(0, b'\n');
     let mut file = fs::OpenOptions::new().create(true).append(true).open(path)?;
     file.write_all(&line)?;
     if file.metadata()?.len() > FILE_BYTES_MAX {
-        fs::rename(path, aside(path))?;
+        fs::rename(path, rotated_path(path))?;
     }
     Ok(())
 }
@@ -274,16 +279,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_put_aside_before_it_grows_too_large() {
+    fn file_is_rotated_at_its_size_limit() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
-        let mut record = Record {
+        let mut record = FailoverRecord {
             seq: 0,
             recorded_by: "lb1".into(),
             group: Some("web".into()),
             epoch: 1,
             cause: Cause::Silent,
-            reason: MoveReason::Unsaid,
+            reason: MoveReason::Unspecified,
             from: None,
             to: Some("x".repeat(1_000)),
             wall_ns: 0,
@@ -298,26 +303,26 @@ mod tests {
             record.seq = seq;
             append(&path, &record.clone().into()).unwrap();
         }
-        for file in [path.clone(), aside(&path)] {
+        for file in [path.clone(), rotated_path(&path)] {
             assert!((1..=FILE_BYTES_MAX + 2_000).contains(&fs::metadata(&file).unwrap().len()), "{}", file.display());
         }
-        let mut state = State::default();
-        read_records(&aside(&path), &mut state).unwrap();
+        let mut state = HistoryState::default();
+        read_records(&rotated_path(&path), &mut state).unwrap();
         read_records(&path, &mut state).unwrap();
         assert_eq!((state.last_seq, state.kept.len()), (2_500, KEPT_MAX));
     }
 
     #[test]
-    fn files_of_earlier_versions_are_read_and_what_they_did_not_know_stands_beside() {
+    fn old_records_and_new_notices_are_read_from_one_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
-        // As version 0.1 wrote it.
+        // This is the format of version 0.1.
         let old = r#"{"seq":4,"recorded_by":"lb2","group":"web","epoch":8,"cause":"order","from":"lb1","to":"lb2","wall_ns":1,"total_ns":5,"phases":[{"phase":"committed","at_ns":10,"took_ns":0}]}"#;
         fs::write(&path, format!("\n{old}\n\n{{\"seq\":9,\"rec")).unwrap();
-        let mut notice = Notice::of(Happened::GroupBlocked, &GroupId::new("db"), "busy");
+        let mut notice = Notice::for_group(NoticeKind::GroupBlocked, &GroupId::new("db"), "busy");
         notice.seq = 5;
         append(&path, &notice.clone().into()).unwrap();
-        let mut state = State::default();
+        let mut state = HistoryState::default();
         read_records(&path, &mut state).unwrap();
         assert_eq!(state.last_seq, 5);
         assert_eq!(state.kept[0].failover().unwrap().epoch, 8);
@@ -325,15 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_that_fails_again_and_again_drives_no_failover_out() {
+    fn repeated_notices_do_not_evict_failovers() {
         let history = History::in_memory();
-        let record = Record {
+        let record = FailoverRecord {
             seq: 0,
             recorded_by: "lb1".into(),
             group: Some("web".into()),
             epoch: 1,
             cause: Cause::Silent,
-            reason: MoveReason::Unsaid,
+            reason: MoveReason::Unspecified,
             from: None,
             to: None,
             wall_ns: 0,
@@ -347,11 +352,11 @@ mod tests {
         history.add(record);
         let group = GroupId::new("db");
         for _ in 0..1_000 {
-            history.add(Notice::of(Happened::ResourceFailed, &group, "again").resource("data"));
+            history.add(Notice::for_group(NoticeKind::ResourceFailed, &group, "again").resource("data"));
         }
         let kept = history.since(0);
         assert_eq!((kept.len(), kept[0].seq(), kept[KEPT_MAX].seq()), (KEPT_MAX + 1, 1, 1_001));
-        let all = (Happened::ResourceFailed, "db".to_owned(), "data".to_owned());
+        let all = (NoticeKind::ResourceFailed, "db".to_owned(), "data".to_owned());
         assert_eq!(history.stats().notices[&all], 1_000, "what is forgotten stays counted");
     }
 }

@@ -1,9 +1,10 @@
-//! What the agent tells about itself: the flight recorder, metrics, logs.
+//! The agent's telemetry: the flight recorder, the event history, metrics and logging.
 
+mod assembler;
 pub mod event;
+pub mod histogram;
 pub mod history;
 pub mod log;
-pub mod log2;
 pub mod mark;
 pub mod merge;
 pub mod metrics;
@@ -13,15 +14,14 @@ pub mod record;
 pub mod recorder;
 pub mod run;
 mod snapshot;
-mod story;
 mod text;
 pub mod timeline;
-pub mod wall;
+pub mod timestamp;
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn parsers_take_any_input() {
+    fn parsers_accept_fuzz_corpus() {
         baton_parsers::replay();
     }
 }

@@ -1,4 +1,4 @@
-//! Logs: to standard error, for the journal or a terminal.
+//! Logging to standard error, for the journal or a terminal.
 
 mod fields;
 mod queue;
@@ -16,58 +16,62 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use self::{fields::PlainFields, queue::Queue};
+use self::{fields::PlainFields, queue::LogQueue};
 use baton_host::realtime::{self, STDERR_PRIORITY};
 
-/// The variable that chooses what is logged, in the syntax of `tracing_subscriber::EnvFilter`: `BATON_LOG=debug`.
-pub const VARIABLE: &str = "BATON_LOG";
+/// The environment variable with the log filter, in the syntax of `tracing_subscriber::EnvFilter`,
+/// such as `BATON_LOG=debug`.
+pub const FILTER_VARIABLE: &str = "BATON_LOG";
 
-/// What is logged unless somebody chooses. The library that keeps the replicated log has a line for each message that an absent voter
-/// does not get, hundreds a second; what matters of it Baton says itself.
-const USUAL: &str = "info,openraft=off";
+/// The default filter. openraft logs each message that an absent voter misses, hundreds per second,
+/// and Baton logs the relevant events itself.
+const DEFAULT_FILTER: &str = "info,openraft=off";
 
-/// How long a process that ends waits for its last lines.
-const FLUSH_WITHIN: Duration = Duration::from_millis(500);
+/// How long an exiting process waits for its last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-static QUEUE: OnceLock<Queue> = OnceLock::new();
+static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
-/// Sets logging up for the whole process. A broken filter is reported, and [`USUAL`] is used.
+/// Initializes logging for the process. An invalid filter is reported and replaced by
+/// [`DEFAULT_FILTER`].
 ///
-/// Under systemd (JOURNAL_STREAM is set) the journal has the time already, and lines carry none.
-pub fn set_up() {
-    let asked = std::env::var(VARIABLE).unwrap_or_default();
-    let (filter, complaint) = match EnvFilter::try_new(if asked.is_empty() { USUAL } else { &asked }) {
-        Ok(filter) => (filter, None),
-        Err(e) => (EnvFilter::new(USUAL), Some(e)),
-    };
-    let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+/// Under systemd (`JOURNAL_STREAM` is set), lines have no timestamp, because the journal adds one.
+pub fn init() {
+    let requested = std::env::var(FILTER_VARIABLE).unwrap_or_default();
+    let (filter, filter_error) =
+        match EnvFilter::try_new(if requested.is_empty() { DEFAULT_FILTER } else { &requested }) {
+            Ok(filter) => (filter, None),
+            Err(e) => (EnvFilter::new(DEFAULT_FILTER), Some(e)),
+        };
+    let color = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let writer = || QUEUE.get().map_or_else(|| EitherWriter::A(io::stderr()), EitherWriter::B);
-    let layer = fmt::layer().fmt_fields(PlainFields).with_writer(writer).with_ansi(colour).with_target(false);
+    let layer = fmt::layer().fmt_fields(PlainFields).with_writer(writer).with_ansi(color).with_target(false);
     let registry = tracing_subscriber::registry().with(filter);
     let done = if std::env::var_os("JOURNAL_STREAM").is_some() {
         registry.with(layer.without_time()).try_init()
     } else {
         registry.with(layer).try_init()
     };
-    // An error means that somebody (a test) has set logging up before.
+    // An error means that logging was already initialized, for example by a test.
     drop(done);
-    if let Some(e) = complaint {
+    if let Some(e) = filter_error {
         tracing::warn!(
-            variable = %VARIABLE,
-            value = asked,
+            variable = %FILTER_VARIABLE,
+            value = requested,
             error = %e,
-            default = %USUAL,
+            default = %DEFAULT_FILTER,
             "invalid log filter; using the default"
         );
     }
 }
 
-/// From now on a thread of its own writes the lines, so that whoever logs never waits. Call [`flush`] before the process ends.
+/// Starts a thread that writes all further lines, so that logging never blocks. Call [`flush`]
+/// before the process exits.
 ///
 /// # Errors
-/// The thread cannot be started.
-pub fn detach(is_realtime: bool) -> io::Result<()> {
-    let queue = Queue::start(move || {
+/// Fails if the thread cannot be started.
+pub fn start_writer_thread(is_realtime: bool) -> io::Result<()> {
+    let queue = LogQueue::start(move || {
         if is_realtime && let Err(error) = realtime::become_fifo(STDERR_PRIORITY) {
             tracing::warn!(%error, "log writer has no real-time priority; log lines may be delayed under load");
         }
@@ -77,9 +81,9 @@ pub fn detach(is_realtime: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for a moment until all lines are written.
+/// Waits briefly until all queued lines are written.
 pub fn flush() {
     if let Some(queue) = QUEUE.get() {
-        queue.drain(FLUSH_WITHIN);
+        queue.drain(FLUSH_TIMEOUT);
     }
 }

@@ -1,169 +1,73 @@
-//! What the executor tells the flight recorder; the core's part comes as facts.
+//! The progress marks that the executor sends to the flight recorder.
 
 use super::record::PhaseName;
 use baton_cluster::ids::{Epoch, GroupId, VoterId};
 
-/// What the executor and the shell report; the core's part comes as [`baton_cluster::command::Fact`]s.
+/// A step that the executor or the event loop reports. The core reports its steps as
+/// [`baton_cluster::command::Fact`]s.
 ///
-/// Each is sent with the instant at which it happened, which may be earlier than the call: the kernel stamps its own.
+/// Each mark is sent with the time at which it happened. For kernel timestamps, that is earlier
+/// than the call. For marks about stopping, demoting, migrating or draining, `epoch` is the epoch
+/// that ends on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// The last valid heartbeat of a voter arrived; sent when the voter is found silent.
-    LastBeat {
-        /// The voter.
-        node: VoterId,
-    },
-    /// The gate map says that this node owns the group.
-    GateOpen {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-    },
-    /// The gate map says that this node does not own the group any more.
-    GateClosed {
-        /// The group.
-        group: GroupId,
-        /// The epoch that ended here.
-        epoch: Epoch,
-    },
-    /// The gate map says that new flows are forwarded to the target of a planned move.
-    Diverted {
-        /// The group.
-        group: GroupId,
-        /// The epoch that ends here.
-        epoch: Epoch,
-    },
-    /// All VIPs of the group stand on their devices.
-    AddressesAdded {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-        /// How many.
-        count: usize,
-    },
+    /// The last valid heartbeat of a voter arrived. This is sent when the voter becomes
+    /// unreachable.
+    LastHeartbeat { node: VoterId },
+    /// The gate map specifies that this node owns the group.
+    GateOpen { group: GroupId, epoch: Epoch },
+    /// The gate map specifies that this node no longer owns the group.
+    GateClosed { group: GroupId, epoch: Epoch },
+    /// The gate map specifies that new flows are forwarded to the target of a planned move.
+    Diverted { group: GroupId, epoch: Epoch },
+    /// All VIPs of the group are assigned to their interfaces.
+    AddressesAdded { group: GroupId, epoch: Epoch, count: usize },
     /// The first gratuitous ARP or unsolicited NA of each VIP has been sent.
-    Announced {
-        /// The group.
+    Announced { group: GroupId, epoch: Epoch },
+    /// A resource is running.
+    ResourceStarted { group: GroupId, epoch: Epoch, resource: String },
+    /// A resource took the active role.
+    ResourcePromoted { group: GroupId, epoch: Epoch, resource: String },
+    /// A resource left the active role.
+    ResourceDemoted { group: GroupId, epoch: Epoch, resource: String },
+    /// A resource was live-migrated to the target of a planned move.
+    ResourceMigrated { group: GroupId, epoch: Epoch, resource: String },
+    /// All resources of the group are running on this node.
+    Started { group: GroupId, epoch: Epoch },
+    /// This node continues to serve the epoch's flows, although another node owns the group.
+    Draining { group: GroupId, epoch: Epoch },
+    /// The group could not be started on this node.
+    StartFailed { group: GroupId, epoch: Epoch, reason: String },
+    /// A running resource failed.
+    ResourceFailed { group: GroupId, epoch: Epoch, reason: String },
+    /// All resources of the group have stopped on this node.
+    Stopped { group: GroupId, epoch: Epoch },
+    /// The gate passed the first client packet of this epoch.
+    FirstPacket { group: GroupId, epoch: Epoch },
+    /// Another member will probe the VIPs, and the record should wait for the result.
+    ProbeScheduled { group: GroupId, epoch: Epoch },
+    /// Another member has confirmed that this node responds for the VIPs.
+    ProbeSucceeded {
         group: GroupId,
-        /// The epoch.
         epoch: Epoch,
-    },
-    /// A resource of the group runs.
-    ResourceStarted {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-        /// The resource's name.
-        resource: String,
-    },
-    /// A resource of the group took the active role.
-    ResourcePromoted {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-        /// The resource's name.
-        resource: String,
-    },
-    /// A resource of the group left the active role.
-    ResourceDemoted {
-        /// The group.
-        group: GroupId,
-        /// The epoch that ended here.
-        epoch: Epoch,
-        /// The resource's name.
-        resource: String,
-    },
-    /// A resource of the group was sent to the target of a planned move as it ran.
-    ResourceSent {
-        /// The group.
-        group: GroupId,
-        /// The epoch that ends here.
-        epoch: Epoch,
-        /// The resource's name.
-        resource: String,
-    },
-    /// All of the group runs here.
-    Started {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-    },
-    /// The flows of the epoch go on here, although another node owns the group.
-    Draining {
-        /// The group.
-        group: GroupId,
-        /// The epoch that ended here.
-        epoch: Epoch,
-    },
-    /// The group could not be started here.
-    StartFailed {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-        /// Why.
-        reason: String,
-    },
-    /// A resource of the group failed while it ran.
-    ResourceFailed {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-        /// What happened.
-        reason: String,
-    },
-    /// Nothing of the group runs here any more.
-    Stopped {
-        /// The group.
-        group: GroupId,
-        /// The epoch that ended here.
-        epoch: Epoch,
-    },
-    /// The gate passed the first packet of a client at this epoch.
-    FirstPacket {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-    },
-    /// Another machine will be asked who answers for the VIPs: its answer belongs to the record.
-    Watched {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-    },
-    /// Another machine has found that this node answers for the VIPs.
-    Seen {
-        /// The group.
-        group: GroupId,
-        /// The epoch.
-        epoch: Epoch,
-        /// Its name.
+        /// The name of the probing member.
         by: String,
     },
-    /// Another machine has found that this node does not, or not alone.
-    Unseen {
-        /// The group.
+    /// Another member has found that this node does not respond for the VIPs, or that another
+    /// machine also does.
+    ProbeFailed {
         group: GroupId,
-        /// The epoch.
         epoch: Epoch,
-        /// Its name, and who answered.
-        what: String,
+        /// The name of the probing member, and who responded.
+        detail: String,
     },
 }
 
 impl Mark {
-    /// The phase that it reaches, and what there is to say about it.
+    /// Returns the phase that the mark completes, and its detail text.
     pub(super) fn phase(&self) -> (PhaseName, String) {
         match self {
-            Self::LastBeat { .. } => (PhaseName::LastBeat, String::new()),
+            Self::LastHeartbeat { .. } => (PhaseName::LastBeat, String::new()),
             Self::GateOpen { .. } => (PhaseName::GateOpen, String::new()),
             Self::GateClosed { .. } => (PhaseName::GateClosed, String::new()),
             Self::Diverted { .. } => (PhaseName::Diverted, String::new()),
@@ -174,23 +78,23 @@ impl Mark {
             Self::ResourceStarted { resource, .. } => (PhaseName::ResourceStarted, resource.clone()),
             Self::ResourcePromoted { resource, .. } => (PhaseName::ResourcePromoted, resource.clone()),
             Self::ResourceDemoted { resource, .. } => (PhaseName::ResourceDemoted, resource.clone()),
-            Self::ResourceSent { resource, .. } => (PhaseName::ResourceSent, resource.clone()),
+            Self::ResourceMigrated { resource, .. } => (PhaseName::ResourceMigrated, resource.clone()),
             Self::Started { .. } => (PhaseName::Started, String::new()),
             Self::Draining { .. } => (PhaseName::Draining, String::new()),
             Self::StartFailed { reason, .. } => (PhaseName::StartFailed, reason.clone()),
             Self::ResourceFailed { reason, .. } => (PhaseName::ResourceFailed, reason.clone()),
             Self::Stopped { .. } => (PhaseName::Stopped, String::new()),
             Self::FirstPacket { .. } => (PhaseName::FirstPacket, String::new()),
-            Self::Watched { .. } => (PhaseName::Watched, String::new()),
-            Self::Seen { by, .. } => (PhaseName::Seen, by.clone()),
-            Self::Unseen { what, .. } => (PhaseName::Unseen, what.clone()),
+            Self::ProbeScheduled { .. } => (PhaseName::ProbeScheduled, String::new()),
+            Self::ProbeSucceeded { by, .. } => (PhaseName::ProbeSucceeded, by.clone()),
+            Self::ProbeFailed { detail, .. } => (PhaseName::ProbeFailed, detail.clone()),
         }
     }
 
-    /// The group and epoch that it is about; `None` for what is about a node.
-    pub(super) fn place(&self) -> Option<(&GroupId, Epoch)> {
+    /// Returns the group and epoch, or `None` for a mark about a node.
+    pub(super) fn group_and_epoch(&self) -> Option<(&GroupId, Epoch)> {
         match self {
-            Self::LastBeat { .. } => None,
+            Self::LastHeartbeat { .. } => None,
             Self::GateOpen { group, epoch }
             | Self::GateClosed { group, epoch }
             | Self::AddressesAdded { group, epoch, .. }
@@ -198,16 +102,16 @@ impl Mark {
             | Self::ResourceStarted { group, epoch, .. }
             | Self::ResourcePromoted { group, epoch, .. }
             | Self::ResourceDemoted { group, epoch, .. }
-            | Self::ResourceSent { group, epoch, .. }
+            | Self::ResourceMigrated { group, epoch, .. }
             | Self::Started { group, epoch }
             | Self::Draining { group, epoch }
             | Self::Diverted { group, epoch }
             | Self::StartFailed { group, epoch, .. }
             | Self::ResourceFailed { group, epoch, .. }
             | Self::Stopped { group, epoch }
-            | Self::Watched { group, epoch }
-            | Self::Seen { group, epoch, .. }
-            | Self::Unseen { group, epoch, .. }
+            | Self::ProbeScheduled { group, epoch }
+            | Self::ProbeSucceeded { group, epoch, .. }
+            | Self::ProbeFailed { group, epoch, .. }
             | Self::FirstPacket { group, epoch } => Some((group, *epoch)),
         }
     }

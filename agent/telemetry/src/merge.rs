@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{event::Event, notice::Happened};
+use super::{event::Event, notice::NoticeKind};
 
 /// Copies of one notice are at most this far apart, in nanoseconds. This allows for some clock skew.
-const SAME_TIME: u64 = 5_000_000_000;
+const DUPLICATE_WINDOW_NS: u64 = 5_000_000_000;
 
 /// Returns the events in order of time, without the copies that other members recorded.
 ///
-/// Of a failover, the new owner's record is kept, because only that one has the start of the resources.
+/// For a failover, the new owner's record is kept, because only that one contains the start of the
+/// resources.
 pub fn merge(mut events: Vec<Event>) -> Vec<Event> {
     events.sort_by_key(|event| (!is_first_hand(event), event.wall_ns()));
     // Each event, and the members that recorded it.
@@ -17,11 +18,12 @@ pub fn merge(mut events: Vec<Event>) -> Vec<Event> {
     let mut by_key: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for event in events {
         let member = event.recorded_by().to_owned();
-        let candidates = key(&event).map(|key| by_key.entry(key).or_default());
+        let candidates = dedup_key(&event).map(|dedup_key| by_key.entry(dedup_key).or_default());
         let distance = |index: &usize| merged[*index].0.wall_ns().abs_diff(event.wall_ns());
         // A member that was cut off records a failover only when it returns.
         let has_id = event.failover().is_some_and(|record| record.group.is_some());
-        let is_copy = |index: &usize| !merged[*index].1.contains(&member) && (has_id || distance(index) <= SAME_TIME);
+        let is_copy =
+            |index: &usize| !merged[*index].1.contains(&member) && (has_id || distance(index) <= DUPLICATE_WINDOW_NS);
         match candidates.as_ref().and_then(|all| all.iter().copied().filter(is_copy).min_by_key(distance)) {
             Some(index) => {
                 let (kept, members) = &mut merged[index];
@@ -53,13 +55,13 @@ fn is_first_hand(event: &Event) -> bool {
     subject.is_some_and(|subject| subject == event.recorded_by())
 }
 
-/// What copies of the event have in common; `None` if only one member records it.
-fn key(event: &Event) -> Option<String> {
+/// Returns a key that all copies of the event share, or `None` if only one member records it.
+fn dedup_key(event: &Event) -> Option<String> {
     match event {
         Event::Failover(record) => Some(record.id().unwrap_or_else(|| format!("vote {:?}", record.from))),
-        Event::Notice(notice) if notice.what == Happened::OutageEnded => Some(format!("outage {:?}", notice.group)),
-        Event::Notice(notice) => (notice.what.is_cluster_wide())
-            .then(|| format!("{:?}", (notice.what, &notice.group, &notice.resource, &notice.node))),
+        Event::Notice(notice) if notice.kind == NoticeKind::OutageEnded => Some(format!("outage {:?}", notice.group)),
+        Event::Notice(notice) => (notice.kind.is_cluster_wide())
+            .then(|| format!("{:?}", (notice.kind, &notice.group, &notice.resource, &notice.node))),
     }
 }
 
@@ -68,24 +70,24 @@ mod tests {
     use baton_cluster::ids::GroupId;
 
     use super::*;
-    use crate::{notice::Notice, record::Record};
+    use crate::{notice::Notice, record::FailoverRecord};
 
     fn failover(by: &str, epoch: u64, wall_ns: u64, error: Option<&str>) -> Event {
         let line = format!(
             r#"{{"seq":1,"recorded_by":"{by}","group":"web","epoch":{epoch},"cause":"resource","from":"lb1",
             "to":"lb2","wall_ns":{wall_ns},"total_ns":1,"phases":[]}}"#
         );
-        Record { error: error.map(Into::into), ..serde_json::from_str(&line).unwrap() }.into()
+        FailoverRecord { error: error.map(Into::into), ..serde_json::from_str(&line).unwrap() }.into()
     }
 
-    fn notice(by: &str, what: Happened, wall_ns: u64) -> Event {
-        Notice { recorded_by: by.into(), wall_ns, ..Notice::of(what, &GroupId::new("web"), "") }.into()
+    fn notice(by: &str, what: NoticeKind, wall_ns: u64) -> Event {
+        Notice { recorded_by: by.into(), wall_ns, ..Notice::for_group(what, &GroupId::new("web"), "") }.into()
     }
 
     #[test]
     fn a_failover_appears_once_as_the_new_owner_recorded_it() {
         let merged = merge(vec![
-            failover("lb1", 8, 100 * SAME_TIME, Some("web/app exited")),
+            failover("lb1", 8, 100 * DUPLICATE_WINDOW_NS, Some("web/app exited")),
             failover("arb", 8, 5, None),
             failover("lb2", 8, 7, None),
             failover("arb", 6, 1, None),
@@ -95,7 +97,7 @@ mod tests {
 
     #[test]
     fn repeated_and_local_events_are_not_copies() {
-        let (stopped, failed) = (Happened::GroupStopped, Happened::ResourceFailed);
+        let (stopped, failed) = (NoticeKind::GroupStopped, NoticeKind::ResourceFailed);
         let merged = merge(vec![
             notice("lb1", stopped, 10),
             notice("lb2", stopped, 11),
@@ -103,8 +105,8 @@ mod tests {
             notice("lb2", stopped, 21),
             notice("lb1", failed, 30),
             notice("lb2", failed, 31),
-            notice("arb", stopped, 2 * SAME_TIME),
+            notice("arb", stopped, 2 * DUPLICATE_WINDOW_NS),
         ]);
-        assert_eq!(merged.iter().map(Event::wall_ns).collect::<Vec<_>>(), [10, 20, 30, 31, 2 * SAME_TIME]);
+        assert_eq!(merged.iter().map(Event::wall_ns).collect::<Vec<_>>(), [10, 20, 30, 31, 2 * DUPLICATE_WINDOW_NS]);
     }
 }

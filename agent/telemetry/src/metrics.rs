@@ -1,4 +1,4 @@
-//! Metrics: a [`Snapshot`] turned into Prometheus' text.
+//! Encodes a [`MetricsSnapshot`] in the Prometheus text formats.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -10,9 +10,9 @@ use prometheus_client::{
 };
 
 use super::{
+    histogram::{Log2Histogram, seconds},
     history::Stats,
-    log2::{Log2, seconds},
-    notice::Happened,
+    notice::NoticeKind,
     record::cause_label,
     text,
 };
@@ -34,8 +34,8 @@ const CAUSES: [Cause; 10] = [
     Cause::Restart,
 ];
 
-/// The text of a scrape.
-pub fn render(snapshot: &Snapshot, stats: &Stats, format: Format) -> Result<String, fmt::Error> {
+/// Returns the response to a scrape.
+pub fn render(snapshot: &MetricsSnapshot, stats: &Stats, format: Format) -> Result<String, fmt::Error> {
     let mut registry = <Registry>::with_prefix("baton");
     registry.register_collector(Box::new(Scrape { snapshot: snapshot.clone(), stats: stats.clone() }));
     text::encode(&registry, format)
@@ -43,25 +43,25 @@ pub fn render(snapshot: &Snapshot, stats: &Stats, format: Format) -> Result<Stri
 
 #[derive(Debug)]
 struct Scrape {
-    snapshot: Snapshot,
+    snapshot: MetricsSnapshot,
     stats: Stats,
 }
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut out = Out(encoder);
+        let mut out = FamilyEncoder(encoder);
         self.encode_agent(&mut out)?;
         self.encode_lease(&mut out)?;
         self.encode_peers(&mut out)?;
         self.encode_links(&mut out)?;
         self.encode_groups(&mut out)?;
-        self.encode_switches(&mut out)?;
+        self.encode_admin_flags(&mut out)?;
         self.encode_failovers(&mut out)
     }
 }
 
 impl Scrape {
-    fn encode_agent(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_agent(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let s = &self.snapshot;
         let leader = s.leader.as_deref().unwrap_or_default();
         let info = [
@@ -110,31 +110,31 @@ impl Scrape {
             None,
             s.fence_devices.iter().map(|(device, usable)| ([("device", &**device)], flag(*usable))),
         )?;
-        out.counter("pulses_late", "Heartbeats sent more than half an interval late", s.pulses_late)?;
+        out.counter("pulses_late", "Heartbeats sent more than half an interval late", s.heartbeats_late)?;
         out.gauges(
             "pulse_lateness_max",
             "Longest delay of the heartbeat thread since the agent started",
             Some(Unit::Seconds),
-            [(&NONE[..], seconds(s.pulse_late_max_ns))],
+            [(&NO_LABELS[..], seconds(s.heartbeat_late_max_ns))],
         )
     }
 
-    fn encode_lease(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_lease(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let lease = &self.snapshot.lease;
         let held = lease.margin_ns.is_some_and(|m| m > 0);
         out.gauge("lease_held", "Whether this member holds a lease", flag(held))?;
         out.gauge("lease_enforced", "Whether the kernel enforces the lease", flag(lease.enforced))?;
-        let margin = lease.margin_ns.map(|m| (&NONE[..], m as f64 / 1e9));
+        let margin = lease.margin_ns.map(|m| (&NO_LABELS[..], m as f64 / 1e9));
         out.gauges(
             "lease_margin",
             "Time until the lease expires unless it is renewed (negative after it has expired)",
             Some(Unit::Seconds),
             margin,
         )?;
-        out.counter("lease_lapses", "Number of times the lease of this member expired", lease.lapsed)
+        out.counter("lease_lapses", "Number of times the lease of this member expired", lease.expiries)
     }
 
-    fn encode_peers(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_peers(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let peers = || self.snapshot.peers.iter();
         let by = |f: fn(&PeerMetrics) -> f64| peers().map(move |p| ([("peer", &*p.name)], f(p)));
         out.gauges("peer_alive", "Whether heartbeats from the peer are arriving", None, by(|p| flag(p.alive)))?;
@@ -154,7 +154,7 @@ impl Scrape {
         out.gauges("peer_last_seen_age", "Time since the last heartbeat from the peer", Some(Unit::Seconds), seen)
     }
 
-    fn encode_links(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_links(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let numbers: Vec<String> =
             (0..self.snapshot.peers.iter().map(|p| p.links.len()).max().unwrap_or(0)).map(|n| n.to_string()).collect();
         let links: Vec<([(&str, &str); 2], &LinkMetrics)> = self
@@ -163,13 +163,13 @@ impl Scrape {
             .iter()
             .flat_map(|p| p.links.iter().zip(&numbers).map(|(l, n)| ([("peer", &*p.name), ("link", &**n)], l)))
             .collect();
-        let counts: [(&str, &str, CountOf); 6] = [
+        let counts: [(&str, &str, LinkCounter); 6] = [
             ("heartbeats_received", "Heartbeats received in order", |l| l.received),
             ("heartbeats_lost", "Heartbeats lost, according to their sequence numbers", |l| l.lost),
             ("heartbeats_reordered", "Heartbeats received out of order", |l| l.reordered),
             ("heartbeats_replayed", "Duplicate heartbeats received", |l| l.replayed),
-            ("acknowledgements_sent", "Lease acknowledgments sent to the peer by the kernel", |l| l.acknowledged),
-            ("acknowledgements_received", "Lease acknowledgments received from the peer", |l| l.acknowledgements),
+            ("acknowledgements_sent", "Lease acknowledgments sent to the peer by the kernel", |l| l.acks_sent),
+            ("acknowledgements_received", "Lease acknowledgments received from the peer", |l| l.acks_received),
         ];
         for (name, help, f) in counts {
             out.counters(name, help, links.iter().map(|(labels, l)| (labels, f(l))))?;
@@ -186,7 +186,7 @@ impl Scrape {
         )
     }
 
-    fn encode_groups(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_groups(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let groups = || self.snapshot.groups.iter();
         let by = |f: fn(&GroupMetrics) -> f64| groups().map(move |g| ([("group", &*g.name)], f(g)));
         out.gauges(
@@ -242,12 +242,12 @@ impl Scrape {
             "group_unseen",
             "Whether a reachability probe of the VIPs got no response from the owner, or one from another machine",
             None,
-            groups().filter_map(|g| Some(([("group", &*g.name)], flag(g.unseen?)))),
+            groups().filter_map(|g| Some(([("group", &*g.name)], flag(g.probe_failed?)))),
         )?;
         self.encode_storage(out)
     }
 
-    fn encode_storage(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_storage(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let groups = || self.snapshot.groups.iter();
         let unfenced = groups().filter_map(|g| Some(([("group", &*g.name), ("node", g.unfenced.as_deref()?)], 1.0)));
         out.gauges(
@@ -265,7 +265,7 @@ impl Scrape {
         )
     }
 
-    fn encode_switches(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_admin_flags(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let groups = || self.snapshot.groups.iter();
         let scopes = self.snapshot.maintenance.iter();
         let cluster = (!scopes.clone().any(|(scope, _)| *scope == "cluster"))
@@ -302,7 +302,7 @@ impl Scrape {
         )
     }
 
-    fn encode_failovers(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn encode_failovers(&self, out: &mut FamilyEncoder<'_>) -> fmt::Result {
         let stats = &self.stats;
         let mut failovers = BTreeMap::from(CAUSES.map(|cause| (cause, 0)));
         failovers.extend(&stats.failovers);
@@ -319,7 +319,7 @@ impl Scrape {
             self.snapshot.groups.iter().map(|g| ([("group", &*g.name)], stats.downtime.get(&g.name).copied())),
             |downtime, e| ConstCounter::new(seconds(downtime.unwrap_or(0))).encode(e),
         )?;
-        let labels = |(what, group, resource): &(Happened, String, String)| {
+        let labels = |(what, group, resource): &(NoticeKind, String, String)| {
             [("event", what.as_str().to_owned()), ("group", group.clone()), ("resource", resource.clone())]
         };
         let notices: Vec<_> = stats.notices.iter().map(|(key, n)| (labels(key), *n)).collect();
@@ -334,7 +334,7 @@ impl Scrape {
             "Duration of each failover phase, measured from the previous phase",
             stats.phases.iter().map(|(phase, h)| ([("phase", phase.as_str())], h)),
         )?;
-        let total = [(&NONE[..], &stats.total)];
+        let total = [(&NO_LABELS[..], &stats.total)];
         out.histograms("failover_duration", "Duration of failovers, from the first phase to the last", total)?;
         out.counter(
             "recorder_dropped",
@@ -345,13 +345,12 @@ impl Scrape {
     }
 }
 
-/// Takes one count out of a link's.
-type CountOf = fn(&LinkMetrics) -> u64;
+/// Selects one counter of a link.
+type LinkCounter = fn(&LinkMetrics) -> u64;
 
-/// No labels.
-const NONE: [(&str, &str); 0] = [];
+const NO_LABELS: [(&str, &str); 0] = [];
 
-/// Labels and their values.
+/// Label names and their values.
 struct Labels<'l>(&'l [(&'l str, &'l str)]);
 
 impl EncodeLabelSet for Labels<'_> {
@@ -360,16 +359,16 @@ impl EncodeLabelSet for Labels<'_> {
     }
 }
 
-/// The encoder, one call a family; a family without samples is left out.
-struct Out<'a>(DescriptorEncoder<'a>);
+/// Encodes one metric family per call. A family without samples is omitted.
+struct FamilyEncoder<'a>(DescriptorEncoder<'a>);
 
-impl Out<'_> {
+impl FamilyEncoder<'_> {
     fn gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
-        self.gauges(name, help, None, [(&NONE[..], value)])
+        self.gauges(name, help, None, [(&NO_LABELS[..], value)])
     }
 
     fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
-        self.counters(name, help, [(&NONE[..], value)])
+        self.counters(name, help, [(&NO_LABELS[..], value)])
     }
 
     fn gauges<'l, L: AsRef<[(&'l str, &'l str)]>>(
@@ -391,15 +390,15 @@ impl Out<'_> {
         self.family(name, help, None, MetricType::Counter, samples, |v, e| ConstCounter::new(*v).encode(e))
     }
 
-    /// Histograms of seconds.
+    /// Encodes histograms whose unit is seconds.
     fn histograms<'l, 'h, L: AsRef<[(&'l str, &'l str)]>>(
         &mut self,
         name: &str,
         help: &str,
-        samples: impl IntoIterator<Item = (L, &'h Log2)>,
+        samples: impl IntoIterator<Item = (L, &'h Log2Histogram)>,
     ) -> fmt::Result {
         self.family(name, help, Some(Unit::Seconds), MetricType::Histogram, samples, |h, mut e| {
-            e.encode_histogram::<NoLabelSet>(h.sum_seconds(), h.count(), &h.exposition(), None)
+            e.encode_histogram::<NoLabelSet>(h.sum_seconds(), h.count(), &h.prometheus_buckets(), None)
         })
     }
 
@@ -419,7 +418,7 @@ impl Out<'_> {
         let mut family = self.0.encode_descriptor(name, help, unit.as_ref(), kind)?;
         for (labels, value) in samples {
             if labels.as_ref().is_empty() {
-                // It is the only one, and has no braces.
+                // A sample without labels is the only one in its family, and has no braces.
                 return write(&value, family);
             }
             write(&value, family.encode_family(&Labels(labels.as_ref()))?)?;
@@ -428,7 +427,7 @@ impl Out<'_> {
     }
 }
 
-/// A flag as a sample.
+/// Converts a boolean to a sample value.
 fn flag(on: bool) -> f64 {
     f64::from(u8::from(on))
 }

@@ -1,13 +1,13 @@
-//! What befell a group without a change of owner: failures and restarts of its resources, a stop that cannot be done, and what
-//! operators switched.
+//! Events other than changes of owner, such as resource failures, blocked groups and operator
+//! actions.
 
 use serde::{Deserialize, Serialize};
 
-use super::wall::minute;
+use super::timestamp::format_minute;
 use baton_cluster::{
-    command::Fact,
-    entry::{Scope, StandingOrder, Switch, VotersEntry},
-    ids::{Date, GroupId, Nanos, VoterId},
+    command::ClusterEvent,
+    entry::{AdminFlag, Directive, Scope, VotersEntry},
+    ids::{GroupId, Nanos, UnixSeconds, VoterId},
 };
 use baton_config::duration;
 
@@ -16,51 +16,52 @@ mod text;
 /// The `action` of notices about a health check.
 pub const CHECK: &str = "check";
 
-/// What happened. Also the `event` label of the metric.
+/// The kind of a notice, which is also the `event` label of the metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Happened {
-    /// Something that was done to a resource failed, or a look at it found it ill.
+pub enum NoticeKind {
+    /// An operation on a resource failed, or monitoring found that it has failed.
     ResourceFailed,
-    /// A resource runs again on the same node.
+    /// A resource was restarted on the same node.
     ResourceRestarted,
-    /// A resource says that it is not well, and goes on.
-    ResourceIll,
-    /// It is well again.
-    ResourceWell,
-    /// The group can be neither stopped nor given up.
+    /// A resource reports that it is unhealthy, and keeps running.
+    #[serde(rename = "resource_ill")]
+    ResourceUnhealthy,
+    /// An unhealthy resource has recovered.
+    #[serde(rename = "resource_well")]
+    ResourceRecovered,
+    /// The group can be neither stopped nor released.
     GroupBlocked,
-    /// It could be stopped after all.
+    /// A blocked group has been stopped.
     GroupUnblocked,
-    /// An operator had failures forgotten.
+    /// An operator cleared failures.
     CleanedUp,
     /// An operator stopped the group.
     GroupStopped,
-    /// It may run again.
+    /// An operator allowed a stopped group to run again.
     GroupStarted,
-    /// An operator took a resource out of Baton's hands.
+    /// An operator set a resource to unmanaged.
     ResourceUnmanaged,
-    /// It is managed again.
     ResourceManaged,
     /// Maintenance of the cluster, a node or a group began.
     MaintenanceBegan,
-    /// It is over.
     MaintenanceEnded,
-    /// An operator put a node on standby.
+    /// An operator put a node in standby mode.
     StandbyBegan,
-    /// The node may own groups again.
     StandbyEnded,
-    /// An operator keeps a group off a node, or moves it for a time.
-    OrderBegan,
-    /// That is over.
-    OrderEnded,
-    /// A planned move was given up before it changed the owner.
+    /// An operator banned a group from a node, or moved it temporarily.
+    #[serde(rename = "order_began")]
+    DirectiveAdded,
+    /// A ban or a temporary move has ended.
+    #[serde(rename = "order_ended")]
+    DirectiveRemoved,
+    /// A planned move was aborted before the owner changed.
     MoveAbandoned,
-    /// The old owner's part in a planned move is over: its open connections have ended.
+    /// The old owner's connections have closed after a planned move.
     Drained,
     /// An operator stopped all groups.
     ClusterStopped,
-    /// They may start again.
+    /// An operator allowed all groups to run again.
     ClusterStarted,
     /// One node of a pair has fenced the other, or an operator has confirmed that it is off.
     NodeFenced,
@@ -86,13 +87,13 @@ pub enum Happened {
     OutageEnded,
 }
 
-impl Happened {
+impl NoticeKind {
     /// All kinds of notices.
     pub const ALL: [Self; 32] = [
         Self::ResourceFailed,
         Self::ResourceRestarted,
-        Self::ResourceIll,
-        Self::ResourceWell,
+        Self::ResourceUnhealthy,
+        Self::ResourceRecovered,
         Self::GroupBlocked,
         Self::GroupUnblocked,
         Self::CleanedUp,
@@ -104,8 +105,8 @@ impl Happened {
         Self::MaintenanceEnded,
         Self::StandbyBegan,
         Self::StandbyEnded,
-        Self::OrderBegan,
-        Self::OrderEnded,
+        Self::DirectiveAdded,
+        Self::DirectiveRemoved,
         Self::MoveAbandoned,
         Self::Drained,
         Self::ClusterStopped,
@@ -128,8 +129,8 @@ impl Happened {
         match self {
             Self::ResourceFailed => "resource_failed",
             Self::ResourceRestarted => "resource_restarted",
-            Self::ResourceIll => "resource_ill",
-            Self::ResourceWell => "resource_well",
+            Self::ResourceUnhealthy => "resource_ill",
+            Self::ResourceRecovered => "resource_well",
             Self::GroupBlocked => "group_blocked",
             Self::GroupUnblocked => "group_unblocked",
             Self::CleanedUp => "cleaned_up",
@@ -141,8 +142,8 @@ impl Happened {
             Self::MaintenanceEnded => "maintenance_ended",
             Self::StandbyBegan => "standby_began",
             Self::StandbyEnded => "standby_ended",
-            Self::OrderBegan => "order_began",
-            Self::OrderEnded => "order_ended",
+            Self::DirectiveAdded => "order_began",
+            Self::DirectiveRemoved => "order_ended",
             Self::MoveAbandoned => "move_abandoned",
             Self::Drained => "drained",
             Self::ClusterStopped => "cluster_stopped",
@@ -161,12 +162,12 @@ impl Happened {
         }
     }
 
-    /// Whether somebody may have to do something about it.
-    pub const fn is_bad(self) -> bool {
+    /// Whether an operator may have to act.
+    pub const fn is_error(self) -> bool {
         matches!(
             self,
             Self::ResourceFailed
-                | Self::ResourceIll
+                | Self::ResourceUnhealthy
                 | Self::GroupBlocked
                 | Self::FenceFailed
                 | Self::QuorumLost
@@ -186,8 +187,8 @@ impl Happened {
                 | Self::MaintenanceEnded
                 | Self::StandbyBegan
                 | Self::StandbyEnded
-                | Self::OrderBegan
-                | Self::OrderEnded
+                | Self::DirectiveAdded
+                | Self::DirectiveRemoved
                 | Self::MoveAbandoned
                 | Self::Drained
                 | Self::ClusterStopped
@@ -198,33 +199,32 @@ impl Happened {
     }
 }
 
-/// One thing that happened.
+/// An event other than a change of owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
-    /// A number that grows with each record of this machine, over restarts of the agent too.
+    /// A sequence number that increases with each event on this member, also across agent restarts.
     pub seq: u64,
-    /// Which node recorded it. What happens to a resource is recorded where it runs; what operators switch, everywhere.
+    /// The member that recorded the notice. Resource events are recorded where the resource runs,
+    /// and operator actions on all members.
     pub recorded_by: String,
-    /// The wall clock, in nanoseconds since 1970 (as this machine knew it).
+    /// The time on that member's clock, in nanoseconds since the Unix epoch.
     pub wall_ns: u64,
-    /// What happened.
-    pub what: Happened,
-    /// The group that it is about.
+    #[serde(rename = "what")]
+    pub kind: NoticeKind,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The resource that it is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
-    /// The node that an operator switched.
+    /// The node that the notice concerns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// What failed: "start", "monitor", "promote" and so on.
+    /// The operation that failed, such as "start", "monitor" or "promote".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
-    /// The whole message: why, and what to do.
+    /// The full message, with the cause and the remedy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
-    /// For how long clients were not served, in nanoseconds.
+    /// The time during which clients were not served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime_ns: Option<Nanos>,
     /// The user who gave the command.
@@ -233,24 +233,25 @@ pub struct Notice {
 }
 
 impl Notice {
-    /// Something happened to a group; number, node and time are the recorder's.
-    pub fn of(what: Happened, group: &GroupId, text: impl Into<String>) -> Self {
-        Self { group: Some(group.to_string()), ..Self::plain(what, text.into()) }
+    /// Returns a notice about a group. The recorder fills in the sequence number, the member and
+    /// the time.
+    pub fn for_group(what: NoticeKind, group: &GroupId, text: impl Into<String>) -> Self {
+        Self { group: Some(group.to_string()), ..Self::new(what, text.into()) }
     }
 
-    /// An event that concerns a node and no particular group.
-    pub fn about_node(what: Happened, node: String, text: String) -> Self {
-        Self { node: Some(node), ..Self::plain(what, text) }
+    /// Returns a notice about a node and no particular group.
+    pub fn for_node(what: NoticeKind, node: String, text: String) -> Self {
+        Self { node: Some(node), ..Self::new(what, text) }
     }
 
-    /// An event that concerns the recording member or the whole cluster.
-    pub fn plain(what: Happened, text: String) -> Self {
+    /// Returns a notice about the recording member or the whole cluster.
+    pub fn new(what: NoticeKind, text: String) -> Self {
         let (group, resource, node, action) = (None, None, None, None);
         Self {
             seq: 0,
             recorded_by: String::new(),
             wall_ns: 0,
-            what,
+            kind: what,
             group,
             resource,
             node,
@@ -261,75 +262,78 @@ impl Notice {
         }
     }
 
-    /// The same, of a resource of the group.
+    /// Sets the resource that the notice concerns.
     #[must_use]
     pub fn resource(self, name: &str) -> Self {
         Self { resource: Some(name.to_owned()), ..self }
     }
 
-    /// A resource failed, at this operation.
+    /// Returns the notice for a failed operation on a resource.
     pub fn failed(group: &GroupId, resource: &str, operation: impl std::fmt::Display, text: impl Into<String>) -> Self {
-        let notice = Self::of(Happened::ResourceFailed, group, text).resource(resource);
+        let notice = Self::for_group(NoticeKind::ResourceFailed, group, text).resource(resource);
         Self { action: Some(operation.to_string()), ..notice }
     }
 
-    /// An operator switched something on or off.
-    pub(super) fn switched(switch: &Switch, on: bool, name: impl Fn(VoterId) -> String) -> Self {
-        let maintenance = if on { Happened::MaintenanceBegan } else { Happened::MaintenanceEnded };
+    /// Returns the notice for an admin flag that was set or cleared.
+    pub(super) fn from_admin_flag(flag: &AdminFlag, on: bool, name: impl Fn(VoterId) -> String) -> Self {
+        let maintenance = if on { NoticeKind::MaintenanceBegan } else { NoticeKind::MaintenanceEnded };
         let none = String::new;
-        match switch {
-            Switch::Maintenance(Scope::Cluster) => Self::plain(maintenance, none()),
-            Switch::Maintenance(Scope::Node(node)) => {
-                Self { node: Some(name(*node)), ..Self::plain(maintenance, none()) }
+        match flag {
+            AdminFlag::Maintenance(Scope::Cluster) => Self::new(maintenance, none()),
+            AdminFlag::Maintenance(Scope::Node(node)) => {
+                Self { node: Some(name(*node)), ..Self::new(maintenance, none()) }
             }
-            Switch::Maintenance(Scope::Group(group)) => Self::of(maintenance, group, none()),
-            Switch::Stopped(group) => {
-                Self::of(if on { Happened::GroupStopped } else { Happened::GroupStarted }, group, none())
+            AdminFlag::Maintenance(Scope::Group(group)) => Self::for_group(maintenance, group, none()),
+            AdminFlag::Stopped(group) => {
+                Self::for_group(if on { NoticeKind::GroupStopped } else { NoticeKind::GroupStarted }, group, none())
             }
-            Switch::Unmanaged(group, resource) => {
-                let what = if on { Happened::ResourceUnmanaged } else { Happened::ResourceManaged };
-                Self::of(what, group, none()).resource(resource)
+            AdminFlag::Unmanaged(group, resource) => {
+                let what = if on { NoticeKind::ResourceUnmanaged } else { NoticeKind::ResourceManaged };
+                Self::for_group(what, group, none()).resource(resource)
             }
         }
     }
 
-    /// A node was put on standby, or taken off it.
+    /// Returns the notice for a node that entered or left standby mode.
     pub(super) fn standby(node: String, on: bool) -> Self {
-        let what = if on { Happened::StandbyBegan } else { Happened::StandbyEnded };
-        Self { node: Some(node), ..Self::plain(what, String::new()) }
+        let what = if on { NoticeKind::StandbyBegan } else { NoticeKind::StandbyEnded };
+        Self { node: Some(node), ..Self::new(what, String::new()) }
     }
 
-    /// A standing order was given, or is over.
-    pub(super) fn standing(what: &StandingOrder, name: impl Fn(VoterId) -> String) -> Self {
-        let until = |date: &Date| format!(" until {}", minute(*date));
+    /// Returns the notice for a directive that was added or removed.
+    pub(super) fn from_directive(what: &Directive, name: impl Fn(VoterId) -> String) -> Self {
+        let until = |date: &UnixSeconds| format!(" until {}", format_minute(*date));
         match what {
-            StandingOrder::Ban { group, node, until: end } => {
+            Directive::Ban { group, node, until: end } => {
                 let end = end.as_ref().map_or_else(String::new, until);
-                Self::of(Happened::OrderBegan, group, format!("banned from {}{end}", name(*node)))
+                Self::for_group(NoticeKind::DirectiveAdded, group, format!("banned from {}{end}", name(*node)))
             }
-            StandingOrder::Lend { group, until: end } => {
-                Self::of(Happened::OrderBegan, group, format!("moved temporarily{}", until(end)))
+            Directive::BeginTemporaryMove { group, until: end } => {
+                Self::for_group(NoticeKind::DirectiveAdded, group, format!("moved temporarily{}", until(end)))
             }
-            StandingOrder::Allow { group, node } => {
-                Self::of(Happened::OrderEnded, group, format!("no longer banned from {}", name(*node)))
+            Directive::Unban { group, node } => {
+                Self::for_group(NoticeKind::DirectiveRemoved, group, format!("no longer banned from {}", name(*node)))
             }
-            StandingOrder::Keep { group } => Self::of(Happened::OrderEnded, group, "the temporary move is over"),
-            StandingOrder::Clear { group } => {
-                Self::of(Happened::OrderEnded, group, "all bans and temporary moves cleared")
+            Directive::EndTemporaryMove { group } => {
+                Self::for_group(NoticeKind::DirectiveRemoved, group, "the temporary move is over")
             }
-            StandingOrder::Halt(true) => Self::plain(Happened::ClusterStopped, String::new()),
-            StandingOrder::Halt(false) => Self::plain(Happened::ClusterStarted, String::new()),
+            Directive::Clear { group } => {
+                Self::for_group(NoticeKind::DirectiveRemoved, group, "all bans and temporary moves cleared")
+            }
+            Directive::StopCluster(true) => Self::new(NoticeKind::ClusterStopped, String::new()),
+            Directive::StopCluster(false) => Self::new(NoticeKind::ClusterStarted, String::new()),
         }
     }
 
-    /// What befell a planned move beside the change of owner, which has a record of its own.
-    pub(super) fn moved(fact: &Fact, name: impl Fn(VoterId) -> String) -> Option<Self> {
+    /// Returns the notice for an aborted move or a completed drain. The change of owner has a
+    /// separate record.
+    pub(super) fn from_move(fact: &ClusterEvent, name: impl Fn(VoterId) -> String) -> Option<Self> {
         let (what, group, node, text) = match fact {
-            Fact::Abandoned { group, to, why, .. } => {
+            ClusterEvent::Abandoned { group, to, why, .. } => {
                 let text = why.text(&name(*to)).unwrap_or_else(|| "the target or the owner failed".to_owned());
-                (Happened::MoveAbandoned, group, to, text)
+                (NoticeKind::MoveAbandoned, group, to, text)
             }
-            Fact::Drained { group, node, summary: Some(s), .. } => {
+            ClusterEvent::Drained { group, node, summary: Some(s), .. } => {
                 let text = format!(
                     "duration={} open={} reset={} forwarded={}",
                     duration::show(s.lasted_ns / 1_000_000 * 1_000_000),
@@ -337,19 +341,19 @@ impl Notice {
                     s.reset,
                     s.forwarded
                 );
-                (Happened::Drained, group, node, text)
+                (NoticeKind::Drained, group, node, text)
             }
-            Fact::Drained { group, node, summary: None, .. } => {
+            ClusterEvent::Drained { group, node, summary: None, .. } => {
                 let text = "no connection counts, because the node failed or its agent restarted";
-                (Happened::Drained, group, node, text.to_owned())
+                (NoticeKind::Drained, group, node, text.to_owned())
             }
             _ => return None,
         };
-        Some(Self { node: Some(name(*node)), ..Self::of(what, group, text) })
+        Some(Self { node: Some(name(*node)), ..Self::for_group(what, group, text) })
     }
 
-    /// A member was added or removed, or the lease was changed.
-    pub(super) fn members(what: &VotersEntry, name: impl Fn(VoterId) -> String) -> Option<Self> {
+    /// Returns the notice for an added or removed member, or for a new lease duration.
+    pub(super) fn from_membership_change(what: &VotersEntry, name: impl Fn(VoterId) -> String) -> Option<Self> {
         let (node, text) = match what {
             VotersEntry::Admit { voter, .. } => (Some(name(*voter)), format!("adding member {}", name(*voter))),
             VotersEntry::Remove(voter) => (Some(name(*voter)), format!("removed member {}", name(*voter))),
@@ -359,18 +363,18 @@ impl Notice {
             VotersEntry::Lease(lease) => (None, format!("the lease is now {}", duration::show(*lease))),
             VotersEntry::Both | VotersEntry::Settled => return None,
         };
-        Some(Self { node, ..Self::plain(Happened::MembersChanged, text) })
+        Some(Self { node, ..Self::new(NoticeKind::MembersChanged, text) })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_cluster::entry::{DrainSummary, Hindrance};
+    use baton_cluster::entry::{AbortReason, DrainSummary};
 
     #[test]
     fn labels_are_the_names_in_json() {
-        for what in Happened::ALL {
+        for what in NoticeKind::ALL {
             assert_eq!(serde_json::to_value(what).unwrap(), what.as_str());
         }
     }
@@ -389,43 +393,40 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_a_move_is_told() {
+    fn drains_and_aborted_moves_produce_notices() {
         let (group, node, epoch) = (GroupId::new("web"), VoterId(1), 3);
-        let line = |fact: Fact| Notice::moved(&fact, |v| format!("lb{v}")).map(|notice| notice.line());
+        let line = |fact: ClusterEvent| Notice::from_move(&fact, |v| format!("lb{v}")).map(|notice| notice.line());
         let summary = DrainSummary { kept: 5, reset: 1, forwarded: 2, packets: 9, lasted_ns: 1_234_567_890 };
-        let drained = |summary| Fact::Drained { group: group.clone(), epoch, node, summary };
+        let drained = |summary| ClusterEvent::Drained { group: group.clone(), epoch, node, summary };
         assert_eq!(
             line(drained(Some(summary))).unwrap(),
             "drain of web on lb1 is complete: duration=1.234s open=5 reset=1 forwarded=2"
         );
         assert!(line(drained(None)).unwrap().contains("the node failed"));
-        let abandoned = Fact::Abandoned { group: group.clone(), epoch, to: node, why: Hindrance::Late };
+        let abandoned = ClusterEvent::Abandoned { group: group.clone(), epoch, to: node, why: AbortReason::TimedOut };
         assert!(line(abandoned).unwrap().starts_with("the move of web to lb1 was aborted: "));
-        assert_eq!(line(Fact::Silent(node)), None);
+        assert_eq!(line(ClusterEvent::Unreachable(node)), None);
     }
 
     #[test]
-    fn switches_name_what_was_switched() {
-        let of = |switch, on| Notice::switched(&switch, on, |v| format!("lb{v}")).sentence();
+    fn admin_flag_notices_name_their_target() {
+        let of = |flag, on| Notice::from_admin_flag(&flag, on, |v| format!("lb{v}")).sentence();
         let db = || GroupId::new("db");
-        assert_eq!(of(Switch::Maintenance(Scope::Cluster), true), "an operator put the cluster into maintenance");
-        assert_eq!(of(Switch::Maintenance(Scope::Node(VoterId(2))), false), "maintenance of lb2 ended");
-        assert_eq!(of(Switch::Maintenance(Scope::Group(db())), true), "an operator put db into maintenance");
-        assert_eq!(of(Switch::Stopped(db()), true), "an operator stopped db");
-        assert_eq!(of(Switch::Unmanaged(db(), "data".into()), true), "an operator set db/data to unmanaged");
+        assert_eq!(of(AdminFlag::Maintenance(Scope::Cluster), true), "an operator put the cluster into maintenance");
+        assert_eq!(of(AdminFlag::Maintenance(Scope::Node(VoterId(2))), false), "maintenance of lb2 ended");
+        assert_eq!(of(AdminFlag::Maintenance(Scope::Group(db())), true), "an operator put db into maintenance");
+        assert_eq!(of(AdminFlag::Stopped(db()), true), "an operator stopped db");
+        assert_eq!(of(AdminFlag::Unmanaged(db(), "data".into()), true), "an operator set db/data to unmanaged");
         assert_eq!(Notice::standby("lb1".into(), true).sentence(), "an operator put lb1 in standby mode");
     }
 
     #[test]
-    fn standing_orders_name_the_group_the_node_and_their_end() {
-        let line = |what| Notice::standing(&what, |v| format!("lb{v}")).line();
+    fn directive_notices_name_the_group_and_node() {
+        let line = |what| Notice::from_directive(&what, |v| format!("lb{v}")).line();
         let (group, node) = (GroupId::new("db"), VoterId(2));
-        let ban = StandingOrder::Ban { group: group.clone(), node, until: None };
+        let ban = Directive::Ban { group: group.clone(), node, until: None };
         assert_eq!(line(ban), "placement rule added for db: banned from lb2");
-        assert_eq!(
-            line(StandingOrder::Allow { group, node }),
-            "placement rule removed for db: no longer banned from lb2"
-        );
-        assert_eq!(line(StandingOrder::Halt(true)), "an operator stopped all groups");
+        assert_eq!(line(Directive::Unban { group, node }), "placement rule removed for db: no longer banned from lb2");
+        assert_eq!(line(Directive::StopCluster(true)), "an operator stopped all groups");
     }
 }

@@ -1,24 +1,25 @@
-//! One failover as the flight recorder keeps it: who, why, and when each phase was reached.
+//! The record of one change of owner: the nodes, the cause and the time of each phase.
 
 use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
-use crate::wall::wall;
+use crate::timestamp::format_millis;
 use baton_cluster::{
     entry::{Cause, MoveReason},
     ids::{Epoch, Nanos},
 };
 use baton_config::duration::{self, brief};
 
-/// The phases of a failover. Also the `phase` label of the duration metrics.
+/// A phase of a failover, which is also the `phase` label of the duration metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PhaseName {
     /// The last heartbeat of the old owner arrived.
     LastBeat,
-    /// The hold on the old owner ran out without a new acknowledgement.
-    Silent,
+    /// The hold on the old owner expired without a new acknowledgment.
+    #[serde(rename = "silent")]
+    FailureDetected,
     /// The leader began a round.
     Round,
     /// This voter raised its floor.
@@ -29,33 +30,34 @@ pub enum PhaseName {
     Proposed,
     /// A resource failed on the owner.
     ResourceFailed,
-    /// The old owner had given the group up, by the log.
+    /// The Raft log records that the old owner released the group.
     Released,
     /// A planned move began.
     Prepared,
-    /// Its target can receive.
+    /// The target of the move is ready to receive traffic.
     Ready,
     /// The owner forwards new flows.
     Diverted,
-    /// The change of owner was committed, and applied here.
+    /// The change of owner was committed, and applied on this member.
     Committed,
-    /// The gate here closed.
+    /// The local gate closed.
     GateClosed,
-    /// Open flows go on here, although another node owns the group.
+    /// This node continues to serve open flows, although another node owns the group.
     Draining,
     /// A resource left the active role.
     ResourceDemoted,
-    /// A resource has gone to the new owner as it ran.
-    ResourceSent,
-    /// Nothing runs here any more.
+    /// A resource was live-migrated to the new owner.
+    #[serde(rename = "resource_sent")]
+    ResourceMigrated,
+    /// All resources have stopped on this node.
     Stopped,
     /// The new owner waits until the old one is fenced.
     FenceAwaited,
-    /// The old owner can write to the group's storage no more.
+    /// The old owner can no longer write to the group's storage.
     Fenced,
-    /// The gate here opened.
+    /// The local gate opened.
     GateOpen,
-    /// The VIPs stand on their devices.
+    /// The VIPs are assigned to their interfaces.
     AddressAdded,
     /// The VIPs were announced.
     Announced,
@@ -63,24 +65,28 @@ pub enum PhaseName {
     ResourceStarted,
     /// A resource took the active role.
     ResourcePromoted,
-    /// Everything runs.
+    /// All resources are running.
     Started,
-    /// Something could not be started.
+    /// A resource could not be started.
     StartFailed,
     /// The first packet of a client passed the gate.
     FirstPacket,
-    /// Another machine will be asked who answers for the VIPs; in no record.
-    Watched,
-    /// It has found that this node does.
-    Seen,
-    /// It has found that this node does not, or not alone.
-    Unseen,
+    /// Another member will probe the VIPs. This phase never appears in a record.
+    #[serde(rename = "watched")]
+    ProbeScheduled,
+    /// The probe confirmed that this node responds for the VIPs.
+    #[serde(rename = "seen")]
+    ProbeSucceeded,
+    /// The probe found that this node does not respond, or that another machine also does.
+    #[serde(rename = "unseen")]
+    ProbeFailed,
 }
 
 impl PhaseName {
-    /// Whether it tells of a failover that is over: it does not count for how long that took.
-    pub(super) const fn is_afterwards(self) -> bool {
-        matches!(self, Self::Seen | Self::Unseen)
+    /// Whether the phase is the result of a probe after the failover, which does not count toward
+    /// its duration.
+    pub(super) const fn is_probe_result(self) -> bool {
+        matches!(self, Self::ProbeSucceeded | Self::ProbeFailed)
     }
 
     /// Whether the phase is a step of the protocol that only verbose output shows.
@@ -103,7 +109,7 @@ impl PhaseName {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::LastBeat => "last_beat",
-            Self::Silent => "silent",
+            Self::FailureDetected => "silent",
             Self::Round => "round",
             Self::FloorRaised => "floor_raised",
             Self::Promised => "promised",
@@ -117,7 +123,7 @@ impl PhaseName {
             Self::Diverted => "diverted",
             Self::Draining => "draining",
             Self::ResourceDemoted => "resource_demoted",
-            Self::ResourceSent => "resource_sent",
+            Self::ResourceMigrated => "resource_sent",
             Self::Stopped => "stopped",
             Self::FenceAwaited => "fence_awaited",
             Self::Fenced => "fenced",
@@ -129,17 +135,17 @@ impl PhaseName {
             Self::Started => "started",
             Self::StartFailed => "start_failed",
             Self::FirstPacket => "first_packet",
-            Self::Watched => "watched",
-            Self::Seen => "seen",
-            Self::Unseen => "unseen",
+            Self::ProbeScheduled => "watched",
+            Self::ProbeSucceeded => "seen",
+            Self::ProbeFailed => "unseen",
         }
     }
 
-    /// What people read.
-    pub const fn sentence(self) -> &'static str {
+    /// The description for operators.
+    pub const fn description(self) -> &'static str {
         match self {
             Self::LastBeat => "last heartbeat",
-            Self::Silent => "failure detected",
+            Self::FailureDetected => "failure detected",
             Self::Round => "failover vote started",
             Self::FloorRaised => "stopped renewing the old lease",
             Self::Promised => "vote received",
@@ -153,7 +159,7 @@ impl PhaseName {
             Self::Diverted => "forwarding new connections",
             Self::Draining => "draining open connections",
             Self::ResourceDemoted => "resource demoted",
-            Self::ResourceSent => "resource live-migrated",
+            Self::ResourceMigrated => "resource live-migrated",
             Self::Stopped => "resources stopped",
             Self::FenceAwaited => "waiting for fencing",
             Self::Fenced => "fenced",
@@ -165,9 +171,9 @@ impl PhaseName {
             Self::Started => "group started",
             Self::StartFailed => "start failed",
             Self::FirstPacket => "first client packet",
-            Self::Watched => "reachability probe scheduled",
-            Self::Seen => "VIP reachable from another member",
-            Self::Unseen => "VIP NOT reachable from another member",
+            Self::ProbeScheduled => "reachability probe scheduled",
+            Self::ProbeSucceeded => "VIP reachable from another member",
+            Self::ProbeFailed => "VIP NOT reachable from another member",
         }
     }
 }
@@ -175,48 +181,47 @@ impl PhaseName {
 /// One phase of a record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Phase {
-    /// Which.
     pub phase: PhaseName,
-    /// When, on this machine's CLOCK_BOOTTIME, in nanoseconds.
+    /// The time on the recording member's `CLOCK_BOOTTIME`.
     pub at_ns: Nanos,
-    /// Nanoseconds since the phase before it; 0 for the first.
+    /// The time since the previous phase; 0 for the first.
     pub took_ns: Nanos,
-    /// Who promised, which resource, why it failed; often empty.
+    /// The promising voter, the resource or the error, depending on the phase. Often empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
 
-/// One failover (or planned move, or first start) of one group, as seen from one node.
+/// One failover, planned move or first start of one group, as seen by one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
-    /// A number that grows with each record of this machine, over restarts of the agent too.
+pub struct FailoverRecord {
+    /// A sequence number that increases with each event on this member, also across agent restarts.
     pub seq: u64,
-    /// Which node recorded it.
     pub recorded_by: String,
-    /// The group; `None`: a round about `from` that ended without moving anything.
+    /// The group; `None` for a round about `from` that moved no group.
     pub group: Option<String>,
     /// The epoch that began.
     pub epoch: Epoch,
-    /// Why.
     pub cause: Cause,
-    /// Why it was moved, if that was a planned move and the log says so.
+    /// The reason for a planned move, if the Raft log records one.
     #[serde(default, skip_serializing_if = "MoveReason::is_unsaid")]
     pub reason: MoveReason,
     /// The old owner, or the node that the round was about.
     pub from: Option<String>,
-    /// The new owner; `None`: nobody could take it.
+    /// The new owner; `None` if no node could take the group.
     pub to: Option<String>,
-    /// The wall clock at the first phase, in nanoseconds since 1970 (as this machine knew it).
+    /// The time of the first phase on the recording member's clock, in nanoseconds since the Unix
+    /// epoch.
     pub wall_ns: u64,
-    /// From the first phase to the last; what another machine finds afterwards is not counted.
+    /// The time from the first phase to the last, excluding probe results.
     pub total_ns: Nanos,
-    /// The phases in the order of time.
+    /// The phases in chronological order.
     pub phases: Vec<Phase>,
-    /// For how long clients were not served, in nanoseconds. `None` if the group was started for the first time, was
-    /// started or stopped by an operator, or if the figure is unknown.
+    /// The time during which clients were not served. `None` if the group was started for the first
+    /// time, if an operator started or stopped it, or if the downtime is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime_ns: Option<Nanos>,
-    /// Whether the outage was still going on when the record was written. A later event has its total.
+    /// Whether the outage was still in progress when the record was written. A later event has its
+    /// total.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ongoing: bool,
     /// The resource failure that made the old owner release the group.
@@ -227,8 +232,8 @@ pub struct Record {
     pub operator: Option<String>,
 }
 
-impl Record {
-    /// When a phase was first reached.
+impl FailoverRecord {
+    /// Returns the time at which a phase was first reached.
     pub fn at(&self, name: PhaseName) -> Option<Nanos> {
         self.phases.iter().find(|p| p.phase == name).map(|p| p.at_ns)
     }
@@ -272,7 +277,7 @@ impl Record {
 
     /// The cause, with the error or the operator if known. It can follow "because".
     pub fn explanation(&self) -> String {
-        let cause = cause_sentence(self.cause, self.reason);
+        let cause = describe_cause(self.cause, self.reason);
         match (&self.error, &self.operator) {
             (Some(error), _) => format!("{cause} ({error})"),
             (None, Some(operator)) => format!("{operator} requested it"),
@@ -280,18 +285,18 @@ impl Record {
         }
     }
 
-    /// A text of several lines for people: the headline, then one line per phase.
+    /// Formats the record as the headline, followed by one line per phase.
     pub fn render(&self) -> String {
-        self.lines(false)
+        self.render_lines(false)
     }
 
     /// Like [`Self::render`], with the internal phases and the terms of the protocol.
     pub fn render_verbose(&self) -> String {
-        self.lines(true)
+        self.render_lines(true)
     }
 
-    fn lines(&self, verbose: bool) -> String {
-        let mut out = self.head();
+    fn render_lines(&self, verbose: bool) -> String {
+        let mut out = self.headline();
         let shown = || self.phases.iter().filter(|p| verbose || !p.phase.is_internal());
         let start = shown().next().map_or(0, |first| first.at_ns);
         let mut before = start;
@@ -300,7 +305,13 @@ impl Record {
             let (since_start, took) = (p.at_ns.saturating_sub(start), p.at_ns.saturating_sub(before));
             before = p.at_ns;
             // Writing to a String cannot fail.
-            _ = write!(out, "\n  {:>10}  {:>+10}  {}", offset(since_start), plus(took), p.phase.sentence());
+            _ = write!(
+                out,
+                "\n  {:>10}  {:>+10}  {}",
+                format_offset(since_start),
+                format_delta(took),
+                p.phase.description()
+            );
             if !p.detail.is_empty() {
                 _ = write!(out, " ({})", p.detail);
             }
@@ -311,13 +322,13 @@ impl Record {
         out
     }
 
-    /// The old owner and the new one, for people.
+    /// Returns the names of the old and the new owner, with "none" for a missing one.
     pub fn owners(&self) -> (&str, &str) {
         (self.from.as_deref().unwrap_or("none"), self.to.as_deref().unwrap_or("none"))
     }
 
     /// The change, its downtime and its cause, in one line.
-    pub fn head(&self) -> String {
+    pub fn headline(&self) -> String {
         let (from, to) = self.owners();
         let what = match self.id() {
             Some(id) => {
@@ -325,7 +336,7 @@ impl Record {
             }
             None => format!("{from} was declared failed; no group changed its owner"),
         };
-        format!("{}#{} {} {what}", self.recorded_by, self.seq, wall(self.wall_ns))
+        format!("{}#{} {} {what}", self.recorded_by, self.seq, format_millis(self.wall_ns))
     }
 
     /// Writes the record to the agent log.
@@ -344,21 +355,21 @@ impl Record {
     }
 }
 
-fn offset(nanos: Nanos) -> String {
+fn format_offset(nanos: Nanos) -> String {
     duration::show(round_us(nanos))
 }
 
-fn plus(nanos: Nanos) -> String {
+fn format_delta(nanos: Nanos) -> String {
     format!("+{}", duration::show(round_us(nanos)))
 }
 
-/// To whole microseconds: below that the stamps mean nothing.
+/// Rounds to whole microseconds, which is the accuracy of the timestamps.
 const fn round_us(nanos: Nanos) -> Nanos {
     nanos.saturating_add(500) / 1_000 * 1_000
 }
 
-/// Why, in words. The reason is that of a planned move.
-pub fn cause_sentence(cause: Cause, reason: MoveReason) -> &'static str {
+/// Describes a cause for operators. `reason` applies only to planned moves.
+pub fn describe_cause(cause: Cause, reason: MoveReason) -> &'static str {
     match cause {
         Cause::Initial => "the group had no owner",
         Cause::Silent => "the owner was unreachable",
@@ -366,12 +377,12 @@ pub fn cause_sentence(cause: Cause, reason: MoveReason) -> &'static str {
         Cause::Wedged => "the owner's agent hung",
         Cause::FrontDown => "the owner's client interface went down",
         Cause::Order => match reason {
-            MoveReason::Order => "an operator requested it",
+            MoveReason::Requested => "an operator requested it",
             MoveReason::Failback => "it failed back to its preferred node",
             MoveReason::Checks => "weighted checks failed on the owner",
             MoveReason::Constraints => "placement constraints required it",
-            MoveReason::TimeOver => "a temporary move expired",
-            MoveReason::Unsaid => "an operator or a placement rule moved it",
+            MoveReason::Expired => "a temporary move expired",
+            MoveReason::Unspecified => "an operator or a placement rule moved it",
         },
         Cause::Standby => "the owner was put in standby mode",
         Cause::Shutdown => "the owner's agent was stopped",
@@ -380,7 +391,7 @@ pub fn cause_sentence(cause: Cause, reason: MoveReason) -> &'static str {
     }
 }
 
-/// The cause as a label of metrics and in JSON.
+/// Returns the name of a cause in metric labels and JSON.
 pub fn cause_label(cause: Cause) -> &'static str {
     match cause {
         Cause::Initial => "initial",
@@ -399,7 +410,7 @@ pub fn cause_label(cause: Cause) -> &'static str {
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("records", |bytes| {
     for line in bytes.split(|byte| *byte == b'\n') {
-        if let Ok(record) = serde_json::from_slice::<Record>(line) {
+        if let Ok(record) = serde_json::from_slice::<FailoverRecord>(line) {
             record.render();
         }
     }

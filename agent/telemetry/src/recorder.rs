@@ -1,4 +1,5 @@
-//! The flight recorder: takes facts and marks without ever waiting, and tells stories on a thread of its own.
+//! The flight recorder, which accepts facts and marks without blocking and assembles them into
+//! records on a dedicated thread.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,31 +16,32 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    assembler::{Draft, RecordAssembler, SETTLE_NS, Step},
     history::History,
     mark::Mark,
-    notice::{Happened, Notice},
-    outage::{Ended, Outages, Service},
-    record::{Phase, PhaseName, Record},
-    story::{Draft, SETTLE_NS, Step, Story},
+    notice::{Notice, NoticeKind},
+    outage::{Ended, OutageTracker, ServiceState},
+    record::{FailoverRecord, Phase, PhaseName},
 };
 use baton_cluster::{
-    command::Fact,
+    command::ClusterEvent,
     entry::{Cause, MoveReason},
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
 };
 use baton_host::clock;
 
-/// Facts and marks that wait for the thread; more are dropped and counted.
-const WAITING_MAX: usize = 8_192;
-/// The thread's stack: memory may be locked, so a default of 2 MiB would be resident.
+/// The capacity of the input queue. Further inputs are dropped and counted.
+const INPUT_QUEUE_MAX: usize = 8_192;
+/// The stack size of the recorder's threads. Memory may be locked, so the default of 2 MiB would be
+/// resident.
 pub(super) const STACK_BYTES: usize = 256 << 10;
-/// How often open stories are looked at.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often unfinished records are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of commands that are remembered to attribute moves to operators, and for how long.
 const REQUESTS_MAX: usize = 512;
-const REQUEST_TIME: Nanos = 60_000 * MILLISECOND;
+const REQUEST_RETENTION: Nanos = 60_000 * MILLISECOND;
 /// If more groups than this recover together, one event reports all of them.
-const OUTAGES_LISTED: usize = 8;
+const OUTAGES_LISTED_MAX: usize = 8;
 
 /// An operator's command that may move, stop or start groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,11 +50,12 @@ pub struct MoveRequest {
     pub operator: String,
     /// The group, if the command is about one group.
     pub group: Option<GroupId>,
-    /// The node, if the command puts one on standby.
+    /// The node, if the command puts one in standby mode.
     pub standby: Option<VoterId>,
 }
 
-/// A handle to the recorder; clones feed the same one. The thread ends when the last is dropped.
+/// A handle to the recorder. Clones share the same thread, which exits when the last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     inputs: SyncSender<(Nanos, Input)>,
@@ -61,23 +64,24 @@ pub struct Recorder {
 
 #[derive(Debug)]
 enum Input {
-    Fact(Fact),
+    Fact(ClusterEvent),
     Mark(Mark),
     Notice(Notice),
-    Service(GroupId, Epoch, Service),
+    Service(GroupId, Epoch, ServiceState),
     Request(MoveRequest),
 }
 
 impl Recorder {
-    /// Starts the recorder's thread. `names` are those of all voters; finished records go to `history`.
+    /// Starts the recorder thread. `names` contains all voters, and finished records are added to
+    /// `history`.
     ///
-    /// Call it from a thread of ordinary priority: a thread inherits the priority of the one that starts it.
+    /// Call this from a thread with normal priority, because the new thread inherits the priority.
     pub fn start(me: VoterId, names: BTreeMap<VoterId, Arc<str>>, history: History) -> io::Result<Self> {
-        let (inputs, waiting) = sync_channel(WAITING_MAX);
+        let (inputs, waiting) = sync_channel(INPUT_QUEUE_MAX);
         let dropped = history.dropped_inputs();
-        let teller = RecorderThread {
-            story: Story::new(me),
-            outages: Outages::default(),
+        let worker = RecorderThread {
+            assembler: RecordAssembler::new(me),
+            outages: OutageTracker::default(),
             undecided: Vec::new(),
             requests: VecDeque::new(),
             me,
@@ -87,27 +91,27 @@ impl Recorder {
         thread::Builder::new()
             .name("baton-recorder".into())
             .stack_size(STACK_BYTES)
-            .spawn(move || teller.run(&waiting))?;
+            .spawn(move || worker.run(&waiting))?;
         Ok(Self { inputs, dropped })
     }
 
-    /// A fact of the core, at an instant of CLOCK_BOOTTIME. Never waits.
-    pub fn fact(&self, at: Nanos, fact: Fact) {
+    /// Reports a fact from the core, with its time on `CLOCK_BOOTTIME`. Never waits.
+    pub fn fact(&self, at: Nanos, fact: ClusterEvent) {
         self.send(at, Input::Fact(fact));
     }
 
-    /// A mark of the executor, at an instant of CLOCK_BOOTTIME. Never waits.
+    /// Reports a mark from the executor, with its time on `CLOCK_BOOTTIME`. Never waits.
     pub fn mark(&self, at: Nanos, mark: Mark) {
         self.send(at, Input::Mark(mark));
     }
 
-    /// Something that is told by itself, whoever owns the group afterwards. Never waits.
+    /// Reports an event that is independent of any change of owner. Never waits.
     pub fn notice(&self, notice: Notice) {
         self.send(clock::now(), Input::Notice(notice));
     }
 
     /// Reports that a group has been in a state since an instant of CLOCK_BOOTTIME. Never waits.
-    pub fn service(&self, since: Nanos, group: GroupId, epoch: Epoch, service: Service) {
+    pub fn service(&self, since: Nanos, group: GroupId, epoch: Epoch, service: ServiceState) {
         self.send(since, Input::Service(group, epoch, service));
     }
 
@@ -126,10 +130,10 @@ impl Recorder {
     }
 }
 
-/// The thread's own.
+/// The state of the recorder thread.
 struct RecorderThread {
-    story: Story,
-    outages: Outages,
+    assembler: RecordAssembler,
+    outages: OutageTracker,
     /// Finished drafts that wait briefly for the new owner to report that it serves.
     undecided: Vec<Draft>,
     requests: VecDeque<(Nanos, MoveRequest)>,
@@ -141,17 +145,18 @@ struct RecorderThread {
 impl RecorderThread {
     fn run(mut self, waiting: &Receiver<(Nanos, Input)>) {
         loop {
-            let next = if self.story.is_busy() || self.outages.is_busy() || !self.undecided.is_empty() {
-                waiting.recv_timeout(LOOK)
+            let next = if self.assembler.has_pending() || self.outages.has_pending() || !self.undecided.is_empty() {
+                waiting.recv_timeout(POLL_INTERVAL)
             } else {
                 waiting.recv().map_err(|_ended| RecvTimeoutError::Disconnected)
             };
             match next {
                 Ok((at, input)) => {
-                    self.take(at, &input);
-                    // Whatever else waits belongs together: look at the stories once, after all of it.
-                    for (at, input) in waiting.try_iter().take(WAITING_MAX) {
-                        self.take(at, &input);
+                    self.handle_input(at, &input);
+                    // Queued inputs usually belong together, so handle all of them before checking
+                    // the records.
+                    for (at, input) in waiting.try_iter().take(INPUT_QUEUE_MAX) {
+                        self.handle_input(at, &input);
                     }
                     self.publish(clock::now());
                 }
@@ -161,18 +166,22 @@ impl RecorderThread {
         }
     }
 
-    fn take(&mut self, at: Nanos, input: &Input) {
+    fn handle_input(&mut self, at: Nanos, input: &Input) {
         tracing::debug!(target: "baton::fact", at, ?input);
         let names = &self.names;
         match input {
-            Input::Fact(Fact::Switched(what, on)) => {
-                self.tell(at, Notice::switched(what, *on, |v| name_in(names, v)));
+            Input::Fact(ClusterEvent::AdminFlagChanged(what, on)) => {
+                self.record_notice(at, Notice::from_admin_flag(what, *on, |v| member_name(names, v)));
             }
-            Input::Fact(Fact::Standing(what)) => self.tell(at, Notice::standing(what, |v| name_in(names, v))),
-            Input::Fact(Fact::Standby(node, on)) => self.tell(at, Notice::standby(name_in(names, *node), *on)),
-            Input::Fact(Fact::Voters(what)) => {
-                if let Some(notice) = Notice::members(what, |v| name_in(names, v)) {
-                    self.tell(at, notice);
+            Input::Fact(ClusterEvent::Directive(what)) => {
+                self.record_notice(at, Notice::from_directive(what, |v| member_name(names, v)))
+            }
+            Input::Fact(ClusterEvent::Standby(node, on)) => {
+                self.record_notice(at, Notice::standby(member_name(names, *node), *on))
+            }
+            Input::Fact(ClusterEvent::Voters(what)) => {
+                if let Some(notice) = Notice::from_membership_change(what, |v| member_name(names, v)) {
+                    self.record_notice(at, notice);
                 }
             }
             Input::Service(group, epoch, service) => {
@@ -184,59 +193,59 @@ impl RecorderThread {
                 self.requests.push_front((at, request.clone()));
             }
             Input::Fact(fact) => {
-                if let Some(notice) = Notice::moved(fact, |v| name_in(names, v)) {
-                    self.tell(at, notice);
+                if let Some(notice) = Notice::from_move(fact, |v| member_name(names, v)) {
+                    self.record_notice(at, notice);
                 }
-                self.story.fact(at, fact, |v| name_in(names, v));
+                self.assembler.add_fact(at, fact, |v| member_name(names, v));
             }
-            Input::Mark(mark) => self.story.mark(at, mark),
-            Input::Notice(notice) => self.tell(at, notice.clone()),
+            Input::Mark(mark) => self.assembler.add_mark(at, mark),
+            Input::Notice(notice) => self.record_notice(at, notice.clone()),
         }
     }
 
-    fn tell(&self, at: Nanos, notice: Notice) {
-        let notice = Notice { recorded_by: name_in(&self.names, self.me), wall_ns: wall_of(at), ..notice };
+    fn record_notice(&self, at: Nanos, notice: Notice) {
+        let notice = Notice { recorded_by: member_name(&self.names, self.me), wall_ns: to_wall_clock(at), ..notice };
         notice.log();
         self.history.add(notice);
     }
 
     fn publish(&mut self, now: Nanos) {
         let mut drafts = std::mem::take(&mut self.undecided);
-        drafts.extend(self.story.settle(now));
+        drafts.extend(self.assembler.take_finished(now));
         for draft in drafts {
             let is_undecided = |group| draft.to.is_some() && self.outages.is_undecided(group, draft.epoch);
-            if now < draft.changed + SETTLE_NS && draft.group.as_ref().is_some_and(is_undecided) {
+            if now < draft.changed_at + SETTLE_NS && draft.group.as_ref().is_some_and(is_undecided) {
                 self.undecided.push(draft);
                 continue;
             }
-            let record = self.record(draft);
+            let record = self.finish_record(draft);
             record.log();
             self.history.add(record);
         }
-        let (story, undecided) = (&self.story, &self.undecided);
+        let (assembler, undecided) = (&self.assembler, &self.undecided);
         let has_record = |group: &GroupId, epoch| {
-            story.is_open(group, epoch) || undecided.iter().any(|draft| draft.is_about(group, epoch))
+            assembler.is_open(group, epoch) || undecided.iter().any(|draft| draft.is_about(group, epoch))
         };
-        let ended = self.outages.unclaimed(now, has_record);
+        let ended = self.outages.take_unclaimed(now, has_record);
         self.report_outages(&ended);
     }
 
     fn report_outages(&self, ended: &[Ended]) {
         let notice = |ended: &Ended| Notice {
             downtime_ns: Some(ended.downtime),
-            ..Notice::of(
-                Happened::OutageEnded,
+            ..Notice::for_group(
+                NoticeKind::OutageEnded,
                 &ended.group,
                 ended.cause.as_deref().unwrap_or("the group was starting"),
             )
         };
         match ended.iter().max_by_key(|ended| ended.downtime) {
-            Some(longest) if ended.len() > OUTAGES_LISTED => {
+            Some(longest) if ended.len() > OUTAGES_LISTED_MAX => {
                 let one = notice(longest);
                 let text = format!("{} ({} and {} other groups)", one.text, longest.group, ended.len() - 1);
-                self.tell(longest.at, Notice { group: None, text, ..one });
+                self.record_notice(longest.at, Notice { group: None, text, ..one });
             }
-            _ => ended.iter().for_each(|ended| self.tell(ended.at, notice(ended))),
+            _ => ended.iter().for_each(|ended| self.record_notice(ended.at, notice(ended))),
         }
     }
 
@@ -245,15 +254,16 @@ impl RecorderThread {
         let caused = |request: &MoveRequest| match (draft.cause, request.standby) {
             (Cause::Standby, Some(node)) => draft.from == Some(node),
             (Cause::Order, None) => {
-                draft.reason == MoveReason::Order && (request.group.is_none() || request.group == draft.group)
+                draft.reason == MoveReason::Requested && (request.group.is_none() || request.group == draft.group)
             }
             _ => false,
         };
-        let mut recent = self.requests.iter().filter(|(at, _)| *at <= draft.changed && began < at + REQUEST_TIME);
+        let mut recent =
+            self.requests.iter().filter(|(at, _)| *at <= draft.changed_at && began < at + REQUEST_RETENTION);
         recent.find(|(_, request)| caused(request)).map(|(_, request)| request.operator.clone())
     }
 
-    fn record(&mut self, mut draft: Draft) -> Record {
+    fn finish_record(&mut self, mut draft: Draft) -> FailoverRecord {
         let (mut downtime_ns, mut ongoing, mut error) = (None, false, None);
         if let Some(group) = &draft.group {
             downtime_ns = draft.to.and_then(|_| self.outages.claim(group, draft.epoch));
@@ -262,7 +272,7 @@ impl RecorderThread {
                 ongoing = downtime_ns.is_some();
             }
             if draft.cause == Cause::Resource {
-                error = self.outages.error(group, draft.ended).map(str::to_owned);
+                error = self.outages.error(group, draft.previous_epoch).map(str::to_owned);
             }
             // Only the new owner has the mark. The other members know the failure from its report.
             if let Some(error) = draft.to.and_then(|_| self.outages.start_error(group, draft.epoch))
@@ -273,7 +283,7 @@ impl RecorderThread {
             }
         }
         let first = draft.steps.first().map_or(0, |s| s.at);
-        let last = draft.steps.iter().rfind(|s| !s.phase.is_afterwards()).map_or(first, |s| s.at);
+        let last = draft.steps.iter().rfind(|s| !s.phase.is_probe_result()).map_or(first, |s| s.at);
         let operator = self.operator(&draft, first);
         let mut before = first;
         let mut phases = Vec::with_capacity(draft.steps.len());
@@ -281,17 +291,17 @@ impl RecorderThread {
             phases.push(Phase { phase: step.phase, at_ns: step.at, took_ns: step.at - before, detail: step.detail });
             before = step.at;
         }
-        let name = |v: Option<VoterId>| v.map(|v| name_in(&self.names, v));
-        Record {
-            seq: 0, // the history numbers it
-            recorded_by: name_in(&self.names, self.me),
+        let name = |v: Option<VoterId>| v.map(|v| member_name(&self.names, v));
+        FailoverRecord {
+            seq: 0, // The history assigns this.
+            recorded_by: member_name(&self.names, self.me),
             group: draft.group.map(|g| g.to_string()),
             epoch: draft.epoch,
             cause: draft.cause,
             reason: draft.reason,
             from: name(draft.from),
             to: name(draft.to),
-            wall_ns: wall_of(first),
+            wall_ns: to_wall_clock(first),
             total_ns: last - first,
             phases,
             downtime_ns,
@@ -302,12 +312,13 @@ impl RecorderThread {
     }
 }
 
-fn name_in(names: &BTreeMap<VoterId, Arc<str>>, v: VoterId) -> String {
+fn member_name(names: &BTreeMap<VoterId, Arc<str>>, v: VoterId) -> String {
     names.get(&v).map_or_else(|| v.to_string(), |n| n.to_string())
 }
 
-/// The wall clock at an instant of CLOCK_BOOTTIME, by what both say now.
-fn wall_of(at: Nanos) -> u64 {
+/// Converts a time on `CLOCK_BOOTTIME` to wall-clock time, using the current offset between the
+/// clocks.
+fn to_wall_clock(at: Nanos) -> u64 {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let ago = clock::now().saturating_sub(at);
     u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX).saturating_sub(ago)

@@ -1,4 +1,4 @@
-//! How a group's resources run on one node, as its executor reports it.
+//! The state of a group's resources on one node, as its executor reports it.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,76 +7,73 @@ use baton_cluster::ids::{Epoch, Nanos};
 /// The resources of a group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRun {
-    /// The epoch in which all of it runs, whatever is restarted of it; none: it does not, or the node has an earlier version.
+    /// The epoch in which the group has fully started, even if a resource is being restarted.
+    /// `None` if it has not, or if the node runs an earlier version.
     #[serde(default)]
     pub epoch: Option<Epoch>,
-    /// Why the group can be neither stopped nor given up, if so: which resource, what failed, and what to do.
+    /// If the group can be neither stopped nor released: the resource, the error and the remedy.
     pub blocked: Option<String>,
-    /// Its resources, in the order in which they start.
+    /// The resources in start order.
     pub resources: Vec<ResourceState>,
 }
 
 impl GroupRun {
-    /// What failed here, or still stands in the way, in words; none if nothing has.
+    /// Describes the failures and pending stops on this node, or returns `None` if there are none.
     pub fn failure(&self) -> Option<String> {
         if let Some(why) = &self.blocked {
             return Some(format!("blocked: {why}"));
         }
         let failed = self.resources.iter().filter_map(|r| Some(format!("{}: {}", r.name, r.last_error.as_ref()?)));
         let stopping = self.resources.iter().filter(|r| r.state == RunState::Stopping);
-        let words: Vec<String> = failed.chain(stopping.map(|r| format!("{} is being stopped", r.name))).collect();
-        (!words.is_empty()).then(|| words.join("; "))
+        let messages: Vec<String> = failed.chain(stopping.map(|r| format!("{} is being stopped", r.name))).collect();
+        (!messages.is_empty()).then(|| messages.join("; "))
     }
 }
 
 /// One resource on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceState {
-    /// Its name in its group.
     pub name: String,
-    /// The word of its kind: "script", "vip", "haproxy", …
+    /// The name of the kind, such as "script", "vip" or "haproxy".
     pub kind: String,
-    /// What it holds there while it runs: a folder, a unit; `None` where that is not known.
+    /// The system object that the running resource holds, such as a directory or a unit; `None` if
+    /// unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holds: Option<String>,
-    /// What it does.
     pub state: RunState,
-    /// Whether the group does without it when it fails (`on_failure = "ignore"`).
+    /// Whether the group keeps running when the resource fails (`on_failure = "ignore"`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// Since when, on this node's CLOCK_BOOTTIME, in nanoseconds; 0 where it is not known.
+    /// The time at which the state began, on the node's `CLOCK_BOOTTIME`; 0 if unknown.
     pub since: Nanos,
-    /// Failures that are not forgotten.
+    /// The number of failures that have not expired or been cleared.
     pub failures: u32,
-    /// What failed last, if that is not forgotten.
+    /// The error of the last such failure.
     pub last_error: Option<String>,
 }
 
-/// What a resource does on a node.
+/// The state of a resource on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
-    /// Nothing of it runs.
     #[default]
     Stopped,
-    /// Its start is under way, or waits for what it requires.
+    /// The resource is starting, or is waiting for the resources that it requires.
     Starting,
-    /// It runs.
     Running,
-    /// It runs here for the group's owner, which is another node.
+    /// The resource runs as a replica while another node owns the group.
     Replica,
-    /// Its stop is under way.
     Stopping,
-    /// It failed, and waits to be started again, or for its group to move.
+    /// The resource has failed, and is waiting for a restart or for its group to move.
     Failed,
-    /// It cannot be stopped.
+    /// The resource cannot be stopped.
     Blocked,
-    /// An operator took it out of the executor's hands.
+    /// An operator has set the resource to unmanaged.
     Unmanaged,
 }
 
 impl RunState {
-    /// The name in metrics and JSON, and for people.
+    /// The name in metrics, JSON and text output.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Stopped => "stopped",
@@ -96,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_are_the_names_in_json() {
+    fn state_names_match_json() {
         for state in [
             RunState::Stopped,
             RunState::Starting,

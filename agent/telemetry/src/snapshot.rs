@@ -1,46 +1,43 @@
-//! The numbers of one scrape: plain data, which the shell fills from kernel maps, raft and the core.
+//! The input for one scrape, which the agent collects from the BPF maps, Raft and the core.
 
-use super::{log2::Log2, run::GroupRun};
+use super::{histogram::Log2Histogram, run::GroupRun};
 use baton_cluster::ids::{Epoch, Index, Nanos};
 
-/// All numbers of one scrape.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshot {
-    /// The cluster's name.
+pub struct MetricsSnapshot {
     pub cluster: String,
-    /// This machine's name.
+    /// The name of this member.
     pub node: String,
     /// The verdict of `baton status` on this member.
     pub health: HealthLevel,
-    /// Whether a majority is alive and a leader known.
+    /// Whether a majority is reachable and a leader is known.
     pub quorum: bool,
-    /// The raft leader's name.
+    /// The name of the Raft leader.
     pub leader: Option<String>,
-    /// The raft term.
+    /// The Raft term.
     pub term: u64,
-    /// The newest applied entry.
+    /// The index of the last applied Raft log entry.
     pub applied: Index,
-    /// The newest entry that the gate reflects.
+    /// The index of the last Raft log entry that the gate reflects.
     pub gate_index: Index,
-    /// This machine's lease.
     pub lease: LeaseMetrics,
-    /// The other voters.
     pub peers: Vec<PeerMetrics>,
-    /// All groups.
     pub groups: Vec<GroupMetrics>,
-    /// Datagrams on the heartbeat port that were thrown away, by reason ("forged", "malformed", …).
+    /// The number of datagrams dropped on the heartbeat port, by reason, such as "forged" or
+    /// "malformed".
     pub discarded: Vec<(&'static str, u64)>,
-    /// RPC connections and control requests that were thrown away, by reason.
+    /// The number of rejected RPC connections and control requests, by reason.
     pub rejected: Vec<(&'static str, u64)>,
-    /// How late the pulse was, at worst, since the agent's start.
-    pub pulse_late_max_ns: Nanos,
-    /// Pulses that were late by more than half an interval.
-    pub pulses_late: u64,
-    /// Entries that the log refused by their compare-and-set.
+    /// The maximum lateness of the heartbeat thread since the agent started.
+    pub heartbeat_late_max_ns: Nanos,
+    /// The number of times that the heartbeat thread was late by more than half an interval.
+    pub heartbeats_late: u64,
+    /// The number of Raft log entries that their compare-and-set rejected.
     pub entries_refused: u64,
-    /// The fence devices that were tried, each with whether it can be used.
+    /// The tested fence devices, each with whether it is usable.
     pub fence_devices: Vec<(String, bool)>,
-    /// What is in maintenance: "cluster", "node" or "group", and the name of the node or group.
+    /// The scopes in maintenance: "cluster", "node" or "group", each with the name of the node or
+    /// group.
     pub maintenance: Vec<(&'static str, String)>,
 }
 
@@ -69,88 +66,82 @@ impl HealthLevel {
     }
 }
 
-/// This machine's lease.
+/// The lease of this member.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaseMetrics {
-    /// How long it lasts from now on; negative when it ended so long ago; `None`: it never had one.
+    /// The time until the lease expires, which is negative after its expiry; `None` if the member
+    /// has never held one.
     pub margin_ns: Option<i64>,
-    /// How often it ended without a promise against it.
-    pub lapsed: u64,
-    /// Whether the kernel enforces it.
+    /// The number of times that the lease expired without a promise against it.
+    pub expiries: u64,
+    /// Whether the kernel enforces the lease.
     pub enforced: bool,
 }
 
-/// One other voter.
 #[derive(Clone, Debug, Default)]
 pub struct PeerMetrics {
-    /// Its name.
     pub name: String,
-    /// Whether its heartbeats arrive.
+    /// Whether the peer's heartbeats arrive.
     pub alive: bool,
-    /// Whether it says that it holds a lease.
+    /// Whether the peer reports that it holds a lease.
     pub holds_lease: bool,
-    /// Whether its configuration says the same as this machine's; `None`: not heard of.
+    /// Whether the peer's configuration matches the local one; `None` if unknown.
     pub same_configuration: Option<bool>,
-    /// How long ago its last heartbeat arrived; `None`: never.
+    /// The time since the last heartbeat; `None` if there was none.
     pub last_seen_ns: Option<Nanos>,
-    /// One entry a backplane link, in the configuration's order.
+    /// One entry per backplane link, in configuration order.
     pub links: Vec<LinkMetrics>,
 }
 
-/// One link to one voter, as the kernel counted it.
+/// The kernel's counters for one link to one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkMetrics {
     /// Heartbeats that arrived in order.
     pub received: u64,
-    /// Heartbeats that never came.
+    /// Heartbeats that were lost.
     pub lost: u64,
-    /// Heartbeats that came after a later one.
+    /// Heartbeats that arrived after a later one.
     pub reordered: u64,
-    /// Heartbeats that came twice.
+    /// Duplicate heartbeats.
     pub replayed: u64,
-    /// Acknowledgements sent to it.
-    pub acknowledged: u64,
-    /// Acknowledgements that came from it.
-    pub acknowledgements: u64,
-    /// Round trips.
-    pub rtt: Log2,
-    /// Times between two arrivals.
-    pub interarrival: Log2,
+    pub acks_sent: u64,
+    pub acks_received: u64,
+    pub rtt: Log2Histogram,
+    /// The times between consecutive heartbeats.
+    pub interarrival: Log2Histogram,
 }
 
-/// One group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupMetrics {
-    /// Its name.
     pub name: String,
-    /// Its owner by the log.
+    /// The owner according to the Raft log.
     pub owner: Option<String>,
-    /// Its epoch.
     pub epoch: Epoch,
-    /// Whether this node passes its packets.
+    /// Whether the gate on this node passes the group's packets.
     pub serving: bool,
-    /// How many VIPs it has.
+    /// The number of VIPs.
     pub vips: usize,
-    /// Packets that the gate dropped, by place ("ingress", "egress", …).
+    /// The number of packets that the gate dropped, by place, such as "ingress" or "egress".
     pub gate_drops: Vec<(&'static str, u64)>,
-    /// Packets that were steered in planned moves, by what became of them.
+    /// The number of packets that were steered during planned moves, by action.
     pub steering: Vec<(&'static str, u64)>,
     /// The node that still serves flows from before the last planned move.
     pub draining_on: Option<String>,
     /// The node that must be fenced before the group is started.
     pub unfenced: Option<String>,
-    /// The nodes whose replica of its storage lacks writes.
+    /// The nodes whose storage replica is missing writes.
     pub outdated: Vec<String>,
-    /// Whether an operator stopped it.
+    /// Whether an operator stopped the group.
     pub stopped: bool,
-    /// The checks that weigh and do not hold on this node.
+    /// The weighted checks that are failing on this node.
     pub failed_checks: Vec<String>,
-    /// How often others claimed its VIPs while they were served here.
+    /// The number of times that another machine claimed a VIP while this node served it.
     pub conflicts: u64,
-    /// Whether another machine found that this node does not answer for them, or not alone; `None`: nobody has asked.
-    pub unseen: Option<bool>,
-    /// Whether one more failure would stop it, or leave it limping.
+    /// Whether the last probe got no response from this node, or one from another machine; `None`
+    /// if there was no probe.
+    pub probe_failed: Option<bool>,
+    /// Whether one more failure would stop or degrade the group.
     pub at_risk: bool,
-    /// How its resources run on this node, if the executor has said so.
+    /// The resource states on this node, if the executor has reported them.
     pub run: Option<GroupRun>,
 }

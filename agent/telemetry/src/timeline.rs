@@ -1,31 +1,31 @@
-//! The time line of a failover as bars on one scale: which stretch of it each phase took, and what that time was spent on.
+//! Converts a failover record into the bars of a timeline, and groups its phases into stages.
 //!
-//! The page, the command line and the pictures of `baton timeline` all draw these.
+//! The status page, the CLI and the pictures of `baton timeline` all draw these bars.
 
-use super::record::{PhaseName, Record};
+use super::record::{FailoverRecord, PhaseName};
 use baton_cluster::ids::Nanos;
 
-/// What the time of a failover is spent on.
+/// A category of the time that a failover takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Until the owner is found silent, or a resource has failed.
+    /// Until the owner is detected as unreachable, or a resource has failed.
     Detection,
     /// Until a majority has agreed on the next owner.
     Agreement,
-    /// Until the target of a planned move can receive, and the old owner has let go.
+    /// Until the target of a planned move is ready and the old owner has released the group.
     Handover,
-    /// Until the old owner can write no more.
+    /// Until the old owner can no longer write.
     Fencing,
-    /// Until the new owner answers for the VIPs.
+    /// Until the new owner responds for the VIPs.
     Addresses,
-    /// Until its resources run.
+    /// Until the resources are running.
     Resources,
-    /// Until a client's packet came.
+    /// Until the first client packet arrives.
     Client,
 }
 
 impl Stage {
-    /// All of them, in the order in which they most often come.
+    /// All stages, in their usual order.
     pub const ALL: [Self; 7] = [
         Self::Detection,
         Self::Agreement,
@@ -36,8 +36,8 @@ impl Stage {
         Self::Client,
     ];
 
-    /// A word for legends.
-    pub const fn word(self) -> &'static str {
+    /// The label for legends.
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Detection => "detection",
             Self::Agreement => "vote and commit",
@@ -51,10 +51,10 @@ impl Stage {
 }
 
 impl PhaseName {
-    /// What the time before this phase was spent on.
+    /// Returns the stage to which the time before this phase is attributed.
     pub const fn stage(self) -> Stage {
         match self {
-            Self::LastBeat | Self::Silent | Self::ResourceFailed => Stage::Detection,
+            Self::LastBeat | Self::FailureDetected | Self::ResourceFailed => Stage::Detection,
             Self::Round | Self::FloorRaised | Self::Promised | Self::Proposed | Self::Released | Self::Committed => {
                 Stage::Agreement
             }
@@ -64,53 +64,53 @@ impl PhaseName {
             | Self::GateClosed
             | Self::Draining
             | Self::ResourceDemoted
-            | Self::ResourceSent
+            | Self::ResourceMigrated
             | Self::Stopped => Stage::Handover,
             Self::FenceAwaited | Self::Fenced => Stage::Fencing,
             Self::GateOpen | Self::AddressAdded | Self::Announced => Stage::Addresses,
             Self::ResourceStarted | Self::ResourcePromoted | Self::Started | Self::StartFailed => Stage::Resources,
-            Self::FirstPacket | Self::Watched | Self::Seen | Self::Unseen => Stage::Client,
+            Self::FirstPacket | Self::ProbeScheduled | Self::ProbeSucceeded | Self::ProbeFailed => Stage::Client,
         }
     }
 }
 
-/// The stretch of a failover that ended with a phase. Times count from the first phase.
+/// The interval of a failover that ends with a phase. Times are relative to the first phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bar<'a> {
-    /// The phase.
     pub phase: PhaseName,
-    /// When the phase before it was reached.
+    /// The time of the previous phase.
     pub from_ns: Nanos,
-    /// When it was.
+    /// The time of this phase.
     pub to_ns: Nanos,
-    /// Who promised, which resource, why it failed; often empty.
+    /// The promising voter, the resource or the error, depending on the phase. Often empty.
     pub detail: &'a str,
 }
 
 impl Bar<'_> {
     /// The phase and its detail.
     pub fn label(&self) -> String {
-        let phase = self.phase.sentence();
+        let phase = self.phase.description();
         if self.detail.is_empty() { phase.to_owned() } else { format!("{phase} ({})", self.detail) }
     }
 
-    /// How long it took; `None` for the first phase, which nothing comes before, and for what another machine found when all was over.
+    /// Returns the duration, or `None` for the first phase and for probe results.
     pub const fn took(&self) -> Option<Nanos> {
         let took = self.to_ns - self.from_ns;
-        if self.to_ns == 0 || self.phase.is_afterwards() { None } else { Some(took) }
+        if self.to_ns == 0 || self.phase.is_probe_result() { None } else { Some(took) }
     }
 }
 
-impl Record {
-    /// Its time line, in order. What another machine finds when all is over stands at the end: it would stretch the scale.
+impl FailoverRecord {
+    /// Returns the bars in order. Probe results are placed at the end with no length, because they
+    /// would stretch the scale.
     pub fn bars(&self) -> Vec<Bar<'_>> {
-        // A journal that was damaged has any numbers.
+        // A corrupt file may contain any numbers.
         let shown = || self.phases.iter().filter(|phase| !phase.phase.is_internal());
         let start = shown().next().map_or(0, |first| first.at_ns);
         let mut before = 0;
         shown()
             .map(|phase| {
-                let at = if phase.phase.is_afterwards() { before } else { phase.at_ns.saturating_sub(start) };
+                let at = if phase.phase.is_probe_result() { before } else { phase.at_ns.saturating_sub(start) };
                 let to_ns = at.max(before);
                 let bar = Bar { phase: phase.phase, from_ns: before, to_ns, detail: &phase.detail };
                 before = to_ns;
@@ -119,7 +119,7 @@ impl Record {
             .collect()
     }
 
-    /// How much of the time went into each stage, in their order; those that took none are left out.
+    /// Returns the time spent in each stage, in stage order. Stages that took no time are omitted.
     pub fn stages(&self) -> Vec<(Stage, Nanos)> {
         let bars = self.bars();
         let spent = |stage| bars.iter().filter(|b| b.phase.stage() == stage).map(|b| b.to_ns - b.from_ns).sum();
@@ -127,26 +127,26 @@ impl Record {
     }
 }
 
-/// Records that are one event to people, such as all groups of a node that died: the longest speaks for them.
+/// Records that are shown as one event, such as those of all groups of a failed node.
 #[derive(Clone, Debug)]
-pub struct Together<'a> {
-    /// The longest.
-    pub record: &'a Record,
-    /// How many there are.
+pub struct RecordBatch<'a> {
+    /// The record with the longest downtime, which represents the batch.
+    pub record: &'a FailoverRecord,
+    /// The number of records.
     pub count: usize,
 }
 
-/// Puts records together that have one cause, one old and one new owner, and began within a second of each other. The newest comes first.
-pub fn together<'a>(records: impl DoubleEndedIterator<Item = &'a Record>) -> Vec<Together<'a>> {
-    /// The wall clock, in nanoseconds.
-    const APART: u64 = 1_000_000_000;
-    let mut found: Vec<Together<'a>> = Vec::new();
+/// Batches records that have the same cause, old owner and new owner, and began within a second of
+/// each other. The newest batch comes first.
+pub fn batch_records<'a>(records: impl DoubleEndedIterator<Item = &'a FailoverRecord>) -> Vec<RecordBatch<'a>> {
+    const BATCH_WINDOW_NS: u64 = 1_000_000_000;
+    let mut found: Vec<RecordBatch<'a>> = Vec::new();
     for record in records.rev() {
-        let alike = |other: &Record| {
+        let alike = |other: &FailoverRecord| {
             (other.cause, &other.from, &other.to) == (record.cause, &record.from, &record.to)
                 && other.group.is_some() == record.group.is_some()
                 && other.is_failure() == record.is_failure()
-                && other.wall_ns.abs_diff(record.wall_ns) < APART
+                && other.wall_ns.abs_diff(record.wall_ns) < BATCH_WINDOW_NS
         };
         match found.iter_mut().rev().take(4).find(|t| alike(t.record)) {
             Some(known) => {
@@ -155,19 +155,19 @@ pub fn together<'a>(records: impl DoubleEndedIterator<Item = &'a Record>) -> Vec
                     known.record = record;
                 }
             }
-            None => found.push(Together { record, count: 1 }),
+            None => found.push(RecordBatch { record, count: 1 }),
         }
     }
     found
 }
 
-/// Round instants that divide a time line into a few parts.
-pub fn ticks(whole: Nanos) -> impl Iterator<Item = Nanos> {
-    let wanted = (whole / 4).max(1);
+/// Returns a few round tick positions for a timeline of length `total`.
+pub fn ticks(total: Nanos) -> impl Iterator<Item = Nanos> {
+    let wanted = (total / 4).max(1);
     let unit = 10u64.saturating_pow(wanted.ilog10());
     let step = [1, 2, 5, 10].into_iter().map(|n| n * unit).find(|step| *step >= wanted).unwrap_or(wanted);
-    // What stands too near to the end would go over it.
-    (0..=whole / step).map(move |n| n * step).filter(move |tick| *tick == 0 || *tick < whole / 100 * 88)
+    // The label of a tick that is too close to the end would overflow the chart.
+    (0..=total / step).map(move |n| n * step).filter(move |tick| *tick == 0 || *tick < total / 100 * 88)
 }
 
 #[cfg(test)]
@@ -177,20 +177,20 @@ mod tests {
     use super::*;
     use crate::record::Phase;
 
-    fn record(group: &str, wall_ns: u64, phases: &[(PhaseName, Nanos)]) -> Record {
+    fn record(group: &str, wall_ns: u64, phases: &[(PhaseName, Nanos)]) -> FailoverRecord {
         let phase = |(phase, at_ns): &(PhaseName, Nanos)| Phase {
             phase: *phase,
             at_ns: *at_ns,
             took_ns: 0,
             detail: String::new(),
         };
-        Record {
+        FailoverRecord {
             seq: 0,
             recorded_by: "lb2".into(),
             group: Some(group.into()),
             epoch: 1,
             cause: Cause::Silent,
-            reason: MoveReason::Unsaid,
+            reason: MoveReason::Unspecified,
             from: Some("lb1".into()),
             to: Some("lb2".into()),
             wall_ns,
@@ -204,18 +204,30 @@ mod tests {
     }
 
     #[test]
-    fn bars_follow_one_another_and_what_comes_afterwards_stretches_nothing() {
-        use PhaseName::{Announced, Committed, LastBeat, Seen, Silent};
-        let record =
-            record("web", 0, &[(LastBeat, 100), (Silent, 160), (Committed, 165), (Announced, 170), (Seen, 900)]);
+    fn bars_are_contiguous_and_probe_results_add_no_time() {
+        use PhaseName::{Announced, Committed, FailureDetected, LastBeat, ProbeSucceeded};
+        let record = record(
+            "web",
+            0,
+            &[(LastBeat, 100), (FailureDetected, 160), (Committed, 165), (Announced, 170), (ProbeSucceeded, 900)],
+        );
         let bars: Vec<_> = record.bars().iter().map(|b| (b.phase, b.from_ns, b.to_ns)).collect();
-        assert_eq!(bars, [(LastBeat, 0, 0), (Silent, 0, 60), (Committed, 60, 65), (Announced, 65, 70), (Seen, 70, 70)]);
+        assert_eq!(
+            bars,
+            [
+                (LastBeat, 0, 0),
+                (FailureDetected, 0, 60),
+                (Committed, 60, 65),
+                (Announced, 65, 70),
+                (ProbeSucceeded, 70, 70)
+            ]
+        );
         assert_eq!(record.bars()[4].took(), None);
         assert_eq!(record.stages(), [(Stage::Detection, 60), (Stage::Agreement, 5), (Stage::Addresses, 5)]);
     }
 
     #[test]
-    fn the_groups_of_one_machine_are_one_event() {
+    fn simultaneous_failovers_are_batched() {
         use PhaseName::{Announced, LastBeat};
         let (early, late) = (10_000_000_000, 60_000_000_000);
         let records = [
@@ -223,7 +235,7 @@ mod tests {
             record("b", early + 1_000, &[(LastBeat, 1), (Announced, 9)]),
             record("c", late, &[(LastBeat, 1), (Announced, 2)]),
         ];
-        let found = together(records.iter());
+        let found = batch_records(records.iter());
         let found: Vec<_> = found.iter().map(|t| (t.record.group.as_deref().unwrap(), t.count)).collect();
         assert_eq!(found, [("c", 1), ("b", 2)]);
     }

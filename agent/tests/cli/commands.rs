@@ -1,4 +1,4 @@
-//! The command line as a user has it: the built binary, real files, real exit codes.
+//! Tests commands that need no agent, with the built binary and real files.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_change_of_owner_is_drawn_from_the_records_of_all_machines() {
+fn timeline_merges_the_records_of_all_members() {
     let dir = tempfile::tempdir().unwrap();
     let record = |by: &str, epoch: u64| {
         format!(
@@ -47,8 +47,8 @@ fn keygen(path: &Path) -> Output {
     baton(&["keygen", path.to_str().unwrap()])
 }
 
-/// A directory with a good key, and several bad ones.
-pub(super) fn keys() -> TempDir {
+/// Creates a directory with one valid key and several invalid ones.
+pub(super) fn key_dir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     assert!(keygen(&dir.path().join("cluster.key")).status.success());
     let good = fs::read_to_string(dir.path().join("cluster.key")).unwrap();
@@ -64,8 +64,9 @@ pub(super) fn keys() -> TempDir {
     dir
 }
 
-/// A report without its line breaks and frames, so that a sentence can be looked for.
-fn flat(report: &str) -> String {
+/// Removes line breaks and frames from a diagnostic report, so that it can be searched for a
+/// sentence.
+fn flatten(report: &str) -> String {
     let words = report.split_whitespace().filter(|w| !matches!(*w, "|" | "│" | "x" | "×" | "!" | "⚠"));
     words.collect::<Vec<_>>().join(" ")
 }
@@ -75,8 +76,8 @@ fn shipped(name: &str) -> PathBuf {
 }
 
 #[test]
-fn every_bad_configuration_is_refused_with_exactly_its_mistakes() {
-    let dir = keys();
+fn every_invalid_configuration_reports_exactly_the_expected_errors() {
+    let dir = key_dir();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/bad");
     let mut files: Vec<PathBuf> = fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
     files.sort();
@@ -84,7 +85,8 @@ fn every_bad_configuration_is_refused_with_exactly_its_mistakes() {
     for source in files {
         let content = fs::read_to_string(&source).unwrap();
         let file = dir.path().join(source.file_name().unwrap());
-        // The report quotes lines of the file: without the expectations in them, they cannot meet themselves.
+        // The report quotes lines of the file, so remove the expectations or they would match
+        // themselves.
         let bare: Vec<&str> = content.lines().map(|l| l.split("#~").next().unwrap()).collect();
         fs::write(&file, bare.join("\n")).unwrap();
         let out = baton(&["check", file.to_str().unwrap()]);
@@ -92,41 +94,43 @@ fn every_bad_configuration_is_refused_with_exactly_its_mistakes() {
         assert_eq!(out.status.code(), Some(2), "{}\n{report}", source.display());
         assert!(out.stdout.is_empty());
         let blocks: Vec<&str> = report.split("\nError: ").collect();
-        // What stands after `#~` in a line is found wrong in that line, and nothing else anywhere.
+        // Each message after `#~` must be reported for its line, and no other error may be
+        // reported.
         let mut expected = 0;
         for (number, line) in content.lines().enumerate() {
             for message in line.split("#~").skip(1).map(str::trim) {
                 expected += 1;
-                let place = format!("{}:{}:", file.display(), number + 1);
+                let location = format!("{}:{}:", file.display(), number + 1);
                 assert!(
-                    blocks.iter().any(|b| b.contains(&place) && flat(b).contains(message)),
-                    "{}: no \"{message}\" at {place} in\n{report}",
+                    blocks.iter().any(|b| b.contains(&location) && flatten(b).contains(message)),
+                    "{}: no \"{message}\" at {location} in\n{report}",
                     source.display()
                 );
             }
         }
         let head = format!("{}: {expected} error{} ", file.display(), if expected == 1 { "" } else { "s" });
-        assert!(flat(&report).contains(&head), "{}: not \"{head}\" in\n{report}", source.display());
+        assert!(flatten(&report).contains(&head), "{}: not \"{head}\" in\n{report}", source.display());
         assert_eq!(
             report.matches("help: ").count(),
             expected,
             "{}: each says what would be right\n{report}",
             source.display()
         );
-        // The agent refuses the same file in the same words.
+        // The agent refuses the file with the same report.
         let agent = baton(&["agent", "--config", file.to_str().unwrap()]);
         assert_eq!((agent.status.code(), text(&agent.stderr)), (Some(2), report), "{}", source.display());
     }
 }
 
 #[test]
-fn the_shipped_examples_are_good() {
-    let dir = keys();
+fn shipped_examples_are_valid() {
+    let dir = key_dir();
     let key = dir.path().join("cluster.key");
     let examples = fs::read_dir(shipped("")).unwrap().map(|entry| entry.unwrap().path());
     let examples: Vec<PathBuf> = examples.filter(|path| path.extension().is_some_and(|e| e == "toml")).collect();
     assert!(examples.len() >= 6, "{examples:?}");
-    // The check of DRBD's resources looks at DRBD's own configuration, which this machine has not: tests beside the kinds load those.
+    // Checking a DRBD resource requires DRBD's own configuration, which this machine does not have.
+    // The tests of the resource kinds load these examples.
     let on_drbd = |path: &PathBuf| fs::read_to_string(path).unwrap().contains("kind = \"drbd\"");
     for example in examples.into_iter().filter(|path| !on_drbd(path)) {
         let content = fs::read_to_string(&example).unwrap().replace("/etc/baton/cluster.key", key.to_str().unwrap());
@@ -135,21 +139,22 @@ fn the_shipped_examples_are_good() {
         let file = dir.path().join("baton.toml");
         fs::write(&file, &content).unwrap();
         let out = baton(&["check", file.to_str().unwrap(), "--name", second]);
-        let (example, said) = (example.display(), text(&out.stdout));
+        let (example, output) = (example.display(), text(&out.stdout));
         assert_eq!(out.status.code(), Some(0), "{example}: {}", text(&out.stderr));
-        // Only that a shared volume has no fence is warned of, and that this machine lacks the programs and addresses.
+        // The only expected warnings are about a shared volume without a fence, and about commands
+        // and addresses that this machine does not have.
         let unsafe_volume = content.contains("fence = [\"unsafe\"]");
         let warnings = text(&out.stderr).lines().filter(|line| !line.contains(" this machine")).count();
         assert_eq!(warnings == 0, !unsafe_volume, "{example}: {}", text(&out.stderr));
         let voters = format!(" {} members, ", content.matches("\n[[voter]]\n").count());
-        assert!(said.contains("is valid: cluster ") && said.contains(&voters), "{example}: {said}");
-        assert!(said.contains(&format!("this member is {second}")), "{example}: {said}");
+        assert!(output.contains("is valid: cluster ") && output.contains(&voters), "{example}: {output}");
+        assert!(output.contains(&format!("this member is {second}")), "{example}: {output}");
     }
 }
 
 #[test]
-fn an_even_number_of_voters_is_only_warned_of() {
-    let dir = keys();
+fn even_number_of_members_is_only_a_warning() {
+    let dir = key_dir();
     let key = dir.path().join("cluster.key");
     let fourth =
         "\n[[voter]]\nid = 4\nname = \"second\"\nrole = \"arbiter\"\nbackplane = [\"10.0.0.4\", \"10.1.0.4\"]\n";
@@ -160,15 +165,15 @@ fn an_even_number_of_voters_is_only_warned_of() {
     let out = baton(&["check", file.to_str().unwrap()]);
     assert_eq!(out.status.code(), Some(0));
     assert!(
-        flat(&text(&out.stderr)).contains("an even number of members (4) tolerates no more failures than 3 members"),
+        flatten(&text(&out.stderr)).contains("an even number of members (4) tolerates no more failures than 3 members"),
         "{}",
         text(&out.stderr)
     );
 }
 
 #[test]
-fn what_would_never_do_anything_is_warned_of() {
-    let dir = keys();
+fn ineffective_settings_cause_warnings() {
+    let dir = key_dir();
     let key = dir.path().join("cluster.key");
     let content =
         fs::read_to_string(shipped("lb-pair.toml")).unwrap().replace("/etc/baton/cluster.key", key.to_str().unwrap());
@@ -183,13 +188,13 @@ fn what_would_never_do_anything_is_warned_of() {
         fs::write(&file, changed).unwrap();
         let out = baton(&["check", file.to_str().unwrap()]);
         assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
-        assert!(flat(&text(&out.stderr)).contains(words), "no \"{words}\" in {}", text(&out.stderr));
+        assert!(flatten(&text(&out.stderr)).contains(words), "no \"{words}\" in {}", text(&out.stderr));
     }
 }
 
 #[test]
-fn files_that_are_no_configuration_are_refused() {
-    let dir = keys();
+fn files_that_are_not_configurations_are_rejected() {
+    let dir = key_dir();
     let binary = dir.path().join("binary.toml");
     fs::write(&binary, [0xff, 0xfe, 0, 1]).unwrap();
     let huge = dir.path().join("huge.toml");
@@ -211,12 +216,12 @@ fn files_that_are_no_configuration_are_refused() {
     ] {
         let out = baton(&["check", path.to_str().unwrap()]);
         assert_eq!(out.status.code(), Some(2));
-        assert!(flat(&text(&out.stderr)).contains(words), "{}", text(&out.stderr));
+        assert!(flatten(&text(&out.stderr)).contains(words), "{}", text(&out.stderr));
     }
 }
 
 #[test]
-fn keygen_makes_a_private_key_once() {
+fn keygen_creates_a_private_key_and_never_overwrites() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.key");
     assert_eq!(keygen(&path).status.code(), Some(0));
@@ -226,7 +231,7 @@ fn keygen_makes_a_private_key_once() {
     assert_eq!(again.status.code(), Some(1));
     assert!(text(&again.stderr).contains("already exists and was not overwritten"));
     assert_eq!(fs::read(&path).unwrap(), first);
-    // A link to nowhere is not followed either.
+    // A dangling symbolic link is not followed.
     let link = dir.path().join("link.key");
     std::os::unix::fs::symlink(dir.path().join("target"), &link).unwrap();
     assert_eq!(keygen(&link).status.code(), Some(1));
@@ -237,7 +242,7 @@ fn keygen_makes_a_private_key_once() {
 }
 
 #[test]
-fn without_an_agent_the_exit_code_says_so() {
+fn commands_exit_with_code_4_without_an_agent() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("control.sock");
     for command in [

@@ -1,4 +1,4 @@
-//! `baton doctor` as a user has it, on the machine that runs the tests.
+//! Runs `baton doctor` on the test machine.
 
 use std::{
     fs,
@@ -15,16 +15,16 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The same in a network namespace of its own, with the devices of the configuration.
-fn inside(args: &[&str]) -> Output {
-    const DEVICES: &str = "ip link add bp0 type veth peer name far0 && ip link add front0 type veth peer name far1 && \
+/// Runs `baton` in a new network namespace that has the configured interfaces.
+fn baton_in_namespace(args: &[&str]) -> Output {
+    const SETUP: &str = "ip link add bp0 type veth peer name far0 && ip link add front0 type veth peer name far1 && \
                            ip address add 10.9.0.1/24 dev bp0 && for d in bp0 far0 front0 far1; do ip link set $d up; done && exec \"$@\"";
     let baton = env!("CARGO_BIN_EXE_baton");
     let mut command = Command::new("unshare");
-    command.args(["--net", "sh", "-c", DEVICES, "sh", baton]).args(args).env_remove("BATON_LOG").output().unwrap()
+    command.args(["--net", "sh", "-c", SETUP, "sh", baton]).args(args).env_remove("BATON_LOG").output().unwrap()
 }
 
-/// A cluster of which this machine is the first node.
+/// Writes a configuration in which this machine is the first node.
 fn configuration(dir: &std::path::Path) -> String {
     assert!(baton(&["keygen", dir.join("cluster.key").to_str().unwrap()]).status.success());
     let voter = |id: u8, role: &str, front: &str| {
@@ -43,17 +43,17 @@ fn configuration(dir: &std::path::Path) -> String {
 }
 
 #[test]
-fn a_machine_is_examined_and_measured_without_an_agent() {
+fn doctor_checks_and_measures_without_an_agent() {
     let dir = tempfile::tempdir().unwrap();
     let file = configuration(dir.path());
-    let out = inside(&["--config", &file, "doctor", "--seconds", "1", "--json"]);
+    let out = baton_in_namespace(&["--config", &file, "doctor", "--seconds", "1", "--json"]);
     let json: serde_json::Value =
         serde_json::from_slice(&out.stdout).unwrap_or_else(|e| panic!("{e}: {}", text(&out.stderr)));
     let findings: Vec<Finding> = serde_json::from_value(json["findings"].clone()).unwrap();
-    let of = |thing: &str| {
-        findings.iter().find(|f| f.thing.starts_with(thing)).unwrap_or_else(|| panic!("no {thing} in {findings:?}"))
+    let finding = |thing: &str| {
+        findings.iter().find(|f| f.subject.starts_with(thing)).unwrap_or_else(|| panic!("no {thing} in {findings:?}"))
     };
-    assert_eq!(of("Linux").verdict, Verdict::Good, "{findings:?}");
+    assert_eq!(finding("Linux").verdict, Verdict::Good, "{findings:?}");
     for thing in [
         "bpffs",
         "time namespace",
@@ -64,13 +64,13 @@ fn a_machine_is_examined_and_measured_without_an_agent() {
         "interface front0",
         "XDP on interface front0",
     ] {
-        of(thing);
+        finding(thing);
     }
-    assert_eq!(of("backplane links").verdict, Verdict::Doubtful, "one link is a single point of failure");
+    assert_eq!(finding("backplane links").verdict, Verdict::Doubtful, "one link is a single point of failure");
     // Two nodes and an arbiter is the standard setup. It gets advice, not a warning.
-    let probe = of("VIP reachability probe");
-    assert!(probe.verdict == Verdict::Good && probe.next.contains("probe_interface"), "{probe:?}");
-    assert!(findings.iter().all(|f| f.verdict == Verdict::Good || !f.next.is_empty()), "{findings:?}");
+    let probe = finding("VIP reachability probe");
+    assert!(probe.verdict == Verdict::Good && probe.remedy.contains("probe_interface"), "{probe:?}");
+    assert!(findings.iter().all(|f| f.verdict == Verdict::Good || !f.remedy.is_empty()), "{findings:?}");
     let bad = findings.iter().any(|f| f.verdict == Verdict::Bad);
     assert_eq!(out.status.code(), Some(if bad { 2 } else { 0 }), "{findings:?}");
     let proposal: Proposal = serde_json::from_value(json["proposal"].clone()).unwrap();
@@ -79,15 +79,15 @@ fn a_machine_is_examined_and_measured_without_an_agent() {
 }
 
 #[test]
-fn mistakes_are_findings_too() {
+fn doctor_reports_configuration_errors() {
     let dir = tempfile::tempdir().unwrap();
     let file = configuration(dir.path());
     let wrong = fs::read_to_string(&file).unwrap().replace("10.9.0.1", "203.0.113.77");
     fs::write(&file, wrong).unwrap();
-    let out = inside(&["--config", &file, "doctor", "--seconds", "0"]);
+    let out = baton_in_namespace(&["--config", &file, "doctor", "--seconds", "0"]);
     assert_eq!(out.status.code(), Some(2));
-    let said = text(&out.stdout);
-    assert!(said.contains("FAIL  network interfaces: backplane address 203.0.113.77"), "{said}");
+    let output = text(&out.stdout);
+    assert!(output.contains("FAIL  network interfaces: backplane address 203.0.113.77"), "{output}");
     fs::write(&file, "[cluster]\n").unwrap();
     let out = baton(&["--config", &file, "doctor", "--seconds", "0"]);
     assert_eq!(out.status.code(), Some(2));

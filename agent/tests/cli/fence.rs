@@ -1,4 +1,4 @@
-//! `baton fence` with a device that is a program of the test's own, and keeps its switch in a file.
+//! Tests `baton fence` with a fake fence agent that keeps the power state in a file.
 
 use std::{
     fs,
@@ -61,15 +61,15 @@ name = "web"
 vip = [{ address = "192.0.2.1/24" }]
 "#;
 
-/// Runs a verb; its exit code, and what it said.
-fn fence(file: &Path, words: &[&str]) -> (Option<i32>, String) {
+/// Runs a subcommand, and returns its exit code and output.
+fn fence(file: &Path, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_baton"));
-    let out = command.arg("--config").arg(file).arg("fence").args(words).env_remove("BATON_LOG").output().unwrap();
+    let out = command.arg("--config").arg(file).arg("fence").args(arguments).env_remove("BATON_LOG").output().unwrap();
     (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 
-/// A folder with a configuration, and the program of its device.
-fn site(agent: &str) -> (tempfile::TempDir, PathBuf) {
+/// Creates a directory with a configuration and the given fence agent.
+fn fixture(agent: &str) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let (program, file) = (dir.path().join("fence_strip"), dir.path().join("baton.toml"));
     fs::write(&program, agent).unwrap();
@@ -81,38 +81,39 @@ fn site(agent: &str) -> (tempfile::TempDir, PathBuf) {
 }
 
 #[test]
-fn an_operator_looks_at_a_node_and_switches_it() {
-    let (dir, file) = site(AGENT);
+fn fence_commands_query_and_change_the_power_state() {
+    let (dir, file) = fixture(AGENT);
     let off = dir.path().join("off");
 
-    for (words, code, said) in [
+    for (arguments, code, expected) in [
         (&["list"][..], 0, "strip"),
         (&["test"], 0, "strip is usable: lb2 is on"),
         (&["status"], 0, "lb2 is on"),
         (&["status", "lb9"], 2, "unknown node \"lb9\""),
         (&["off", "lb1", "--yes"], 2, "lb1"),
-        // No agent runs here that could say what the node owns.
+        // Without a running agent, the command cannot check whether the node owns groups.
         (&["off", "lb2", "--yes"], 3, "--force"),
         (&["off", "lb2", "--force"], 2, "add --yes"),
     ] {
-        let answer = fence(&file, words);
-        assert!(answer.0 == Some(code) && answer.1.contains(said), "{words:?}: {answer:?}");
-        assert!(!off.exists(), "{words:?}");
+        let result = fence(&file, arguments);
+        assert!(result.0 == Some(code) && result.1.contains(expected), "{arguments:?}: {result:?}");
+        assert!(!off.exists(), "{arguments:?}");
     }
-    for (words, said, is_off) in [
+    for (arguments, expected, is_off) in [
         (&["off", "lb2", "--force", "--yes"][..], "lb2 was powered off by strip", true),
         (&["status", "lb2"], "lb2 is off", true),
         (&["on", "lb2", "--yes"], "lb2 is powered on", false),
         (&["reboot", "lb2", "--force", "--yes"], "lb2 is powered on", false),
     ] {
-        let answer = fence(&file, words);
-        assert!(answer.0 == Some(0) && answer.1.contains(said), "{words:?}: {answer:?}");
-        assert_eq!(off.exists(), is_off, "{words:?}");
+        let result = fence(&file, arguments);
+        assert!(result.0 == Some(0) && result.1.contains(expected), "{arguments:?}: {result:?}");
+        assert_eq!(off.exists(), is_off, "{arguments:?}");
     }
 }
 
-/// It switches in a child with a session of its own, as agents do that talk to a terminal, and not before somebody writes to `go`.
-const SLOW: &str = r#"#!/bin/sh
+/// A fence agent that works in a child process with its own session, as agents that drive a
+/// terminal do. The child blocks until something is written to the FIFO `go`.
+const SLOW_AGENT: &str = r#"#!/bin/sh
 dir=$(dirname "$0")
 mkfifo "$dir/go"
 setsid sh -c 'touch "$1/begun"; read -r word <"$1/go"; touch "$1/off"' sh "$dir" &
@@ -128,20 +129,20 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_fence_agent_and_its_children_end_with_a_baton_that_is_killed() {
-    let (dir, file) = site(SLOW);
-    let folder = dir.path().to_str().unwrap().to_owned();
+fn killing_baton_terminates_the_fence_agent_and_its_children() {
+    let (dir, file) = fixture(SLOW_AGENT);
+    let dir_name = dir.path().to_str().unwrap().to_owned();
     let mut command = Command::new(env!("CARGO_BIN_EXE_baton"));
     let mut baton =
         command.arg("--config").arg(&file).args(["fence", "off", "lb2", "--force", "--yes"]).spawn().unwrap();
     wait_until("it is being switched", || dir.path().join("begun").exists());
     baton.kill().unwrap();
     baton.wait().unwrap();
-    let lives = || {
+    let is_running = || {
         let lines =
             fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok());
-        lines.into_iter().any(|line| String::from_utf8_lossy(&line).contains(&folder))
+        lines.into_iter().any(|line| String::from_utf8_lossy(&line).contains(&dir_name))
     };
-    wait_until("nothing of it is left", || !lives());
+    wait_until("nothing of it is left", || !is_running());
     assert!(!dir.path().join("off").exists());
 }

@@ -1,8 +1,8 @@
-//! `baton import`, as a user calls it.
+//! Tests `baton import` with the built binary.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Output};
 
-use super::commands::{baton, keys, text};
+use super::commands::{baton, key_dir, text};
 
 const NODES: [&str; 6] = ["--node", "lb1=10.99.0.1", "--node", "lb2=10.99.0.2", "--arbiter", "arb=10.99.0.3"];
 
@@ -23,8 +23,8 @@ fn import(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn a_file_of_keepalived_becomes_one_that_check_accepts() {
-    let dir = keys();
+fn imported_keepalived_configuration_passes_check() {
+    let dir = key_dir();
     let (conf, toml) = (dir.path().join("keepalived.conf"), dir.path().join("baton.toml"));
     fs::write(&conf, PAIR).unwrap();
     let (source, toml) = (format!("lb1={}", conf.display()), toml.to_str().unwrap());
@@ -38,14 +38,14 @@ fn a_file_of_keepalived_becomes_one_that_check_accepts() {
     assert_eq!(fs::metadata(toml).unwrap().permissions().mode() & 0o777, 0o644);
     let out = baton(&["check", toml, "--name", "lb1"]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
-    // The file is there now, and may have been edited.
+    // An existing output file may have been edited, so it is not overwritten.
     let out = import(&[&[source.as_str(), "--output", toml, "--name", "other"], NODES.as_slice()].concat());
     assert_eq!(out.status.code(), Some(1), "{}", text(&out.stderr));
 }
 
 #[test]
-fn what_is_not_said_is_refused_by_check_in_its_line() {
-    let dir = keys();
+fn check_reports_each_todo_placeholder_with_its_line() {
+    let dir = key_dir();
     let conf = dir.path().join("keepalived.conf");
     fs::write(&conf, PAIR).unwrap();
     let out = import(&[conf.to_str().unwrap()]);
@@ -58,13 +58,13 @@ fn what_is_not_said_is_refused_by_check_in_its_line() {
     let out = baton(&["check", file.to_str().unwrap()]);
     assert_eq!(out.status.code(), Some(2));
     for (number, _) in toml.lines().enumerate().filter(|(_, line)| line.contains("TODO")) {
-        let place = format!("{}:{}:", file.display(), number + 1);
-        assert!(text(&out.stderr).contains(&place), "{place}\n{}", text(&out.stderr));
+        let location = format!("{}:{}:", file.display(), number + 1);
+        assert!(text(&out.stderr).contains(&location), "{location}\n{}", text(&out.stderr));
     }
 }
 
 #[test]
-fn what_cannot_be_translated_is_named() {
+fn unreadable_input_file_is_named_in_the_error() {
     let out = import(&["/nonexistent.conf"]);
     assert_eq!(out.status.code(), Some(2));
     assert!(text(&out.stderr).contains("cannot read /nonexistent.conf: "), "{}", text(&out.stderr));

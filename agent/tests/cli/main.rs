@@ -1,4 +1,4 @@
-//! The built program as a user has it: real files, real exit codes, and what is shipped beside it.
+//! Tests the built binary and the files that are shipped with it.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 

@@ -1,4 +1,4 @@
-//! The manual: its links lead somewhere, and this program understands its commands.
+//! Checks that the links in the manual resolve and that its commands parse.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,16 +8,16 @@ use std::{
 
 use super::commands::{baton, text};
 
-/// The pages by their path, as the file system names it.
+/// Returns the pages of the manual by canonical path.
 pub fn pages() -> BTreeMap<PathBuf, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap();
     let mut found: Vec<PathBuf> = ["README.md", "CONTRIBUTING.md"].map(|name| root.join(name)).into();
-    let mut folders = vec![root.join("docs")];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    let mut dirs = vec![root.join("docs")];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|e| e == "md") {
                 found.push(path);
             }
@@ -26,7 +26,7 @@ pub fn pages() -> BTreeMap<PathBuf, String> {
     found.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
-/// The lines of a page, each with whether it is in a block of code.
+/// Returns the lines of a page, each with a flag that is set inside a code block.
 fn lines(page: &str) -> impl Iterator<Item = (bool, &str)> {
     let mut code = false;
     page.lines().filter_map(move |line| {
@@ -36,7 +36,7 @@ fn lines(page: &str) -> impl Iterator<Item = (bool, &str)> {
     })
 }
 
-/// What a heading is called in a link.
+/// Returns the link anchor of a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
@@ -48,7 +48,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn every_relative_link_resolves() {
     let pages = pages();
     let mut links = 0;
     for (path, page) in &pages {
@@ -65,32 +65,36 @@ fn every_link_leads_somewhere() {
     assert!(links > 100, "{links}");
 }
 
-/// The words of a command, up to what stands for something else.
-fn words(command: &str) -> Vec<&str> {
-    let stands_for = |word: &str| {
+/// Returns the arguments of a command, up to the first placeholder or shell operator.
+fn literal_arguments(command: &str) -> Vec<&str> {
+    let is_placeholder = |word: &str| {
         word.contains(['[', '<', '…', '|', '&', '#', '>', '\\'])
             || word.chars().all(|c| c.is_ascii_uppercase() || c == '=')
     };
-    command.split_whitespace().skip(1).take_while(|word| !stands_for(word)).collect()
+    command.split_whitespace().skip(1).take_while(|word| !is_placeholder(word)).collect()
 }
 
 #[test]
-fn every_command_is_understood() {
+fn every_documented_command_parses() {
     let pages = pages();
-    let of_users = pages.iter().filter(|(path, _)| !path.components().any(|part| part.as_os_str() == "internals"));
+    let user_pages = pages.iter().filter(|(path, _)| !path.components().any(|part| part.as_os_str() == "internals"));
     let mut commands = BTreeSet::new();
-    for (code, line) in of_users.flat_map(|(_, page)| lines(page)) {
+    for (code, line) in user_pages.flat_map(|(_, page)| lines(page)) {
         let pieces: Vec<&str> =
             if code { line.split(';').collect() } else { line.split('`').skip(1).step_by(2).collect() };
-        let of_baton = |piece: &&str| piece.starts_with("baton ") && !piece.starts_with("baton as ");
-        commands.extend(pieces.iter().map(|piece| piece.trim()).filter(of_baton).map(words));
+        let is_baton_command = |piece: &&str| piece.starts_with("baton ") && !piece.starts_with("baton as ");
+        commands.extend(pieces.iter().map(|piece| piece.trim()).filter(is_baton_command).map(literal_arguments));
     }
     assert!(commands.len() > 50, "{commands:?}");
     for command in commands {
-        // With this at its end a command is read, and not carried out.
+        // With `--help`, the command is parsed but not executed.
         let out = baton(&[&command[..], &["--help"]].concat());
-        let said = text(&out.stderr);
-        // Some are named for an option, without its value.
-        assert!(out.status.success() || said.contains("a value is required"), "baton {}: {said}", command.join(" "));
+        let stderr = text(&out.stderr);
+        // The manual sometimes mentions an option without its value.
+        assert!(
+            out.status.success() || stderr.contains("a value is required"),
+            "baton {}: {stderr}",
+            command.join(" ")
+        );
     }
 }

@@ -21,7 +21,7 @@ fn fill(file: &mut Table, section: &str, defaults: &str) {
     }
 }
 
-/// The whole configuration file that a reader would put this block into.
+/// Builds a complete configuration file around a block.
 fn complete(block: &str) -> String {
     let fence = if block.contains("[[group.resource]]") { "fence = ['manual']" } else { "" };
     let group = format!("[[group]]\nname = 'web'\n{fence}\n[[group.vip]]\naddress = '192.0.2.10/24'\n");

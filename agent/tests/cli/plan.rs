@@ -1,4 +1,4 @@
-//! `baton plan` as a user has it.
+//! Tests `baton plan` with the built binary.
 
 use std::{
     fs,
@@ -75,7 +75,7 @@ fn file() -> (TempDir, PathBuf) {
 }
 
 #[test]
-fn a_plan_says_where_why_and_what_is_to_be_done() {
+fn plan_shows_placement_reasons_and_steps() {
     let (_dir, file) = file();
     let out = baton(&["plan", file.to_str().unwrap()]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
@@ -93,7 +93,7 @@ db     on n2: best eligible node, score 10
 }
 
 #[test]
-fn suppositions_change_the_plan() {
+fn simulated_changes_alter_the_plan() {
     let (_dir, file) = file();
     let file = file.to_str().unwrap();
     let down = text(&baton(&["plan", file, "--down", "n2"]).stdout);
@@ -114,10 +114,10 @@ fn suppositions_change_the_plan() {
 }
 
 #[test]
-fn what_cannot_be_supposed_is_refused() {
+fn invalid_simulated_changes_are_refused() {
     let (_dir, file) = file();
     let file = file.to_str().unwrap();
-    for (args, code, words) in [
+    for (args, code, expected) in [
         (&["--down", "n3"][..], 2, "unknown node \"n3\" (did you mean \"n1\"?); the nodes are: n1, n2"),
         (&["--down", "arbiter"], 2, "unknown node \"arbiter\""),
         (&["--move", "dbb", "n1"], 2, "unknown group \"dbb\" (did you mean \"db\"?)"),
@@ -135,6 +135,6 @@ fn what_cannot_be_supposed_is_refused() {
     ] {
         let out = baton(&[&["plan", file][..], args].concat());
         assert_eq!(out.status.code(), Some(code), "{args:?}: {}", text(&out.stderr));
-        assert!(text(&out.stderr).contains(words), "{args:?}: {}", text(&out.stderr));
+        assert!(text(&out.stderr).contains(expected), "{args:?}: {}", text(&out.stderr));
     }
 }

@@ -1,12 +1,12 @@
-//! The shipped files for operators: alerts, dashboard and unit name only what exists.
+//! Checks that the shipped alerts, dashboard, packages and reference pages match the code.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use baton_telemetry::{
+    histogram::Log2Histogram,
     history::Stats,
-    log2::Log2,
-    metrics::{Format, GroupMetrics, LeaseMetrics, LinkMetrics, PeerMetrics, Snapshot, render},
-    notice::Happened,
+    metrics::{Format, GroupMetrics, LeaseMetrics, LinkMetrics, MetricsSnapshot, PeerMetrics, render},
+    notice::NoticeKind,
     record::PhaseName,
     run::{GroupRun, ResourceState, RunState},
 };
@@ -15,9 +15,9 @@ fn shipped(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../config").join(name)).unwrap()
 }
 
-/// The names of all metrics, as their samples carry them.
+/// Returns the names of all metrics, as they appear in samples.
 fn metric_names() -> BTreeSet<String> {
-    let mut h = Log2::default();
+    let mut h = Log2Histogram::default();
     h.add(1_000_000);
     let run = GroupRun {
         epoch: Some(3),
@@ -41,7 +41,7 @@ fn metric_names() -> BTreeSet<String> {
         draining_on: Some("lb2".into()),
         unfenced: Some("lb2".into()),
         outdated: vec!["lb2".into()],
-        unseen: Some(true),
+        probe_failed: Some(true),
         failed_checks: vec!["uplink".into()],
         run: Some(run),
         ..GroupMetrics::default()
@@ -55,7 +55,7 @@ fn metric_names() -> BTreeSet<String> {
         links: vec![link],
         ..PeerMetrics::default()
     };
-    let snapshot = Snapshot {
+    let snapshot = MetricsSnapshot {
         leader: Some("lb1".into()),
         lease: LeaseMetrics { margin_ns: Some(1), ..LeaseMetrics::default() },
         peers: vec![peer],
@@ -63,18 +63,18 @@ fn metric_names() -> BTreeSet<String> {
         fence_devices: vec![("ipmi-lb2".into(), true)],
         discarded: vec![("forged", 1)],
         rejected: vec![("rpc", 1)],
-        ..Snapshot::default()
+        ..MetricsSnapshot::default()
     };
     let mut stats = Stats { total: h, ..Stats::default() };
     stats.failovers.insert(baton_cluster::entry::Cause::Silent, 1);
-    stats.phases.insert(PhaseName::Silent, h);
-    stats.notices.insert((Happened::ResourceFailed, "web".into(), "data".into()), 1);
+    stats.phases.insert(PhaseName::FailureDetected, h);
+    stats.notices.insert((NoticeKind::ResourceFailed, "web".into(), "data".into()), 1);
     let text = render(&snapshot, &stats, Format::Classic).unwrap();
     text.lines().filter(|l| !l.starts_with('#')).filter_map(|l| l.split(['{', ' ']).next()).map(str::to_owned).collect()
 }
 
-/// The words in a text that look like metrics of Baton.
-fn named_in(text: &str) -> BTreeSet<String> {
+/// Returns the words in a text that look like Baton metric names.
+fn metrics_named_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     words.filter(|w| w.starts_with("baton_") && *w != "baton_").map(str::to_owned).collect()
 }
@@ -95,7 +95,7 @@ fn alerts_dashboard_and_reference_name_only_metrics_that_exist() {
     let known = metric_names();
     assert!(known.len() > 30, "{known:?}");
     for name in ["alerts.yml", "grafana.json", "../docs/reference/metrics.md"] {
-        for metric in named_in(&shipped(name)) {
+        for metric in metrics_named_in(&shipped(name)) {
             let family = ["_bucket", "_sum", "_count"].iter().any(|s| known.contains(&format!("{metric}{s}")));
             assert!(known.contains(&metric) || family, "{name} names {metric}");
         }
@@ -104,7 +104,7 @@ fn alerts_dashboard_and_reference_name_only_metrics_that_exist() {
 
 #[test]
 fn the_reference_describes_every_metric() {
-    let reference = named_in(&shipped("../docs/reference/metrics.md"));
+    let reference = metrics_named_in(&shipped("../docs/reference/metrics.md"));
     for metric in metric_names() {
         let family = ["_bucket", "_sum", "_count"].iter().find_map(|s| metric.strip_suffix(s)).unwrap_or(&metric);
         assert!(reference.contains(family), "docs/reference/metrics.md lacks {family}");
@@ -128,27 +128,27 @@ fn the_configuration_reference_names_every_key_of_the_example() {
     }
 }
 
-/// What a kind of package holds, by the names in the repository: files that a build makes are left out.
-fn packed(metadata: &toml::Value, source: impl Fn(&toml::Value) -> Option<&str>) -> BTreeSet<String> {
+/// Returns the repository paths of a package's files. Generated files are omitted.
+fn packaged_files(metadata: &toml::Value, source: impl Fn(&toml::Value) -> Option<&str>) -> BTreeSet<String> {
     let assets = metadata["assets"].as_array().unwrap().iter().map(|asset| source(asset).unwrap());
     let kept = assets.filter(|source| !source.starts_with("target/"));
     kept.map(|source| source.trim_start_matches("../").to_owned()).collect()
 }
 
 #[test]
-fn both_kinds_of_package_hold_the_same_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let manifest: toml::Table = fs::read_to_string(folder.join("Cargo.toml")).unwrap().parse().unwrap();
+fn deb_and_rpm_contain_the_same_files() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let manifest: toml::Table = fs::read_to_string(dir.join("Cargo.toml")).unwrap().parse().unwrap();
     let metadata = &manifest["package"]["metadata"];
-    let deb = packed(&metadata["deb"], |asset| asset[0].as_str());
-    assert_eq!(deb, packed(&metadata["generate-rpm"], |asset| asset["source"].as_str()));
+    let deb = packaged_files(&metadata["deb"], |asset| asset[0].as_str());
+    assert_eq!(deb, packaged_files(&metadata["generate-rpm"], |asset| asset["source"].as_str()));
     for file in deb.iter().filter(|file| !file.contains('*')) {
-        assert!(folder.join("..").join(file).is_file(), "{file} is not there");
+        assert!(dir.join("..").join(file).is_file(), "{file} is not there");
     }
 }
 
 #[test]
-fn the_packages_scripts_are_shell() {
+fn package_scripts_have_valid_shell_syntax() {
     for script in ["preinst", "postinst", "prerm", "postrm"] {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/package").join(script);
         let out = Command::new("sh").arg("-n").arg(&file).output().expect("there is a shell");

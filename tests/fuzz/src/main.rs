@@ -1,4 +1,4 @@
-//! Drives the parser that has this program's name by libFuzzer.
+//! Runs libFuzzer on the parser that has the same name as this binary.
 
 #![no_main]
 

@@ -1,7 +1,9 @@
-//! The parsers of what comes from outside, by name: wire, disk, configuration, other programs' answers, the kernel.
+//! A registry of the parsers of external input: the network, the disk, the configuration, the
+//! output of other programs, and the kernel.
 //!
-//! A parser's own file registers it here. `tests/fuzz` drives one of them by libFuzzer (`cargo xtask fuzz`); each crate's tests replay
-//! the corpus that came out of it, and changes of it at random ([`replay`]). A parser may refuse anything; it may not panic.
+//! Each parser registers itself from its own file. `cargo xtask fuzz` runs libFuzzer on one parser
+//! through `tests/fuzz`. The tests of each crate [`replay`] the resulting corpus with random
+//! mutations. A parser may reject any input, but must not panic.
 
 use std::{
     collections::BTreeSet,
@@ -11,16 +13,15 @@ use std::{
 
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
-/// Changed copies of each input of the corpus.
-const CHANGED: u64 = 300;
-/// Changes of one copy, at most.
-const CHANGES_MAX: usize = 8;
+const MUTANTS_PER_INPUT: u64 = 300;
+/// The maximum number of mutations in one mutant.
+const MUTATIONS_MAX: usize = 8;
 
-/// A parser under its name, which is also the folder of its corpus.
+/// A registered parser.
 pub struct Parser {
-    /// Lower case, with `_`: the name of the fuzzer's program too.
+    /// The snake-case name of the parser, its corpus directory and its fuzz binary.
     pub name: &'static str,
-    /// Reads any bytes.
+    /// Parses arbitrary bytes.
     pub read: fn(&[u8]),
 }
 
@@ -37,20 +38,20 @@ macro_rules! parser {
     };
 }
 
-/// The parser of that name.
+/// Returns the parser with this name.
 pub fn find(name: &str) -> Option<&'static Parser> {
     inventory::iter::<Parser>.into_iter().find(|parser| parser.name == name)
 }
 
-/// The text in some bytes; what is no text is replaced, as where programs' answers are read.
+/// Decodes bytes as UTF-8 and replaces invalid sequences, as the agent does with command output.
 pub fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(bytes)
 }
 
-/// Gives the parsers of the crate under test their corpus, and changes of it.
+/// Runs each parser of the crate under test on its corpus and on mutations of the corpus.
 ///
 /// # Panics
-/// If a parser panics, or has no corpus or no program in `tests/fuzz`.
+/// Panics if a parser panics, has no corpus, or has no binary in `tests/fuzz`.
 pub fn replay() {
     let manifest = fs::read_to_string(corpus().join("../Cargo.toml")).expect("tests/fuzz/Cargo.toml can be read");
     let mut failed = Vec::new();
@@ -66,11 +67,11 @@ pub fn replay() {
         assert!(!inputs.is_empty(), "{} has no input", parser.name);
         let panics = |bytes: &[u8]| std::panic::catch_unwind(|| (parser.read)(bytes)).is_err();
         let bad = inputs.iter().enumerate().find_map(|(number, input)| {
-            let changed = (0..CHANGED).map(|seed| {
+            let mutants = (0..MUTANTS_PER_INPUT).map(|seed| {
                 let mut random = SmallRng::seed_from_u64(seed << 32 | number as u64);
-                change(input, &inputs, &mut random)
+                mutate(input, &inputs, &mut random)
             });
-            std::iter::once(input.clone()).chain(changed).find(|bytes| panics(bytes))
+            std::iter::once(input.clone()).chain(mutants).find(|bytes| panics(bytes))
         });
         failed.extend(bad.map(|bytes| format!("{}: {:?}", parser.name, String::from_utf8_lossy(&bytes))));
     }
@@ -83,17 +84,18 @@ fn corpus() -> PathBuf {
 }
 
 fn inputs(name: &str) -> Vec<Vec<u8>> {
-    let folder = corpus().join(name);
-    let files = fs::read_dir(&folder).unwrap_or_else(|e| panic!("{name} has no corpus at {}: {e}", folder.display()));
+    let dir = corpus().join(name);
+    let files = fs::read_dir(&dir).unwrap_or_else(|e| panic!("{name} has no corpus at {}: {e}", dir.display()));
     let mut files: Vec<_> = files.map(|file| file.expect("a file of the corpus").path()).collect();
     files.sort();
     files.iter().map(|file| fs::read(file).expect("an input of the corpus")).collect()
 }
 
-/// What libFuzzer does first of all, without its eyes: bits, bytes and pieces changed, repeated, moved and taken from others.
-fn change(input: &[u8], others: &[Vec<u8>], random: &mut SmallRng) -> Vec<u8> {
+/// Applies the basic mutations of libFuzzer, without coverage feedback: flips bits, replaces bytes,
+/// removes or repeats ranges, truncates, and splices in parts of other inputs.
+fn mutate(input: &[u8], others: &[Vec<u8>], random: &mut SmallRng) -> Vec<u8> {
     let mut bytes = input.to_vec();
-    for _ in 0..random.random_range(1..=CHANGES_MAX) {
+    for _ in 0..random.random_range(1..=MUTATIONS_MAX) {
         let at = random.random_range(0..=bytes.len());
         let end = random.random_range(at..=bytes.len().min(at + 64));
         match random.random_range(0..6) {
@@ -117,16 +119,16 @@ fn change(input: &[u8], others: &[Vec<u8>], random: &mut SmallRng) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The sources say `parser!("name"`; a corpus without one is left over.
+    /// Compares the corpus directories with the `parser!` calls in the sources.
     #[test]
     fn each_corpus_has_its_parser() {
         let mut registered = BTreeSet::new();
-        let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../../agent")];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(&folder).unwrap().map(Result::unwrap) {
+        let mut dirs = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../../agent")];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(&dir).unwrap().map(Result::unwrap) {
                 let path = entry.path();
                 if path.is_dir() {
-                    folders.push(path);
+                    dirs.push(path);
                 } else if path.extension().is_some_and(|e| e == "rs") {
                     let text = fs::read_to_string(&path).unwrap();
                     let names = text.split("parser!(\"").skip(1).filter_map(|rest| rest.split('"').next());

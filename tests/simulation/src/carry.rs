@@ -8,7 +8,7 @@ use baton_cluster::{
 };
 
 use super::{
-    faults::Moment,
+    faults::Trigger,
     machine::{Agent, Item, Running},
     raft::RaftMessage,
     world::{Event, Outcome, Payload, World},
@@ -18,7 +18,7 @@ impl World {
     /// One command of the core.
     pub fn carry_out(&mut self, position: usize, agent: &mut Agent, command: Command) {
         if !matches!(command, Command::Send { message: Message::Report(_), .. }) {
-            self.note(Some(position), || match &command {
+            self.trace_line(Some(position), || match &command {
                 Command::Record(fact) => format!("= {fact:?}"),
                 other => format!("> {other:?}"),
             });
@@ -34,7 +34,7 @@ impl World {
             Command::SetFloor { peer, floor } => {
                 kernel.set_floor(peer, floor);
                 if floor == Index::MAX {
-                    self.provoke(position, Moment::FloorRaised(peer));
+                    self.trigger(position, Trigger::FloorRaised(peer));
                 }
             }
             Command::SetGate { group, epoch, role } => {
@@ -62,15 +62,15 @@ impl World {
             Command::Drain { group, epoch } => self.drain(position, agent, &group, epoch),
             Command::Announce { .. } | Command::Export { .. } => {}
             Command::Fence { writer, claims, .. } => self.fence(position, writer, claims),
-            Command::Answer { number, answer } => self.answered(position, agent, number, answer),
+            Command::StorageResponse { number, answer } => self.answered(position, agent, number, answer),
             Command::Send { to, message } => {
                 let moment = match &message {
-                    Message::AskPromise { node, .. } => Some(Moment::Asking(*node, to)),
-                    Message::Promise { node, .. } => Some(Moment::Promised(*node)),
+                    Message::RequestPromise { node, .. } => Some(Trigger::Asking(*node, to)),
+                    Message::Promise { node, .. } => Some(Trigger::Promised(*node)),
                     _ => None,
                 };
                 let (sent_before, late_until) = machine.promises_late;
-                if self.now < sent_before && matches!(moment, Some(Moment::Promised(_))) {
+                if self.now < sent_before && matches!(moment, Some(Trigger::Promised(_))) {
                     let at = late_until + self.random.below(3 * self.timing.hold_ns());
                     let payload = Box::new(Payload::Core(message));
                     self.queue.push(at, Event::Channel(Self::position(to), me, payload));
@@ -78,30 +78,30 @@ impl World {
                     self.send(me, to, Payload::Core(message));
                 }
                 if let Some(moment) = moment {
-                    self.provoke(position, moment);
+                    self.trigger(position, moment);
                 }
             }
             Command::Propose(entry) => self.propose(position, agent, me, now, entry),
             Command::Elect => agent.raft.elect(now),
             Command::Pair(command) => self.carry_out_pair(position, agent, command),
             Command::StepAside { .. } => agent.raft.step_aside(),
-            Command::Resume => agent.raft.resume(),
+            Command::ResumeLeadership => agent.raft.resume(),
             Command::Record(_) => {}
-            Command::Halt(text) => self.checker.stuck(self.now, format!("the core of {me} halts: {text}")),
+            Command::Abort(text) => self.checker.record_stall(self.now, format!("the core of {me} halts: {text}")),
         }
         self.raft_outputs(position, agent);
     }
 
     pub(super) fn propose(&mut self, position: usize, agent: &mut Agent, me: VoterId, now: u64, entry: Entry) {
         let moment = match &entry {
-            Entry::Conclude { node, .. } => Some(Moment::Concluding(*node)),
-            Entry::Release { .. } | Entry::ReleaseTo { .. } | Entry::Diverted { .. } => Some(Moment::GivingUp),
-            Entry::Prepare { to, .. } => Some(Moment::Preparing(*to)),
-            Entry::Voters { .. } => Some(Moment::Reforming),
-            Entry::Seat(_) => Some(Moment::Seating),
+            Entry::Conclude { node, .. } => Some(Trigger::Concluding(*node)),
+            Entry::Release { .. } | Entry::ReleaseTo { .. } | Entry::Diverted { .. } => Some(Trigger::Releasing),
+            Entry::Prepare { to, .. } => Some(Trigger::Preparing(*to)),
+            Entry::Voters { .. } => Some(Trigger::ChangingMembership),
+            Entry::TieBreaker(_) => Some(Trigger::TakingTieBreaker),
             Entry::Storage { what: StorageEntry::UpToDate { replica, .. }, .. } => {
                 self.break_replica(position, *replica);
-                Some(Moment::CaughtUp)
+                Some(Trigger::CaughtUp)
             }
             _ => None,
         };
@@ -118,7 +118,7 @@ impl World {
             },
         }
         if let Some(moment) = moment {
-            self.provoke(position, moment);
+            self.trigger(position, moment);
         }
     }
 
@@ -136,7 +136,7 @@ impl World {
             && !matches!(running, Running::Starting(at) | Running::Started(at) if *at == epoch)
         {
             let what = format!("voter {} starts {group} in epoch {epoch} while {running:?}", position + 1);
-            self.checker.violated(self.now, what);
+            self.checker.record_violation(self.now, what);
         }
         agent.running.insert(slot, Running::Starting(epoch));
         let fails = self.machines.get(position).is_some_and(|machine| machine.starts_fail);
@@ -156,7 +156,7 @@ impl World {
             Cause::Order | Cause::Standby | Cause::Shutdown | Cause::Resource | Cause::FrontDown => true,
             Cause::Initial | Cause::Silent | Cause::NoLease | Cause::Wedged | Cause::Restart => false,
         };
-        if !voluntary || self.groups.get(slot).is_none_or(|g| g.stops_first.is_none()) {
+        if !voluntary || self.groups.get(slot).is_none_or(|g| g.exclusive_stop_timeout.is_none()) {
             return;
         }
         let before = epoch.saturating_sub(1);
@@ -169,7 +169,7 @@ impl World {
                 position + 1,
                 other + 1
             );
-            self.checker.violated(self.now, what);
+            self.checker.record_violation(self.now, what);
         }
     }
 
@@ -207,7 +207,7 @@ impl World {
     }
 
     fn execute_late(&mut self, position: usize, slot: usize, epoch: Epoch, outcome: Outcome, late: u64) {
-        let slow = if self.calm { 10_000_000 } else { 4 * self.timing.hold_ns() };
+        let slow = if self.faults_ended { 10_000_000 } else { 4 * self.timing.hold_ns() };
         let takes = late + self.random.spread(100_000, slow);
         let Some(machine) = self.machines.get(position) else {
             return;

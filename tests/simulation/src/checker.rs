@@ -24,7 +24,7 @@ pub struct Violation {
     /// True time.
     pub at: Instant,
     /// What and who.
-    pub what: String,
+    pub description: String,
     /// Whether it is about safety; otherwise the cluster did not recover.
     pub safety: bool,
 }
@@ -47,19 +47,19 @@ pub struct Statistics {
     /// Terms that had a leader.
     pub terms: u64,
     /// Switches that were flipped.
-    pub switches: u64,
+    pub admin_flags: u64,
     /// Standing orders that were given or ended.
-    pub standing: u64,
+    pub directives: u64,
     /// Stopped groups that their owners gave up.
-    pub given_up: u64,
+    pub released_stopped: u64,
     /// Nodes that were fenced from a storage, or have vouched for themselves.
     pub fenced: u64,
     /// Replicas that were called outdated.
     pub outdated: u64,
     /// Changes of voters or lease.
-    pub reforms: u64,
+    pub membership_changes: u64,
     /// How often three voters became a pair.
-    pub vacated: u64,
+    pub shrunk_to_pair: u64,
     /// Starts of resources that failed.
     pub failed_starts: u64,
     /// From the end of the faults until every group was served for good, and everybody had caught up.
@@ -82,13 +82,13 @@ pub struct Checker {
 
 impl Checker {
     /// Takes note of a violation; the first one counts.
-    pub fn violated(&mut self, at: Instant, what: String) {
-        self.violation.get_or_insert(Violation { at, what, safety: true });
+    pub fn record_violation(&mut self, at: Instant, description: String) {
+        self.violation.get_or_insert(Violation { at, description, safety: true });
     }
 
     /// The cluster did not recover, or its core does not come to rest.
-    pub fn stuck(&mut self, at: Instant, what: String) {
-        self.violation.get_or_insert(Violation { at, what, safety: false });
+    pub fn record_stall(&mut self, at: Instant, description: String) {
+        self.violation.get_or_insert(Violation { at, description, safety: false });
     }
 
     /// The newest committed state that any machine has applied.
@@ -102,18 +102,18 @@ impl Checker {
     }
 
     /// At most one machine accepts new flows of a group.
-    pub fn serving(&mut self, machines: &[Machine], groups: &[GroupId], now: Instant) {
+    pub fn check_single_owner(&mut self, machines: &[Machine], groups: &[GroupId], now: Instant) {
         for (slot, group) in groups.iter().enumerate() {
             let mut first: Option<VoterId> = None;
             for machine in machines.iter().filter(|machine| accepts(machines, machine, slot, now)) {
                 match first {
                     Some(other) => {
                         let (a, b) = (epoch_of(machines, other, slot), epoch_of(machines, machine.id, slot));
-                        let what = format!(
+                        let description = format!(
                             "two owners: {other} (epoch {a}) and {} (epoch {b}) both serve {group}",
                             machine.id
                         );
-                        self.violated(now, what);
+                        self.record_violation(now, description);
                     }
                     None => first = Some(machine.id),
                 }
@@ -122,19 +122,22 @@ impl Checker {
     }
 
     /// A machine leads a term.
-    pub fn leads(&mut self, now: Instant, term: u64, leader: VoterId) {
+    pub fn check_single_leader(&mut self, now: Instant, term: u64, leader: VoterId) {
         let known = *self.leaders.entry(term).or_insert(leader);
         self.statistics.terms = self.leaders.len() as u64;
         if known != leader {
-            self.violated(now, format!("two leaders: {known} and {leader} both lead term {term}"));
+            self.record_violation(now, format!("two leaders: {known} and {leader} both lead term {term}"));
         }
     }
 
     /// A machine has applied an entry and its core has this state now.
-    pub fn applied(&mut self, now: Instant, who: VoterId, index: Index, entry: Option<&Entry>, state: &State) {
+    pub fn check_applied(&mut self, now: Instant, who: VoterId, index: Index, entry: Option<&Entry>, state: &State) {
         match self.entries.get(&index) {
             Some(known) if known.as_ref() != entry => {
-                self.violated(now, format!("logs differ: {who} applied {entry:?} at {index}, others {known:?}"));
+                self.record_violation(
+                    now,
+                    format!("logs differ: {who} applied {entry:?} at {index}, others {known:?}"),
+                );
             }
             Some(_) => {}
             None => {
@@ -145,23 +148,23 @@ impl Checker {
             self.first_applied(now, index, entry, state);
         } else if let Some((_, known)) = self.states.iter().rev().find(|(at, _)| *at == index)
             && ((&known.groups, &known.voters) != (&state.groups, &state.voters)
-                || (&known.switches, &known.waiting, &known.storage, &known.standing)
-                    != (&state.switches, &state.waiting, &state.storage, &state.standing)
+                || (&known.admin_flags, &known.waiting, &known.storage, &known.directives)
+                    != (&state.admin_flags, &state.waiting, &state.storage, &state.directives)
                 || known.alone != state.alone
                 || (known.lease_ns, known.change, &known.former) != (state.lease_ns, state.change, &state.former))
         {
-            self.violated(now, format!("states differ at {index}: {who} has {state:?}, others {known:?}"));
+            self.record_violation(now, format!("states differ at {index}: {who} has {state:?}, others {known:?}"));
         }
     }
 
     fn first_applied(&mut self, now: Instant, index: Index, entry: Option<&Entry>, state: &State) {
         self.statistics.entries += 1;
         if let Some((_, before)) = self.states.back() {
-            self.statistics.reforms += u64::from(before.change.index != state.change.index);
+            self.statistics.membership_changes += u64::from(before.change.index != state.change.index);
             let were_three = !before.voters.is_empty() && before.pair().is_none();
-            self.statistics.vacated += u64::from(were_three && state.pair().is_some());
-            self.statistics.switches += u64::from(before.switches != state.switches);
-            self.statistics.standing += u64::from(before.standing != state.standing);
+            self.statistics.shrunk_to_pair += u64::from(were_three && state.pair().is_some());
+            self.statistics.admin_flags += u64::from(before.admin_flags != state.admin_flags);
+            self.statistics.directives += u64::from(before.directives != state.directives);
             let of = |s: &State| s.storage.values().next().map(|s| (s.unfenced.is_some(), s.outdated.len()));
             if let (Some(old), Some(new)) = (of(before), of(state)) {
                 self.statistics.fenced += u64::from(old.0 && !new.0);
@@ -174,13 +177,13 @@ impl Checker {
                 };
                 let changed = old.owner != group.owner && group.owner.is_some();
                 if group.owner.is_none() && old.owner.is_some() && before.stopped(id) {
-                    self.statistics.given_up += 1;
+                    self.statistics.released_stopped += 1;
                 }
                 // A planned move that had begun may end in maintenance, but not in a stopped group.
-                let begun = old.movement.is_some_and(|m| Some(m.to) == group.owner) && !before.ends(id);
+                let begun = old.movement.is_some_and(|m| Some(m.to) == group.owner) && !before.must_stop(id);
                 if changed
                     && !begun
-                    && let Some(why) = before.held(id)
+                    && let Some(why) = before.stay_reason(id)
                 {
                     let (from, to) = (old.owner, group.owner);
                     wrong = Some(format!("switches: {id} went from {from:?} to {to:?} at {index} though {why}"));
@@ -206,8 +209,8 @@ impl Checker {
                     wrong = Some(format!("voter {id}: incarnation or conclusion went back at {index}"));
                 }
             }
-            if let Some(what) = wrong {
-                self.violated(now, what);
+            if let Some(description) = wrong {
+                self.record_violation(now, description);
             }
         }
         if self.states.len() == STATES_MAX {

@@ -16,7 +16,7 @@ use baton_cluster::{
 use super::{
     clock::Instant,
     machine::{Agent, Item, Machine, Running, Stage},
-    pair::seat_view,
+    pair::tie_breaker_view,
     raft::{Output, RaftMessage},
     world::{Event, Outcome, Payload, World},
 };
@@ -57,13 +57,13 @@ impl World {
             Event::Channel(_, from, payload) => match *payload {
                 Payload::Core(message) => agent.inbox.push_back(Item::Message(from, message)),
                 Payload::Raft(RaftMessage::NotLeader(entry)) => {
-                    if let Some(place) = agent.proposals.iter().position(|(open, _)| entry.comes_of(open)) {
+                    if let Some(place) = agent.proposals.iter().position(|(open, _)| entry.results_from(open)) {
                         let (entry, _) = agent.proposals.remove(place);
                         agent.inbox.push_back(Item::ProposalFailed(entry));
                     }
                 }
                 Payload::Raft(RaftMessage::Forward(entry)) => {
-                    let entry = agent.core.complete(now, entry);
+                    let entry = agent.core.add_successor(now, entry);
                     agent.raft.message(now, from, RaftMessage::Forward(entry));
                 }
                 Payload::Raft(message) => agent.raft.message(now, from, message),
@@ -83,12 +83,14 @@ impl World {
                     self.close_storage(position);
                 }
             }
-            Event::Storage(_, _, step) => self.storage_goes_on(position, &mut agent, step),
-            Event::Front(_, _, number) => agent.inbox.push_back(Item::Front(number, self.probe_front(position))),
+            Event::Storage(_, _, step) => self.continue_storage_step(position, &mut agent, step),
+            Event::ProbeDone(_, _, number) => {
+                agent.inbox.push_back(Item::Front(number, self.probe_client_network(position)))
+            }
             Event::PowerState(_, _, number) => {
                 agent.inbox.push_back(Item::PowerState(number, self.other_is_off(position)))
             }
-            Event::Tell(_, item) => agent.inbox.push_back(*item),
+            Event::Deliver(_, item) => agent.inbox.push_back(*item),
             Event::Device(_, _, number, done) => agent.inbox.push_back(Item::PowerOff(number, done)),
             _ => {}
         }
@@ -127,18 +129,18 @@ impl World {
         let letter = match agent.raft.leading() {
             Some(true) => 'q',
             Some(false) => 'L',
-            None if agent.raft.standing_for_election() => 'C',
+            None if agent.raft.is_candidate() => 'C',
             None => 'F',
         };
         if agent.raft.leading().is_some() {
-            self.checker.leads(self.now, term, me);
+            self.checker.check_single_leader(self.now, term, me);
         }
         let changed = self
             .machines
             .get_mut(position)
-            .is_some_and(|machine| std::mem::replace(&mut machine.raft_letter, letter) != letter);
+            .is_some_and(|machine| std::mem::replace(&mut machine.raft_role, letter) != letter);
         if changed {
-            self.note(Some(position), || format!("  raft is {letter} in term {term}"));
+            self.trace_line(Some(position), || format!("  raft is {letter} in term {term}"));
         }
     }
 
@@ -166,7 +168,7 @@ impl World {
             turns += 1;
             if turns > TURNS_MAX {
                 let id = VoterId(u8::try_from(position + 1).unwrap_or(0));
-                self.checker.stuck(self.now, format!("the core of {id} never comes to rest"));
+                self.checker.record_stall(self.now, format!("the core of {id} never comes to rest"));
                 break false;
             }
             match self.turn(position, &mut agent) {
@@ -185,14 +187,14 @@ impl World {
             Some(self.now + preemption)
         } else if agent.stopping && agent.core.is_drained() {
             machine.agent = Some(agent);
-            self.note(Some(position), || "! agent has stopped in an orderly way".to_owned());
+            self.trace_line(Some(position), || "! agent has stopped in an orderly way".to_owned());
             self.crash_agent(position);
             let back = self.timing.hold_ns();
             self.queue.push(self.now + back, Event::Start(position));
             return;
         } else if agent.restarting && !agent.stopping && agent.core.may_restart() {
             machine.agent = Some(agent);
-            self.leave_keeper(position);
+            self.exit_for_restart(position);
             return;
         } else {
             self.rest(position, &mut agent, now)
@@ -217,7 +219,7 @@ impl World {
             agent.idle_wakes += 1;
             if agent.idle_wakes > IDLE_WAKES_MAX {
                 let what = format!("the core of {} spins: its deadline stays in the past", machine.id);
-                self.checker.stuck(self.now, what);
+                self.checker.record_stall(self.now, what);
             }
         } else {
             agent.idle_wakes = 0;
@@ -265,8 +267,8 @@ impl World {
                 // `at` 0: the clock is read after the view, and maybe long after it.
                 let at = if at == 0 { machine.local(self.now) } else { at };
                 let commands: VecDeque<Command> = agent.core.step(at, &view).into();
-                if self.growth.is_some() && agent.core.is_started() {
-                    agent.raft.follow_members(agent.core.raft_members().1);
+                if self.third_member.is_some() && agent.core.is_started() {
+                    agent.raft.reconcile_members(agent.core.raft_members().1);
                 }
                 if commands.is_empty() {
                     return if agent.inbox.is_empty() { Turn::Rest } else { Turn::Again };
@@ -302,12 +304,12 @@ impl World {
 
     fn hand_over(&mut self, position: usize, agent: &mut Agent, now: Nanos, item: Item) {
         if !matches!(item, Item::Message(_, baton_cluster::message::Message::Report(_))) {
-            self.note(Some(position), || input_line(&item));
+            self.trace_line(Some(position), || input_line(&item));
         }
         match item {
             Item::Applied(index, entry) => {
                 if let Some(entry) = &entry
-                    && let Some(place) = agent.proposals.iter().position(|(open, _)| entry.comes_of(open))
+                    && let Some(place) = agent.proposals.iter().position(|(open, _)| entry.results_from(open))
                 {
                     agent.proposals.remove(place);
                 }
@@ -320,8 +322,8 @@ impl World {
             Item::Restore(state) => agent.core.restore(now, (*state).clone()),
             Item::Message(from, message) => agent.core.on_message(now, from, message),
             Item::Order(order) => {
-                if let Err(refused) = agent.core.on_order(now, order) {
-                    self.note(Some(position), || format!("  order refused: {refused}"));
+                if let Err(refused) = agent.core.on_request(now, order) {
+                    self.trace_line(Some(position), || format!("  order refused: {refused}"));
                 }
             }
             Item::Propose(entry) => {
@@ -341,9 +343,9 @@ impl World {
                     agent.core.begin_restart(now);
                 }
             }
-            Item::KeeperGone => self.keeper_gone(position, agent),
+            Item::RestartHelperGone => self.restart_helper_gone(position, agent),
             Item::Ask(ask, question) => {
-                let number = agent.core.on_ask(now, self.group_ids[0].clone(), ask);
+                let number = agent.core.on_storage_request(now, self.group_ids[0].clone(), ask);
                 agent.questions.insert(number, question);
             }
             Item::Fenced(writer, works) => {
@@ -354,9 +356,9 @@ impl World {
                 let outcome = if done { Ok(()) } else { Err("no answer".to_owned()) };
                 agent.core.on_power_off(now, number, outcome);
             }
-            Item::Front(number, probe) => agent.core.on_front_probe(now, number, probe),
+            Item::Front(number, probe) => agent.core.on_client_probe(now, number, probe),
             Item::PowerState(number, off) => agent.core.on_power_state(now, number, off),
-            Item::SeatRefused(number) => agent.core.on_seat_refused(now, number, "it runs again".to_owned()),
+            Item::SeatRefused(number) => agent.core.on_tie_breaker_refused(now, number, "it runs again".to_owned()),
             Item::CaughtUp(node, since) => agent.core.on_caught_up(now, &self.group_ids[0], node, since),
             Item::Shutdown => {
                 agent.stopping = true;
@@ -369,7 +371,7 @@ impl World {
         let Some(machine) = self.machines.get(position) else {
             return;
         };
-        self.checker.applied(self.now, machine.id, index, entry, agent.core.state());
+        self.checker.check_applied(self.now, machine.id, index, entry, agent.core.state());
         if agent.raft.entries() > self.log_max && agent.core.state().applied == index {
             agent.raft.compact(&std::rc::Rc::new(agent.core.state().clone()));
         }
@@ -385,9 +387,9 @@ enum Turn {
 
 /// What the core sees: also where the agent tells the pulse what to say.
 fn view_of(machine: &mut Machine, agent: &mut Agent, now: Instant) -> Option<View> {
-    let seat = seat_view(machine, agent);
+    let seat = tie_breaker_view(machine, agent);
     let kernel = machine.kernel.as_mut()?;
-    kernel.control.silent = agent.core.silent();
+    kernel.control.silent = agent.core.unreachable_mask();
     agent.raft_seen = agent.raft.status();
     let (leader, term, log_index) = agent.raft_seen;
     kernel.control.token += 1;
@@ -398,22 +400,22 @@ fn view_of(machine: &mut Machine, agent: &mut Agent, now: Instant) -> Option<Vie
     Some(View {
         routers: Vec::new(),
         now: machine.clock.local(now),
-        gained: machine.clock.gained(now, agent.core.hold_ns()),
+        clock_gain: machine.clock.gained(now, agent.core.hold_ns()),
         peers: kernel.view(),
         lease_end: kernel.control.lease_end,
         stalls: kernel.control.stalls,
-        front_up: machine.front_up,
-        spared: Vec::new(),
+        interfaces_up: machine.client_link_up,
+        unaffected_groups: Vec::new(),
         steers: machine.steers,
         // The core only tells it on.
         disk_hangs: false,
-        today: now / 1_000_000_000,
+        wall_clock: now / 1_000_000_000,
         configuration_differs: false,
         withholds_disputed_vips: false,
         cannot_fence: 0,
         kept_off: 0,
         raft: RaftView { leader, term, log_index },
-        seat,
+        tie_breaker: seat,
     })
 }
 

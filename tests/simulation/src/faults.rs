@@ -5,13 +5,13 @@
 
 use baton_cluster::{
     ids::{Role, VoterId},
-    message::Order,
+    message::AdminRequest,
 };
 
 use super::{
     clock::Instant,
     machine::Item,
-    network::Weather,
+    network::Conditions,
     random::Random,
     world::{Event, World},
 };
@@ -23,23 +23,23 @@ pub type Path = (u8, u8, usize);
 
 /// The end of a fault.
 #[derive(Clone, Debug)]
-pub enum Ends {
+pub enum FaultEnd {
     /// The paths pass again.
     Cut(Vec<Path>),
     /// A flapping path: it is cut again for a while, so many times more.
     Flap(Vec<Path>, u8),
     /// The weather is as it was.
-    Weather(Weather),
+    Conditions(Conditions),
     /// User space goes on.
     Pause(usize),
     /// The machine goes on.
     Stall(usize),
     /// The async part goes on.
-    Wedge(usize),
+    Hang(usize),
     /// The disk is fast again.
     Disk(usize),
     /// The front link is up again.
-    Front(usize),
+    ClientLink(usize),
     /// Resources start again.
     Starts(usize),
     /// The driver is preempted as seldom as before.
@@ -47,14 +47,14 @@ pub enum Ends {
     /// An orderly stop took too long: the agent is killed.
     Stop(usize, u64),
     /// Something that a moment provoked.
-    Strike(usize, Strike),
+    TargetedFault(usize, TargetedFault),
     /// Programs and pulses are preempted as seldom as before.
     Race(u64),
 }
 
 /// What a core has just done, and about whom.
 #[derive(Clone, Copy, Debug)]
-pub enum Moment {
+pub enum Trigger {
     /// It asked for a promise; the second is who was asked.
     Asking(VoterId, VoterId),
     /// It raised its floor.
@@ -64,20 +64,20 @@ pub enum Moment {
     /// It proposed a conclusion.
     Concluding(VoterId),
     /// It proposed to give a group up.
-    GivingUp,
+    Releasing,
     /// It proposed a move to a node.
     Preparing(VoterId),
     /// It proposed that a replica counts as up to date.
     CaughtUp,
     /// It proposed a change of voters or lease, or that one is settled.
-    Reforming,
+    ChangingMembership,
     /// One of two machines takes the third seat, or says who is alone.
-    Seating,
+    TakingTieBreaker,
 }
 
 /// Faults that can follow a moment.
 #[derive(Clone, Copy, Debug)]
-pub enum Strike {
+pub enum TargetedFault {
     /// The agent crashes and comes back soon.
     Agent,
     /// The machine crashes and comes back soon.
@@ -87,11 +87,11 @@ pub enum Strike {
     /// The machine is cut off.
     Isolate,
     /// It hears nobody.
-    Deaf,
+    DropIncoming,
     /// Its disk hangs.
     Disk,
     /// It is heard again by everybody.
-    Heard,
+    Reconnect,
     /// Its driver is preempted at nearly every point.
     Lag,
     /// Programs and pulses everywhere are preempted in their middle.
@@ -99,12 +99,12 @@ pub enum Strike {
     /// What it promises arrives late.
     Withhold,
     /// Its async part stands still for longer than the bound.
-    Wedge,
+    Hang,
 }
 
 /// What a seed leans to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Focus {
+pub enum FaultProfile {
     /// Everything alike.
     Everything,
     /// Paths that come and go around the length of a hold.
@@ -112,23 +112,23 @@ pub enum Focus {
     /// Crashes and quick restarts.
     Restarts,
     /// Orders, releases.
-    Orders,
+    Requests,
     /// Agents that live and do not act.
-    Wedges,
+    Hangs,
 }
 
 /// The plan.
-pub struct Plan {
+pub struct FaultPlan {
     /// Chance for faults alone.
     pub random: Random,
     /// What the seed leans to.
-    pub focus: Focus,
+    pub focus: FaultProfile,
     /// When the faults stop.
     pub until: Instant,
     /// In a thousand: how often a moment provokes a strike.
-    pub provoked: u64,
+    pub trigger_rate: u64,
     /// The weather between storms.
-    pub weather: Weather,
+    pub conditions: Conditions,
     /// How often the driver is preempted without a fault.
     pub preempted: u64,
     /// How often programs and pulses are preempted without a fault.
@@ -140,22 +140,22 @@ pub struct Plan {
 const EVERYTHING: &[u8] = b"icodpplwPPSWWAAMMDHFFRmmmsstnXzy";
 const FLAPPING: &[u8] = b"ffffffiodpcwPDHzz";
 const RESTARTS: &[u8] = b"AAAAMMMMAMidoPHDpWWcRzzzz";
-const ORDERS: &[u8] = b"mmmmmssFFFFRRtAAMPDHipnX";
-const WEDGES: &[u8] = b"WWWPPPSiodpAMDHczzyyy";
+const REQUESTS: &[u8] = b"mmmmmssFFFFRRtAAMPDHipnX";
+const HANGS: &[u8] = b"WWWPPPSiodpAMDHczzyyy";
 
 impl World {
     /// One fault begins, and the next is planned.
     pub fn fault(&mut self) {
-        if self.calm {
+        if self.faults_ended {
             return;
         }
         self.checker.statistics.faults += 1;
         let kinds = match self.plan.focus {
-            Focus::Everything => EVERYTHING,
-            Focus::Flapping => FLAPPING,
-            Focus::Restarts => RESTARTS,
-            Focus::Orders => ORDERS,
-            Focus::Wedges => WEDGES,
+            FaultProfile::Everything => EVERYTHING,
+            FaultProfile::Flapping => FLAPPING,
+            FaultProfile::Restarts => RESTARTS,
+            FaultProfile::Requests => REQUESTS,
+            FaultProfile::Hangs => HANGS,
         };
         let kind = kinds[self.plan.random.index(kinds.len())];
         let target = self.target();
@@ -169,29 +169,29 @@ impl World {
 
     fn inject(&mut self, kind: u8, target: usize) {
         let hold = self.timing.hold_ns();
-        let lasts = self.plan.random.spread(hold / 8, 6 * hold);
+        let duration = self.plan.random.spread(hold / 8, 6 * hold);
         let soon = self.plan.random.spread(hold / 20, 3 * hold);
         match kind {
-            b'i' => self.cut(self.around(target, true, true), lasts),
-            b'c' => self.cut(self.around(target, true, false), lasts),
-            b'o' => self.cut(self.around(target, false, true), lasts),
+            b'i' => self.cut(self.around(target, true, true), duration),
+            b'c' => self.cut(self.around(target, true, false), duration),
+            b'o' => self.cut(self.around(target, false, true), duration),
             b'd' => {
                 let other = self.other(target);
-                self.cut(self.between(target, other, false), lasts);
+                self.cut(self.between(target, other, false), duration);
             }
             b'p' => {
                 let other = self.other(target);
-                self.cut(self.between(target, other, true), lasts);
+                self.cut(self.between(target, other, true), duration);
             }
             b'l' => {
                 let link = self.plan.random.index(self.network.links());
                 let paths = self.all_paths().into_iter().filter(|path| path.2 == link).collect();
-                self.cut(paths, lasts);
+                self.cut(paths, duration);
             }
             b'w' => {
                 let side = self.plan.random.draw();
                 let paths = self.all_paths().into_iter().filter(|(a, b, _)| (side >> a) & 1 != (side >> b) & 1);
-                self.cut(paths.collect(), lasts);
+                self.cut(paths.collect(), duration);
             }
             b'f' => {
                 let paths = if self.plan.random.per_mille(500) {
@@ -202,152 +202,152 @@ impl World {
                     self.between(target, other, both)
                 };
                 let times = u8::try_from(self.plan.random.range(2, 8)).unwrap_or(2);
-                self.fault_ends(Ends::Flap(paths, times));
+                self.end_fault(FaultEnd::Flap(paths, times));
             }
-            b'z' => self.besiege(target),
-            b'y' => self.wedge_twice(target),
-            b'P' => self.pause(target, lasts),
+            b'z' => self.reduce_to_minimal_quorum(target),
+            b'y' => self.hang_twice(target),
+            b'P' => self.pause(target, duration),
             b'S' => {
-                self.note(Some(target), || "! machine stalls".to_owned());
+                self.trace_line(Some(target), || "! machine stalls".to_owned());
                 if let Some(machine) = self.machines.get_mut(target).filter(|machine| machine.powered) {
                     machine.stalled = true;
                 }
-                self.ends(lasts, Ends::Stall(target));
+                self.schedule_end(duration, FaultEnd::Stall(target));
             }
             b'W' => {
-                let lasts = self.plan.random.spread(hold, 2 * self.timing.wedge_ns + 6 * hold);
-                self.wedge(target, lasts);
+                let duration = self.plan.random.spread(hold, 2 * self.timing.wedge_ns + 6 * hold);
+                self.hang(target, duration);
             }
-            b'A' => self.strike_agent(target, soon),
-            b'M' => self.strike_machine(target, soon),
+            b'A' => self.crash_and_restart_agent(target, soon),
+            b'M' => self.crash_and_reboot(target, soon),
             b'D' => {
-                self.note(Some(target), || "! disk is slow".to_owned());
+                self.trace_line(Some(target), || "! disk is slow".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
                     machine.disk.latency = (500_000, hold / 2);
                 }
-                self.ends(4 * lasts, Ends::Disk(target));
+                self.schedule_end(4 * duration, FaultEnd::Disk(target));
             }
-            b'H' => self.hang_disk(target, lasts),
+            b'H' => self.hang_disk(target, duration),
             b'F' => {
-                self.note(Some(target), || "! front link down".to_owned());
+                self.trace_line(Some(target), || "! front link down".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
-                    machine.front_up = false;
+                    machine.client_link_up = false;
                 }
-                self.ends(lasts, Ends::Front(target));
+                self.schedule_end(duration, FaultEnd::ClientLink(target));
                 self.call(target, self.now);
             }
             b'R' => {
-                self.note(Some(target), || "! resources do not start".to_owned());
+                self.trace_line(Some(target), || "! resources do not start".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
                     machine.starts_fail = true;
                 }
-                self.ends(lasts, Ends::Starts(target));
+                self.schedule_end(duration, FaultEnd::Starts(target));
             }
-            b'm' => self.order_move(),
+            b'm' => self.request_move(),
             b's' => {
                 let node = VoterId(u8::try_from(target + 1).unwrap_or(1));
                 let on = self.plan.random.per_mille(400);
-                self.order(Order::Standby { node, on });
+                self.submit_request(AdminRequest::Standby { node, on });
             }
             b't' => {
-                self.note(Some(target), || "! agent is told to stop".to_owned());
-                self.queue.push(self.now, Event::Tell(target, Box::new(Item::Shutdown)));
+                self.trace_line(Some(target), || "! agent is told to stop".to_owned());
+                self.queue.push(self.now, Event::Deliver(target, Box::new(Item::Shutdown)));
                 let life = self.machines.get(target).map_or(0, |machine| machine.generation);
-                self.ends(8 * hold + soon, Ends::Stop(target, life));
+                self.schedule_end(8 * hold + soon, FaultEnd::Stop(target, life));
             }
-            b'n' => self.storm(lasts),
+            b'n' => self.storm(duration),
             _ => {
                 let before = self.machines.get(target).map_or(0, |machine| machine.preempted);
-                self.note(Some(target), || "! driver lags".to_owned());
+                self.trace_line(Some(target), || "! driver lags".to_owned());
                 if let Some(machine) = self.machines.get_mut(target) {
                     machine.preempted = 400;
                 }
-                self.ends(lasts, Ends::Preempted(target, before.min(self.plan.preempted)));
+                self.schedule_end(duration, FaultEnd::Preempted(target, before.min(self.plan.preempted)));
             }
         }
     }
 
     /// A fault ends (or, for some, goes into its next round).
-    pub fn fault_ends(&mut self, ends: Ends) {
+    pub fn end_fault(&mut self, ends: FaultEnd) {
         let hold = self.timing.hold_ns();
-        self.note(None, || format!("~ {}", describe(&ends)));
+        self.trace_line(None, || format!("~ {}", describe(&ends)));
         match ends {
-            Ends::Cut(paths) => self.uncut(&paths),
-            Ends::Flap(paths, times) => {
-                if times > 0 && !self.calm {
+            FaultEnd::Cut(paths) => self.uncut(&paths),
+            FaultEnd::Flap(paths, times) => {
+                if times > 0 && !self.faults_ended {
                     let cut = hold / 10 * self.plan.random.range(6, 16);
                     let whole = self.plan.random.spread(self.timing.interval_ns / 4, 3 * self.timing.interval_ns);
                     self.cut(paths.clone(), cut);
-                    self.ends(cut + whole, Ends::Flap(paths, times - 1));
+                    self.schedule_end(cut + whole, FaultEnd::Flap(paths, times - 1));
                 }
             }
-            Ends::Weather(weather) => self.network.weather = weather,
-            Ends::Pause(at) => {
+            FaultEnd::Conditions(conditions) => self.network.conditions = conditions,
+            FaultEnd::Pause(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.paused = false;
                 }
                 self.resume(at);
             }
-            Ends::Stall(at) => {
+            FaultEnd::Stall(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.stalled = false;
                 }
                 self.resume(at);
             }
-            Ends::Wedge(at) => {
+            FaultEnd::Hang(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
-                    machine.wedged = false;
+                    machine.hung = false;
                 }
                 self.resume(at);
             }
-            Ends::Disk(at) => {
+            FaultEnd::Disk(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.disk.latency = (50_000, 250_000);
                 }
             }
-            Ends::Front(at) => {
+            FaultEnd::ClientLink(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
-                    machine.front_up = true;
+                    machine.client_link_up = true;
                 }
                 self.call(at, self.now);
             }
-            Ends::Starts(at) => {
+            FaultEnd::Starts(at) => {
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.starts_fail = false;
                 }
             }
-            Ends::Preempted(at, before) => {
-                let before = if self.calm { 0 } else { before };
+            FaultEnd::Preempted(at, before) => {
+                let before = if self.faults_ended { 0 } else { before };
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.preempted = before;
                 }
             }
-            Ends::Stop(at, life) => {
+            FaultEnd::Stop(at, life) => {
                 let same = self.machines.get(at).is_some_and(|machine| machine.generation == life);
                 if same {
                     self.crash_agent(at);
                 }
                 self.queue.push(self.now + hold / 4, Event::Start(at));
             }
-            Ends::Strike(at, strike) => self.strike(at, strike),
-            Ends::Race(usual) => self.racy = if self.calm { 0 } else { usual },
+            FaultEnd::TargetedFault(at, strike) => self.inject_targeted(at, strike),
+            FaultEnd::Race(usual) => self.racy = if self.faults_ended { 0 } else { usual },
         }
     }
 
     /// Everything is mended, and every machine runs.
-    pub fn calm_down(&mut self) {
-        self.note(None, || "~ the faults stop".to_owned());
-        self.calm = true;
+    pub fn end_all_faults(&mut self) {
+        self.trace_line(None, || "~ the faults stop".to_owned());
+        self.faults_ended = true;
         self.network.heal();
-        self.network.weather = Weather::CALM;
+        self.network.conditions = Conditions::HEALTHY;
         self.network.channel_both_ways = false;
         self.racy = 0;
         for at in 0..self.machines.len() {
             if let Some(machine) = self.machines.get_mut(at) {
                 machine.stalled = false;
                 machine.paused = false;
-                machine.wedged = false;
-                machine.front_up = true;
+                machine.hung = false;
+                machine.client_link_up = true;
                 machine.starts_fail = false;
                 machine.preempted = 0;
                 machine.off = false;
@@ -359,62 +359,62 @@ impl World {
             self.start_agent(at);
             self.call(at, self.now);
         }
-        self.queue.push(self.now, Event::Look);
+        self.queue.push(self.now, Event::CheckRecovery);
     }
 
-    pub(super) fn wedge(&mut self, at: usize, lasts: u64) {
-        self.note(Some(at), || "! async part wedged".to_owned());
+    pub(super) fn hang(&mut self, at: usize, duration: u64) {
+        self.trace_line(Some(at), || "! async part wedged".to_owned());
         if let Some(machine) = self.machines.get_mut(at) {
-            machine.wedged = true;
+            machine.hung = true;
         }
-        self.ends(lasts, Ends::Wedge(at));
+        self.schedule_end(duration, FaultEnd::Hang(at));
     }
 
-    pub(super) fn strike_agent(&mut self, at: usize, back: u64) {
-        self.note(Some(at), || "! agent crashes".to_owned());
+    pub(super) fn crash_and_restart_agent(&mut self, at: usize, back: u64) {
+        self.trace_line(Some(at), || "! agent crashes".to_owned());
         self.crash_agent(at);
         self.queue.push(self.now + back, Event::Start(at));
     }
 
-    pub(super) fn strike_machine(&mut self, at: usize, back: u64) {
-        self.note(Some(at), || "! machine crashes".to_owned());
+    pub(super) fn crash_and_reboot(&mut self, at: usize, back: u64) {
+        self.trace_line(Some(at), || "! machine crashes".to_owned());
         self.crash_machine(at);
         self.queue.push(self.now + back, Event::Boot(at));
     }
 
-    pub(super) fn pause(&mut self, at: usize, lasts: u64) {
-        self.note(Some(at), || "! user space is paused".to_owned());
+    pub(super) fn pause(&mut self, at: usize, duration: u64) {
+        self.trace_line(Some(at), || "! user space is paused".to_owned());
         if let Some(machine) = self.machines.get_mut(at) {
             machine.paused = true;
         }
-        self.ends(lasts, Ends::Pause(at));
+        self.schedule_end(duration, FaultEnd::Pause(at));
     }
 
-    pub(super) fn hang_disk(&mut self, at: usize, lasts: u64) {
-        self.note(Some(at), || "! disk hangs".to_owned());
-        let until = self.now + lasts;
+    pub(super) fn hang_disk(&mut self, at: usize, duration: u64) {
+        self.trace_line(Some(at), || "! disk hangs".to_owned());
+        let until = self.now + duration;
         if let Some(machine) = self.machines.get_mut(at) {
             machine.disk.hangs_until = until;
         }
     }
 
-    fn order_move(&mut self) {
+    fn request_move(&mut self) {
         let nodes: Vec<VoterId> =
             self.voters.iter().filter(|(_, role)| *role == Role::Node).map(|(voter, _)| *voter).collect();
         let to = nodes[self.plan.random.index(nodes.len())];
         let group = self.group_ids[self.plan.random.index(self.group_ids.len())].clone();
-        self.order(Order::Move { group, to, force: false });
+        self.submit_request(AdminRequest::Move { group, to, force: false });
     }
 
     /// An operator gives an order somewhere.
-    pub fn order(&mut self, order: Order) {
+    pub fn submit_request(&mut self, order: AdminRequest) {
         let at = self.plan.random.index(self.machines.len());
-        self.note(Some(at), || format!("! operator: {order:?}"));
-        self.queue.push(self.now, Event::Tell(at, Box::new(Item::Order(order))));
+        self.trace_line(Some(at), || format!("! operator: {order:?}"));
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Order(order))));
     }
 
-    pub(super) fn ends(&mut self, after: u64, ends: Ends) {
-        self.queue.push(self.now + after, Event::Ends(ends));
+    pub(super) fn schedule_end(&mut self, after: u64, ends: FaultEnd) {
+        self.queue.push(self.now + after, Event::EndFault(ends));
     }
 
     fn other(&mut self, at: usize) -> usize {
@@ -427,7 +427,7 @@ impl World {
         let any = self.plan.random.index(self.machines.len());
         let slot = self.plan.random.index(self.group_ids.len());
         let group = self.checker.newest().and_then(|state| state.groups.get(&self.group_ids[slot]));
-        let leader = self.machines.iter().position(|machine| machine.raft_letter == 'L');
+        let leader = self.machines.iter().position(|machine| machine.raft_role == 'L');
         let chosen = match self.plan.random.below(10) {
             0..=3 => group.and_then(|group| group.owner).map(Self::position),
             4..=5 => leader,
@@ -438,15 +438,15 @@ impl World {
     }
 }
 
-fn describe(ends: &Ends) -> String {
+fn describe(ends: &FaultEnd) -> String {
     match ends {
-        Ends::Flap(_, left) => format!("a path flaps, {left} times left"),
-        Ends::Strike(at, strike) => format!("strike on {}: {strike:?}", at + 1),
-        Ends::Pause(at) => format!("{} goes on (user space)", at + 1),
-        Ends::Stall(at) => format!("{} goes on (machine)", at + 1),
-        Ends::Wedge(at) => format!("{} goes on (async part)", at + 1),
-        Ends::Front(at) => format!("{} has its front link back", at + 1),
-        Ends::Cut(_) => "a cut ends".to_owned(),
+        FaultEnd::Flap(_, left) => format!("a path flaps, {left} times left"),
+        FaultEnd::TargetedFault(at, strike) => format!("strike on {}: {strike:?}", at + 1),
+        FaultEnd::Pause(at) => format!("{} goes on (user space)", at + 1),
+        FaultEnd::Stall(at) => format!("{} goes on (machine)", at + 1),
+        FaultEnd::Hang(at) => format!("{} goes on (async part)", at + 1),
+        FaultEnd::ClientLink(at) => format!("{} has its front link back", at + 1),
+        FaultEnd::Cut(_) => "a cut ends".to_owned(),
         other => format!("{other:?}"),
     }
 }

@@ -3,7 +3,7 @@
 
 use baton_cluster::{
     ids::{Role, VoterId},
-    message::Order,
+    message::AdminRequest,
 };
 
 use super::{
@@ -15,63 +15,63 @@ use super::{
 };
 
 /// The third machine.
-pub struct Growth {
+pub struct ThirdMember {
     random: Random,
     /// Whether it is there, and the configuration names it.
     begun: bool,
     /// Whether it is removed again.
-    goes: bool,
+    is_removed_again: bool,
 }
 
-impl Growth {
+impl ThirdMember {
     /// That of a seed, in one world of four, and in all where a rule about it is left out.
-    pub fn of(seed: u64, left_out: Option<Mutation>) -> Option<Self> {
-        let grows = seed % 4 == 3 || left_out.is_some_and(Mutation::is_of_growth);
-        grows.then(|| Self { random: Random::new(seed, 13), begun: false, goes: seed % 8 == 7 })
+    pub fn of(seed: u64, mutation: Option<Mutation>) -> Option<Self> {
+        let grows = seed % 4 == 3 || mutation.is_some_and(Mutation::concerns_third_member);
+        grows.then(|| Self { random: Random::new(seed, 13), begun: false, is_removed_again: seed % 8 == 7 })
     }
 
     /// Whether it comes before the first fault, so that there is time for it to go.
     pub const fn is_early(&self) -> bool {
-        self.goes
+        self.is_removed_again
     }
 }
 
 impl World {
     /// The machines that the configuration names now.
-    pub fn named(&self) -> Vec<(VoterId, Role)> {
-        let all = self.growth.as_ref().is_none_or(|growth| growth.begun);
+    pub fn configured_voters(&self) -> Vec<(VoterId, Role)> {
+        let all = self.third_member.as_ref().is_none_or(|third_member| third_member.begun);
         self.voters.iter().filter(|(voter, _)| all || *voter != THIRD).copied().collect()
     }
 
     /// The next step on the way to three, or back.
-    pub fn grow(&mut self) {
-        let (calm, hold, third) = (self.calm, self.timing.hold_ns(), Self::position(THIRD));
+    pub fn advance_third_member(&mut self) {
+        let (calm, hold, third) = (self.faults_ended, self.timing.hold_ns(), Self::position(THIRD));
         let state = self.checker.newest().cloned().unwrap_or_default();
-        let Some(growth) = &mut self.growth else { return };
-        let next = self.now + growth.random.spread(hold / 4, 8 * hold);
-        if !std::mem::replace(&mut growth.begun, true) {
+        let Some(third_member) = &mut self.third_member else { return };
+        let next = self.now + third_member.random.spread(hold / 4, 8 * hold);
+        if !std::mem::replace(&mut third_member.begun, true) {
             self.machines[third].off = false;
             self.queue.push(self.now, Event::Boot(third));
         } else if state.pair().is_none() {
-            if calm || !growth.goes {
+            if calm || !third_member.is_removed_again {
                 return;
             }
-            self.order(Order::Voter { voter: THIRD, on: false });
+            self.submit_request(AdminRequest::Voter { voter: THIRD, on: false });
         } else {
             let behind = |machine: &Machine| {
                 machine.agent.as_ref().is_some_and(|agent| agent.core.settings().voters.len() < self.voters.len())
             };
             if let Some(at) = self.machines.iter().position(behind) {
-                if calm || growth.random.per_mille(700) {
-                    self.queue.push(self.now, Event::Tell(at, Box::new(Item::Restart)));
+                if calm || third_member.random.per_mille(700) {
+                    self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Restart)));
                 } else {
                     self.crash_agent(at);
                     self.queue.push(self.now + hold / 4, Event::Start(at));
                 }
             } else {
-                self.order(Order::Voter { voter: THIRD, on: true });
+                self.submit_request(AdminRequest::Voter { voter: THIRD, on: true });
             }
         }
-        self.queue.push(next, Event::Grow);
+        self.queue.push(next, Event::ThirdMember);
     }
 }

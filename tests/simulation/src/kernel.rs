@@ -14,14 +14,14 @@ use baton_cluster::{
 };
 use baton_ebpf::{
     lease::majority_stamp,
-    wire::{VOTERS_MAX, order},
+    wire::{VOTERS_MAX, sequence_number},
 };
 
 use super::{mutation::Mutation, network::LINKS_MAX};
 
 /// A heartbeat on the wire.
 #[derive(Clone, Copy, Debug)]
-pub struct Beat {
+pub struct Heartbeat {
     /// The sender.
     pub from: VoterId,
     /// Its incarnation.
@@ -59,7 +59,7 @@ pub struct Acknowledgement {
 
 /// What the pulse watches: the core is woken when any of it changes, never by a beat that says the same as the last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct PeerSummary {
     /// Of each peer, whether it is heard, and what its newest beat said: incarnation, lease, leader, term and last log index.
     peers: [(bool, Incarnation, bool, u8, u64, Index, u16); VOTERS_MAX],
     /// Whether this machine holds its lease.
@@ -69,7 +69,7 @@ pub struct News {
 /// A beat between the two halves of the program.
 #[derive(Clone, Copy, Debug)]
 pub struct InFlight {
-    beat: Beat,
+    heartbeat: Heartbeat,
     /// The clock, as the program read it at its start.
     at: Nanos,
 }
@@ -77,7 +77,7 @@ pub struct InFlight {
 impl InFlight {
     /// Whose beat it is.
     pub const fn from(&self) -> VoterId {
-        self.beat.from
+        self.heartbeat.from
     }
 }
 
@@ -89,7 +89,7 @@ struct Peer {
     seen: Nanos,
     /// Per link, the order of the newest beat.
     orders: [u64; LINKS_MAX],
-    newest: Option<Beat>,
+    newest: Option<Heartbeat>,
     token_since: Nanos,
     /// The newest stamp of this machine that the peer acknowledged.
     stamp: Nanos,
@@ -149,33 +149,36 @@ impl Kernel {
     }
 
     /// The first half of the program at a beat's arrival. `None`: nothing more to do with it.
-    pub fn beat_first(&mut self, link: usize, beat: Beat, now: Nanos) -> Option<InFlight> {
-        let peer = self.peers.get_mut(&beat.from)?;
-        if beat.order <= peer.orders[link] {
+    pub fn begin_heartbeat(&mut self, link: usize, heartbeat: Heartbeat, now: Nanos) -> Option<InFlight> {
+        let peer = self.peers.get_mut(&heartbeat.from)?;
+        if heartbeat.order <= peer.orders[link] {
             return None;
         }
-        peer.orders[link] = beat.order;
+        peer.orders[link] = heartbeat.order;
         peer.seen = peer.seen.max(now);
-        if peer.newest.is_none_or(|known| known.order < beat.order) {
-            if peer.newest.is_none_or(|known| known.incarnation != beat.incarnation || known.token != beat.token) {
+        if peer.newest.is_none_or(|known| known.order < heartbeat.order) {
+            if peer
+                .newest
+                .is_none_or(|known| known.incarnation != heartbeat.incarnation || known.token != heartbeat.token)
+            {
                 peer.token_since = now;
             }
-            peer.newest = Some(beat);
+            peer.newest = Some(heartbeat);
         }
-        (beat.gate_index >= peer.floor).then_some(InFlight { beat, at: now })
+        (heartbeat.gate_index >= peer.floor).then_some(InFlight { heartbeat, at: now })
     }
 
     /// The second half: exchange R, look at the floor again, answer.
     ///
     /// R takes the larger of two programs that run at once on two links: a plain exchange could set it back.
-    pub fn beat_second(&mut self, in_flight: InFlight) -> Option<Acknowledgement> {
-        let InFlight { beat, at } = in_flight;
-        let peer = self.peers.get_mut(&beat.from)?;
+    pub fn finish_heartbeat(&mut self, in_flight: InFlight) -> Option<Acknowledgement> {
+        let InFlight { heartbeat, at } = in_flight;
+        let peer = self.peers.get_mut(&heartbeat.from)?;
         peer.acknowledged = if self.mutation == Some(Mutation::PlainExchange) { at } else { peer.acknowledged.max(at) };
-        if beat.gate_index < peer.floor && self.mutation != Some(Mutation::SkipSecondFloorCheck) {
+        if heartbeat.gate_index < peer.floor && self.mutation != Some(Mutation::SkipSecondFloorCheck) {
             return None;
         }
-        Some(Acknowledgement { from: self.me, incarnation: beat.incarnation, stamp: beat.stamp })
+        Some(Acknowledgement { from: self.me, incarnation: heartbeat.incarnation, stamp: heartbeat.stamp })
     }
 
     /// An acknowledgement arrived. Returns whether the lease grew.
@@ -190,14 +193,14 @@ impl Kernel {
             return false;
         }
         peer.stamp = acknowledgement.stamp;
-        let end = self.earned();
+        let end = self.lease_from_acknowledgments();
         let grows = end > self.control.lease_end;
         self.control.lease_end = self.control.lease_end.max(end);
         grows
     }
 
     /// Until when the acknowledgements of the electorate are good; 0 without a majority.
-    fn earned(&self) -> Nanos {
+    fn lease_from_acknowledgments(&self) -> Nanos {
         if self.electorate.voters == self.me.bit() {
             // Nobody else has to acknowledge: the pulse renews.
             return 0;
@@ -228,18 +231,19 @@ impl Kernel {
         self.electorate = electorate;
         let before = self.control.lease_end;
         let keeps = electorate.voters == self.me.bit() || self.mutation == Some(Mutation::KeepLease);
-        self.control.lease_end = if keeps { before.max(self.earned()) } else { self.earned() };
+        self.control.lease_end =
+            if keeps { before.max(self.lease_from_acknowledgments()) } else { self.lease_from_acknowledgments() };
         self.control.lease_end > before
     }
 
     /// The beat that leaves now.
-    pub fn beat(&self, number: u64, now: Nanos) -> Beat {
+    pub fn heartbeat(&self, number: u64, now: Nanos) -> Heartbeat {
         let control = &self.control;
-        let late = self.mutation == Some(Mutation::BeatClaimsApplied);
-        Beat {
+        let late = self.mutation == Some(Mutation::HeartbeatClaimsApplied);
+        Heartbeat {
             from: self.me,
             incarnation: control.incarnation,
-            order: order(control.incarnation, number),
+            order: sequence_number(control.incarnation, number),
             stamp: now,
             gate_index: if late { control.applied } else { control.gate_index },
             holds_lease: now < control.lease_end,
@@ -252,16 +256,23 @@ impl Kernel {
     }
 
     /// What the pulse finds now. Who has said nothing for a hold, but for the time that this machine stood still, is not heard.
-    pub fn news(&self, now: Nanos, hold_ns: Nanos) -> News {
-        let mut news = News { holds_lease: now < self.control.lease_end, ..News::default() };
+    pub fn summary(&self, now: Nanos, hold_ns: Nanos) -> PeerSummary {
+        let mut summary = PeerSummary { holds_lease: now < self.control.lease_end, ..PeerSummary::default() };
         for (peer, row) in &self.peers {
-            if let Some(beat) = row.newest {
+            if let Some(heartbeat) = row.newest {
                 let heard = now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns;
-                news.peers[usize::from(peer.0) - 1] =
-                    (heard, beat.incarnation, beat.holds_lease, beat.leader, beat.term, beat.log_index, beat.silent);
+                summary.peers[usize::from(peer.0) - 1] = (
+                    heard,
+                    heartbeat.incarnation,
+                    heartbeat.holds_lease,
+                    heartbeat.leader,
+                    heartbeat.term,
+                    heartbeat.log_index,
+                    heartbeat.silent,
+                );
             }
         }
-        news
+        summary
     }
 
     /// Sets a floor.
@@ -281,21 +292,21 @@ impl Kernel {
         self.peers
             .iter()
             .map(|(&voter, row)| {
-                let view = row.newest.map_or_else(PeerView::default, |beat| PeerView {
-                    incarnation: beat.incarnation,
-                    holds_lease: beat.holds_lease,
-                    gate_index: beat.gate_index,
-                    log_index: beat.log_index,
-                    leader: (beat.leader != 0).then_some(VoterId(beat.leader)),
-                    term: beat.term,
-                    misses_me: beat.silent & self.me.bit() != 0,
+                let view = row.newest.map_or_else(PeerView::default, |heartbeat| PeerView {
+                    incarnation: heartbeat.incarnation,
+                    holds_lease: heartbeat.holds_lease,
+                    gate_index: heartbeat.gate_index,
+                    log_index: heartbeat.log_index,
+                    leader: (heartbeat.leader != 0).then_some(VoterId(heartbeat.leader)),
+                    term: heartbeat.term,
+                    cannot_reach_me: heartbeat.silent & self.me.bit() != 0,
                     ..PeerView::default()
                 });
                 let row_view = PeerView {
                     last_acknowledged: row.acknowledged,
                     floor: row.floor,
                     last_seen: row.seen,
-                    token_since: row.token_since,
+                    progress_changed_at: row.token_since,
                     ..view
                 };
                 (voter, row_view)

@@ -8,7 +8,7 @@
 use baton_cluster::{
     command::GateRole,
     ids::{MILLISECOND, Nanos, Role},
-    message::Order,
+    message::AdminRequest,
 };
 
 use super::{
@@ -27,21 +27,21 @@ const FAILURES_AT: u64 = 50;
 
 /// The state of a run with lasting faults.
 #[derive(Debug, Default)]
-pub struct Lasting {
+pub struct LastingFaults {
     tick: u64,
     /// The machines that do not count as healthy.
     failed: Vec<usize>,
     /// The machine that stalls for one tick in every so many.
     stalls: Option<(usize, u64)>,
     /// For each group, when it was last served, and when all healthy voters last named its server.
-    fine_at: Vec<(Nanos, Nanos)>,
+    last_ok: Vec<(Nanos, Nanos)>,
 }
 
 impl World {
     /// Begins the faults, once the cluster is healthy. Returns false if there are none to begin.
     pub fn begin_lasting(&mut self) -> bool {
         let Some(lasting) = self.lasting.as_mut().filter(|lasting| lasting.tick == 0) else { return false };
-        lasting.fine_at = vec![(self.now, self.now); self.group_ids.len()];
+        lasting.last_ok = vec![(self.now, self.now); self.group_ids.len()];
         // A TCP connection survives one-way loss only for a moment.
         self.network.channel_both_ways = true;
         let (random, count) = (&mut self.plan.random, self.machines.len());
@@ -76,20 +76,20 @@ impl World {
         let over = lasting.tick >= TICKS;
         self.lasting = Some(lasting);
         if over {
-            (self.plan.until, self.served_since, self.well_since) = (self.now, None, None);
-            self.calm_down();
+            (self.plan.until, self.served_since, self.healthy_since) = (self.now, None, None);
+            self.end_all_faults();
         } else {
             self.queue.push(self.now + TICK, Event::Lasting);
         }
     }
 
     /// The positions of the healthy machines that may own groups.
-    fn healthy_nodes(&self, lasting: &Lasting) -> Vec<usize> {
+    fn healthy_nodes(&self, lasting: &LastingFaults) -> Vec<usize> {
         let nodes = self.voters.iter().filter(|(_, role)| *role == Role::Node).map(|(id, _)| Self::position(*id));
         nodes.filter(|at| !lasting.failed.contains(at)).collect()
     }
 
-    fn fail_for_long(&mut self, lasting: &mut Lasting) {
+    fn fail_for_long(&mut self, lasting: &mut LastingFaults) {
         let at = self.target();
         if lasting.failed.contains(&at) || self.healthy_nodes(lasting) == [at] {
             return;
@@ -98,34 +98,36 @@ impl World {
         self.checker.statistics.faults += 1;
         let lasts = (TICKS - FAILURES_AT) * TICK;
         match self.plan.random.below(7) {
-            0 => self.strike_machine(at, lasts),
-            1 => self.strike_agent(at, lasts),
+            0 => self.crash_and_reboot(at, lasts),
+            1 => self.crash_and_restart_agent(at, lasts),
             2 => self.pause(at, lasts),
-            3 => self.wedge(at, lasts),
+            3 => self.hang(at, lasts),
             kind => self.cut(self.around(at, kind != 4, kind != 5), lasts),
         }
     }
 
-    fn operate(&mut self, lasting: &Lasting) {
+    fn operate(&mut self, lasting: &LastingFaults) {
         let nodes = self.healthy_nodes(lasting);
         let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
         let node = self.machines[at].id;
         match self.plan.random.below(3) {
             // The agent refuses a reload during a reload.
             0 if self.machines[at].agent.as_ref().is_some_and(|agent| agent.restarting) => {}
-            0 => self.queue.push(self.now, Event::Tell(at, Box::new(Item::Restart))),
-            1 => self.order(Order::Move { group: self.group_ids[slot].clone(), to: node, force: false }),
+            0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Restart))),
+            1 => {
+                self.submit_request(AdminRequest::Move { group: self.group_ids[slot].clone(), to: node, force: false })
+            }
             // The first healthy node stays eligible.
             _ => {
                 let on = at != nodes[0] && self.plan.random.per_mille(500);
-                self.order(Order::Standby { node, on });
+                self.submit_request(AdminRequest::Standby { node, on });
             }
         }
     }
 
-    fn check_oracles(&mut self, lasting: &mut Lasting) {
+    fn check_oracles(&mut self, lasting: &mut LastingFaults) {
         let bound = OUTAGE_MAX_NS + self.pair.as_ref().map_or(0, |pair| pair.longest_wait());
-        for (slot, (served_at, honest_at)) in lasting.fine_at.iter_mut().enumerate() {
+        for (slot, (served_at, honest_at)) in lasting.last_ok.iter_mut().enumerate() {
             let id = &self.group_ids[slot];
             let serves = |at: &usize| {
                 let started = matches!(self.running(*at, slot), Some(Running::Started(_)));
@@ -146,9 +148,11 @@ impl World {
             }
             if self.now - *served_at > bound {
                 let why = witness.and_then(|core| core.explain(id));
-                self.checker.stuck(self.now, format!("{id} is not served although a majority is healthy: {why:?}"));
+                self.checker
+                    .record_stall(self.now, format!("{id} is not served although a majority is healthy: {why:?}"));
             } else if self.now - *honest_at > HONEST_WITHIN {
-                self.checker.stuck(self.now, format!("a healthy voter does not name {server:?} as the owner of {id}"));
+                self.checker
+                    .record_stall(self.now, format!("a healthy voter does not name {server:?} as the owner of {id}"));
             }
         }
     }

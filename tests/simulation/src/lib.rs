@@ -15,6 +15,7 @@
 //! A machine that stalls as a whole keeps its clock running, as CLOCK_BOOTTIME does in a suspend. A virtual machine whose clock
 //! stands still while it is paused may keep its lease after it resumes; docs/internals/safety.md says so, and this is not simulated.
 
+mod admin_flags;
 mod carry;
 mod checker;
 pub mod clock;
@@ -26,6 +27,7 @@ pub mod kernel;
 mod lasting;
 mod log;
 mod machine;
+mod membership;
 mod mutation;
 mod network;
 mod pair;
@@ -33,13 +35,11 @@ mod queue;
 pub mod raft;
 mod random;
 mod recovery;
-mod reforms;
 mod restarts;
 mod runner;
 mod setup;
 mod storage;
-mod strikes;
-mod switches;
+mod targeted_faults;
 mod trace;
 mod world;
 
@@ -110,13 +110,13 @@ pub fn run_once(seed: u64, options: &Options, trace: bool) -> Report {
     {
         world.now = at;
         world.checker.statistics.events += 1;
-        world.happen(event);
+        world.dispatch(event);
         if world.checker.statistics.events > EVENTS_MAX {
-            world.checker.stuck(at, "the simulation does not come to an end".to_owned());
+            world.checker.record_stall(at, "the simulation does not come to an end".to_owned());
         }
     }
     if let Some(violation) = world.checker.violation.clone() {
-        world.note(None, || format!("VIOLATION {}", violation.what));
+        world.trace_line(None, || format!("VIOLATION {}", violation.description));
     }
     Report {
         seed,

@@ -8,19 +8,19 @@ use baton_cluster::{
     core::Core,
     entry::{Entry, Writer},
     ids::{Epoch, Index, Nanos, Role, VoterId},
-    message::{Message, Order},
+    message::{AdminRequest, Message},
     state::State,
-    storage_questions::Ask,
+    storage_requests::StorageRequest,
     view::View,
 };
 
 use super::{
     clock::{Clock, Instant},
     disk::Disk,
-    kernel::{Kernel, News},
+    kernel::{Kernel, PeerSummary},
     raft::Raft,
-    restarts::Keeper,
-    storage::Question,
+    restarts::RestartHelper,
+    storage::PendingQuery,
     world::{Event, Outcome},
 };
 
@@ -46,11 +46,11 @@ pub struct Machine {
     /// User space stands still, the kernel side goes on.
     pub paused: bool,
     /// The async part of the agent stands still, its pulse goes on.
-    pub wedged: bool,
+    pub hung: bool,
     /// The peers to which its kernel can steer.
     pub steers: u16,
     /// The front link.
-    pub front_up: bool,
+    pub client_link_up: bool,
     /// Whether starts of resources fail here now.
     pub starts_fail: bool,
     /// Chances in a thousand that the driver is preempted at a point where it can be.
@@ -64,9 +64,9 @@ pub struct Machine {
     /// The agent, while it runs.
     pub agent: Option<Box<Agent>>,
     /// What beats for an agent that restarts.
-    pub keeper: Option<Keeper>,
+    pub restart_helper: Option<RestartHelper>,
     /// What runs of the groups of an agent that restarts.
-    pub left: BTreeMap<usize, Running>,
+    pub adoptable: BTreeMap<usize, Running>,
     /// Whether its power is off until somebody switches it on.
     pub off: bool,
     /// Whether it may fence the other one of two.
@@ -74,7 +74,7 @@ pub struct Machine {
     /// Grows with every start and end of the agent; events of an earlier one are void.
     pub generation: u64,
     /// What raft is, for the trace.
-    pub raft_letter: char,
+    pub raft_role: char,
     /// Whether no agent runs, for the trace.
     pub agent_gone: bool,
     /// What waits for the machine to go on.
@@ -94,7 +94,7 @@ impl Machine {
     }
 
     /// Keeps an event for later.
-    pub fn keep(&mut self, event: Event) {
+    pub fn defer(&mut self, event: Event) {
         if self.backlog.len() < BACKLOG_MAX || !event.is_packet() {
             self.backlog.push(event);
         }
@@ -112,7 +112,7 @@ pub enum Item {
     /// A message of another core.
     Message(VoterId, Message),
     /// An operator's order.
-    Order(Order),
+    Order(AdminRequest),
     /// An entry that somebody proposes here.
     Propose(Entry),
     /// A proposal that came to nothing, as far as is known.
@@ -124,13 +124,13 @@ pub enum Item {
     /// The agent is to restart.
     Restart,
     /// The keeper has ended by itself.
-    KeeperGone,
+    RestartHelperGone,
     /// The storage here, or its driver, asks the log.
-    Ask(Ask, Question),
+    Ask(StorageRequest, PendingQuery),
     /// A node was fenced, or could not be.
     Fenced(Writer, bool),
     /// The result of a probe of the client network.
-    Front(u64, baton_cluster::pair::FrontProbe),
+    Front(u64, baton_cluster::pair::ClientProbe),
     /// Whether the other machine is off.
     PowerState(u64, bool),
     /// The device has answered about the other machine's power: it is off, or it failed.
@@ -186,11 +186,11 @@ pub struct Agent {
     /// What the executor does, per group.
     pub running: BTreeMap<usize, Running>,
     /// The number of the next beat.
-    pub beat: u64,
+    pub heartbeat: u64,
     /// When the pulse is due (local).
     pub pulse_due: Nanos,
     /// What the pulse found when it last looked.
-    pub news: News,
+    pub news: PeerSummary,
     /// What raft said of itself in the core's last view.
     pub raft_seen: (Option<VoterId>, u64, Index),
     /// Whether the service manager has asked it to stop.
@@ -200,7 +200,7 @@ pub struct Agent {
     /// Whether a keeper beats for it, and the gates are those of before its start.
     pub adopting: bool,
     /// What the log was asked, by the core's numbers.
-    pub questions: BTreeMap<u64, Question>,
+    pub questions: BTreeMap<u64, PendingQuery>,
     /// Wake-ups by a deadline that led to nothing, in a row at one instant of the clock.
     pub idle_wakes: u32,
 }

@@ -12,9 +12,9 @@ pub enum Mutation {
     /// Kernel: of two programs on two links the later one may set R back.
     PlainExchange,
     /// Pulse: beats claim the newest applied entry instead of the one whose effect is in the gate (rule 1).
-    BeatClaimsApplied,
+    HeartbeatClaimsApplied,
     /// Keeper: its beats claim the newest entry there is instead of the one whose effect is in the gate (rule 10).
-    KeeperClaimsNewest,
+    RestartHelperClaimsNewest,
     /// Executor: a client writes to the storage before the log has its claim (rule 11).
     StartUnclaimed,
     /// Watchdog: the agent feeds it as long as it lives (rule 11).
@@ -38,8 +38,8 @@ impl Mutation {
     pub const KERNEL: [(&'static str, Self); 12] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
-        ("beat_claims_applied", Self::BeatClaimsApplied),
-        ("keeper_claims_newest", Self::KeeperClaimsNewest),
+        ("beat_claims_applied", Self::HeartbeatClaimsApplied),
+        ("keeper_claims_newest", Self::RestartHelperClaimsNewest),
         ("keep_lease", Self::KeepLease),
         ("orphan_keeps_gates", Self::OrphanKeepsGates),
         ("start_unclaimed", Self::StartUnclaimed),
@@ -57,18 +57,18 @@ impl Mutation {
     }
 
     /// Whether it is a rule about changes of voters and lease (rule 9).
-    pub fn is_of_reforms(self) -> bool {
-        let of_core = ["skip_settled", "skip_change_conclusion", "shorten_at_once"];
-        matches!(self, Self::Core(name) if of_core.contains(&name)) || self == Self::KeepLease
+    pub fn concerns_membership(self) -> bool {
+        let core_rules = ["skip_settled", "skip_change_conclusion", "shorten_at_once"];
+        matches!(self, Self::Core(name) if core_rules.contains(&name)) || self == Self::KeepLease
     }
 
     /// Whether it is a rule about a third machine for two (rule 12).
-    pub fn is_of_growth(self) -> bool {
+    pub fn concerns_third_member(self) -> bool {
         self == Self::Core("keep_own_lease")
     }
 
     /// The core's switches for it.
-    pub fn switches(self) -> Mutations {
+    pub fn core_mutations(self) -> Mutations {
         match self {
             Self::Core(name) => Mutations::for_simulation(name).unwrap_or_default(),
             _ => Mutations::default(),

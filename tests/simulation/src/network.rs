@@ -14,7 +14,7 @@ const MILLISECOND: u64 = 1_000_000;
 
 /// What an undisturbed and a disturbed network do to a packet.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Conditions {
     /// Shortest delay of a copy.
     pub delay_min: u64,
     /// Longest ordinary delay.
@@ -29,9 +29,9 @@ pub struct Weather {
     pub straggle_max: u64,
 }
 
-impl Weather {
+impl Conditions {
     /// A quiet network.
-    pub const CALM: Self = Self {
+    pub const HEALTHY: Self = Self {
         delay_min: 20 * MICROSECOND,
         delay_max: 300 * MICROSECOND,
         loss: 0,
@@ -47,7 +47,7 @@ pub struct Network {
     /// How many faults cut this way of this pair on this link.
     cuts: [[[u8; LINKS_MAX]; MACHINES_MAX]; MACHINES_MAX],
     /// What happens to packets now.
-    pub weather: Weather,
+    pub conditions: Conditions,
     /// Whether the channel needs both directions (a TCP connection whose acknowledgements are lost soon stands still).
     pub channel_both_ways: bool,
     random: Random,
@@ -59,7 +59,7 @@ impl Network {
         Self {
             links,
             cuts: [[[0; LINKS_MAX]; MACHINES_MAX]; MACHINES_MAX],
-            weather: Weather::CALM,
+            conditions: Conditions::HEALTHY,
             channel_both_ways: false,
             random,
         }
@@ -86,21 +86,21 @@ impl Network {
     }
 
     fn delay(&mut self) -> u64 {
-        let weather = self.weather;
-        if self.random.per_mille(weather.straggle) {
-            self.random.spread(weather.delay_max, weather.straggle_max)
+        let conditions = self.conditions;
+        if self.random.per_mille(conditions.straggle) {
+            self.random.spread(conditions.delay_max, conditions.straggle_max)
         } else {
-            self.random.range(weather.delay_min, weather.delay_max)
+            self.random.range(conditions.delay_min, conditions.delay_max)
         }
     }
 
     /// When the copies of a datagram arrive: none, one or two instants.
     pub fn datagram(&mut self, now: Instant, from: u8, to: u8, link: usize) -> [Option<Instant>; 2] {
-        if !self.passes(from, to, link) || self.random.per_mille(self.weather.loss) {
+        if !self.passes(from, to, link) || self.random.per_mille(self.conditions.loss) {
             return [None, None];
         }
         let first = now + self.delay();
-        let second = self.random.per_mille(self.weather.duplicate).then(|| now + self.delay());
+        let second = self.random.per_mille(self.conditions.duplicate).then(|| now + self.delay());
         [Some(first), second]
     }
 
@@ -113,14 +113,14 @@ impl Network {
             }
             let mut at = now + self.delay();
             // A lost segment is sent again after the retransmission timeout.
-            while self.random.per_mille(self.weather.loss.min(900)) && at < now + 400 * MILLISECOND {
+            while self.random.per_mille(self.conditions.loss.min(900)) && at < now + 400 * MILLISECOND {
                 at += self.random.range(MILLISECOND, 40 * MILLISECOND);
             }
             first = Some(first.map_or(at, |known| known.min(at)));
         }
         match first {
             Some(at) => {
-                let late = self.random.per_mille(self.weather.duplicate / 4);
+                let late = self.random.per_mille(self.conditions.duplicate / 4);
                 [first, late.then(|| at + self.random.spread(MILLISECOND, 300 * MILLISECOND))]
             }
             // A connection that outlives the cut delivers what it had queued.

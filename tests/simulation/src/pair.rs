@@ -6,11 +6,11 @@
 use baton_cluster::{
     command::GateRole,
     ids::{Nanos, VoterId},
-    pair::{ClientSide, FrontProbe, PairCommand, PairSettings, SeatView, ThirdVote},
+    pair::{ClientProbe, ClientSide, PairCommand, PairSettings, ThirdVote, TieBreakerView},
 };
 
 use super::{
-    faults::Moment,
+    faults::Trigger,
     machine::{Agent, Item, Machine},
     mutation::Mutation,
     random::Random,
@@ -22,7 +22,7 @@ pub struct Pair {
     random: Random,
     /// The longest that a fence takes.
     fence_ns: Nanos,
-    patience_ns: Nanos,
+    timeout_ns: Nanos,
     /// Whether a device only switches off, or on again as well.
     reboots: bool,
     /// Whether the client network has a gateway to probe.
@@ -34,19 +34,19 @@ impl Pair {
     pub fn of(seed: u64, hold_ns: Nanos) -> Self {
         let mut random = Random::new(seed, 12);
         let (fence_ns, reboots) = (random.range(4, 12) * hold_ns, random.per_mille(500));
-        Self { fence_ns, patience_ns: random.range(2, 5) * hold_ns, reboots, gateway: random.per_mille(500), random }
+        Self { fence_ns, timeout_ns: random.range(2, 5) * hold_ns, reboots, gateway: random.per_mille(500), random }
     }
 
     /// The longest that a healthy node waits for its turn and for the fence.
     pub const fn longest_wait(&self) -> Nanos {
-        2 * (self.patience_ns + self.fence_ns)
+        2 * (self.timeout_ns + self.fence_ns)
     }
 
     /// What a machine is told of it.
     pub fn settings(&self, me: VoterId) -> PairSettings {
         // The turns must be further apart than the device's time, even if one of them is the early one.
-        let fence_ns = self.fence_ns + self.patience_ns;
-        PairSettings { other: other(me), early_ns: self.patience_ns * 5 / 8, patience_ns: self.patience_ns, fence_ns }
+        let fence_ns = self.fence_ns + self.timeout_ns;
+        PairSettings { other: other(me), early_ns: self.timeout_ns * 5 / 8, first_turn_ns: self.timeout_ns, fence_ns }
     }
 }
 
@@ -56,16 +56,16 @@ pub const fn other(me: VoterId) -> VoterId {
 }
 
 /// What the core of a machine sees of the seat.
-pub fn seat_view(machine: &Machine, agent: &Agent) -> SeatView {
+pub fn tie_breaker_view(machine: &Machine, agent: &Agent) -> TieBreakerView {
     let (third, may_fence) = (agent.raft.third(), machine.permitted);
-    let Some(seating) = agent.raft.seating().filter(|_| third != ThirdVote::Machine) else {
-        return SeatView { third, may_fence, ..SeatView::default() };
+    let Some(seating) = agent.raft.record().filter(|_| third != ThirdVote::Machine) else {
+        return TieBreakerView { third, may_fence, ..TieBreakerView::default() };
     };
-    SeatView {
+    TieBreakerView {
         third,
-        mine: agent.raft.has_seat(),
+        mine: agent.raft.has_tie_breaker(),
         alone: seating.alone(),
-        other_start: seating.start(other(machine.id)),
+        other_incarnation: seating.incarnation(other(machine.id)),
         may_fence,
     }
 }
@@ -74,25 +74,25 @@ impl World {
     /// What the core asks of the shell.
     pub fn carry_out_pair(&mut self, position: usize, agent: &mut Agent, command: PairCommand) {
         let Some(machine) = self.machines.get_mut(position) else { return };
-        let (id, life) = (machine.id, machine.generation);
+        let (id, generation) = (machine.id, machine.generation);
         match command {
             PairCommand::Permit(on) => machine.permitted = on,
-            PairCommand::ProbeFront(number) => {
+            PairCommand::ProbeClientNetwork(number) => {
                 let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::Front(position, life, number));
+                self.queue.push(self.now + takes, Event::ProbeDone(position, generation, number));
             }
             PairCommand::QueryPower(number) => {
                 let takes = self.random.spread(self.timing.interval_ns, 2 * self.timing.hold_ns());
-                self.queue.push(self.now + takes, Event::PowerState(position, life, number));
+                self.queue.push(self.now + takes, Event::PowerState(position, generation, number));
             }
-            PairCommand::Fence(number) => self.ask_device(position, life, number),
-            PairCommand::TakeSeat(number, incarnation, _) => {
-                self.provoke(position, Moment::Seating);
-                if !agent.raft.take_seat(other(id), incarnation) {
+            PairCommand::Fence(number) => self.request_power_off(position, generation, number),
+            PairCommand::TakeTieBreaker(number, incarnation, _) => {
+                self.trigger(position, Trigger::TakingTieBreaker);
+                if !agent.raft.take_tie_breaker(other(id), incarnation) {
                     agent.inbox.push_back(Item::SeatRefused(number));
                 }
             }
-            PairCommand::SwitchOn => {
+            PairCommand::PowerOn => {
                 let at = Self::position(other(id));
                 if let Some(machine) = self.machines.get_mut(at) {
                     machine.off = false;
@@ -104,9 +104,9 @@ impl World {
     }
 
     /// A fence is on its way.
-    fn ask_device(&mut self, position: usize, life: u64, number: u64) {
+    fn request_power_off(&mut self, position: usize, generation: u64, number: u64) {
         let unverified = self.mutation == Some(Mutation::FenceUnverified);
-        let calm = self.calm;
+        let calm = self.faults_ended;
         let Some(pair) = self.pair.as_mut() else { return };
         let longest = pair.fence_ns;
         let acts = self.now + pair.random.spread(longest / 100, longest / 2);
@@ -122,16 +122,16 @@ impl World {
         };
         let target = Self::position(other(VoterId(u8::try_from(position + 1).unwrap_or(1))));
         if let Some(at) = acts {
-            self.queue.push(at, Event::Cut(target));
+            self.queue.push(at, Event::PowerCut(target));
         }
-        self.queue.push(answer.0, Event::Device(position, life, number, answer.1));
+        self.queue.push(answer.0, Event::Device(position, generation, number, answer.1));
     }
 
     /// A device cuts a machine's power.
     pub fn cut_power(&mut self, position: usize) {
-        self.note(Some(position), || "! its power is cut".to_owned());
+        self.trace_line(Some(position), || "! its power is cut".to_owned());
         self.crash_machine(position);
-        let reboots = self.pair.as_ref().is_some_and(|pair| pair.reboots) || self.calm;
+        let reboots = self.pair.as_ref().is_some_and(|pair| pair.reboots) || self.faults_ended;
         let back = self.now + self.random.spread(self.timing.hold_ns(), 8 * self.timing.hold_ns());
         if let Some(machine) = self.machines.get_mut(position) {
             machine.off = !reboots;
@@ -142,21 +142,21 @@ impl World {
     }
 
     /// Whether anybody answers on the front for what the other machine owns.
-    pub fn probe_front(&self, position: usize) -> FrontProbe {
+    pub fn probe_client_network(&self, position: usize) -> ClientProbe {
         let answers = |machine: &Machine| {
             let serves = |slot| matches!(machine.role(slot, self.now), GateRole::Owner { .. });
             // The periodic stalls of a run with lasting faults are shorter than a probe.
             let runs = machine.powered && (!machine.stalled || self.lasting.is_some());
-            machine.front_up && runs && (0..self.group_ids.len()).any(serves)
+            machine.client_link_up && runs && (0..self.group_ids.len()).any(serves)
         };
-        let asks = self.machines.get(position).is_some_and(|machine| machine.front_up);
+        let asks = self.machines.get(position).is_some_and(|machine| machine.client_link_up);
         let answered = self.machines.iter().enumerate().any(|(at, machine)| at != position && answers(machine));
         let client_side = match (asks, self.pair.as_ref().is_some_and(|pair| pair.gateway)) {
             (true, true) => ClientSide::Proven,
             (true, false) => ClientSide::Traffic,
             (false, _) => ClientSide::Unreachable,
         };
-        FrontProbe { vip_answered: Some(asks && answered), client_side }
+        ClientProbe { vip_answered: Some(asks && answered), client_side }
     }
 
     /// Whether the other machine of the pair has no power.

@@ -20,7 +20,7 @@ use baton_cluster::{
     entry::Entry,
     ids::{Index, Nanos, VoterId},
     pair::ThirdVote,
-    state::{Seating, State},
+    state::{State, TieBreakerState},
 };
 
 use super::{
@@ -31,17 +31,17 @@ use super::{
 mod election;
 pub mod members;
 mod message;
-mod question;
-mod seat;
+mod pre_vote;
+mod tie_breaker;
 
 pub use message::{Output, RaftMessage};
-use question::Question;
-use seat::Seat;
+use pre_vote::PreVote;
+use tie_breaker::TieBreaker;
 
 const ROWS: usize = VoterId::MAX as usize + 1;
 
 #[derive(Clone, Debug)]
-enum Standing {
+enum RaftRole {
     Follower,
     Candidate { granted: u16 },
     Leader { next: [Index; ROWS], matched: [Index; ROWS], first_write: u64, quiet: bool },
@@ -56,15 +56,15 @@ pub struct Raft {
     voted: Option<VoterId>,
     log: Log,
     commit: Index,
-    handed: Index,
-    standing: Standing,
-    question: Question,
+    applied: Index,
+    role: RaftRole,
+    pre_vote: PreVote,
     /// In a cluster of two machines, on these.
-    seat: Option<Seat>,
+    tie_breaker: Option<TieBreaker>,
     /// Whether the cluster is, or was, two machines.
     of_pair: bool,
     leader: Option<VoterId>,
-    heard: Nanos,
+    leader_seen: Nanos,
     /// The number of the last write asked for, and of the last one done.
     writes: u64,
     durable: u64,
@@ -84,23 +84,23 @@ impl Raft {
             voted: disk.voted,
             log: disk.log.clone(),
             commit: disk.committed.min(disk.log.last().0).max(disk.log.base().0),
-            handed: 0,
-            standing: Standing::Follower,
-            question: Question::default(),
-            seat: None,
+            applied: 0,
+            role: RaftRole::Follower,
+            pre_vote: PreVote::default(),
+            tie_breaker: None,
             of_pair: false,
             leader: None,
-            heard: 0,
+            leader_seen: 0,
             writes: 0,
             durable: 0,
             waiting: Vec::new(),
             outputs: Vec::new(),
         };
         if let Some(state) = raft.log.snapshot() {
-            raft.handed = raft.log.base().0;
+            raft.applied = raft.log.base().0;
             raft.outputs.push(Output::Restore(state));
         }
-        raft.hand_out();
+        raft.apply_committed();
         raft
     }
 
@@ -108,9 +108,9 @@ impl Raft {
     pub fn of_pair(mut self, mutation: Option<Mutation>) -> Self {
         self.of_pair = true;
         if self.me != members::THIRD {
-            self.seat = Some(Seat { seating: Seating::default(), taking: None, mutation });
+            self.tie_breaker = Some(TieBreaker { record: TieBreakerState::default(), taking: None, mutation });
         }
-        self.read_seating();
+        self.reload_tie_breaker();
         self
     }
 
@@ -126,15 +126,15 @@ impl Raft {
 
     /// Whether this machine leads, and whether it has stepped aside.
     pub const fn leading(&self) -> Option<bool> {
-        match self.standing {
-            Standing::Leader { quiet, .. } => Some(quiet),
+        match self.role {
+            RaftRole::Leader { quiet, .. } => Some(quiet),
             _ => None,
         }
     }
 
     /// Whether this machine waits for votes.
-    pub const fn standing_for_election(&self) -> bool {
-        matches!(self.standing, Standing::Candidate { .. })
+    pub const fn is_candidate(&self) -> bool {
+        matches!(self.role, RaftRole::Candidate { .. })
     }
 
     /// The entries in the log that no snapshot holds.
@@ -144,29 +144,29 @@ impl Raft {
 
     /// The log up to an applied index becomes a snapshot.
     pub fn compact(&mut self, state: &Rc<State>) {
-        if self.log.compact(state.applied.min(self.handed), state) {
+        if self.log.compact(state.applied.min(self.applied), state) {
             self.write(Write::Compact(state.applied, Rc::clone(state)));
         }
     }
 
     /// A leader stops its heartbeats.
     pub fn step_aside(&mut self) {
-        if let Standing::Leader { quiet, .. } = &mut self.standing {
+        if let RaftRole::Leader { quiet, .. } = &mut self.role {
             *quiet = true;
         }
     }
 
     /// Nobody took over: the leader goes on.
     pub fn resume(&mut self) {
-        if let Standing::Leader { quiet, .. } = &mut self.standing {
+        if let RaftRole::Leader { quiet, .. } = &mut self.role {
             *quiet = false;
         }
     }
 
     /// Appends a proposal, when this machine leads.
     pub fn propose(&mut self, entry: Entry) -> Result<(), Entry> {
-        let others = matches!(&entry, Entry::Seat(what) if !what.is_for(self.me));
-        if others || !matches!(self.standing, Standing::Leader { .. }) {
+        let others = matches!(&entry, Entry::TieBreaker(what) if !what.may_be_appended_by(self.me));
+        if others || !matches!(self.role, RaftRole::Leader { .. }) {
             return Err(entry);
         }
         self.append(Some(entry));
@@ -176,7 +176,7 @@ impl Raft {
 
     /// The leader's heartbeat, when due.
     pub fn tick(&mut self) {
-        if matches!(self.standing, Standing::Leader { quiet: false, .. }) {
+        if matches!(self.role, RaftRole::Leader { quiet: false, .. }) {
             self.replicate_all();
         }
     }
@@ -191,7 +191,7 @@ impl Raft {
                 match message {
                     // The seat's own vote.
                     RaftMessage::Voted { term, granted } if to == self.me => {
-                        self.on_voted(VoterId(0), term, granted && self.has_seat());
+                        self.on_voted(VoterId(0), term, granted && self.has_tie_breaker());
                     }
                     message => self.outputs.push(Output::Send(to, message)),
                 }
@@ -200,12 +200,12 @@ impl Raft {
             }
         }
         let me = usize::from(self.me.0);
-        if let Standing::Leader { matched, first_write, .. } = &mut self.standing
+        if let RaftRole::Leader { matched, first_write, .. } = &mut self.role
             && write >= *first_write
         {
             matched[me] = matched[me].max(last);
             self.advance();
-            if self.seat.is_some() {
+            if self.tie_breaker.is_some() {
                 self.replicate_all();
             }
         }
@@ -214,32 +214,32 @@ impl Raft {
     /// A message arrived.
     pub fn message(&mut self, now: Nanos, from: VoterId, message: RaftMessage) {
         self.yield_to(from);
-        if self.is_shut(from) {
+        if self.is_ignored(from) {
             return;
         }
         match message {
             RaftMessage::Append { term, previous, entries, commit } => {
-                if self.follow(now, from, term) {
+                if self.accept_leader(now, from, term) {
                     self.on_append(from, previous, &entries, commit);
                 }
             }
             RaftMessage::Appended { term, matched, index } => self.on_appended(from, term, matched, index),
-            RaftMessage::WouldVote { question, last } => {
+            RaftMessage::PreVote { number: question, last } => {
                 let (index, term) = self.log.last();
                 let granted = last >= (term, index) && !(self.is_alone() && self.is_partner(from));
-                self.outputs.push(Output::Send(from, RaftMessage::WouldHaveVoted { question, granted }));
+                self.outputs.push(Output::Send(from, RaftMessage::PreVoteReply { number: question, granted }));
             }
-            RaftMessage::WouldHaveVoted { question, granted } => {
-                let yes = self.question.granted(question, from, now).filter(|_| granted);
+            RaftMessage::PreVoteReply { number: question, granted } => {
+                let yes = self.pre_vote.granted(question, from, now).filter(|_| granted);
                 if yes.is_some_and(|yes| self.is_majority(yes)) {
-                    self.question.end();
-                    self.stand(now);
+                    self.pre_vote.end();
+                    self.become_candidate(now);
                 }
             }
             RaftMessage::Vote { term, last } => self.on_vote(now, from, term, last),
             RaftMessage::Voted { term, granted } => self.on_voted(from, term, granted),
             RaftMessage::Snapshot { term, last, third, state } => {
-                if self.follow(now, from, term) {
+                if self.accept_leader(now, from, term) {
                     self.on_snapshot(from, last, third, &state);
                 }
             }
@@ -266,12 +266,12 @@ impl Raft {
         let entry = LogEntry { term: self.term, entry, third: None };
         let from = self.log.last().0 + 1;
         self.log.append(from, std::slice::from_ref(&entry));
-        self.read_seating();
+        self.reload_tie_breaker();
         self.write(Write::Append(from, vec![entry].into()));
     }
 
     /// A message of a leader: adopt its term, or tell it that it is deposed.
-    fn follow(&mut self, now: Nanos, from: VoterId, term: u64) -> bool {
+    fn accept_leader(&mut self, now: Nanos, from: VoterId, term: u64) -> bool {
         if term < self.term {
             let reply = RaftMessage::Appended { term: self.term, matched: false, index: self.log.last().0 };
             self.outputs.push(Output::Send(from, reply));
@@ -282,9 +282,9 @@ impl Raft {
             self.voted = Some(from);
             self.write(Write::Vote(term, self.voted));
         }
-        self.standing = Standing::Follower;
+        self.role = RaftRole::Follower;
         self.leader = Some(from);
-        self.heard = now;
+        self.leader_seen = now;
         true
     }
 
@@ -292,7 +292,7 @@ impl Raft {
         if term > self.term {
             self.term = term;
             self.voted = None;
-            self.standing = Standing::Follower;
+            self.role = RaftRole::Follower;
             self.leader = None;
             self.write(Write::Vote(term, None));
         }
@@ -305,7 +305,7 @@ impl Raft {
             return;
         };
         if let Some((at, new)) = matched.appended {
-            self.read_seating();
+            self.reload_tie_breaker();
             self.write(Write::Append(at, new));
         }
         self.reply_when_durable(from, RaftMessage::Appended { term: self.term, matched: true, index: matched.last });
@@ -327,9 +327,9 @@ impl Raft {
             self.commit_to(last.0);
         } else if last.0 > self.commit {
             self.log.replace(last, third, state);
-            self.read_seating();
+            self.reload_tie_breaker();
             self.commit = last.0;
-            self.handed = last.0;
+            self.applied = last.0;
             self.write(Write::Replace(last, third, Rc::clone(state)));
             self.outputs.push(Output::Restore(Rc::clone(state)));
         }
@@ -342,7 +342,7 @@ impl Raft {
             return;
         }
         let last = self.log.last().0;
-        let Standing::Leader { next, matched, .. } = &mut self.standing else {
+        let RaftRole::Leader { next, matched, .. } = &mut self.role else {
             return;
         };
         let row = usize::from(from.0);
@@ -366,11 +366,11 @@ impl Raft {
     }
 
     fn replicate(&mut self, to: VoterId) {
-        let Standing::Leader { next, matched, .. } = &self.standing else {
+        let RaftRole::Leader { next, matched, .. } = &self.role else {
             return;
         };
         let from = next[usize::from(to.0)];
-        if self.has_seat_entry(matched[usize::from(self.me.0)]) {
+        if self.has_tie_breaker_entry(matched[usize::from(self.me.0)]) {
             // Nobody hears who is alone before this machine's own disk has it.
             return;
         }
@@ -389,7 +389,7 @@ impl Raft {
 
     /// The leader commits what a majority has, when it is of its own term.
     fn advance(&mut self) {
-        let Standing::Leader { matched, .. } = &self.standing else {
+        let RaftRole::Leader { matched, .. } = &self.role else {
             return;
         };
         let reached = |voter: &VoterId| matched[usize::from(voter.0)];
@@ -406,15 +406,15 @@ impl Raft {
         if index > self.commit {
             self.commit = index;
             self.write(Write::Committed(index));
-            self.hand_out();
+            self.apply_committed();
         }
     }
 
-    fn hand_out(&mut self) {
-        while self.handed < self.commit {
-            self.handed += 1;
-            let entry = self.log.entry(self.handed);
-            self.outputs.push(Output::Apply(self.handed, entry));
+    fn apply_committed(&mut self) {
+        while self.applied < self.commit {
+            self.applied += 1;
+            let entry = self.log.entry(self.applied);
+            self.outputs.push(Output::Apply(self.applied, entry));
         }
     }
 }

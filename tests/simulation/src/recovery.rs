@@ -2,9 +2,9 @@
 
 use baton_cluster::{
     command::GateRole,
-    entry::StandingOrder,
+    entry::Directive,
     ids::{Index, VoterId},
-    message::Order,
+    message::AdminRequest,
 };
 
 use super::{
@@ -22,16 +22,16 @@ pub const REFUSAL_MAX_NS: u64 = 36_000_000_000;
 /// All is well once nothing has changed for this time.
 const STEADY_NS: u64 = 400_000_000;
 /// Between two looks.
-const LOOK_NS: u64 = 5_000_000;
+const CHECK_INTERVAL_NS: u64 = 5_000_000;
 
 impl World {
     /// Looks whether all is well, and again a little later.
-    pub fn look(&mut self) {
+    pub fn check_recovery(&mut self) {
         let since_calm = self.now - self.plan.until;
         // Of two machines one may be fenced still, and has to come back first.
         let fenced = if self.pair.is_some() { 300 * self.timing.hold_ns() } else { 0 };
         let refused = fenced + if self.checker.statistics.failed_starts > 0 { REFUSAL_MAX_NS } else { 0 };
-        let unserved = self.missing();
+        let unserved = self.recovery_problem();
         // A group that goes back to a better node later is moved on purpose: what was steady once has recovered.
         let steady = self.served_since.is_some_and(|since| self.now >= since + STEADY_NS);
         match (&unserved, self.served_since) {
@@ -46,13 +46,13 @@ impl World {
             return;
         }
         let index = self.checker.newest_index();
-        let missing = unserved.or_else(|| self.missing_leader());
-        match (&missing, self.well_since) {
-            (Some(_), _) => self.well_since = None,
+        let recovery_problem = unserved.or_else(|| self.leader_problem());
+        match (&recovery_problem, self.healthy_since) {
+            (Some(_), _) => self.healthy_since = None,
             (None, Some((_, known))) if known == index => {}
-            (None, _) => self.well_since = Some((self.now, index)),
+            (None, _) => self.healthy_since = Some((self.now, index)),
         }
-        if let Some((since, _)) = self.well_since
+        if let Some((since, _)) = self.healthy_since
             && self.now >= since + STEADY_NS
         {
             self.checker.statistics.recovery_ns = served;
@@ -61,51 +61,52 @@ impl World {
             return;
         }
         if since_calm > SETTLED_MAX_NS + refused {
-            let what = missing.unwrap_or_else(|| "entries are still being committed".to_owned());
+            let what = recovery_problem.unwrap_or_else(|| "entries are still being committed".to_owned());
             self.give_up(since_calm, &what);
             return;
         }
-        self.take_back();
-        self.queue.push(self.now + LOOK_NS, Event::Look);
+        self.revert_admin_changes();
+        self.queue.push(self.now + CHECK_INTERVAL_NS, Event::CheckRecovery);
     }
 
     fn give_up(&mut self, waited: u64, what: &str) {
-        self.checker.stuck(self.now, format!("no recovery within {} ms: {what}", waited / 1_000_000));
+        self.checker.record_stall(self.now, format!("no recovery within {} ms: {what}", waited / 1_000_000));
     }
 
     /// Operators end what they ordered.
-    fn take_back(&mut self) {
+    fn revert_admin_changes(&mut self) {
         let waiting = self
             .checker
             .newest()
             .and_then(|state| state.voters.iter().find(|(_, voter)| voter.standby).map(|(&node, _)| node));
-        if (self.now / LOOK_NS).is_multiple_of(10)
+        if (self.now / CHECK_INTERVAL_NS).is_multiple_of(10)
             && let Some(state) = self.checker.newest().cloned()
         {
             self.admit_again(&state);
         }
         if let Some(node) = waiting
-            && (self.now / LOOK_NS).is_multiple_of(10)
+            && (self.now / CHECK_INTERVAL_NS).is_multiple_of(10)
         {
-            self.order(Order::Standby { node, on: false });
+            self.submit_request(AdminRequest::Standby { node, on: false });
         }
-        let on: Vec<_> = self.checker.newest().map_or_else(Vec::new, |state| state.switches.iter().cloned().collect());
-        if (self.now / LOOK_NS).is_multiple_of(10) {
+        let on: Vec<_> =
+            self.checker.newest().map_or_else(Vec::new, |state| state.admin_flags.iter().cloned().collect());
+        if (self.now / CHECK_INTERVAL_NS).is_multiple_of(10) {
             for what in on {
-                self.order(Order::Switch { what, on: false });
+                self.submit_request(AdminRequest::SetFlag { what, on: false });
             }
-            let standing = self.checker.newest().map(|state| state.standing.clone()).unwrap_or_default();
-            for group in standing.bans.keys().chain(standing.lent.keys()) {
-                self.order(Order::Standing(StandingOrder::Clear { group: group.clone() }));
+            let standing = self.checker.newest().map(|state| state.directives.clone()).unwrap_or_default();
+            for group in standing.bans.keys().chain(standing.temporary_moves.keys()) {
+                self.submit_request(AdminRequest::Directive(Directive::Clear { group: group.clone() }));
             }
-            if standing.halted {
-                self.order(Order::Standing(StandingOrder::Halt(false)));
+            if standing.cluster_stopped {
+                self.submit_request(AdminRequest::Directive(Directive::StopCluster(false)));
             }
         }
     }
 
     /// What is not well yet.
-    fn missing(&self) -> Option<String> {
+    fn recovery_problem(&self) -> Option<String> {
         let Some(state) = self.checker.newest() else {
             return Some("nothing was ever committed".to_owned());
         };
@@ -145,16 +146,16 @@ impl World {
         if let Some((voter, _)) = state.voters.iter().find(|(_, voter)| voter.standby) {
             return Some(format!("{voter} is still on standby"));
         }
-        if let Some(switch) = state.switches.first() {
+        if let Some(switch) = state.admin_flags.first() {
             return Some(format!("{switch:?} is still on"));
         }
-        if !state.standing.is_empty() {
-            return Some(format!("{:?} still stands", state.standing));
+        if !state.directives.is_empty() {
+            return Some(format!("{:?} still stands", state.directives));
         }
-        self.unreformed(state).or_else(|| self.missing_of_machines())
+        self.membership_problem(state).or_else(|| self.machine_problem())
     }
 
-    fn missing_of_machines(&self) -> Option<String> {
+    fn machine_problem(&self) -> Option<String> {
         let index = self.checker.newest_index();
         for machine in &self.machines {
             let (Some(kernel), Some(agent)) = (&machine.kernel, &machine.agent) else {
@@ -182,7 +183,7 @@ impl World {
         None
     }
 
-    fn missing_leader(&self) -> Option<String> {
+    fn leader_problem(&self) -> Option<String> {
         let leads = |raft: &Raft| raft.leading() == Some(false);
         let newest = self.machines.iter().filter_map(|m| m.agent.as_ref()).map(|a| a.raft.status().1).max()?;
         let leader = self.machines.iter().find(|machine| {

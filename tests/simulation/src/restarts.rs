@@ -9,11 +9,11 @@ use baton_cluster::{
     command::GateRole,
     ids::{Epoch, GroupId, Incarnation, Index, VoterId},
 };
-use baton_ebpf::wire::order;
+use baton_ebpf::wire::sequence_number;
 
 use super::{
     clock::Instant,
-    kernel::Beat,
+    kernel::Heartbeat,
     machine::{Agent, Item, Running},
     mutation::Mutation,
     random::Random,
@@ -22,7 +22,7 @@ use super::{
 
 /// What beats for an agent that is away.
 #[derive(Clone, Copy, Debug)]
-pub struct Keeper {
+pub struct RestartHelper {
     /// The incarnation of the agent that left it.
     incarnation: Incarnation,
     /// The number of its last beat.
@@ -33,7 +33,7 @@ pub struct Keeper {
     /// When it gives up (true time).
     until: Instant,
     /// Which keeper of the machine it is.
-    life: u64,
+    generation: u64,
 }
 
 impl World {
@@ -45,7 +45,7 @@ impl World {
     /// Somebody is told to restart, and the next one is planned.
     pub fn upgrade(&mut self) {
         let hold = self.timing.hold_ns();
-        let Some(random) = self.upgrades.as_mut().filter(|_| !self.calm) else {
+        let Some(random) = self.upgrades.as_mut().filter(|_| !self.faults_ended) else {
             return;
         };
         let any = random.index(self.machines.len());
@@ -53,15 +53,15 @@ impl World {
         let owner = self.checker.newest().and_then(|state| state.groups.get(&self.group_ids[slot])?.owner);
         let at = if random.per_mille(700) { owner.map_or(any, Self::position) } else { any };
         let next = self.now + random.spread(hold, 16 * hold);
-        self.note(Some(at), || "! agent is told to restart".to_owned());
-        self.queue.push(self.now, Event::Tell(at, Box::new(Item::Restart)));
+        self.trace_line(Some(at), || "! agent is told to restart".to_owned());
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Restart)));
         if next < self.plan.until {
             self.queue.push(next, Event::Upgrade);
         }
     }
 
     /// The agent has handed over what it led: it ends, and leaves a keeper and what runs.
-    pub fn leave_keeper(&mut self, position: usize) {
+    pub fn exit_for_restart(&mut self, position: usize) {
         let hold = self.timing.hold_ns();
         let (until, back) =
             (self.now + self.random.spread(hold, 20 * hold), self.now + self.random.spread(hold / 10, 10 * hold));
@@ -72,65 +72,68 @@ impl World {
             return;
         };
         let control = kernel.control;
-        let (life, incarnation, number) = (machine.generation, control.incarnation, agent.beat);
+        let (generation, incarnation, number) = (machine.generation, control.incarnation, agent.heartbeat);
         let (token, term, log_index) = (control.token, control.term, control.log_index);
-        machine.left = agent.running.clone();
-        machine.keeper = Some(Keeper { incarnation, number, token, term, log_index, until, life });
-        self.note(Some(position), || "! agent ends for a restart, a keeper beats on".to_owned());
+        machine.adoptable = agent.running.clone();
+        machine.restart_helper = Some(RestartHelper { incarnation, number, token, term, log_index, until, generation });
+        self.trace_line(Some(position), || "! agent ends for a restart, a keeper beats on".to_owned());
         self.crash_agent(position);
-        self.queue.push(self.now + self.random.below(self.timing.interval_ns), Event::Keep(position, life));
+        self.queue.push(
+            self.now + self.random.below(self.timing.interval_ns),
+            Event::RestartHelperTimer(position, generation),
+        );
         self.queue.push(back, Event::Start(position));
     }
 
     /// The keeper's timer. It looks whether it is still wanted only after it has sent: what it sends late must do no harm.
-    pub fn keep(&mut self, position: usize, life: u64) {
+    pub fn restart_helper_tick(&mut self, position: usize, generation: u64) {
         let newest = self.checker.newest_index();
-        let claims_newest = self.mutation == Some(Mutation::KeeperClaimsNewest);
+        let claims_newest = self.mutation == Some(Mutation::RestartHelperClaimsNewest);
         let Some(machine) = self.machines.get_mut(position) else {
             return;
         };
         let now = machine.local(self.now);
-        let (Some(kernel), Some(keeper)) = (machine.kernel.as_mut(), machine.keeper.as_mut()) else {
+        let (Some(kernel), Some(restart_helper)) = (machine.kernel.as_mut(), machine.restart_helper.as_mut()) else {
             return;
         };
-        if keeper.life != life {
+        if restart_helper.generation != generation {
             return;
         }
         kernel.renew_alone(now);
-        keeper.number += 1;
-        keeper.token += 1;
-        let beat = Beat {
+        restart_helper.number += 1;
+        restart_helper.token += 1;
+        let heartbeat = Heartbeat {
             from: machine.id,
-            incarnation: keeper.incarnation,
-            order: order(keeper.incarnation, keeper.number),
+            incarnation: restart_helper.incarnation,
+            order: sequence_number(restart_helper.incarnation, restart_helper.number),
             stamp: now,
             gate_index: if claims_newest { newest } else { kernel.control.gate_index },
             holds_lease: now < kernel.control.lease_end,
-            token: keeper.token,
+            token: restart_helper.token,
             leader: 0,
-            term: keeper.term,
-            log_index: keeper.log_index,
+            term: restart_helper.term,
+            log_index: restart_helper.log_index,
             silent: 0,
         };
-        let replaced = kernel.control.incarnation != keeper.incarnation;
-        let over = replaced || self.now >= keeper.until;
+        let replaced = kernel.control.incarnation != restart_helper.incarnation;
+        let over = replaced || self.now >= restart_helper.until;
         if over {
-            machine.keeper = None;
+            machine.restart_helper = None;
         }
         let me = machine.id;
         let peers: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).filter(|&voter| voter != me).collect();
         for peer in peers {
             for link in 0..self.network.links() {
-                self.send_beat(link, peer, beat);
+                self.send_heartbeat(link, peer, heartbeat);
             }
         }
         if over {
-            self.note(Some(position), || "~ the keeper ends".to_owned());
+            self.trace_line(Some(position), || "~ the keeper ends".to_owned());
             if !replaced {
-                self.queue.push(self.now, Event::Tell(position, Box::new(Item::KeeperGone)));
+                self.queue.push(self.now, Event::Deliver(position, Box::new(Item::RestartHelperGone)));
             }
         } else {
-            self.queue.push(self.now + self.timing.interval_ns, Event::Keep(position, life));
+            self.queue.push(self.now + self.timing.interval_ns, Event::RestartHelperTimer(position, generation));
         }
     }
 
@@ -139,16 +142,18 @@ impl World {
     pub fn adopt(&mut self, position: usize) -> Option<(Gates, BTreeMap<usize, Running>)> {
         let machine = self.machines.get_mut(position)?;
         let kernel = machine.kernel.as_mut()?;
-        let keeper = machine.keeper.take_if(|keeper| keeper.incarnation != kernel.control.incarnation);
-        if keeper.is_some() || machine.keeper.is_none() {
-            machine.left.clear();
+        let restart_helper =
+            machine.restart_helper.take_if(|restart_helper| restart_helper.incarnation != kernel.control.incarnation);
+        if restart_helper.is_some() || machine.restart_helper.is_none() {
+            machine.adoptable.clear();
             return None;
         }
         for (voter, _) in &self.voters {
             kernel.set_floor(*voter, Index::MAX);
         }
         let set = |slot: &usize| kernel.gates.get(*slot).is_some_and(|gate| gate.1 != GateRole::Closed);
-        let running = machine.left.iter().filter(|(slot, _)| set(slot)).map(|(slot, what)| (*slot, *what)).collect();
+        let running =
+            machine.adoptable.iter().filter(|(slot, _)| set(slot)).map(|(slot, what)| (*slot, *what)).collect();
         let gates = self.group_ids.iter().cloned().zip(kernel.gates.iter().copied());
         Some((gates.filter(|(_, (_, role))| *role != GateRole::Closed).collect(), running))
     }
@@ -160,11 +165,11 @@ impl World {
         if let Some(kernel) = self.machines.get_mut(position).and_then(|machine| machine.kernel.as_mut()) {
             kernel.control.incarnation = incarnation;
         }
-        self.note(Some(position), || "  beats itself now".to_owned());
+        self.trace_line(Some(position), || "  beats itself now".to_owned());
     }
 
     /// The keeper has gone too early: the gates close, and the start goes on in the ordinary way.
-    pub fn keeper_gone(&mut self, position: usize, agent: &mut Agent) {
+    pub fn restart_helper_gone(&mut self, position: usize, agent: &mut Agent) {
         if !agent.adopting {
             return;
         }

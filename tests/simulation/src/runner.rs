@@ -86,15 +86,15 @@ impl Summary {
         sum.entries += one.entries;
         sum.takeovers += one.takeovers;
         sum.moves += one.moves;
-        sum.switches += one.switches;
-        sum.standing += one.standing;
-        sum.given_up += one.given_up;
+        sum.admin_flags += one.admin_flags;
+        sum.directives += one.directives;
+        sum.released_stopped += one.released_stopped;
         sum.conclusions += one.conclusions;
         sum.fenced += one.fenced;
         sum.outdated += one.outdated;
         sum.terms += one.terms;
-        sum.reforms += one.reforms;
-        sum.vacated += one.vacated;
+        sum.membership_changes += one.membership_changes;
+        sum.shrunk_to_pair += one.shrunk_to_pair;
         sum.failed_starts += one.failed_starts;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);
@@ -149,7 +149,7 @@ fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io:
             report.voters,
             violation.at / 1_000_000,
             violation.at % 1_000_000,
-            violation.what
+            violation.description
         )?;
     }
     let lasting = if options.lasting { " --lasting" } else { "" };

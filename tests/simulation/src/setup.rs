@@ -15,10 +15,10 @@ use super::{
     checker::Checker,
     clock::{Clock, DRIFT_PPM_MAX},
     disk::Disk,
-    faults::{Focus, Plan},
-    growth::Growth,
+    faults::{FaultPlan, FaultProfile},
+    growth::ThirdMember,
     machine::Machine,
-    network::{LINKS_MAX, Network, Weather},
+    network::{Conditions, LINKS_MAX, Network},
     pair::Pair,
     queue::Queue,
     raft::members::THIRD,
@@ -45,8 +45,8 @@ impl World {
             _ => Timing::FAST,
         };
         let pair = (options.voters == 2).then(|| Pair::of(seed, timing.hold_ns()));
-        let reforms = Self::reforms(seed, options.mutation).filter(|_| pair.is_none() && !options.lasting);
-        let growth = if pair.is_some() && !options.lasting { Growth::of(seed, options.mutation) } else { None };
+        let reforms = Self::membership_changes(seed, options.mutation).filter(|_| pair.is_none() && !options.lasting);
+        let growth = if pair.is_some() && !options.lasting { ThirdMember::of(seed, options.mutation) } else { None };
         // Of three voters none can be removed: a fourth machine comes and goes.
         let spare = u8::from(growth.is_some() || reforms.is_some() && usize::from(options.voters) <= VOTERS_MIN);
         let voters = roles(options.voters + spare, &mut random);
@@ -61,14 +61,14 @@ impl World {
         let mut network = Network::new(links, Random::new(seed, 2));
         network.channel_both_ways = random.per_mille(500);
         let weather = weather(&mut random);
-        network.weather = weather;
+        network.conditions = weather;
         let mut plan_random = Random::new(seed, 3);
         let focus = match plan_random.below(10) {
-            0..=2 => Focus::Everything,
-            3 => Focus::Flapping,
-            4..=5 => Focus::Restarts,
-            6..=7 => Focus::Orders,
-            _ => Focus::Wedges,
+            0..=2 => FaultProfile::Everything,
+            3 => FaultProfile::Flapping,
+            4..=5 => FaultProfile::Restarts,
+            6..=7 => FaultProfile::Requests,
+            _ => FaultProfile::Hangs,
         };
         let hold = timing.hold_ns();
         let begin = plan_random.range(hold, QUIET_HOLDS * hold);
@@ -77,12 +77,12 @@ impl World {
         let until = begin + options.faults_ns.unwrap_or(lasts * hold);
         let preempted = [0, 3, 30][random.index(3)];
         let racy = [0, 0, 5, 40][random.index(4)];
-        let plan = Plan {
+        let plan = FaultPlan {
             racy,
             focus,
             until,
-            provoked: [0, 150, 500][plan_random.index(3)],
-            weather,
+            trigger_rate: [0, 150, 500][plan_random.index(3)],
+            conditions: weather,
             preempted,
             pause_max: [16, 32, 64][plan_random.index(3)],
             random: plan_random,
@@ -104,20 +104,20 @@ impl World {
             trace: Trace::new(trace),
             plan,
             mutation: options.mutation,
-            calm: options.lasting,
+            faults_ended: options.lasting,
             lasting: options.lasting.then(Default::default),
             raft_lease_ns,
             log_max,
             racy,
             done: false,
             served_since: None,
-            well_since: None,
+            healthy_since: None,
             upgrades: Self::upgrades(seed),
-            switches: Self::switches(seed),
-            reforms,
+            admin_flags: Self::admin_flags(seed),
+            membership_changes: reforms,
             storage,
             pair,
-            growth,
+            third_member: growth,
         };
         // In one world of four nothing can be steered.
         if !seed.is_multiple_of(4) {
@@ -129,23 +129,23 @@ impl World {
             let at = world.random.spread(MILLION / 10, hold);
             world.queue.push(at, Event::Boot(position));
         }
-        if world.switches.is_some() {
-            world.queue.push(begin, Event::Switch);
+        if world.admin_flags.is_some() {
+            world.queue.push(begin, Event::AdminFlag);
         }
-        if world.reforms.is_some() {
-            world.queue.push(begin, Event::Reform);
+        if world.membership_changes.is_some() {
+            world.queue.push(begin, Event::MembershipChange);
         }
-        if let Some(growth) = &world.growth {
+        if let Some(growth) = &world.third_member {
             world.machines[World::position(THIRD)].off = true;
             let at = if growth.is_early() { begin / 2 } else { world.random.range(begin, until) };
-            world.queue.push(at, Event::Grow);
+            world.queue.push(at, Event::ThirdMember);
         }
         if world.storage.is_some() {
             world.queue.push(begin, Event::Write);
             world.queue.push(begin, Event::Watchdogs);
         }
         world.queue.push(begin, Event::Fault);
-        world.queue.push(until, Event::Calm);
+        world.queue.push(until, Event::EndAllFaults);
         if world.upgrades.is_some() {
             world.queue.push(begin, Event::Upgrade);
         }
@@ -175,17 +175,17 @@ fn groups(voters: &[(VoterId, Role)], random: &mut Random) -> Vec<GroupSettings>
             stickiness: 10,
             failback: random.per_mille(200),
             constraints: Constraints::default(),
-            stops_first: (number % 2 == 0).then_some(200 * MILLION),
+            exclusive_stop_timeout: (number % 2 == 0).then_some(200 * MILLION),
             // Where there are three, one waits for its turn.
-            goes_along: true,
+            migrates_live: true,
             ..GroupSettings::anywhere("")
         })
         .collect()
 }
 
-fn weather(random: &mut Random) -> Weather {
+fn weather(random: &mut Random) -> Conditions {
     let rough = random.per_mille(500);
-    Weather {
+    Conditions {
         delay_min: 20_000,
         delay_max: random.spread(100_000, 1_000_000),
         loss: if rough { random.below(30) } else { 0 },
@@ -211,21 +211,21 @@ fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> Mach
         powered: false,
         stalled: false,
         paused: false,
-        wedged: false,
+        hung: false,
         steers: 0,
-        front_up: true,
+        client_link_up: true,
         starts_fail: false,
         preempted,
         promises_late: (0, 0),
         kernel: None,
         disk: Disk::new(),
         agent: None,
-        keeper: None,
-        left: BTreeMap::new(),
+        restart_helper: None,
+        adoptable: BTreeMap::new(),
         off: false,
         permitted: false,
         generation: 0,
-        raft_letter: ' ',
+        raft_role: ' ',
         agent_gone: true,
         backlog: Vec::new(),
     }

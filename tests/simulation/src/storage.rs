@@ -13,7 +13,7 @@ use baton_cluster::{
     core::GroupSettings,
     entry::{Tenure, Writer},
     ids::Epoch,
-    storage_questions::{Ask, AskRefused},
+    storage_requests::{StorageRequest, StorageRequestRefused},
 };
 
 use super::{
@@ -52,7 +52,7 @@ pub struct Storage {
     /// The number of the last client.
     last: u64,
     /// Clients that a fence has shut out, also those that write only later.
-    shut_out: BTreeSet<u64>,
+    blocklisted: BTreeSet<u64>,
     replicas: replicas::Replicas,
     watchdogs: watchdogs::Watchdogs,
     /// The epochs in which the group was given up without being stopped, with the machine.
@@ -69,7 +69,7 @@ struct Client {
 
 /// What happens to storage because an agent wants it.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum StorageStep {
     /// The executor comes to the group's storage: it asks the log, where that is the way.
     Open(Epoch, Outcome),
     /// What the executor has started begins to write.
@@ -80,7 +80,7 @@ pub enum Step {
 
 /// What an agent has asked the log.
 #[derive(Clone, Debug)]
-pub enum Question {
+pub enum PendingQuery {
     /// Whether a client that is about to begin may write.
     Claim(Epoch, Outcome, u64),
     /// Whether the writer may go on without a node's replica; the connection to it is the one of this number.
@@ -90,9 +90,9 @@ pub enum Question {
 impl Storage {
     /// That of a seed, if it has any: its group must not run twice.
     pub fn of(seed: u64, machines: usize, groups: &mut [GroupSettings]) -> Option<Self> {
-        let group = groups.get_mut(SLOT).filter(|g| seed % 4 == 1 && g.stops_first.is_some())?;
+        let group = groups.get_mut(SLOT).filter(|g| seed % 4 == 1 && g.exclusive_stop_timeout.is_some())?;
         group.storage = true;
-        group.yields_after = Some(YIELDS_AFTER);
+        group.disown_after = Some(YIELDS_AFTER);
         let mut random = Random::new(seed, 6);
         let kind = match [Kind::Plain, Kind::Named, Kind::Replicated, Kind::Replicated][random.index(4)] {
             // Two machines have no lease by which their watchdogs could be fed.
@@ -104,7 +104,7 @@ impl Storage {
             random,
             writers: BTreeMap::new(),
             last: 0,
-            shut_out: BTreeSet::new(),
+            blocklisted: BTreeSet::new(),
             replicas: replicas::Replicas::new(machines),
             watchdogs: watchdogs::Watchdogs::default(),
             disowned: BTreeSet::new(),
@@ -112,7 +112,7 @@ impl Storage {
     }
 
     fn writes(&self, at: usize) -> bool {
-        self.writers.get(&at).is_some_and(|client| !self.shut_out.contains(&client.number))
+        self.writers.get(&at).is_some_and(|client| !self.blocklisted.contains(&client.number))
     }
 }
 
@@ -124,34 +124,34 @@ impl World {
 
     /// The executor starts the group: its storage comes first.
     pub fn start_storage(&mut self, position: usize, epoch: Epoch, outcome: Outcome) {
-        self.storage_step(position, Step::Open(epoch, outcome), 4 * self.timing.hold_ns());
+        self.storage_step(position, StorageStep::Open(epoch, outcome), 4 * self.timing.hold_ns());
     }
 
     /// The core wants a node fenced.
     pub fn fence(&mut self, position: usize, writer: Writer, claims: BTreeMap<String, String>) {
-        let calm = self.calm;
+        let calm = self.faults_ended;
         let Some(storage) = self.storage.as_mut() else { return };
         if storage.kind == Kind::Watched {
             // Whoever never said that it is armed has to speak for itself.
-            let (_, bound) = watchdogs::times(self.timing.hold_ns());
-            let step = Step::Fence(writer, claims.clone(), !claims.is_empty());
-            let life = self.machines.get(position).map_or(0, |machine| machine.generation);
-            self.queue.push(self.now + bound, Event::Storage(position, life, step));
+            let (_, bound) = watchdogs::timeouts(self.timing.hold_ns());
+            let step = StorageStep::Fence(writer, claims.clone(), !claims.is_empty());
+            let generation = self.machines.get(position).map_or(0, |machine| machine.generation);
+            self.queue.push(self.now + bound, Event::Storage(position, generation, step));
             return;
         }
         let works = calm || storage.random.per_mille(700);
-        self.storage_step(position, Step::Fence(writer, claims, works), 8 * self.timing.hold_ns());
+        self.storage_step(position, StorageStep::Fence(writer, claims, works), 8 * self.timing.hold_ns());
     }
 
-    fn storage_step(&mut self, position: usize, step: Step, slow: u64) {
-        let slow = if self.calm { 10_000_000 } else { slow };
+    fn storage_step(&mut self, position: usize, step: StorageStep, slow: u64) {
+        let slow = if self.faults_ended { 10_000_000 } else { slow };
         let (Some(storage), Some(machine)) = (self.storage.as_mut(), self.machines.get(position)) else { return };
         let at = self.now + storage.random.spread(50_000, slow);
         self.queue.push(at, Event::Storage(position, machine.generation, step));
     }
 
     /// The agent's part of it goes on.
-    pub fn storage_goes_on(&mut self, position: usize, agent: &mut Agent, step: Step) {
+    pub fn continue_storage_step(&mut self, position: usize, agent: &mut Agent, step: StorageStep) {
         let unclaimed = self.mutation == Some(Mutation::StartUnclaimed);
         let Some(storage) = self.storage.as_mut() else { return };
         // The end of an earlier start in the same epoch may have been taken for that of this one.
@@ -160,25 +160,25 @@ impl World {
             _ => None,
         };
         match step {
-            Step::Open(epoch, _) | Step::Begin(epoch, ..) if begun != Some(epoch) => {}
+            StorageStep::Open(epoch, _) | StorageStep::Begin(epoch, ..) if begun != Some(epoch) => {}
             // It runs already, and is adopted.
-            Step::Open(epoch, outcome) if storage.writers.contains_key(&position) => {
+            StorageStep::Open(epoch, outcome) if storage.writers.contains_key(&position) => {
                 self.execute(position, SLOT, epoch, outcome);
             }
-            Step::Open(epoch, outcome) => {
+            StorageStep::Open(epoch, outcome) => {
                 storage.last += 1;
                 let client = storage.last;
                 if storage.kind == Kind::Watched {
                     storage.watchdogs.arm(position, self.now);
                 }
                 if !matches!(storage.kind, Kind::Named | Kind::Watched) || unclaimed {
-                    self.storage_step(position, Step::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
+                    self.storage_step(position, StorageStep::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
                 } else {
-                    let ask = Ask::Claim { resource: "disk".to_owned(), client: client.to_string() };
-                    agent.inbox.push_back(Item::Ask(ask, Question::Claim(epoch, outcome, client)));
+                    let ask = StorageRequest::Claim { resource: "disk".to_owned(), client: client.to_string() };
+                    agent.inbox.push_back(Item::Ask(ask, PendingQuery::Claim(epoch, outcome, client)));
                 }
             }
-            Step::Begin(epoch, outcome, number) => {
+            StorageStep::Begin(epoch, outcome, number) => {
                 let client = Client { number, ..Client::default() };
                 storage.writers.insert(position, client);
                 let other = storage.writers.keys().copied().find(|at| *at != position && storage.writes(*at));
@@ -188,43 +188,54 @@ impl World {
                         position + 1,
                         other + 1
                     );
-                    self.checker.violated(self.now, what);
+                    self.checker.record_violation(self.now, what);
                 }
-                self.note(Some(position), || format!("  client {number} begins to write, epoch {epoch}"));
+                self.trace_line(Some(position), || format!("  client {number} begins to write, epoch {epoch}"));
                 self.execute(position, SLOT, epoch, outcome);
             }
-            Step::Fence(writer, claims, works) => {
+            StorageStep::Fence(writer, claims, works) => {
                 let (victim, kind) = (Self::position(writer.node), storage.kind);
                 if works && kind != Kind::Watched {
-                    storage.shut_out.extend(claims.values().filter_map(|client| client.parse::<u64>().ok()));
+                    storage.blocklisted.extend(claims.values().filter_map(|client| client.parse::<u64>().ok()));
                     storage.replicas.disconnect(position, victim);
                 }
                 if works && kind == Kind::Plain {
                     self.crash_machine(victim);
                     self.queue.push(self.now + self.timing.hold_ns(), Event::Boot(victim));
                 }
-                self.note(Some(position), || format!("  the fence of {writer:?} by its claims {claims:?}: {works}"));
+                self.trace_line(Some(position), || {
+                    format!("  the fence of {writer:?} by its claims {claims:?}: {works}")
+                });
                 agent.inbox.push_back(Item::Fenced(writer, works));
             }
         }
     }
 
     /// The log has answered.
-    pub fn answered(&mut self, position: usize, agent: &mut Agent, number: u64, answer: Result<(), AskRefused>) {
-        let Some(question) = agent.questions.remove(&number) else { return };
-        match (question, answer) {
-            (Question::Claim(epoch, outcome, client), Ok(())) => {
-                self.storage_step(position, Step::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
+    pub fn answered(
+        &mut self,
+        position: usize,
+        agent: &mut Agent,
+        number: u64,
+        answer: Result<(), StorageRequestRefused>,
+    ) {
+        let Some(query) = agent.questions.remove(&number) else { return };
+        match (query, answer) {
+            (PendingQuery::Claim(epoch, outcome, client), Ok(())) => {
+                self.storage_step(position, StorageStep::Begin(epoch, outcome, client), 4 * self.timing.hold_ns());
             }
             // Without a majority the executor asks again.
-            (Question::Claim(epoch, outcome, _), Err(AskRefused::Late | AskRefused::Busy)) => {
-                self.storage_step(position, Step::Open(epoch, outcome), self.timing.hold_ns());
+            (
+                PendingQuery::Claim(epoch, outcome, _),
+                Err(StorageRequestRefused::TimedOut | StorageRequestRefused::Busy),
+            ) => {
+                self.storage_step(position, StorageStep::Open(epoch, outcome), self.timing.hold_ns());
             }
             // The group is lost, and the order to stop follows.
-            (Question::Claim(..), Err(_)) => {}
-            (Question::Alone(peer, connection), answer) => {
+            (PendingQuery::Claim(..), Err(_)) => {}
+            (PendingQuery::Alone(peer, connection), answer) => {
                 if let Some(storage) = self.storage.as_mut() {
-                    storage.heard_of_replica(position, peer, connection, answer.is_ok());
+                    storage.record_outdate_reply(position, peer, connection, answer.is_ok());
                 }
             }
         }
@@ -232,7 +243,7 @@ impl World {
 
     /// How much longer than usual a stop of the group takes: what uses the storage may hang.
     pub fn stop_hangs(&mut self, slot: usize) -> u64 {
-        let calm = self.calm;
+        let calm = self.faults_ended;
         let Some(storage) = self.storage.as_mut().filter(|_| slot == SLOT && !calm) else { return 0 };
         let often = if storage.kind == Kind::Watched { 400 } else { 100 };
         if storage.random.per_mille(often) { storage.random.below(HANGS_FOR) } else { 0 }

@@ -66,10 +66,10 @@ fn column(machine: &Machine, now: Instant) -> String {
         _ if machine.stalled => 'S',
         _ if machine.agent_gone => '-',
         _ if machine.paused => 'P',
-        _ if machine.wedged => 'W',
+        _ if machine.hung => 'W',
         _ => 'U',
     };
-    let raft = machine.raft_letter;
+    let raft = machine.raft_role;
     let lease = machine.kernel.as_ref().is_some_and(|kernel| machine.local(now) < kernel.control.lease_end);
     let mut column = format!("{}:{process}{raft}{}", machine.id, if lease { '*' } else { '.' });
     if let Some(kernel) = &machine.kernel {

@@ -13,20 +13,20 @@ use baton_cluster::{
 use super::{
     checker::Checker,
     clock::{Clock, Instant},
-    faults::{Ends, Plan},
-    growth::Growth,
-    kernel::{Acknowledgement, Beat, InFlight, Kernel, News},
+    faults::{FaultEnd, FaultPlan},
+    growth::ThirdMember,
+    kernel::{Acknowledgement, Heartbeat, InFlight, Kernel, PeerSummary},
     machine::{Agent, Item, Machine, Running, Stage},
     mutation::Mutation,
     network::Network,
     pair::Pair,
     raft::{Raft, RaftMessage, members::THIRD},
     random::Random,
-    storage::{Step, Storage},
+    storage::{Storage, StorageStep},
     trace::Trace,
 };
 
-mod beats;
+mod heartbeats;
 
 /// What travels on the channel between two agents.
 #[derive(Clone, Debug)]
@@ -59,13 +59,13 @@ pub enum Outcome {
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The pulse's timer.
-    Pulse(usize, u64),
+    HeartbeatTimer(usize, u64),
     /// A beat that the pulse has written is stamped and leaves.
-    Egress(usize, u64, usize, VoterId, Beat),
+    Egress(usize, u64, usize, VoterId, Heartbeat),
     /// A beat arrives on a link.
-    Beat(usize, usize, Beat),
+    Heartbeat(usize, usize, Heartbeat),
     /// The program goes on with a beat.
-    BeatSecond(usize, u64, usize, InFlight),
+    FinishHeartbeat(usize, u64, usize, InFlight),
     /// An acknowledgement arrives.
     Acknowledged(usize, Acknowledgement),
     /// A message arrives on the channel.
@@ -79,25 +79,25 @@ pub enum Event {
     /// The executor has done something.
     Executed(usize, u64, usize, Epoch, Outcome),
     /// An operator gives an order to this machine's agent, or the service manager stops it.
-    Tell(usize, Box<Item>),
+    Deliver(usize, Box<Item>),
     /// The machine boots.
     Boot(usize),
     /// The agent starts.
     Start(usize),
     /// The keeper's timer.
-    Keep(usize, u64),
+    RestartHelperTimer(usize, u64),
     /// What an agent wants of a storage goes on.
-    Storage(usize, u64, Step),
+    Storage(usize, u64, StorageStep),
     /// Whoever has a storage open writes.
     Write,
     /// The machines' watchdogs.
     Watchdogs,
     /// A device cuts a machine's power.
-    Cut(usize),
+    PowerCut(usize),
     /// A device answers whoever asked it.
     Device(usize, u64, u64, bool),
     /// A probe of the client network completes: the machine, its generation and the probe's number.
-    Front(usize, u64, u64),
+    ProbeDone(usize, u64, u64),
     /// A query of the other machine's power state completes.
     PowerState(usize, u64, u64),
     /// The next tick of the lasting faults.
@@ -105,25 +105,25 @@ pub enum Event {
     /// The next planned restart.
     Upgrade,
     /// An operator flips a switch.
-    Switch,
+    AdminFlag,
     /// Voters or lease change.
-    Reform,
+    MembershipChange,
     /// A third machine comes to two.
-    Grow,
+    ThirdMember,
     /// The next fault.
     Fault,
     /// A fault ends.
-    Ends(Ends),
+    EndFault(FaultEnd),
     /// The faults stop.
-    Calm,
+    EndAllFaults,
     /// After the faults: has everything recovered?
-    Look,
+    CheckRecovery,
 }
 
 impl Event {
     /// Whether a full queue may drop it.
     pub const fn is_packet(&self) -> bool {
-        matches!(self, Self::Beat(..) | Self::Acknowledged(..) | Self::Channel(..))
+        matches!(self, Self::Heartbeat(..) | Self::Acknowledged(..) | Self::Channel(..))
     }
 }
 
@@ -152,13 +152,13 @@ pub struct World {
     /// The trace.
     pub trace: Trace,
     /// The plan of the faults.
-    pub plan: Plan,
+    pub plan: FaultPlan,
     /// The rule left out.
     pub mutation: Option<Mutation>,
     /// Whether the faults are over.
-    pub calm: bool,
+    pub faults_ended: bool,
     /// The state of the lasting faults, in a run that has them.
-    pub lasting: Option<crate::lasting::Lasting>,
+    pub lasting: Option<crate::lasting::LastingFaults>,
     /// Raft's leader lease, and the time between its heartbeats.
     pub raft_lease_ns: Nanos,
     /// Log entries that are kept before they become a snapshot.
@@ -170,19 +170,19 @@ pub struct World {
     /// Since when every group has been served after the faults.
     pub served_since: Option<Instant>,
     /// Since when all has been well after the faults, and the newest entry then.
-    pub well_since: Option<(Instant, Index)>,
+    pub healthy_since: Option<(Instant, Index)>,
     /// Chance for planned restarts, where the world has them.
     pub upgrades: Option<Random>,
     /// The source of chance of the operators' switches, in worlds that have them.
-    pub switches: Option<Random>,
+    pub admin_flags: Option<Random>,
     /// The source of chance of changes of voters and lease, in worlds that have them.
-    pub reforms: Option<Random>,
+    pub membership_changes: Option<Random>,
     /// The storage of a group, in worlds that have one.
     pub storage: Option<Storage>,
     /// In worlds of two machines.
     pub pair: Option<Pair>,
     /// A third machine for two.
-    pub growth: Option<Growth>,
+    pub third_member: Option<ThirdMember>,
 }
 
 impl World {
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Writes a line into the trace.
-    pub fn note(&mut self, machine: Option<usize>, text: impl FnOnce() -> String) {
+    pub fn trace_line(&mut self, machine: Option<usize>, text: impl FnOnce() -> String) {
         if self.trace.on() {
             let who = machine.and_then(|position| self.machines.get(position)).map(|machine| machine.id.0);
             self.trace.line(self.now, &self.machines, who, &text());
@@ -201,7 +201,7 @@ impl World {
 
     /// Asks the checker whether two machines serve one group.
     pub fn check_serving(&mut self) {
-        self.checker.serving(&self.machines, &self.group_ids, self.now);
+        self.checker.check_single_owner(&self.machines, &self.group_ids, self.now);
     }
 
     /// A machine boots: a new clock, new maps.
@@ -219,13 +219,13 @@ impl World {
         machine.boot += 1;
         machine.clock = Clock::new(machine.rate_ppm, now, at_boot);
         machine.kernel = Some(Kernel::new(machine.id, &voters, groups, mutation));
-        self.note(Some(position), || "~ boots".to_owned());
+        self.trace_line(Some(position), || "~ boots".to_owned());
         self.start_agent(position);
     }
 
     /// The agent starts: it counts its incarnation, closes what gates an earlier run left open, and begins.
     pub fn start_agent(&mut self, position: usize) {
-        let (timing, mutation, named) = (self.timing, self.mutation, self.named());
+        let (timing, mutation, named) = (self.timing, self.mutation, self.configured_voters());
         let voters: Vec<VoterId> = named.iter().map(|(voter, _)| *voter).collect();
         let jitter = self.random.below(timing.interval_ns);
         let Some(machine) = self.machines.get_mut(position) else {
@@ -260,13 +260,13 @@ impl World {
             role: machine.role,
             voters: named.clone(),
             groups: self.groups.clone(),
-            rooms: BTreeMap::new(),
+            capacities: BTreeMap::new(),
             timing,
             incarnation: machine.disk.incarnation,
             adopted,
             pair: self.pair.as_ref().filter(|_| machine.id != THIRD).map(|pair| pair.settings(machine.id)),
             pairs_with: if self.pair.is_some() { crate::pair::other(machine.id).bit() } else { 0 },
-            mutations: mutation.map(Mutation::switches).unwrap_or_default(),
+            mutations: mutation.map(Mutation::core_mutations).unwrap_or_default(),
         };
         let raft = Raft::new(machine.id, &voters, self.raft_lease_ns, &machine.disk.durable);
         let raft = if self.pair.is_some() { raft.of_pair(mutation) } else { raft };
@@ -278,9 +278,9 @@ impl World {
             called: None,
             proposals: Vec::new(),
             running,
-            beat: 0,
+            heartbeat: 0,
             pulse_due: now + jitter,
-            news: News::default(),
+            news: PeerSummary::default(),
             raft_seen: (None, 0, 0),
             stopping: false,
             restarting: false,
@@ -290,15 +290,15 @@ impl World {
         });
         let (generation, incarnation) = (machine.generation, machine.disk.incarnation);
         machine.paused = false;
-        machine.wedged = false;
+        machine.hung = false;
         machine.agent_gone = false;
         let how = if adopting { ", adopts the gates" } else { "" };
-        self.note(Some(position), || format!("~ agent starts, incarnation {incarnation}{how}"));
+        self.trace_line(Some(position), || format!("~ agent starts, incarnation {incarnation}{how}"));
         self.raft_outputs(position, &mut agent);
         if let Some(machine) = self.machines.get_mut(position) {
             machine.agent = Some(agent);
         }
-        self.queue.push(self.now + jitter, Event::Pulse(position, generation));
+        self.queue.push(self.now + jitter, Event::HeartbeatTimer(position, generation));
         self.queue.push(self.now + self.random.below(timing.interval_ns), Event::RaftTick(position, generation));
         self.call(position, self.now);
     }
@@ -311,7 +311,7 @@ impl World {
         if machine.agent.take().is_some() {
             machine.generation += 1;
             machine.disk.crash(&mut self.random);
-            machine.raft_letter = ' ';
+            machine.raft_role = ' ';
         }
         machine.agent_gone = true;
     }
@@ -325,8 +325,8 @@ impl World {
         machine.powered = false;
         machine.stalled = false;
         machine.kernel = None;
-        machine.keeper = None;
-        machine.left.clear();
+        machine.restart_helper = None;
+        machine.adoptable.clear();
         machine.permitted &= self.mutation == Some(Mutation::PermissionStays);
         machine.backlog.clear();
         self.close_storage(position);
@@ -343,53 +343,56 @@ impl World {
     }
 
     /// One event.
-    pub fn happen(&mut self, event: Event) {
+    pub fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Egress(to, ..) | Event::Beat(to, ..) | Event::BeatSecond(to, ..) | Event::Acknowledged(to, _) => {
+            Event::Egress(to, ..)
+            | Event::Heartbeat(to, ..)
+            | Event::FinishHeartbeat(to, ..)
+            | Event::Acknowledged(to, _) => {
                 let Some(machine) = self.machines.get_mut(to) else {
                     return;
                 };
                 if machine.stalled {
-                    machine.keep(event);
+                    machine.defer(event);
                 } else {
                     self.kernel_event(event);
                 }
             }
-            Event::Pulse(to, life)
-            | Event::Written(to, life, _)
-            | Event::RaftTick(to, life)
-            | Event::Drive(to, life, _)
-            | Event::Storage(to, life, _)
-            | Event::Device(to, life, ..)
-            | Event::Front(to, life, _)
-            | Event::PowerState(to, life, _)
-            | Event::Executed(to, life, ..) => {
+            Event::HeartbeatTimer(to, generation)
+            | Event::Written(to, generation, _)
+            | Event::RaftTick(to, generation)
+            | Event::Drive(to, generation, _)
+            | Event::Storage(to, generation, _)
+            | Event::Device(to, generation, ..)
+            | Event::ProbeDone(to, generation, _)
+            | Event::PowerState(to, generation, _)
+            | Event::Executed(to, generation, ..) => {
                 let Some(machine) = self.machines.get_mut(to) else {
                     return;
                 };
-                if machine.generation == life {
+                if machine.generation == generation {
                     self.agent_event(to, event);
                 }
             }
-            Event::Channel(to, ..) | Event::Tell(to, _) => self.agent_event(to, event),
+            Event::Channel(to, ..) | Event::Deliver(to, _) => self.agent_event(to, event),
             Event::Boot(to) => self.boot(to),
             Event::Start(to) => self.start_agent(to),
-            Event::Keep(to, life) => match self.machines.get_mut(to) {
-                Some(machine) if machine.stalled || machine.paused => machine.keep(event),
-                _ => self.keep(to, life),
+            Event::RestartHelperTimer(to, generation) => match self.machines.get_mut(to) {
+                Some(machine) if machine.stalled || machine.paused => machine.defer(event),
+                _ => self.restart_helper_tick(to, generation),
             },
-            Event::Cut(at) => self.cut_power(at),
+            Event::PowerCut(at) => self.cut_power(at),
             Event::Lasting => self.lasting_tick(),
             Event::Upgrade => self.upgrade(),
-            Event::Switch => self.flip(),
-            Event::Reform => self.reform(),
-            Event::Grow => self.grow(),
+            Event::AdminFlag => self.change_admin_flag(),
+            Event::MembershipChange => self.change_membership(),
+            Event::ThirdMember => self.advance_third_member(),
             Event::Write => self.write(),
-            Event::Watchdogs => self.watch(),
+            Event::Watchdogs => self.check_watchdogs(),
             Event::Fault => self.fault(),
-            Event::Ends(ends) => self.fault_ends(ends),
-            Event::Calm => self.calm_down(),
-            Event::Look => self.look(),
+            Event::EndFault(ends) => self.end_fault(ends),
+            Event::EndAllFaults => self.end_all_faults(),
+            Event::CheckRecovery => self.check_recovery(),
         }
     }
 
@@ -400,13 +403,13 @@ impl World {
         if machine.agent.is_none() {
             return;
         }
-        let pulse = matches!(event, Event::Pulse(..));
-        if machine.stalled || machine.paused || (machine.wedged && !pulse) {
-            machine.keep(event);
+        let pulse = matches!(event, Event::HeartbeatTimer(..));
+        if machine.stalled || machine.paused || (machine.hung && !pulse) {
+            machine.defer(event);
             return;
         }
         match event {
-            Event::Pulse(..) => self.pulse(to),
+            Event::HeartbeatTimer(..) => self.heartbeat_tick(to),
             Event::Drive(_, _, at) => self.drive(to, at),
             other => self.input(to, other),
         }

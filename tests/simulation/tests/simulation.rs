@@ -22,9 +22,9 @@ fn all_pass(voters: u8, seeds: u64) {
     assert_eq!(summary.seeds, seeds);
     // A world in which nothing happens would pass too.
     assert!(sum.faults > 10 * seeds && sum.takeovers > seeds && sum.conclusions > seeds, "{sum:?}");
-    assert!(sum.standing > seeds / 2, "{sum:?}");
-    assert!(sum.switches > seeds && sum.given_up > seeds / 10, "{sum:?}");
-    assert!(sum.reforms > seeds / 2, "{sum:?}");
+    assert!(sum.directives > seeds / 2, "{sum:?}");
+    assert!(sum.admin_flags > seeds && sum.released_stopped > seeds / 10, "{sum:?}");
+    assert!(sum.membership_changes > seeds / 2, "{sum:?}");
     assert!(sum.fenced > seeds / 10 && sum.outdated > seeds / 20, "{sum:?}");
     assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");
 }
@@ -63,7 +63,7 @@ fn two_machines_never_both_serve_and_recover() {
     // One fences the other in most seeds.
     assert!(sum.conclusions > seeds / 2 && sum.takeovers > seeds / 4, "{sum:?}");
     // A third machine comes in one of four, and goes again in some.
-    assert!(sum.reforms > seeds / 5 && sum.vacated > 0, "{sum:?}");
+    assert!(sum.membership_changes > seeds / 5 && sum.shrunk_to_pair > 0, "{sum:?}");
 }
 
 #[test]
@@ -78,13 +78,13 @@ fn under_lasting_faults_clusters_serve_and_recover() {
 
 /// The one that was switched off had booted, and led, before its device answered.
 #[test]
-fn whoever_has_taken_the_seat_waits_for_no_other_leader() {
+fn the_node_with_the_tie_breaker_does_not_wait_for_another_leader() {
     assert_eq!(run(14_766, &Options::new(2)).violation, None);
 }
 
 /// One had taken the seat while the third machine came or went, whose log was longer, and shut the other out.
 #[test]
-fn whoever_cannot_be_elected_with_the_seat_lets_the_other_in() {
+fn a_node_that_cannot_win_with_the_tie_breaker_accepts_its_partner() {
     for seed in [10_343, 15_023, 15_151] {
         assert_eq!(run(seed, &Options::new(2)).violation, None);
     }
@@ -98,7 +98,7 @@ fn an_agent_that_has_just_started_does_not_keep_a_lost_node_alive() {
 
 /// Only the other had the last entries of the machine that had been alone, and waited for it to lead.
 #[test]
-fn whoever_has_the_whole_log_of_a_pair_leads() {
+fn the_node_with_the_complete_log_of_a_pair_becomes_leader() {
     assert_eq!(run(1_420, &Options::new(2)).violation, None);
 }
 
@@ -109,7 +109,7 @@ fn the_end_of_an_earlier_start_does_no_harm() {
 }
 
 #[test]
-fn a_seed_is_a_run_bit_by_bit() {
+fn a_seed_reproduces_the_same_run() {
     for seed in [3, 8] {
         let options = Options::new(3);
         let (a, b) = (run_once(seed, &options, true), run_once(seed, &options, true));
@@ -129,27 +129,27 @@ fn a_failing_report_carries_its_seed_and_trace() {
     let report = summary.failure.expect("found within 50 seeds");
     assert_eq!(run(report.seed, &options), report, "replayed");
     let violation = report.violation.as_ref().expect("a violation");
-    assert!(violation.safety && violation.what.starts_with("two owners"), "{violation:?}");
+    assert!(violation.safety && violation.description.starts_with("two owners"), "{violation:?}");
     let last = report.trace.last().expect("a trace");
     assert!(last.contains("VIOLATION two owners"), "{last}");
 }
 
 /// The mutation must lose safety within so many seeds. The search for a rare case begins shortly before the seed that had it last: the
 /// first seeds would only cost time.
-fn found(name: &str, voters: u8, seeds: u64, from: u64) {
+fn assert_detected(name: &str, voters: u8, seeds: u64, from: u64) {
     let mutation = Mutation::named(name).expect("a name of a mutation");
     let options = Options::new(voters).without(mutation);
     let summary = first_failing(from, seeds, &options, threads(), |_| ());
     let report = summary.failure.unwrap_or_else(|| panic!("{name} is not found within {seeds} seeds from {from}"));
     let violation = report.violation.expect("a violation");
     assert!(violation.safety, "{violation:?}");
-    println!("{name}: seed {} of {voters} voters: {}", report.seed, violation.what);
+    println!("{name}: seed {} of {voters} voters: {}", report.seed, violation.description);
 }
 
 macro_rules! mutations {
     ($($name:ident: $voters:literal voters, $seeds:literal seeds from $from:literal;)*) => {
         mod rule_left_out {
-            $(#[test] fn $name() { super::found(stringify!($name), $voters, $seeds, $from); })*
+            $(#[test] fn $name() { super::assert_detected(stringify!($name), $voters, $seeds, $from); })*
         }
 
         #[test]

@@ -1,24 +1,22 @@
-//! The timing that a lab's agents run with.
+//! Timing profiles for a lab's agents.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-/// Beats and lease of a cluster.
+/// The heartbeat interval and lease duration of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Its name in tables.
+    /// The name shown in tables.
     pub name: String,
-    /// Between two beats.
     pub interval: Duration,
-    /// How long a lease lasts.
     pub lease: Duration,
-    /// The line of the configuration that sets it.
+    /// The configuration lines that select this profile.
     pub(super) line: String,
 }
 
 impl Profile {
-    /// `default`, `quick` or `fast`.
+    /// Returns the profile `default`, `quick` or `fast`.
     pub fn named(name: &str) -> Result<Self> {
         let (interval, lease) = match name {
             "default" => (10, 50),
@@ -30,7 +28,6 @@ impl Profile {
         Ok(Self { name: name.to_owned(), interval, lease, line: format!("profile = \"{name}\"\n") })
     }
 
-    /// Any other pair of intervals.
     pub fn custom(interval: Duration, lease: Duration) -> Self {
         let (i, l) = (interval.as_millis(), lease.as_millis());
         let line = format!("interval = \"{i}ms\"\nlease = \"{l}ms\"\n");

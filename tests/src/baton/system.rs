@@ -1,16 +1,16 @@
-//! The agents as the lab starts, harms and stops any system.
+//! The [`System`] implementation for Baton.
 
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use super::{Baton, GROUP, agreed, answers::group, configuration_file, newest_epoch, newest_owner};
-use crate::{freeze::Frozen, overlap::Tenure, power, process::Proc, system::System, topology::Lab};
+use super::{Baton, GROUP, configuration_file, control::group, is_converged, newest_epoch, newest_owner};
+use crate::{freeze::FrozenThreads, overlap::Tenure, power, process::Proc, system::System, topology::Lab};
 
-/// Threads whose name holds this word go on when the rest of an agent is frozen.
-const PULSE: &str = "pulse";
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// Threads whose name contains this string keep running when the rest of an agent is frozen.
+const HEARTBEAT_THREAD: &str = "pulse";
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl System for Baton {
     fn name(&self) -> &str {
@@ -29,7 +29,7 @@ impl System for Baton {
         Some(self.profile.lease)
     }
 
-    fn patience(&self) -> Duration {
+    fn failover_timeout(&self) -> Duration {
         Duration::from_secs(10)
     }
 
@@ -38,27 +38,27 @@ impl System for Baton {
         self.frozen = None;
         self.members.resize_with(lab.voters().count(), || None);
         for (member, machine) in self.members.iter_mut().zip(lab.voters()) {
-            // What runs in guests, or under systemd, is started there.
+            // Agents in guests or under systemd are started there.
             let elsewhere = lab.is_guest(machine) || (self.managed && lab.is_node(machine));
-            if elsewhere || !Self::is_named(lab, machine)? || member.as_mut().is_some_and(Proc::is_running) {
+            if elsewhere || !Self::is_configured(lab, machine)? || member.as_mut().is_some_and(Proc::is_running) {
                 continue;
             }
             *member = None;
-            let mut command = Command::new(Self::link(lab, machine));
+            let mut command = Command::new(Self::binary_link(lab, machine));
             command.arg("--config").arg(configuration_file(lab, machine)).args(["agent", "--name", &machine.name]);
-            // Whoever starts it has switched the machine on.
-            power::switch_on(lab, machine)?;
-            *member = Some(Proc::spawn(lab.home(), &machine.ns, &format!("baton-{}", machine.name), command)?);
+            // Starting the agent of a fenced machine implies powering it on.
+            power::power_on(lab, machine)?;
+            *member = Some(Proc::spawn(lab.dir(), &machine.ns, &format!("baton-{}", machine.name), command)?);
         }
         Ok(())
     }
 
-    /// See [`agreed`].
+    /// See [`is_converged`].
     fn ready(&mut self, lab: &Lab) -> Result<bool> {
         let mut members = 0;
         for (member, machine) in self.members.iter_mut().zip(lab.voters()) {
-            // One that was taken out of the configuration may be dead.
-            if !Self::is_named(lab, machine)? {
+            // A machine that was removed from the configuration does not need to run.
+            if !Self::is_configured(lab, machine)? {
                 continue;
             }
             members += 1;
@@ -66,12 +66,12 @@ impl System for Baton {
                 && !member.is_running()
             {
                 let output = member.output();
-                // First what it said last: a bench shows the first line alone.
+                // Start with the last log line, because benchmarks show only an error's first line.
                 let last = output.lines().last().unwrap_or("it said nothing");
                 bail!("{} ended by itself: {last}\n{output}", member.name());
             }
         }
-        Ok(agreed(&self.statuses(lab)?, members))
+        Ok(is_converged(&self.statuses(lab)?, members))
     }
 
     fn settled(&mut self, lab: &Lab) -> Result<bool> {
@@ -96,13 +96,13 @@ impl System for Baton {
         Self::command(lab, from, &["move", "--no-wait", GROUP, &to.name]).map(drop)
     }
 
-    fn wedge(&mut self, _lab: &Lab, node: usize) -> Result<()> {
+    fn hang(&mut self, _lab: &Lab, node: usize) -> Result<()> {
         let pid = self.process(node).context("no agent runs there")?.pid();
-        self.frozen = Some(Frozen::all_but(pid, PULSE)?);
+        self.frozen = Some(FrozenThreads::all_except(pid, HEARTBEAT_THREAD)?);
         Ok(())
     }
 
-    fn takeovers(&mut self, lab: &Lab) -> Result<u64> {
+    fn failover_count(&mut self, lab: &Lab) -> Result<u64> {
         newest_epoch(&self.statuses(lab)?)
     }
 
@@ -115,7 +115,7 @@ impl System for Baton {
     }
 
     fn kill(&mut self, node: usize) -> Result<()> {
-        // A frozen thread belongs to its tracer: let go first, so that the process can end.
+        // Detach the tracer first, or the frozen threads could not exit.
         self.frozen = None;
         self.process(node).context("no agent runs there")?.kill()
     }
@@ -129,7 +129,7 @@ impl System for Baton {
             }
         }
         for member in self.members.iter_mut().flatten() {
-            member.terminate(STOP_LIMIT)?;
+            member.terminate(STOP_TIMEOUT)?;
         }
         self.members.clear();
         Ok(())

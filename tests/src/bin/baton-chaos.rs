@@ -1,4 +1,4 @@
-//! Runs a seeded schedule of faults against a real cluster: `cargo xtask chaos` calls it.
+//! Runs a seeded schedule of faults against a real cluster. `cargo xtask chaos` calls this binary.
 
 use std::{
     fs::{self, File},
@@ -10,31 +10,32 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use baton_lab::chaos::{
-    report::{self, Measured},
+    report::{self, FaultRecord},
     run::{Plan, run},
     step::Outcome,
 };
 use clap::Parser;
 
-/// Faults without end against two nodes and an arbiter; after each the group must be served, and never by two.
+/// Injects faults into a cluster of two nodes and an arbiter, and checks that the group recovers
+/// from each and never has two owners.
 #[derive(Parser)]
 struct Arguments {
-    /// No fault begins after so many minutes.
+    /// Start no new fault after this many minutes.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=10_080))]
     minutes: u64,
-    /// Decides the faults, their victims, when they come and how long they last.
+    /// Seed that determines the faults, their targets and their timing.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Leave out the steps before this one.
+    /// First step to run.
     #[arg(long, default_value_t = 1)]
     from: usize,
-    /// End after so many steps.
+    /// Maximum number of steps.
     #[arg(long, default_value_t = usize::MAX)]
     steps: usize,
-    /// Print one JSON object on standard output; the lines go to standard error in any case.
+    /// Print one JSON object on standard output. Progress always goes to standard error.
     #[arg(long)]
     json: bool,
-    /// Add each fault to this file, and show the table of all that it has: for a long run in pieces.
+    /// Append each fault to this file and summarize the whole file, to combine several runs.
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 }
@@ -42,12 +43,12 @@ struct Arguments {
 fn main() -> Result<ExitCode> {
     let Arguments { minutes, seed, from, steps, json, record } = Arguments::parse();
     let plan = Plan { seed, from, steps, time: Duration::from_secs(60 * minutes) };
-    let earlier = record.as_deref().map_or_else(|| Ok(Vec::new()), recorded)?;
+    let earlier = record.as_deref().map_or_else(|| Ok(Vec::new()), read_records)?;
     let mut file = record.map(|path| File::options().create(true).append(true).open(path)).transpose()?;
     eprintln!("seed {seed}, {minutes} min\n{}", report::legend());
     let run = run(plan, |outcome| {
         eprintln!("{}", report::line(outcome));
-        if let Some(Err(error)) = file.as_mut().map(|file| note(file, outcome)) {
+        if let Some(Err(error)) = file.as_mut().map(|file| append_record(file, outcome)) {
             eprintln!("this fault is not on record: {error:#}");
         }
     })?;
@@ -55,7 +56,7 @@ fn main() -> Result<ExitCode> {
     if json {
         writeln!(out, "{}", report::json(plan, &run)?)?;
     } else {
-        let faults: Vec<_> = earlier.into_iter().chain(run.outcomes.iter().map(Measured::from)).collect();
+        let faults: Vec<_> = earlier.into_iter().chain(run.outcomes.iter().map(FaultRecord::from)).collect();
         writeln!(out, "\n{}\n{}", report::table(&faults), report::footprints(&run))?;
     }
     Ok(match &run.failure {
@@ -67,8 +68,8 @@ fn main() -> Result<ExitCode> {
     })
 }
 
-/// The faults of earlier runs; none if there is no such file yet.
-fn recorded(path: &Path) -> Result<Vec<Measured>> {
+/// Reads the faults of earlier runs. A missing file counts as empty.
+fn read_records(path: &Path) -> Result<Vec<FaultRecord>> {
     if !path.exists() {
         return Ok(Vec::new());
     }
@@ -77,6 +78,6 @@ fn recorded(path: &Path) -> Result<Vec<Measured>> {
     lines.lines().map(read).collect()
 }
 
-fn note(file: &mut File, outcome: &Outcome) -> Result<()> {
-    Ok(writeln!(file, "{}", serde_json::to_string(&Measured::from(outcome))?)?)
+fn append_record(file: &mut File, outcome: &Outcome) -> Result<()> {
+    Ok(writeln!(file, "{}", serde_json::to_string(&FaultRecord::from(outcome))?)?)
 }

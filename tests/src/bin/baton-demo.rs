@@ -1,5 +1,6 @@
-//! The demonstration: two nodes and an arbiter, HAProxy with two back ends behind a VIP, and an owner that fails in
-//! several ways while a client asks a thousand times a second. Then planned moves under load, which drop nothing.
+//! The demo: two nodes and an arbiter run HAProxy with two backends behind a VIP. The owner fails
+//! in several ways while a client sends 1,000 probes per second. Switchovers under load follow,
+//! which must not lose any request.
 
 use std::{
     io::{IsTerminal, Write},
@@ -12,7 +13,7 @@ use baton_lab::{
     baton::{Baton, GROUP, Profile},
     gates,
     haproxy::Proxies,
-    http::{Asked, Asker, BackEnd},
+    http::{Backend, HttpClient, RequestCounts},
     load::{
         http::{Load, Spec as LoadSpec},
         proxy,
@@ -22,7 +23,7 @@ use baton_lab::{
     lock::Exclusive,
     scene::Scene,
     topology::{Spec, VIP4},
-    trial::{self, Fault, Outcome, Watch},
+    trial::{self, Fault, Outcome, TrialOptions},
     wait,
 };
 use clap::Parser;
@@ -31,23 +32,24 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 const MILLISECOND: u64 = 1_000_000;
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What happens to the owner, in order, and how the table calls it.
+/// The faults to inject on the owner, in order, and their titles.
 const STEPS: [(Fault, &str); 7] = [
     (Fault::CutOff, "All networks lost"),
     (Fault::Kill, "Agent killed (SIGKILL)"),
     (Fault::Stop, "Agent frozen (SIGSTOP)"),
-    (Fault::FrontDown, "Client-facing link down"),
+    (Fault::ClientLinkDown, "Client-facing link down"),
     (Fault::Backplane, "Whole backplane down"),
     (Fault::OneLink, "One backplane link down"),
     (Fault::Move, "Planned switchover"),
 ];
 
-/// Planned moves under load, to and fro.
+/// The number of switchovers under load.
 const MOVES: usize = 4;
-/// The part of the usual load (500 connections, and 200 new ones a second) that a small machine bears beside all else.
-const LOAD: f64 = 0.2;
+/// The share of the standard load (500 connections, and 200 new ones per second) that a small
+/// machine can sustain alongside the cluster.
+const LOAD_FRACTION: f64 = 0.2;
 
 #[derive(Parser)]
 #[command(about = "Run a cluster on this machine and demonstrate failovers")]
@@ -64,7 +66,7 @@ struct Step {
     fault: Fault,
     title: &'static str,
     outcome: Outcome,
-    asked: Asked,
+    requests: RequestCounts,
 }
 
 fn main() -> Result<()> {
@@ -80,7 +82,7 @@ fn main() -> Result<()> {
         print_table(&steps)?;
         print_switchovers(&moved)?;
     }
-    moved.nothing_lost().context("a switchover lost requests or connections")?;
+    moved.ensure_no_loss().context("a switchover lost requests or connections")?;
     let overlap = steps.iter().find(|s| s.outcome.overlap.ns() > 0);
     baton_lab::ensure_safe!(
         overlap.is_none(),
@@ -91,61 +93,62 @@ fn main() -> Result<()> {
 }
 
 fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
-    let _one = Exclusive::take()?;
-    progress.say("Creating a test cluster in network namespaces:");
-    progress.say("  nodes lb1 and lb2 and arbiter arb, connected by two backplane (heartbeat) links");
-    progress.say("  web servers web1 and web2, and a client");
+    let _lock = Exclusive::take()?;
+    progress.print("Creating a test cluster in network namespaces:");
+    progress.print("  nodes lb1 and lb2 and arbiter arb, connected by two backplane (heartbeat) links");
+    progress.print("  web servers web1 and web2, and a client");
     let baton = Baton::new(profile, gates::INSPECT);
-    let spec = Spec { back_ends: 2, ..Spec::usual("demo") };
+    let spec = Spec { backends: 2, ..Spec::standard("demo") };
     let mut scene = Scene::new(spec, Box::new(baton), MILLISECOND)?;
-    let back_ends = scene.lab.back_ends.iter().map(|m| BackEnd::start(&m.ns, &m.name)).collect::<Result<Vec<_>>>()?;
+    let back_ends = scene.lab.backends.iter().map(|m| Backend::start(&m.ns, &m.name)).collect::<Result<Vec<_>>>()?;
     let proxies = Proxies::start(&scene.lab)?;
-    let asker = Asker::start(&scene.lab.client()?.ns, VIP4.into())?;
-    let owner = scene.steady(LIMIT)?;
+    let http_client = HttpClient::start(&scene.lab.client()?.ns, VIP4.into())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let began = clock::now();
-    wait::until(LIMIT, "HAProxy to answer at the VIP", || Ok(asker.report(began, clock::now()).answered > 10))?;
-    progress.say(&format!("HAProxy is serving the virtual IP (VIP) {VIP4} on {}.", scene.lab.nodes[owner].name));
-    progress.say("Each scenario affects the node that owns the VIP and is then repaired.\n");
+    wait::until(TIMEOUT, "HAProxy to answer at the VIP", || Ok(http_client.report(began, clock::now()).answered > 10))?;
+    progress.print(&format!("HAProxy is serving the virtual IP (VIP) {VIP4} on {}.", scene.lab.nodes[owner].name));
+    progress.print("Each scenario affects the node that owns the VIP and is then repaired.\n");
 
     let mut steps = Vec::new();
     for (fault, title) in STEPS {
         progress.begin(title);
         let from = clock::now();
-        let watch = Watch { steady_limit: LIMIT, ..Watch::default() };
+        let watch = TrialOptions { steady_timeout: TIMEOUT, ..TrialOptions::default() };
         let outcome = trial::run(&mut scene, fault, watch).with_context(|| format!("scenario `{title}` failed"))?;
-        let asked = asker.report(from, clock::now());
+        let requests = http_client.report(from, clock::now());
         let name = |node: Option<usize>| node.map_or("no node", |n| scene.lab.nodes[n].name.as_str());
         let (before, after) = (name(Some(outcome.before)), name(outcome.after));
         let vip =
             if before == after { format!("stayed on {before}") } else { format!("moved from {before} to {after}") };
         let (gap, lost) = (outcome.gap_ns as f64 / 1e6, outcome.lost);
         progress.end(&format!("{title}: VIP {vip} (longest gap {gap:.1} ms, lost probes: {lost})"));
-        steps.push(Step { fault, title, outcome, asked });
+        steps.push(Step { fault, title, outcome, requests });
     }
-    progress.say("Removing the test cluster.\n");
-    drop((asker, proxies, back_ends, scene));
+    progress.print("Removing the test cluster.\n");
+    drop((http_client, proxies, back_ends, scene));
     Ok(steps)
 }
 
-/// Moves a group with HAProxy to and fro under load. Returns what its clients saw.
+/// Moves a group with HAProxy back and forth under load, and returns the client's report.
 fn planned_moves(progress: &Progress) -> Result<Report> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     progress.begin("Switchovers under HTTP load");
-    // A lease that is long beside the stalls of a small machine: here the moves are shown, not the detection.
+    // This part shows switchovers, not failure detection, so use a lease that outlasts the stalls
+    // of a small machine.
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
     let baton = Baton::new(profile, gates::INSPECT).with_haproxy("");
-    let mut stage = Stage::new(Spec::usual("demo-moves"), Box::new(baton), Proxied::BySystem)?;
-    let mut owner = stage.steady(LIMIT)?;
-    let spec = LoadSpec::usual(at_vips(proxy::PORT)[0]).scaled(LOAD);
+    let mut stage = Stage::new(Spec::standard("demo-moves"), Box::new(baton), Proxied::BySystem)?;
+    let mut owner = stage.wait_until_steady(TIMEOUT)?;
+    let spec = LoadSpec::standard(at_vips(proxy::PORT)[0]).scaled(LOAD_FRACTION);
     let from = clock::now();
     let load = Load::start(&stage.client()?, spec.clone())?;
-    load.ready(&spec, LIMIT)?;
-    let desk = stage.lab.arbiter.as_ref().context("the demo cluster has no arbiter")?;
+    load.ready(&spec, TIMEOUT)?;
+    let arbiter = stage.lab.arbiter.as_ref().context("the demo cluster has no arbiter")?;
     for _ in 0..MOVES {
         let to = 1 - owner;
         let name = &stage.lab.nodes[to].name;
-        let said = Baton::command(&stage.lab, desk, &["move", GROUP, name])?;
-        progress.say(&format!("$ baton move {GROUP} {name}\n  {}", said.trim_end().replace('\n', "\n  ")));
+        let output = Baton::command(&stage.lab, arbiter, &["move", GROUP, name])?;
+        progress.print(&format!("$ baton move {GROUP} {name}\n  {}", output.trim_end().replace('\n', "\n  ")));
         owner = to;
     }
     let report = load.finish(from)?;
@@ -172,8 +175,8 @@ fn print_table(steps: &[Step]) -> Result<()> {
             ms(step.outcome.gap_ns),
             step.outcome.lost.to_string(),
             ms(step.outcome.overlap.ns()),
-            step.asked.answered.to_string(),
-            step.asked.failed.to_string(),
+            step.requests.answered.to_string(),
+            step.requests.failed.to_string(),
             ms(step.outcome.stall_ns),
         ]);
     }
@@ -195,7 +198,7 @@ fn print_switchovers(report: &Report) -> Result<()> {
     let mut out = std::io::stdout();
     writeln!(out, "\n{MOVES} switchovers under HTTP load, through HAProxy:")?;
     writeln!(out, "  Requests:        {} answered, {} failed", report.answered, report.failed)?;
-    writeln!(out, "  Connections:     {} opened, {} broken", report.opened, report.lost() + report.unopened)?;
+    writeln!(out, "  Connections:     {} opened, {} broken", report.opened, report.lost() + report.failed_connects)?;
     writeln!(out, "  Slowest request: {:.1} ms", report.slowest_ns() as f64 / 1e6)?;
     Ok(())
 }
@@ -236,14 +239,14 @@ fn print_json(steps: &[Step], moved: &Report) -> Result<()> {
         moves: MOVES,
         requests: moved.answered,
         failed_requests: moved.failed,
-        broken_connections: moved.broken + moved.unopened + moved.idle_closed,
+        broken_connections: moved.broken + moved.failed_connects + moved.idle_closed,
         slowest_ms: ms(moved.slowest_ns()),
     };
     writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { failovers, planned_moves })?)?;
     Ok(())
 }
 
-/// A bar on a terminal, plain lines elsewhere; always on standard error.
+/// Reports progress on standard error: as a bar on a terminal, and as plain lines otherwise.
 struct Progress {
     bar: Option<ProgressBar>,
 }
@@ -261,7 +264,7 @@ impl Progress {
         Self { bar }
     }
 
-    fn say(&self, line: &str) {
+    fn print(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.println(line),
             None => eprintln!("{line}"),
@@ -276,7 +279,7 @@ impl Progress {
     }
 
     fn end(&self, line: &str) {
-        self.say(line);
+        self.print(line);
         if let Some(bar) = &self.bar {
             bar.inc(1);
         }

@@ -1,32 +1,32 @@
-//! The gate and a server in a guest of `cargo xtask vm steer`, without an agent.
+//! Runs the gate or an echo server without an agent, in the guests of `cargo xtask vm steer`.
 
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use baton_cluster::ids::VoterId;
-use baton_lab::vm::driver::{Place, gate, parse_mac, serve};
+use baton_lab::vm::driver::{GateSetup, gate, parse_mac, serve};
 use clap::Parser;
 
 #[derive(Parser)]
 enum Arguments {
-    /// Attach the gate, and take its roles from standard input.
+    /// Attach the gate and read role changes from standard input.
     Gate {
-        /// This voter, 1 or 2.
+        /// ID of this voter: 1 or 2.
         me: u8,
-        /// The front device.
+        /// Client-facing interface.
         front: String,
-        /// The backplane device.
+        /// Backplane interface.
         link: String,
-        /// The peer's hardware address on the backplane.
+        /// MAC address of the peer on the backplane.
         peer_mac: String,
         /// The VIP.
         vip: Ipv4Addr,
     },
-    /// Greet every TCP connection with a letter, then echo.
+    /// Send one character on every TCP connection, then echo its input.
     Serve {
-        /// The letter.
+        /// Character to send.
         greeting: char,
-        /// The port.
+        /// Port to listen on.
         port: u16,
     },
 }
@@ -34,7 +34,7 @@ enum Arguments {
 fn main() -> Result<()> {
     match Arguments::parse() {
         Arguments::Gate { me, front, link, peer_mac, vip } => {
-            gate(&Place { me: VoterId(me), front, link, peer_mac: parse_mac(&peer_mac)?, vip })
+            gate(&GateSetup { me: VoterId(me), client_interface: front, link, peer_mac: parse_mac(&peer_mac)?, vip })
         }
         Arguments::Serve { greeting, port } => serve(u8::try_from(greeting)?, port),
     }

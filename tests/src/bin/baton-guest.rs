@@ -1,5 +1,5 @@
-//! What the lab itself runs in a guest: process 1 with the server behind the control port, the service that probes ask, and a
-//! resource without an agent.
+//! The lab's binary inside a guest. It acts as init with the control server, as the probe
+//! responder, as the ledger service or its client, or as a resource without an agent.
 
 use std::{net::IpAddr, path::Path};
 
@@ -12,15 +12,18 @@ use baton_lab::{
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match &words[..] {
-        // Process 1 gets the words of the kernel's command line that the kernel doesn't know.
+        // The kernel passes unknown command-line parameters to init, so PID 1 ignores its
+        // arguments.
         [verb, node, vips @ ..] if verb == "respond" && std::process::id() != 1 => {
             let vips = vips.iter().map(|vip| vip.parse()).collect::<Result<Vec<IpAddr>, _>>().context("no address")?;
-            responder::answer(&vips, node.parse()?)
+            responder::serve_forever(&vips, node.parse()?)
         }
-        [verb, resource] if verb == "drbd" && std::process::id() != 1 => drbd::orders::serve(resource),
-        [verb, device] if verb == "nfs" && std::process::id() != 1 => nfs::orders::serve(device),
+        [verb, resource] if verb == "drbd" && std::process::id() != 1 => drbd::commands::serve(resource),
+        [verb, device] if verb == "nfs" && std::process::id() != 1 => nfs::commands::serve(device),
         [verb, file] if verb == "ledger" && std::process::id() != 1 => drbd::ledger::serve(Path::new(file)),
-        [verb, file] if verb == "ledger-client" && std::process::id() != 1 => drbd::ledger::write_here(Path::new(file)),
+        [verb, file] if verb == "ledger-client" && std::process::id() != 1 => {
+            drbd::ledger::write_locally(Path::new(file))
+        }
         _ => init::main(),
     }
 }

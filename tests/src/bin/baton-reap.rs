@@ -1,5 +1,5 @@
-//! Takes away what killed runs of the lab left: processes, namespaces, mounts, folders.
+//! Removes the processes, namespaces, mounts and directories that killed lab runs left behind.
 
 fn main() {
-    baton_lab::home::reap();
+    baton_lab::lab_dir::reap();
 }

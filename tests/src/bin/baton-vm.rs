@@ -1,4 +1,5 @@
-//! What runs in guests: `cargo xtask vm` builds what is needed and calls it.
+//! Runs the scenarios that need QEMU guests. `cargo xtask vm` builds the binaries and calls this
+//! one.
 
 use std::path::{Path, PathBuf};
 
@@ -18,98 +19,99 @@ use clap::{Args, Parser, Subcommand};
 
 #[derive(Parser)]
 struct Arguments {
-    /// Where kernels are kept.
+    /// Directory of cached kernels.
     #[arg(long)]
     cache: PathBuf,
-    /// The program that is process 1 of guests.
+    /// Binary that runs as init in the guests.
     #[arg(long)]
     guest: PathBuf,
-    /// Ask Debian for the newest kernels even where some are kept.
+    /// Download the newest Debian kernels even if some are cached.
     #[arg(long)]
     refresh: bool,
     #[command(subcommand)]
-    verb: Verb,
+    verb: Scenario,
 }
 
 /// The kernels to run on.
 #[derive(Args)]
-struct On {
-    /// A series of kernels, such as 6.1; all that there are without it.
+struct KernelSelection {
+    /// Kernel series, such as 6.1 (default: all).
     #[arg(long)]
     kernel: Vec<String>,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Test binaries on other kernels.
+enum Scenario {
+    /// Run test binaries on other kernels.
     Kernels {
         #[command(flatten)]
-        on: On,
+        on: KernelSelection,
         /// A test binary, as NAME=FILE.
         #[arg(long)]
         test: Vec<String>,
-        /// Only tests whose name contains this.
+        /// Run only the tests whose name contains this string.
         filter: Option<String>,
     },
-    /// A planned move between two guests that answer with SYN cookies.
+    /// Test a switchover between two guests that use SYN cookies.
     Steer {
         #[command(flatten)]
-        on: On,
-        /// The program that runs gate and server in the guests.
+        on: KernelSelection,
+        /// Binary that runs the gate and the server in the guests.
         #[arg(long)]
         gate: PathBuf,
     },
-    /// A resource of DRBD on two guests, without an agent: roles, an outdated disk, a split brain, a machine without power.
+    /// Test a DRBD resource on two guests without an agent: role changes, an outdated disk, split
+    /// brain and power failure.
     Drbd {
         #[command(flatten)]
-        on: On,
+        on: KernelSelection,
     },
-    /// PostgreSQL on a disk that DRBD replicates, under load, through one failover after another.
+    /// Test repeated failovers of PostgreSQL on DRBD under load.
     Postgresql {
         #[command(flatten)]
-        on: On,
-        /// How many owners fail.
+        on: KernelSelection,
+        /// Number of failovers.
         #[arg(long, default_value_t = 20)]
         failovers: usize,
     },
-    /// The kind `filesystem` on an export of NFS, in one guest, without an agent.
+    /// Test a `filesystem` resource on an NFS export, in one guest without an agent.
     Nfs {
         #[command(flatten)]
-        on: On,
+        on: KernelSelection,
     },
-    /// A group on a thin volume of LVM, on an image of Ceph, while machines fail.
+    /// Test failovers of a group with a thin LVM volume on a Ceph image.
     Storage {
         #[command(flatten)]
-        on: On,
+        on: KernelSelection,
     },
-    /// A container of LXC on an image of Ceph, as an example has it, while machines fail.
+    /// Test failovers of the example LXC container on a Ceph image.
     Containers {
         #[command(flatten)]
-        on: On,
+        on: KernelSelection,
     },
-    /// A guest of libvirt on a volume of LVM, on a disk that DRBD replicates, as an example has it, while machines fail.
+    /// Test failovers of the example libvirt guest on LVM and DRBD.
     Guests {
         #[command(flatten)]
-        on: On,
+        on: KernelSelection,
     },
-    /// How soon a group with storage runs elsewhere once its owner has failed, again and again.
+    /// Measure the failover time of a group with storage.
     Takeovers {
         #[command(flatten)]
-        on: On,
-        /// What the group's data is on.
+        on: KernelSelection,
+        /// Storage that holds the group's data.
         storage: Storage,
-        /// What happens to them.
+        /// Fault to inject on the owner.
         #[arg(long, default_value = "sigkill")]
         fault: Fault,
-        /// How many owners fail.
+        /// Number of failovers.
         #[arg(long, default_value_t = 20)]
         times: usize,
     },
-    /// The whole agent in guests, while machines fail.
+    /// Test failovers between agents that run in guests.
     Failover {
         #[command(flatten)]
-        on: On,
-        /// What happens to the owner; all that there is without it.
+        on: KernelSelection,
+        /// Faults to inject on the owner (default: all).
         fault: Vec<Fault>,
     },
 }
@@ -117,50 +119,61 @@ enum Verb {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match &arguments.verb {
-        Verb::Kernels { on, test, filter } => kernels(&arguments, on, test, filter.clone()),
-        Verb::Steer { on, gate } => each(&arguments, on, |kernel, guest| steer::run(kernel, guest, gate)),
-        Verb::Drbd { on } => each(&arguments, on, drbd::run),
-        Verb::Nfs { on } => each(&arguments, on, nfs::run),
-        Verb::Postgresql { on, failovers } => {
-            each_alone(&arguments, on, |kernel, guest| drbd::postgresql::run(kernel, guest, *failovers))
+        Scenario::Kernels { on, test, filter } => kernels(&arguments, on, test, filter.clone()),
+        Scenario::Steer { on, gate } => {
+            for_each_kernel(&arguments, on, |kernel, guest| steer::run(kernel, guest, gate))
         }
-        Verb::Storage { on } => each_alone(&arguments, on, storage::run),
-        Verb::Containers { on } => each_alone(&arguments, on, containers::run),
-        Verb::Guests { on } => each_alone(&arguments, on, drbd::guests::run),
-        Verb::Takeovers { on, storage, fault, times } => {
-            each_alone(&arguments, on, |kernel, guest| takeovers::run(kernel, guest, *storage, *fault, *times))
+        Scenario::Drbd { on } => for_each_kernel(&arguments, on, drbd::run),
+        Scenario::Nfs { on } => for_each_kernel(&arguments, on, nfs::run),
+        Scenario::Postgresql { on, failovers } => {
+            for_each_kernel_exclusive(&arguments, on, |kernel, guest| drbd::postgresql::run(kernel, guest, *failovers))
         }
-        Verb::Failover { on, fault } => {
+        Scenario::Storage { on } => for_each_kernel_exclusive(&arguments, on, storage::run),
+        Scenario::Containers { on } => for_each_kernel_exclusive(&arguments, on, containers::run),
+        Scenario::Guests { on } => for_each_kernel_exclusive(&arguments, on, drbd::guests::run),
+        Scenario::Takeovers { on, storage, fault, times } => {
+            for_each_kernel_exclusive(&arguments, on, |kernel, guest| {
+                takeovers::run(kernel, guest, *storage, *fault, *times)
+            })
+        }
+        Scenario::Failover { on, fault } => {
             let faults = if fault.is_empty() { &failover::FAULTS[..] } else { fault };
-            each_alone(&arguments, on, |kernel, guest| failover::run(kernel, guest, faults))
+            for_each_kernel_exclusive(&arguments, on, |kernel, guest| failover::run(kernel, guest, faults))
         }
     }
 }
 
-/// On one kernel after the other.
-fn each(arguments: &Arguments, on: &On, run: impl Fn(&Kernel, &Path) -> Result<()>) -> Result<()> {
-    for kernel in chosen(arguments, on)? {
+fn for_each_kernel(
+    arguments: &Arguments,
+    on: &KernelSelection,
+    run: impl Fn(&Kernel, &Path) -> Result<()>,
+) -> Result<()> {
+    for kernel in selected_kernels(arguments, on)? {
         println!("{}", kernel.release);
         run(&kernel, &arguments.guest)?;
     }
     Ok(())
 }
 
-/// The same for what takes the lab's lock, like every end-to-end test.
-fn each_alone(arguments: &Arguments, on: &On, run: impl Fn(&Kernel, &Path) -> Result<()>) -> Result<()> {
-    let _one = Exclusive::take()?;
-    each(arguments, on, run)
+/// Runs a scenario on each kernel while holding the lab's lock, as end-to-end tests do.
+fn for_each_kernel_exclusive(
+    arguments: &Arguments,
+    on: &KernelSelection,
+    run: impl Fn(&Kernel, &Path) -> Result<()>,
+) -> Result<()> {
+    let _lock = Exclusive::take()?;
+    for_each_kernel(arguments, on, run)
 }
 
-fn kernels(arguments: &Arguments, on: &On, tests: &[String], filter: Option<String>) -> Result<()> {
+fn kernels(arguments: &Arguments, on: &KernelSelection, tests: &[String], filter: Option<String>) -> Result<()> {
     let binary = |text: &String| {
         let (name, file) = text.split_once('=').with_context(|| format!("{text} is not NAME=FILE"))?;
         Ok(Binary { name: name.into(), file: file.into() })
     };
     let binaries = tests.iter().map(binary).collect::<Result<Vec<_>>>()?;
     let mut results = Results::new(arguments.cache.join("failed"), filter);
-    for kernel in chosen(arguments, on)? {
-        // BPF of Linux 5.10 takes no heartbeats: agents answer them there.
+    for kernel in selected_kernels(arguments, on)? {
+        // On Linux 5.10, agents acknowledge heartbeats in user space instead of BPF.
         let applies = |binary: &&Binary| kernel.series != "5.10" || binary.name != "heartbeats";
         let binaries: Vec<Binary> = binaries.iter().filter(applies).cloned().collect();
         results.run(&kernel, &arguments.guest, &binaries)?;
@@ -169,8 +182,8 @@ fn kernels(arguments: &Arguments, on: &On, tests: &[String], filter: Option<Stri
     results.verdict()
 }
 
-/// The kernels of these series, or of all that there are.
-fn chosen(arguments: &Arguments, on: &On) -> Result<Vec<Kernel>> {
+/// Returns the kernels of the selected series, or all kernels if none is selected.
+fn selected_kernels(arguments: &Arguments, on: &KernelSelection) -> Result<Vec<Kernel>> {
     let all = SERIES.map(|(series, _)| series.to_owned());
     let series = if on.kernel.is_empty() { &all } else { &on.kernel[..] };
     series.iter().map(|series| Kernel::get(&arguments.cache, series, arguments.refresh)).collect()

@@ -1,119 +1,117 @@
-//! The table: what can be done to whom in a cluster of two nodes and an arbiter, and what must come of it.
+//! The table of faults for a cluster of two nodes and an arbiter, with their expected outcomes.
 
-use self::{Expected::*, Harm::*, Victim::*};
+use self::{Expected::*, FaultKind::*, Victim::*};
 
-/// One way to harm a voter.
+/// A fault that can be injected on a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Harm {
-    /// Cut off all networks; its own links stay up.
+pub enum FaultKind {
+    /// The voter is cut off from all networks, but its links stay up.
     CutOff,
-    /// Its agent is killed.
+    /// The agent is killed.
     Kill,
-    /// Its agent is stopped, and continued in the repair.
+    /// The agent is paused with SIGSTOP until the repair.
     Stop,
-    /// Its agent's asynchronous part hangs, its heartbeats go on.
-    Wedge,
-    /// Its agent is killed, and what the kernel held of it is gone, as after a reboot.
+    /// The agent hangs, except for its heartbeat thread.
+    Hang,
+    /// The agent is killed and its kernel state is removed, as after a reboot.
     Reboot,
-    /// Cut off the whole backplane.
+    /// The voter is cut off from all backplane links.
     Backplane,
-    /// Cut off the first of the two backplane links.
+    /// The voter is cut off from the first of the two backplane links.
     OneLink,
     /// The first backplane link loses its carrier.
     LinkDown,
-    /// Cut off the other node on the backplane; both hear the arbiter.
-    Between,
-    /// It hears nobody on the backplane.
-    Deaf,
-    /// Nobody hears it on the backplane.
-    Mute,
-    /// Its front link loses its carrier.
-    FrontDown,
-    /// Eight busy loops compete with everything.
+    /// The two nodes cannot reach each other on the backplane, but both reach the arbiter.
+    Partition,
+    /// All backplane packets to the voter are dropped.
+    DropInbound,
+    /// All backplane packets from the voter are dropped.
+    DropOutbound,
+    /// The client-facing link loses its carrier.
+    ClientLinkDown,
+    /// Eight busy loops compete for the CPUs.
     Load,
-    /// Somebody deletes the VIPs from its front.
-    Unaddress,
-    /// Nonsense arrives at its ports.
+    /// The VIPs are deleted from the client-facing interface.
+    DeleteVips,
+    /// The agent's ports receive malformed data.
     Garbage,
-    /// Its peer's heartbeats arrive again, and others with a bit turned over.
+    /// The peer's heartbeats are replayed, both unchanged and with single bits flipped.
     Forged,
-    /// The disk of its log is full.
+    /// The disk of the Raft log is full.
     DiskFull,
-    /// The disk of its log answers no write.
+    /// Writes to the disk of the Raft log block.
     DiskHang,
-    /// An operator moves the group away from it.
+    /// An operator moves the group to the other node.
     Move,
-    /// Its agent restarts in order.
+    /// The agent performs a planned restart.
     Restart,
-    /// SIGHUP 200 times in some seconds.
+    /// The agent receives SIGHUP 200 times within a few seconds.
     Reloads,
-    /// Its first backplane link loses a tenth of all frames.
+    /// The first backplane link loses 10% of its frames.
     Lossy,
-    /// All backplane links are full of other traffic.
+    /// Other traffic saturates all backplane links.
     Saturated,
-    /// The filesystem of its log finds an error in itself, and becomes read-only.
+    /// The filesystem of the Raft log detects an error and becomes read-only.
     DiskReadOnly,
-    /// Its agent is killed in the middle of a write to its log.
+    /// The agent is killed in the middle of a write to the Raft log.
     TornWrite,
-    /// Somebody else on the front announces the VIPs as its own.
-    Stranger,
-    /// Its agent restarts with a configuration that differs from the others'.
-    Differs,
-    /// The lease gets another length, and the agents restart one by one.
-    Lease,
-    /// The cluster's key changes in its three steps, and after each the agents restart one by one.
-    Key,
-    /// Another machine takes the arbiter's place among the voters, and gives it back.
-    Voters,
-    /// An operator puts it on standby.
-    Aside,
-    /// An operator bans the group from it.
+    /// Another host on the client network announces the VIPs.
+    AddressConflict,
+    /// The agent restarts with a configuration that differs from that of the others.
+    ConfigMismatch,
+    /// The lease duration changes, followed by a rolling restart.
+    LeaseChange,
+    /// The cluster key is rotated in three steps, each followed by a rolling restart.
+    KeyRotation,
+    /// A spare machine replaces the arbiter as a voter, and is then replaced by it again.
+    ReplaceVoter,
+    /// An operator puts the node in standby mode.
+    SetStandby,
+    /// An operator bans the group from the node.
     Ban,
     /// An operator stops the whole cluster.
-    Halt,
+    ClusterStop,
 }
 
-/// Whom a harm meets, by the part that a voter plays just before.
+/// The target of a fault, identified by its role immediately before the fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Victim {
-    /// The node that serves.
     Owner,
-    /// The other node.
     Standby,
-    /// The machine that only votes.
     Arbiter,
-    /// All three, one right after the other.
+    /// All three voters, in quick succession.
     All,
 }
 
-/// What must come of a fault while it lasts. Afterwards the group must be served in any case.
+/// The expected outcome while a fault lasts. After the repair, the group must always be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Expected {
     /// Another node serves.
     Moves,
-    /// The owner goes on, and no other is named.
+    /// The owner keeps serving, and no failover happens.
     Stays,
     /// Either node serves.
     Serves,
-    /// Nobody serves: there is no majority, or nowhere to serve.
+    /// No node serves, because there is no majority or no eligible node.
     Stops,
 }
 
-/// A fault, or two that overlap, and what must come of it.
+/// One fault or two overlapping faults, and the expected outcome.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Case {
-    /// What is done, in order.
-    pub harms: &'static [(Harm, Victim)],
-    /// What must come of it.
+    /// The faults, in the order of injection.
+    pub faults: &'static [(FaultKind, Victim)],
     pub expected: Expected,
 }
 
-const fn case(harms: &'static [(Harm, Victim)], expected: Expected) -> Case {
-    Case { harms, expected }
+const fn case(faults: &'static [(FaultKind, Victim)], expected: Expected) -> Case {
+    Case { faults, expected }
 }
 
-/// All of them. A takeover needs both voters other than the owner; an owner needs the acknowledgements of one other machine, whose
-/// kernel gives them while its agent is dead, too.
+/// All cases.
+///
+/// A failover needs both voters other than the owner. An owner needs acknowledgments from only one
+/// other machine, whose kernel sends them even if its agent is dead.
 pub const CASES: &[Case] = &[
     case(&[(CutOff, Owner)], Moves),
     case(&[(CutOff, Standby)], Stays),
@@ -125,8 +123,8 @@ pub const CASES: &[Case] = &[
     case(&[(Stop, Owner)], Moves),
     case(&[(Stop, Standby)], Stays),
     case(&[(Stop, Arbiter)], Stays),
-    case(&[(Wedge, Owner)], Moves),
-    case(&[(Wedge, Standby)], Stays),
+    case(&[(Hang, Owner)], Moves),
+    case(&[(Hang, Standby)], Stays),
     case(&[(Reboot, Owner)], Moves),
     case(&[(Reboot, All)], Stops),
     case(&[(Backplane, Owner)], Moves),
@@ -136,17 +134,17 @@ pub const CASES: &[Case] = &[
     case(&[(OneLink, All)], Stays),
     case(&[(LinkDown, Owner)], Stays),
     case(&[(LinkDown, Standby)], Stays),
-    case(&[(Between, Owner)], Serves),
-    case(&[(Deaf, Owner)], Moves),
-    case(&[(Deaf, Standby)], Stays),
-    case(&[(Deaf, Arbiter)], Stays),
-    case(&[(Mute, Owner)], Moves),
-    case(&[(Mute, Standby)], Stays),
-    case(&[(Mute, Arbiter)], Stays),
-    case(&[(FrontDown, Owner)], Moves),
-    case(&[(FrontDown, Standby)], Stays),
+    case(&[(Partition, Owner)], Serves),
+    case(&[(DropInbound, Owner)], Moves),
+    case(&[(DropInbound, Standby)], Stays),
+    case(&[(DropInbound, Arbiter)], Stays),
+    case(&[(DropOutbound, Owner)], Moves),
+    case(&[(DropOutbound, Standby)], Stays),
+    case(&[(DropOutbound, Arbiter)], Stays),
+    case(&[(ClientLinkDown, Owner)], Moves),
+    case(&[(ClientLinkDown, Standby)], Stays),
     case(&[(Load, All)], Stays),
-    case(&[(Unaddress, Owner)], Stays),
+    case(&[(DeleteVips, Owner)], Stays),
     case(&[(Garbage, Owner)], Stays),
     case(&[(Garbage, Standby)], Stays),
     case(&[(Forged, Owner)], Stays),
@@ -170,24 +168,24 @@ pub const CASES: &[Case] = &[
     case(&[(TornWrite, Owner)], Moves),
     case(&[(TornWrite, Standby)], Stays),
     case(&[(TornWrite, Arbiter)], Stays),
-    case(&[(Stranger, Owner)], Stays),
-    case(&[(Differs, Owner)], Stays),
-    case(&[(Differs, Standby)], Stays),
-    case(&[(Lease, All)], Stays),
-    case(&[(Key, All)], Stays),
-    case(&[(Voters, All)], Stays),
-    case(&[(Aside, Owner)], Moves),
+    case(&[(AddressConflict, Owner)], Stays),
+    case(&[(ConfigMismatch, Owner)], Stays),
+    case(&[(ConfigMismatch, Standby)], Stays),
+    case(&[(LeaseChange, All)], Stays),
+    case(&[(KeyRotation, All)], Stays),
+    case(&[(ReplaceVoter, All)], Stays),
+    case(&[(SetStandby, Owner)], Moves),
     case(&[(Ban, Owner)], Moves),
-    case(&[(Halt, All)], Stops),
-    // Two at once, and a majority remains.
+    case(&[(ClusterStop, All)], Stops),
+    // Two faults that leave a majority.
     case(&[(OneLink, All), (Kill, Owner)], Moves),
     case(&[(Load, All), (CutOff, Owner)], Moves),
-    case(&[(Kill, Arbiter), (FrontDown, Owner)], Moves),
+    case(&[(Kill, Arbiter), (ClientLinkDown, Owner)], Moves),
     case(&[(DiskFull, All), (CutOff, Owner)], Moves),
     case(&[(DiskHang, Owner), (CutOff, Owner)], Moves),
     case(&[(OneLink, Owner), (Stop, Arbiter)], Stays),
     case(&[(Kill, Arbiter), (Kill, Standby)], Stays),
-    // Two at once, and none does.
+    // Two faults that leave no majority.
     case(&[(Kill, Arbiter), (CutOff, Owner)], Stops),
     case(&[(CutOff, Arbiter), (CutOff, Standby)], Stops),
     case(&[(Stop, Standby), (Kill, Owner)], Stops),
@@ -195,24 +193,24 @@ pub const CASES: &[Case] = &[
     case(&[(CutOff, Standby), (Backplane, Owner)], Stops),
 ];
 
-impl Harm {
-    /// Its name in tables.
+impl FaultKind {
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             CutOff => "cut-off",
             Kill => "sigkill",
             Stop => "sigstop",
-            Wedge => "wedge",
+            Hang => "wedge",
             Reboot => "reboot",
             Backplane => "backplane",
             OneLink => "one-link",
             LinkDown => "link-down",
-            Between => "between",
-            Deaf => "deaf",
-            Mute => "mute",
-            FrontDown => "front-down",
+            Partition => "between",
+            DropInbound => "deaf",
+            DropOutbound => "mute",
+            ClientLinkDown => "front-down",
             Load => "load",
-            Unaddress => "address",
+            DeleteVips => "address",
             Garbage => "garbage",
             Forged => "forged",
             DiskFull => "disk-full",
@@ -224,20 +222,20 @@ impl Harm {
             Saturated => "saturated",
             DiskReadOnly => "disk-ro",
             TornWrite => "torn-write",
-            Stranger => "stranger",
-            Differs => "differs",
-            Lease => "lease",
-            Key => "key",
-            Voters => "voters",
-            Aside => "standby",
+            AddressConflict => "stranger",
+            ConfigMismatch => "differs",
+            LeaseChange => "lease",
+            KeyRotation => "key",
+            ReplaceVoter => "voters",
+            SetStandby => "standby",
             Ban => "ban",
-            Halt => "halt",
+            ClusterStop => "halt",
         }
     }
 }
 
 impl Victim {
-    /// The victims' positions among the voters: the two nodes, then the arbiter.
+    /// Returns the victims' indexes among the voters. The two nodes come first, then the arbiter.
     pub fn voters(self, owner: usize) -> Vec<usize> {
         match self {
             Owner => vec![owner],
@@ -247,7 +245,7 @@ impl Victim {
         }
     }
 
-    /// Its name in tables.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Owner => "owner",
@@ -259,7 +257,7 @@ impl Victim {
 }
 
 impl Expected {
-    /// Its name in tables.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Moves => "moves",
@@ -269,8 +267,8 @@ impl Expected {
         }
     }
 
-    /// The same for the message of a failure.
-    pub fn sentence(self) -> &'static str {
+    /// Describes the outcome for a failure message.
+    pub fn description(self) -> &'static str {
         match self {
             Moves => "another node serves while the fault lasts",
             Stays => "the owner serves on, and no other is named",
@@ -281,23 +279,23 @@ impl Expected {
 }
 
 impl Case {
-    /// What the summary counts it under: the harm's name, or that there are two.
+    /// Returns the category in the summary: the name of the fault, or `two-faults`.
     pub fn kind(&self) -> &'static str {
-        match self.harms {
-            [(harm, _)] => harm.name(),
+        match self.faults {
+            [(fault, _)] => fault.name(),
             _ => "two-faults",
         }
     }
 
-    /// Every harm with its victim.
+    /// Lists the faults and their victims.
     pub fn text(&self) -> String {
-        let words: Vec<_> =
-            self.harms.iter().map(|(harm, victim)| format!("{} {}", harm.name(), victim.name())).collect();
-        words.join(" + ")
+        let parts: Vec<_> =
+            self.faults.iter().map(|(fault, victim)| format!("{} {}", fault.name(), victim.name())).collect();
+        parts.join(" + ")
     }
 }
 
-/// The kinds, in the order of the table.
+/// Returns the categories, in the order of [`CASES`].
 pub fn kinds() -> Vec<&'static str> {
     let mut kinds: Vec<&str> = Vec::new();
     for case in CASES {
@@ -312,51 +310,53 @@ pub fn kinds() -> Vec<&'static str> {
 mod tests {
     use super::*;
 
-    /// Whether a harm takes a voter's voice or ear away from both others.
-    fn silences(harm: Harm) -> bool {
-        matches!(harm, CutOff | Backplane | Deaf | Mute | Kill | Stop | Reboot | Wedge | TornWrite)
+    /// Returns whether a fault stops a voter from communicating with both others.
+    fn makes_unreachable(fault: FaultKind) -> bool {
+        matches!(fault, CutOff | Backplane | DropInbound | DropOutbound | Kill | Stop | Reboot | Hang | TornWrite)
     }
 
-    /// The voters, with 0 as the owner, whom a harm of such a kind meets.
-    fn met(case: &Case, by: impl Fn(Harm) -> bool) -> Vec<usize> {
-        let harms = case.harms.iter().filter(|(harm, _)| by(*harm));
-        let mut met: Vec<_> = harms.flat_map(|(_, victim)| victim.voters(0)).collect();
-        met.sort_unstable();
-        met.dedup();
-        met
+    /// Returns the victims of the faults that match `by`. The owner is voter 0.
+    fn affected_voters(case: &Case, by: impl Fn(FaultKind) -> bool) -> Vec<usize> {
+        let faults = case.faults.iter().filter(|(fault, _)| by(*fault));
+        let mut affected_voters: Vec<_> = faults.flat_map(|(_, victim)| victim.voters(0)).collect();
+        affected_voters.sort_unstable();
+        affected_voters.dedup();
+        affected_voters
     }
 
     #[test]
-    fn each_case_stands_once_and_has_one_or_two_harms() {
+    fn cases_are_unique_and_have_one_or_two_faults() {
         let mut texts: Vec<_> = CASES.iter().map(Case::text).collect();
-        assert!(CASES.iter().all(|case| matches!(case.harms.len(), 1 | 2)));
+        assert!(CASES.iter().all(|case| matches!(case.faults.len(), 1 | 2)));
         texts.sort_unstable();
         texts.dedup();
         assert_eq!(texts.len(), CASES.len());
     }
 
     #[test]
-    fn an_owner_that_is_silent_is_replaced_only_by_both_others() {
+    fn unreachable_owner_fails_over_only_if_both_other_voters_are_available() {
         for case in CASES {
-            let silent = met(case, silences);
-            // Whose log does not answer is heard, and cannot agree to anything.
-            let useless = met(case, |harm| silences(harm) || harm == DiskHang);
+            let unreachable = affected_voters(case, makes_unreachable);
+            // A voter whose disk hangs is reachable, but cannot commit anything.
+            let unavailable = affected_voters(case, |fault| makes_unreachable(fault) || fault == DiskHang);
             match case.expected {
-                Stops if case.harms == [(Halt, All)] => {}
-                Stops => assert!(useless.len() >= 2, "{}: two voters live", case.text()),
-                Moves if silent.contains(&0) => assert_eq!(useless, [0], "{}: nobody could take over", case.text()),
-                Stays | Serves => assert!(!silent.contains(&0), "{}: the owner is silent", case.text()),
+                Stops if case.faults == [(ClusterStop, All)] => {}
+                Stops => assert!(unavailable.len() >= 2, "{}: two voters live", case.text()),
+                Moves if unreachable.contains(&0) => {
+                    assert_eq!(unavailable, [0], "{}: nobody could take over", case.text())
+                }
+                Stays | Serves => assert!(!unreachable.contains(&0), "{}: the owner is silent", case.text()),
                 Moves => {}
             }
         }
     }
 
     #[test]
-    fn the_table_asks_for_every_outcome() {
+    fn cases_cover_every_outcome() {
         for expected in [Moves, Stays, Serves, Stops] {
             assert!(CASES.iter().any(|case| case.expected == expected), "{}", expected.name());
         }
-        let of_two = |expected| CASES.iter().any(|c| c.harms.len() == 2 && c.expected == expected);
+        let of_two = |expected| CASES.iter().any(|c| c.faults.len() == 2 && c.expected == expected);
         assert!(of_two(Moves) && of_two(Stays) && of_two(Stops));
     }
 }

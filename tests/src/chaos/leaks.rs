@@ -1,4 +1,5 @@
-//! What agents hold while they run, and what is left when they have ended: neither may grow with the faults.
+//! Leak checks: the agents' resource usage must not grow with the number of faults, and nothing may
+//! remain after they exit.
 
 use std::{
     fs,
@@ -10,28 +11,28 @@ use anyhow::{Context, Result, ensure};
 use crate::{baton::Baton, scene::Scene};
 
 const MIB: u64 = 1 << 20;
-/// What an agent may hold above the most that one of them held at first: room for caches, the log's next snapshot, open answers.
-const MEMORY_MORE: u64 = 32 * MIB;
-const FILES_MORE: usize = 32;
-const THREADS_MORE: usize = 32;
+/// The allowed growth over the initial maximum, for caches, the next Raft snapshot and pending
+/// responses.
+const MEMORY_MARGIN: u64 = 32 * MIB;
+const FILES_MARGIN: usize = 32;
+const THREADS_MARGIN: usize = 32;
 
-/// What the agents of a cluster hold: the most that one of them does.
+/// The highest resource usage of any agent in a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// Resident memory, bytes.
+    /// The resident memory in bytes.
     pub memory: u64,
-    /// Open files and sockets.
+    /// The number of open files and sockets.
     pub files: usize,
-    /// Threads.
     pub threads: usize,
-    /// Pinned BPF maps, programs and links of a voter.
+    /// The number of pinned BPF maps, programs and links.
     pub pins: usize,
 }
 
 impl Footprint {
-    /// What the agents of a whole cluster hold now.
-    pub fn of(scene: &mut Scene) -> Result<Self> {
-        let mut most = Self::default();
+    /// Measures the current usage of all agents.
+    pub fn measure(scene: &mut Scene) -> Result<Self> {
+        let mut peak = Self::default();
         let machines: Vec<_> = scene.lab.voters().cloned().collect();
         for (voter, machine) in machines.iter().enumerate() {
             let agent = scene.system.process(voter).context("an agent does not run")?;
@@ -40,16 +41,16 @@ impl Footprint {
                 memory: agent.usage()?.1,
                 files: fs::read_dir(process.join("fd"))?.count(),
                 threads: fs::read_dir(process.join("task"))?.count(),
-                pins: files_below(&Baton::bpffs(&scene.lab, machine))?,
+                pins: count_files(&Baton::bpffs(&scene.lab, machine))?,
             };
-            most = most.or(one);
+            peak = peak.max_with(one);
         }
-        Ok(most)
+        Ok(peak)
     }
 
-    /// The larger of each.
+    /// Returns the field-wise maximum.
     #[must_use]
-    pub fn or(self, other: Self) -> Self {
+    pub fn max_with(self, other: Self) -> Self {
         Self {
             memory: self.memory.max(other.memory),
             files: self.files.max(other.files),
@@ -58,25 +59,25 @@ impl Footprint {
         }
     }
 
-    /// Whether this is no more than what was held at first, within reason. Pins are counted exactly.
-    pub fn check(&self, first: &Self) -> Result<()> {
-        let within = self.memory <= first.memory + MEMORY_MORE
-            && self.files <= first.files + FILES_MORE
-            && self.threads <= first.threads + THREADS_MORE
-            && self.pins <= first.pins;
-        ensure!(within, "an agent holds more and more: at first {first:?}, now {self:?}");
+    /// Checks that the usage is within the margins of the baseline. Pins have no margin.
+    pub fn check(&self, baseline: &Self) -> Result<()> {
+        let within = self.memory <= baseline.memory + MEMORY_MARGIN
+            && self.files <= baseline.files + FILES_MARGIN
+            && self.threads <= baseline.threads + THREADS_MARGIN
+            && self.pins <= baseline.pins;
+        ensure!(within, "an agent holds more and more: at first {baseline:?}, now {self:?}");
         Ok(())
     }
 }
 
-/// Ends the agents in order, takes the lab away, and looks for what is left of either.
-pub fn none_after(mut scene: Scene) -> Result<()> {
+/// Stops the agents, removes the lab, and checks that no process, file or mount remains.
+pub fn check_teardown(mut scene: Scene) -> Result<()> {
     scene.system.stop().context("the agents do not end in order")?;
     for machine in scene.lab.voters() {
         let left = machine.ns.processes()?;
         ensure!(left.is_empty(), "processes were left on {}: {left:?}", machine.name);
     }
-    let home = scene.lab.home().path().to_owned();
+    let home = scene.lab.dir().path().to_owned();
     drop(scene);
     ensure!(!home.exists(), "{} was left", home.display());
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
@@ -84,11 +85,11 @@ pub fn none_after(mut scene: Scene) -> Result<()> {
     Ok(())
 }
 
-fn files_below(folder: &Path) -> Result<usize> {
+fn count_files(dir: &Path) -> Result<usize> {
     let mut count = 0;
-    for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;
-        count += if entry.file_type()?.is_dir() { files_below(&entry.path())? } else { 1 };
+        count += if entry.file_type()?.is_dir() { count_files(&entry.path())? } else { 1 };
     }
     Ok(count)
 }
@@ -98,18 +99,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_grows_without_end_is_noticed() {
-        let first = Footprint { memory: 40 * MIB, files: 50, threads: 12, pins: 30 };
-        assert!(first.check(&first).is_ok());
-        assert!(Footprint { memory: 60 * MIB, files: 60, ..first }.check(&first).is_ok());
+    fn growth_beyond_the_margin_fails_the_check() {
+        let baseline = Footprint { memory: 40 * MIB, files: 50, threads: 12, pins: 30 };
+        assert!(baseline.check(&baseline).is_ok());
+        assert!(Footprint { memory: 60 * MIB, files: 60, ..baseline }.check(&baseline).is_ok());
         for leaking in [
-            Footprint { memory: 80 * MIB, ..first },
-            Footprint { files: 100, ..first },
-            Footprint { threads: 50, ..first },
-            Footprint { pins: 31, ..first },
+            Footprint { memory: 80 * MIB, ..baseline },
+            Footprint { files: 100, ..baseline },
+            Footprint { threads: 50, ..baseline },
+            Footprint { pins: 31, ..baseline },
         ] {
-            assert!(leaking.check(&first).is_err(), "{leaking:?}");
+            assert!(leaking.check(&baseline).is_err(), "{leaking:?}");
         }
-        assert_eq!(first.or(Footprint { files: 51, ..Footprint::default() }), Footprint { files: 51, ..first });
+        assert_eq!(
+            baseline.max_with(Footprint { files: 51, ..Footprint::default() }),
+            Footprint { files: 51, ..baseline }
+        );
     }
 }

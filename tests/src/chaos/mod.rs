@@ -1,11 +1,14 @@
-//! Chaos: a seeded schedule of faults against a real cluster with real clients, and what must hold after each of them.
+//! The chaos test: a seeded schedule of faults against a real cluster with real clients.
 //!
-//! [`cases`] is the table of faults with what each must lead to; [`schedule`] draws from it; [`harm`] does and undoes the
-//! harm; [`step`] watches and judges one fault; [`leaks`] looks for what was left; [`run`] goes through all of it; [`report`]
-//! prints. `cargo xtask chaos` runs `baton-chaos`, which is little more than options around this.
+//! - [`cases`] lists the faults and their expected outcomes, and [`schedule`] draws from them.
+//! - [`inject`] injects and repairs the faults, and [`step`] checks the outcome of each.
+//! - [`leaks`] checks for leaked resources.
+//! - [`run`] executes a whole schedule, and [`report`] formats the results.
+//!
+//! `cargo xtask chaos` runs `baton-chaos`, a thin command-line wrapper around this module.
 
 pub mod cases;
-pub mod harm;
+pub mod inject;
 pub mod leaks;
 pub mod report;
 pub mod run;

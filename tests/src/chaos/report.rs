@@ -1,4 +1,4 @@
-//! What a run prints: a line a step, a table by kind, or one JSON object.
+//! The output of a run: one line per step, a summary table, or one JSON object.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,11 +10,11 @@ use super::{
     cases::{Expected, kinds},
     run::{Failure, Plan, Run},
     schedule::Step,
-    step::{AFTER_FAULT, AFTER_REPAIR, Outcome},
+    step::{FAILOVER_TIMEOUT, Outcome, REPAIR_TIMEOUT},
 };
 use crate::spread::{Spread, ms};
 
-/// What the columns of [`line`] mean, and their heads.
+/// Returns the description and the header of the columns that [`line`] prints.
 pub fn legend() -> String {
     format!(
         "what     each fault with its victim; two that overlap are joined by +\n\
@@ -30,32 +30,32 @@ pub fn legend() -> String {
     )
 }
 
-/// One step in fixed columns.
+/// Formats one step in fixed-width columns.
 pub fn line(outcome: &Outcome) -> String {
     let Outcome { step, owners: (before, after), .. } = outcome;
-    let apart = if step.case.harms.len() > 1 { step.apart.as_millis().to_string() } else { "–".to_owned() };
+    let apart = if step.case.faults.len() > 1 { step.spacing.as_millis().to_string() } else { "–".to_owned() };
     format!(
         "{:>4}  {:<36} {:>4} {apart:>5} {:>5}  {:<6} {:<9} {:>8} {:>8} {:>5} {:>6}{}",
         step.number,
         step.case.text(),
-        step.calm.as_millis(),
+        step.delay.as_millis(),
         step.hold.as_millis(),
         step.case.expected.name(),
         format!("lb{} lb{}", before + 1, after + 1),
-        outcome.fault_ns.map_or_else(|| "–".to_owned(), shown),
-        shown(outcome.repair_ns),
-        shown(outcome.overlap_ns),
-        shown(outcome.stall_ns),
+        outcome.fault_ns.map_or_else(|| "–".to_owned(), format_ms),
+        format_ms(outcome.repair_ns),
+        format_ms(outcome.overlap_ns),
+        format_ms(outcome.stall_ns),
         if outcome.excused { "*" } else { " " }
     )
 }
 
-/// What is kept of a fault for the table by kind: a line of the file that `--record` names.
+/// The data of one fault for the summary table. It is one line in the `--record` file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Measured {
+pub struct FaultRecord {
     kind: String,
     must: String,
-    /// As in [`Outcome`].
+    /// See [`Outcome::fault_ns`].
     fault_ns: Option<Nanos>,
     repair_ns: Nanos,
     overlap_ns: Nanos,
@@ -63,7 +63,7 @@ pub struct Measured {
     excused: bool,
 }
 
-impl From<&Outcome> for Measured {
+impl From<&Outcome> for FaultRecord {
     fn from(outcome: &Outcome) -> Self {
         Self {
             kind: outcome.step.case.kind().to_owned(),
@@ -76,7 +76,7 @@ impl From<&Outcome> for Measured {
     }
 }
 
-/// One kind of fault with one outcome.
+/// The summary of one kind of fault with one expected outcome.
 #[derive(Debug, PartialEq, Serialize)]
 struct Row {
     kind: String,
@@ -87,14 +87,14 @@ struct Row {
     overlap_ms: f64,
 }
 
-fn rows(faults: &[Measured]) -> Vec<Row> {
+fn rows(faults: &[FaultRecord]) -> Vec<Row> {
     let order = kinds();
-    let mut groups: BTreeMap<(usize, &str, &str), Vec<&Measured>> = BTreeMap::new();
+    let mut groups: BTreeMap<(usize, &str, &str), Vec<&FaultRecord>> = BTreeMap::new();
     for fault in faults {
-        let place = order.iter().position(|kind| *kind == fault.kind).unwrap_or(order.len());
-        groups.entry((place, &fault.kind, &fault.must)).or_default().push(fault);
+        let position = order.iter().position(|kind| *kind == fault.kind).unwrap_or(order.len());
+        groups.entry((position, &fault.kind, &fault.must)).or_default().push(fault);
     }
-    let row = |((_, kind, must), faults): ((usize, &str, &str), Vec<&Measured>)| {
+    let row = |((_, kind, must), faults): ((usize, &str, &str), Vec<&FaultRecord>)| {
         Some(Row {
             kind: kind.to_owned(),
             must: must.to_owned(),
@@ -107,8 +107,8 @@ fn rows(faults: &[Measured]) -> Vec<Row> {
     groups.into_iter().filter_map(row).collect()
 }
 
-/// The table by kind, as it stands in the documents.
-pub fn table(faults: &[Measured]) -> String {
+/// Formats the summary as the Markdown table that the documentation uses.
+pub fn table(faults: &[FaultRecord]) -> String {
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
     table.set_header([
@@ -139,48 +139,52 @@ pub fn table(faults: &[Measured]) -> String {
     )
 }
 
-/// What the agents held at first, and at most.
+/// Describes the agents' initial and peak resource usage.
 pub fn footprints(run: &Run) -> String {
-    let Some((first, most)) = run.footprints else { return String::new() };
+    let Some((first, peak)) = run.footprints else { return String::new() };
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     format!(
         "The largest agent: {:.1} MiB, {} open files and {} threads at first; {:.1} MiB, {} and {} at most.\n",
         mib(first.memory),
         first.files,
         first.threads,
-        mib(most.memory),
-        most.files,
-        most.threads
+        mib(peak.memory),
+        peak.files,
+        peak.threads
     )
 }
 
-/// The command that runs the same schedule up to the same step, and the one for that step alone.
-pub fn again(plan: Plan, step: Option<&Step>) -> String {
+/// Returns the commands that rerun the same schedule, and the failed step on its own.
+pub fn rerun_command(plan: Plan, step: Option<&Step>) -> String {
     let minutes = plan.time.as_secs().div_ceil(60);
-    let whole = format!("cargo xtask chaos --minutes {minutes} --seed {}", plan.seed);
+    let command = format!("cargo xtask chaos --minutes {minutes} --seed {}", plan.seed);
     match step {
-        Some(step) => format!("{whole}\nthat step alone: {whole} --from {0} --steps 1", step.number),
-        None => whole,
+        Some(step) => format!("{command}\nthat step alone: {command} --from {0} --steps 1", step.number),
+        None => command,
     }
 }
 
-/// A failure for people.
+/// Formats a failure for the terminal.
 pub fn failure(plan: Plan, failure: &Failure) -> String {
     let Failure { step, error, logs } = failure;
     let at = step.as_ref().map_or_else(
         || "at the start or the end".to_owned(),
         |step| format!("step {}: {}\nexpected: {}", step.number, step.case.text(), expected(step.case.expected)),
     );
-    format!("FAILED with seed {}, {at}\nfound: {error}\n{logs}run it again: {}", plan.seed, again(plan, step.as_ref()))
+    format!(
+        "FAILED with seed {}, {at}\nfound: {error}\n{logs}run it again: {}",
+        plan.seed,
+        rerun_command(plan, step.as_ref())
+    )
 }
 
 fn expected(expected: Expected) -> String {
-    let seconds = |limit: Duration| limit.as_secs();
+    let seconds = |timeout: Duration| timeout.as_secs();
     format!(
         "{}, within {} s; after the repair the group is served within {} s; never two owners",
-        expected.sentence(),
-        seconds(AFTER_FAULT),
-        seconds(AFTER_REPAIR)
+        expected.description(),
+        seconds(FAILOVER_TIMEOUT),
+        seconds(REPAIR_TIMEOUT)
     )
 }
 
@@ -210,10 +214,11 @@ struct JsonFailure {
     expected: Option<String>,
     error: String,
     logs: String,
-    again: String,
+    #[serde(rename = "again")]
+    rerun_command: String,
 }
 
-/// The same as one JSON object.
+/// Formats a run as one JSON object.
 pub fn json(plan: Plan, run: &Run) -> serde_json::Result<String> {
     let step = |outcome: &Outcome| JsonStep {
         number: outcome.step.number,
@@ -230,14 +235,14 @@ pub fn json(plan: Plan, run: &Run) -> serde_json::Result<String> {
         expected: failure.step.as_ref().map(|step| expected(step.case.expected)),
         error: failure.error.clone(),
         logs: failure.logs.clone(),
-        again: again(plan, failure.step.as_ref()),
+        rerun_command: rerun_command(plan, failure.step.as_ref()),
     });
     let steps = run.outcomes.iter().map(step).collect();
-    let faults: Vec<Measured> = run.outcomes.iter().map(Measured::from).collect();
+    let faults: Vec<FaultRecord> = run.outcomes.iter().map(FaultRecord::from).collect();
     serde_json::to_string(&Json { seed: plan.seed, steps, kinds: rows(&faults), failure })
 }
 
-fn shown(ns: Nanos) -> String {
+fn format_ms(ns: Nanos) -> String {
     format!("{:.1}", ms(ns))
 }
 
@@ -254,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_stand_above_their_columns() {
+    fn header_and_rows_have_the_same_width() {
         let legend = legend();
         let head = legend.lines().last().unwrap();
         for step in Schedule::new(3).take(200) {
@@ -264,12 +269,12 @@ mod tests {
     }
 
     #[test]
-    fn the_table_counts_by_kind_and_outcome() {
+    fn table_groups_faults_by_kind_and_outcome() {
         let steps = Schedule::new(1).take(2_000);
         let run = Run { outcomes: steps.zip(1..).map(|(s, n)| outcome(s, n * 1_000_000)).collect(), ..Run::default() };
-        let faults: Vec<Measured> = run.outcomes.iter().map(Measured::from).collect();
+        let faults: Vec<FaultRecord> = run.outcomes.iter().map(FaultRecord::from).collect();
         let line = serde_json::to_string(&faults[0]).unwrap();
-        assert_eq!(serde_json::from_str::<Measured>(&line).unwrap(), faults[0]);
+        assert_eq!(serde_json::from_str::<FaultRecord>(&line).unwrap(), faults[0]);
         let rows = rows(&faults);
         assert_eq!(rows.iter().map(|row| row.count).sum::<usize>(), 2_000);
         let cut = rows.iter().find(|row| (&*row.kind, &*row.must) == ("cut-off", "moves")).unwrap();
@@ -281,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_says_how_to_see_it_again() {
+    fn failure_report_includes_the_rerun_command() {
         let step = Schedule::new(5).nth(6);
         let found = Failure { step, error: "two nodes served".to_owned(), logs: "--- baton-lb1\nlast\n".to_owned() };
         let text = failure(PLAN, &found);

@@ -1,4 +1,5 @@
-//! A run: a cluster, steps of the schedule until the time is over or one fails, and what was left.
+//! A chaos run: starts a cluster, executes steps until the time is up or one fails, and checks for
+//! leaks.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,7 @@ use anyhow::Result;
 use baton_cluster::ids::Nanos;
 
 use super::{
-    harm,
+    inject,
     leaks::{self, Footprint},
     schedule::{Schedule, Step},
     step::{self, Outcome},
@@ -21,69 +22,68 @@ use crate::{
     topology::{Lab, Spec, VIP6},
 };
 
-/// Between two questions of a client. Two clients that ask every millisecond would take half of a small machine.
-const ASK_EVERY_NS: Nanos = 2_000_000;
-/// The first start is not judged: where everything competes for the CPUs, the kernel takes long to check the BPF programs.
-const FIRST_START: Duration = Duration::from_secs(180);
-/// So many of each agent's last lines go into the report of a failure.
+/// Two clients that probe every millisecond would use half the CPU time of a small machine.
+const PROBE_INTERVAL_NS: Nanos = 2_000_000;
+/// The first start is not measured. The BPF verifier takes a long time when the CPUs are busy.
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(180);
+/// The number of log lines per agent in a failure report.
 const LAST_LINES: usize = 12;
-/// So many lines of each cause of an error.
+/// The number of lines to keep from each cause of an error.
 const CAUSE_LINES: usize = 4;
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// The schedule's seed.
     pub seed: u64,
-    /// The first step, counted from 1: those before it are left out.
+    /// The first step to run, counted from 1.
     pub from: usize,
-    /// At most so many steps.
+    /// The maximum number of steps.
     pub steps: usize,
     /// No step begins after this time.
     pub time: Duration,
 }
 
-/// Something that must not be.
+/// A failed check.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The step in which it was seen; none if at the start or the end.
+    /// The step that failed, or `None` for a failure during setup or teardown.
     pub step: Option<Step>,
-    /// What was wrong, with its causes.
+    /// The error and its causes.
     pub error: String,
-    /// The agents' last lines.
+    /// The last lines of the agents' logs.
     pub logs: String,
 }
 
-/// What came of a run.
+/// The results of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Run {
-    /// The steps that went as they must.
+    /// The steps that passed.
     pub outcomes: Vec<Outcome>,
-    /// What the agents held at first, and the most that they held later.
+    /// The agents' initial and peak resource usage.
     pub footprints: Option<(Footprint, Footprint)>,
-    /// Why it ended early.
+    /// The failure that ended the run, if any.
     pub failure: Option<Failure>,
 }
 
-/// Runs a plan; `done` is told of each step that went as it must.
+/// Runs a plan, and calls `done` after each step that passes.
 ///
 /// # Errors
-/// The lab cannot be made. What the cluster did wrong is in [`Run::failure`].
+/// Fails if the lab cannot be created. A failure of the cluster is returned in [`Run::failure`].
 pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let began = Instant::now();
     let (mut scene, _disks) = scene()?;
     let mut run = Run::default();
     let failed = |scene: &mut Scene, step: Option<Step>, error: &anyhow::Error| Failure {
         step,
-        error: told(error),
+        error: summarize_error(error),
         logs: last_lines(scene),
     };
 
-    let first = scene.one_serves(FIRST_START).and_then(|_| {
-        // The first start takes all machines of the configuration as voters.
-        harm::order(&scene, &["voter", "remove", "spare"])?;
-        Footprint::of(&mut scene)
+    let first = scene.wait_for_single_owner(FIRST_START_TIMEOUT).and_then(|_| {
+        // At the first start, every configured machine becomes a voter.
+        inject::run_command(&scene, &["voter", "remove", "spare"])?;
+        Footprint::measure(&mut scene)
     });
     let first = match first {
         Ok(first) => first,
@@ -93,19 +93,19 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
         }
     };
     let oracles = crate::oracle::Oracles::start(&scene.lab)?;
-    let mut most = first;
+    let mut peak = first;
     let mut checked = scene.began();
     for step in Schedule::new(plan.seed).skip(plan.from.saturating_sub(1)).take(plan.steps) {
         if began.elapsed() >= plan.time {
             break;
         }
         let outcome = step::run(&mut scene, &oracles, &step, &mut checked);
-        let held = outcome.and_then(|outcome| Ok((outcome, Footprint::of(&mut scene)?)));
-        let judged = held.and_then(|(outcome, held)| {
-            most = most.or(held);
-            held.check(&first).map(|()| outcome)
+        let footprint = outcome.and_then(|outcome| Ok((outcome, Footprint::measure(&mut scene)?)));
+        let result = footprint.and_then(|(outcome, footprint)| {
+            peak = peak.max_with(footprint);
+            footprint.check(&first).map(|()| outcome)
         });
-        match judged {
+        match result {
             Ok(outcome) => {
                 done(&outcome);
                 run.outcomes.push(outcome);
@@ -116,26 +116,27 @@ pub fn run(plan: Plan, mut done: impl FnMut(&Outcome)) -> Result<Run> {
             }
         }
     }
-    run.footprints = Some((first, most));
+    run.footprints = Some((first, peak));
     drop(oracles);
-    if let Err(error) = leaks::none_after(scene) {
-        run.failure = Some(Failure { step: None, error: told(&error), logs: String::new() });
+    if let Err(error) = leaks::check_teardown(scene) {
+        run.failure = Some(Failure { step: None, error: summarize_error(&error), logs: String::new() });
     }
     Ok(run)
 }
 
-/// The usual cluster and a spare arbiter with disks that can be filled and halted, a lease that is long beside the stalls of a busy machine, and clients of both families.
+/// Creates the standard cluster with a spare arbiter, disks that can be filled and frozen, and IPv4
+/// and IPv6 clients. The lease is long enough to outlast the stalls of a busy machine.
 fn scene() -> Result<(Scene, Vec<Disk>)> {
-    let lab = Lab::new(Spec { spare: true, ..Spec::usual("chaos") })?;
-    let disks = Disk::under_logs(&lab)?;
+    let lab = Lab::new(Spec { spare: true, ..Spec::standard("chaos") })?;
+    let disks = Disk::for_raft_logs(&lab)?;
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_millis(100));
-    let mut scene = Scene::around(lab, Box::new(Baton::new(profile, gates::INSPECT)), ASK_EVERY_NS)?;
-    scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), ASK_EVERY_NS)?);
+    let mut scene = Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT)), PROBE_INTERVAL_NS)?;
+    scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), PROBE_INTERVAL_NS)?);
     Ok((scene, disks))
 }
 
-/// An error with its causes, a few lines of each: some carry a whole log.
-fn told(error: &anyhow::Error) -> String {
+/// Formats an error with the first few lines of each cause, since a cause may contain a whole log.
+fn summarize_error(error: &anyhow::Error) -> String {
     let causes = error.chain().map(|cause| cause.to_string().lines().take(CAUSE_LINES).collect::<Vec<_>>().join("\n"));
     causes.collect::<Vec<_>>().join(": ")
 }

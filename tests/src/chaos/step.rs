@@ -1,4 +1,5 @@
-//! One step: a whole cluster, a fault, what the client and the wire saw, the repair, and a whole cluster again.
+//! One chaos step: injects a fault into a healthy cluster, checks what the client and the wire
+//! observer see, repairs the fault, and waits for recovery.
 
 use std::{thread, time::Duration};
 
@@ -7,66 +8,67 @@ use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_kernel::GateCounters;
 
-use super::{cases::Expected, harm::Wounds, schedule::Step};
+use super::{cases::Expected, inject::ActiveFaults, schedule::Step};
 use crate::{baton::Baton, gates, probe::Report, scene::Scene, system, wait};
 
-/// A group must be served again so soon after a fault that leaves a majority and a place for it.
-pub const AFTER_FAULT: Duration = Duration::from_secs(10);
-/// And so soon after the repair of any other.
-pub const AFTER_REPAIR: Duration = Duration::from_secs(30);
-/// All agents must agree again, with a standby that is ready, so soon after any repair.
-pub const WHOLE: Duration = Duration::from_secs(60);
-/// A node must have served alone for so long to count as serving.
+/// The time within which the group must be served again after a fault that leaves a majority and an
+/// eligible node.
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time within which the group must be served again after the repair of any other fault.
+pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after any repair within which all agents must agree and a standby must be ready.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a node must be the only one to respond before it counts as serving.
 pub const SERVED_NS: Nanos = 20_000_000;
-/// Nobody must have answered for so long to count as nobody serving.
-const SILENT_NS: Nanos = 100_000_000;
-/// The youngest answers may be on their way.
-const YOUNG_NS: Nanos = 30_000_000;
-/// Only a stall of the machine that ended so shortly before another node served may be what moved the group.
-const BLAMED_NS: Nanos = 1_000_000_000;
-/// An owner that stays is interrupted for so long only if its lease has lapsed, or a packet was lost that should not be.
-const LONG_NS: Nanos = 50_000_000;
-/// The window of a report begins so long before its reason.
+/// How long the client must get no response before the service counts as stopped.
+const OUTAGE_NS: Nanos = 100_000_000;
+/// Probes that are younger than this may still be answered.
+const IN_FLIGHT_NS: Nanos = 30_000_000;
+/// A stall of the test machine explains a failover only if it ended within this time before another
+/// node began serving.
+const STALL_WINDOW_NS: Nanos = 1_000_000_000;
+/// Without a failover, a longer gap means that the lease expired or a packet was wrongly dropped.
+const SUSPICIOUS_GAP_NS: Nanos = 50_000_000;
+/// How long before the fault the measurement window begins.
 const LEAD_NS: Nanos = 10_000_000;
 
-/// What a step gave.
+/// The measurements of a step.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The step.
     pub step: Step,
-    /// The node that served before it, and the one that serves after the repair.
+    /// The owners before the fault and after the repair.
     pub owners: (usize, usize),
-    /// The client's longest time without an answer until the repair; `None` where nobody was to serve.
+    /// The client's longest gap before the repair, or `None` if no node was expected to serve.
     pub fault_ns: Option<Nanos>,
-    /// The client's longest time without an answer from the repair on.
+    /// The client's longest gap after the repair began.
     pub repair_ns: Nanos,
-    /// Two owners at once, since the step before.
+    /// The time since the previous step during which two nodes served the VIP.
     pub overlap_ns: Nanos,
-    /// The machine's own longest stall.
+    /// The longest stall of the test machine.
     pub stall_ns: Nanos,
-    /// Another node was named without need, while the whole machine stood still for long beside the lease.
+    /// Whether an unnecessary failover happened, which a long stall of the test machine explains.
     pub excused: bool,
 }
 
-/// Runs a step. `checked` is until when the owners have been looked at.
+/// Runs a step. `checked` is the time up to which earlier steps have checked for two owners.
 pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, checked: &mut Nanos) -> Result<Outcome> {
     let expected = step.case.expected;
-    let calm = clock::now();
-    thread::sleep(step.calm);
-    // The group may have moved meanwhile, if the machine stood still for longer than the lease.
-    let before = scene.one_serves(WHOLE).context("the cluster was not whole before the fault")?;
-    let takeovers = scene.system.takeovers(&scene.lab)?;
+    let step_start = clock::now();
+    thread::sleep(step.delay);
+    // The group may have moved if the test machine stalled for longer than the lease.
+    let before = scene.wait_for_single_owner(RECOVERY_TIMEOUT).context("the cluster was not whole before the fault")?;
+    let failovers = scene.system.failover_count(&scene.lab)?;
 
-    let gate = Gate::look(scene, before);
+    let gate = GateSnapshot::capture(scene, before);
     let start = clock::now();
-    let mut wounds = Wounds::default();
-    for (n, (harm, victim)) in step.case.harms.iter().enumerate() {
-        thread::sleep(if n == 0 { Duration::ZERO } else { step.apart });
-        wounds.add(scene, *harm, *victim, before)?;
+    let mut active_faults = ActiveFaults::default();
+    for (n, (fault, victim)) in step.case.faults.iter().enumerate() {
+        thread::sleep(if n == 0 { Duration::ZERO } else { step.spacing });
+        active_faults.inject(scene, *fault, *victim, before)?;
     }
-    let silent_from = await_effect(scene, expected, before)?;
+    let outage_start = await_effect(scene, expected, before)?;
     thread::sleep(step.hold);
-    let fault_ns = match silent_from {
+    let fault_ns = match outage_start {
         Some(from) => {
             let seen = longest_gap(scene, from, clock::now());
             ensure!(!seen.answered, "somebody served again before the repair");
@@ -75,38 +77,39 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
         None => {
             let now = clock::now();
             let gap_ns = longest_gap(scene, start - LEAD_NS, now).gap_ns;
-            if expected == Expected::Stays && gap_ns > LONG_NS && scene.stall.worst(start, now) < gap_ns / 2 {
-                eprintln!("      {}", gate.since(scene, before, start - LEAD_NS, now));
+            if expected == Expected::Stays && gap_ns > SUSPICIOUS_GAP_NS && scene.stall.worst(start, now) < gap_ns / 2 {
+                eprintln!("      {}", gate.describe_gap(scene, before, start - LEAD_NS, now));
             }
             Some(gap_ns)
         }
     };
 
     let repair = clock::now();
-    wounds.heal(scene).context("the repair failed")?;
-    let served = wait::until_some(AFTER_REPAIR, "a node to serve after the repair", || Ok(serving(scene)));
+    active_faults.heal(scene).context("the repair failed")?;
+    let served = wait::until_some(REPAIR_TIMEOUT, "a node to serve after the repair", || Ok(serving(scene)));
     served.context("the group is not served again")?;
-    let after = scene.one_serves(WHOLE).context("the cluster did not become whole again")?;
+    let after = scene.wait_for_single_owner(RECOVERY_TIMEOUT).context("the cluster did not become whole again")?;
     let now = clock::now();
     let repair_ns = longest_gap(scene, repair, now).gap_ns;
-    let stall_ns = scene.stall.worst(calm, now);
+    let stall_ns = scene.stall.worst(step_start, now);
 
     let overlap = scene.overlap(*checked, now)?;
     scene.check_safety()?;
-    oracles.check_honesty(calm)?;
+    oracles.check_honesty(step_start)?;
     // Without a majority the client has to wait for the repair.
-    let (served_from, bound) = if expected == Expected::Stops { (repair, AFTER_REPAIR) } else { (start, AFTER_FAULT) };
+    let (served_from, bound) =
+        if expected == Expected::Stops { (repair, REPAIR_TIMEOUT) } else { (start, FAILOVER_TIMEOUT) };
     oracles.check_liveness(served_from, bound)?;
     oracles.forget(start);
-    // What was seen before the fault is of no more use, and a long run would fill the memory with it.
+    // Discard older observations, which would fill the memory in a long run.
     scene.wire.forget(start);
-    scene.stall.forget(calm - BLAMED_NS);
+    scene.stall.forget(step_start - STALL_WINDOW_NS);
     *checked = start;
 
-    let excused = expected == Expected::Stays && scene.system.takeovers(&scene.lab)? != takeovers;
+    let excused = expected == Expected::Stays && scene.system.failover_count(&scene.lab)? != failovers;
     if excused {
-        let at = scene.probe.first_answer_by_another(start, before).unwrap_or(now);
-        let stall_ns = scene.stall.worst(at - BLAMED_NS, at);
+        let at = scene.probe.first_response_from_other(start, before).unwrap_or(now);
+        let stall_ns = scene.stall.worst(at - STALL_WINDOW_NS, at);
         ensure!(
             stall_ns > system::stall_limit_ns(scene.system.as_ref()),
             "the group moved without need; the machine's longest stall in the second before was {:.1} ms",
@@ -124,14 +127,14 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
     })
 }
 
-/// What the gate of the owner had dropped, and how often its lease had lapsed, when a fault began.
-struct Gate {
+/// The owner's gate counters and its number of expired leases at the start of a fault.
+struct GateSnapshot {
     counters: Option<GateCounters>,
     lapses: Option<u64>,
 }
 
-impl Gate {
-    fn look(scene: &Scene, node: usize) -> Self {
+impl GateSnapshot {
+    fn capture(scene: &Scene, node: usize) -> Self {
         let status = Baton::status(&scene.lab, &scene.lab.nodes[node]).ok().flatten();
         Self {
             counters: gates::counters(&scene.lab, node).ok(),
@@ -139,9 +142,9 @@ impl Gate {
         }
     }
 
-    /// Where to look for the cause of an interruption that the fault does not explain.
-    fn since(&self, scene: &Scene, node: usize, from: Nanos, to: Nanos) -> String {
-        let now = Self::look(scene, node);
+    /// Returns diagnostics for a gap that the fault does not explain.
+    fn describe_gap(&self, scene: &Scene, node: usize, from: Nanos, to: Nanos) -> String {
+        let now = Self::capture(scene, node);
         let probes = [Some(&scene.probe), scene.probe6.as_ref()].into_iter().flatten();
         let seen: Vec<String> = probes
             .map(|probe| probe.report(from, to))
@@ -154,49 +157,50 @@ impl Gate {
     }
 }
 
-/// Waits until the fault has had its effect. Returns since when nobody has served, if nobody is to.
+/// Waits until the fault has taken effect. If the service is expected to stop, returns the time
+/// since which no node has served.
 fn await_effect(scene: &Scene, expected: Expected, before: usize) -> Result<Option<Nanos>> {
-    let served = |what, right: &dyn Fn(usize) -> bool| {
-        wait::until_some(AFTER_FAULT, what, || Ok(serving(scene).filter(|owner| right(*owner)))).map(|_| None)
+    let served = |what, accept: &dyn Fn(usize) -> bool| {
+        wait::until_some(FAILOVER_TIMEOUT, what, || Ok(serving(scene).filter(|owner| accept(*owner)))).map(|_| None)
     };
     match expected {
         Expected::Moves => served("another node to serve", &|owner| owner != before),
         Expected::Stays | Expected::Serves => served("a node to serve", &|_| true),
-        Expected::Stops => wait::until_some(AFTER_FAULT, "the service to stop", || {
-            let now = clock::now() - YOUNG_NS;
-            let seen = longest_gap(scene, now - SILENT_NS, now);
-            Ok((seen.asked && !seen.answered).then_some(Some(now)))
+        Expected::Stops => wait::until_some(FAILOVER_TIMEOUT, "the service to stop", || {
+            let now = clock::now() - IN_FLIGHT_NS;
+            let seen = longest_gap(scene, now - OUTAGE_NS, now);
+            Ok((seen.probed && !seen.answered).then_some(Some(now)))
         }),
     }
 }
 
-/// The node that serves the client over both families.
+/// Returns the node that serves the client over both IPv4 and IPv6.
 fn serving(scene: &Scene) -> Option<usize> {
     let owner = scene.probe.steady_owner(SERVED_NS)?;
-    let six = scene.probe6.as_ref().is_none_or(|probe| probe.steady_owner(SERVED_NS) == Some(owner));
-    six.then_some(usize::from(owner))
+    let ipv6_agrees = scene.probe6.as_ref().is_none_or(|probe| probe.steady_owner(SERVED_NS) == Some(owner));
+    ipv6_agrees.then_some(usize::from(owner))
 }
 
-struct Seen {
+struct ProbeSummary {
     gap_ns: Nanos,
     answered: bool,
-    /// Whether the clients of all families asked something: their own threads may have stood still.
-    asked: bool,
+    /// Whether both probes sent anything. Their threads may have stalled.
+    probed: bool,
 }
 
-/// The longest time that a client had no answer. A client that has lost no question, and had no answer for a while, asked nothing: its own
-/// threads stood still.
+/// Returns the client's longest time without a response. If no probe was lost, a gap means that the
+/// client itself stalled, so the slowest response counts instead.
 fn interruption(report: &Report) -> Nanos {
     if report.lost == 0 && report.sent > 0 { report.late_ns } else { report.gap_ns }
 }
 
-/// What the worse off of the two families saw in a window.
-fn longest_gap(scene: &Scene, from: Nanos, to: Nanos) -> Seen {
+/// Combines the IPv4 and IPv6 reports for a window, taking the longer gap.
+fn longest_gap(scene: &Scene, from: Nanos, to: Nanos) -> ProbeSummary {
     let probes = [Some(&scene.probe), scene.probe6.as_ref()].into_iter().flatten();
     let reports: Vec<_> = probes.map(|probe| probe.report(from, to)).collect();
-    Seen {
+    ProbeSummary {
         gap_ns: reports.iter().map(interruption).max().unwrap_or(0),
         answered: reports.iter().any(|report| !report.owners.is_empty()),
-        asked: reports.iter().all(|report| report.sent > 0),
+        probed: reports.iter().all(|report| report.sent > 0),
     }
 }

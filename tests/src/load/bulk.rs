@@ -1,4 +1,4 @@
-//! Many bytes over one connection, compared at the end that receives them.
+//! Bulk transfers over one connection, verified by the receiver.
 
 use std::{
     io::{self, Write},
@@ -13,80 +13,74 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use super::{line::read_head, pattern, receive};
+use super::{pattern, receive, session::read_head};
 use crate::netns::NetNs;
 
-/// 100 MiB.
-pub const USUAL_BYTES: u64 = 100 << 20;
+pub const DEFAULT_BYTES: u64 = 100 << 20;
 const CHUNK: usize = 64 * 1024;
-/// Nothing moved for so long: the transfer has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// A transfer fails if it makes no progress for this long.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Which way the bytes go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// To the service.
+pub enum Direction {
     Upload,
-    /// From the service.
     Download,
 }
 
-/// What a transfer consists of.
+/// The parameters of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Address and port of the service.
     pub target: SocketAddr,
-    /// Which way the bytes go.
-    pub way: Way,
-    /// How many.
+    pub direction: Direction,
     pub bytes: u64,
-    /// Bytes a second that the client sends or takes at most, so that the transfer lasts; no limit if `None`.
-    pub pace: Option<u64>,
+    /// The client's maximum rate in bytes per second, to make the transfer last longer.
+    pub rate_limit: Option<u64>,
 }
 
-/// A transfer that was completed, every byte right.
+/// The statistics of a transfer that completed without corruption.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Done {
-    /// From the request to the end of the answer.
+pub struct TransferStats {
+    /// The time from the request to the end of the response.
     pub took: Duration,
-    /// Bytes a second.
+    /// The throughput in bytes per second.
     pub rate: f64,
 }
 
-/// A transfer on its way.
+/// A transfer in progress.
 #[derive(Debug)]
 pub struct Transfer {
     moved: Arc<AtomicU64>,
-    thread: JoinHandle<Result<Done>>,
+    thread: JoinHandle<Result<TransferStats>>,
 }
 
 impl Transfer {
-    /// Starts a transfer from within `ns`.
+    /// Starts a transfer from `ns`.
     pub fn start(ns: &NetNs, spec: Spec) -> Result<Self> {
         let moved = Arc::new(AtomicU64::new(0));
-        let (inside, ns) = (moved.clone(), ns.clone());
+        let (thread_state, ns) = (moved.clone(), ns.clone());
         let thread = thread::Builder::new().name("transfer".to_owned()).spawn(move || {
             ns.enter()?;
-            match spec.way {
-                Way::Upload => upload(spec, &inside),
-                Way::Download => download(spec, &inside),
+            match spec.direction {
+                Direction::Upload => upload(spec, &thread_state),
+                Direction::Download => download(spec, &thread_state),
             }
         })?;
         Ok(Self { moved, thread })
     }
 
-    /// Bytes that the client has sent or taken so far.
+    /// Returns the number of bytes that the client has sent or received so far.
     pub fn moved(&self) -> u64 {
         self.moved.load(Ordering::Relaxed)
     }
 
-    /// Whether it has ended, well or not.
-    pub fn is_over(&self) -> bool {
+    /// Returns whether the transfer has completed or failed.
+    pub fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Waits for its end. An error if a byte was lost, doubled or changed, or the connection broke.
-    pub fn finish(self) -> Result<Done> {
+    /// Waits for the transfer. Fails if the connection broke, or a byte was lost, duplicated or
+    /// changed.
+    pub fn finish(self) -> Result<TransferStats> {
         let moved = self.moved();
         let done = self.thread.join().map_err(|_panic| anyhow!("the transfer's thread panicked"))?;
         done.map_err(|error| error.context(format!("the transfer broke off after {moved} bytes or more")))
@@ -94,14 +88,14 @@ impl Transfer {
 }
 
 fn open(spec: Spec, request: &str) -> io::Result<TcpStream> {
-    let mut stream = TcpStream::connect_timeout(&spec.target, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&spec.target, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     Ok(stream)
 }
 
-fn upload(spec: Spec, moved: &AtomicU64) -> Result<Done> {
+fn upload(spec: Spec, moved: &AtomicU64) -> Result<TransferStats> {
     let began = Instant::now();
     let head = format!("PUT /bulk/{0} HTTP/1.1\r\nHost: vip\r\nContent-Length: {0}\r\n\r\n", spec.bytes);
     let mut stream = open(spec, &head)?;
@@ -112,7 +106,7 @@ fn upload(spec: Spec, moved: &AtomicU64) -> Result<Done> {
         stream.write_all(chunk)?;
         offset += chunk.len() as u64;
         moved.store(offset, Ordering::Relaxed);
-        keep_pace(spec, began, offset);
+        throttle(spec, began, offset);
     }
     let (head, mut body) = read_head(&mut stream)?;
     let length = head.length.context("an answer without a length")?;
@@ -127,7 +121,7 @@ fn upload(spec: Spec, moved: &AtomicU64) -> Result<Done> {
     Ok(done(spec, began))
 }
 
-fn download(spec: Spec, moved: &AtomicU64) -> Result<Done> {
+fn download(spec: Spec, moved: &AtomicU64) -> Result<TransferStats> {
     let began = Instant::now();
     let mut stream = open(spec, &format!("GET /bulk/{} HTTP/1.1\r\nHost: vip\r\n\r\n", spec.bytes))?;
     let (head, body) = read_head(&mut stream)?;
@@ -140,7 +134,7 @@ fn download(spec: Spec, moved: &AtomicU64) -> Result<Done> {
         offset += bytes.len() as u64;
         ensure!(offset <= length, "more bytes came than were announced");
         moved.store(offset, Ordering::Relaxed);
-        keep_pace(spec, began, offset);
+        throttle(spec, began, offset);
         Ok(offset < length)
     };
     let mut more = take(&body)?;
@@ -153,14 +147,14 @@ fn download(spec: Spec, moved: &AtomicU64) -> Result<Done> {
     Ok(done(spec, began))
 }
 
-fn keep_pace(spec: Spec, began: Instant, offset: u64) {
-    if let Some(pace) = spec.pace {
-        let due = Duration::from_secs_f64(offset as f64 / pace as f64);
+fn throttle(spec: Spec, began: Instant, offset: u64) {
+    if let Some(rate_limit) = spec.rate_limit {
+        let due = Duration::from_secs_f64(offset as f64 / rate_limit as f64);
         thread::sleep(due.saturating_sub(began.elapsed()));
     }
 }
 
-fn done(spec: Spec, began: Instant) -> Done {
+fn done(spec: Spec, began: Instant) -> TransferStats {
     let took = began.elapsed();
-    Done { took, rate: spec.bytes as f64 / took.as_secs_f64() }
+    TransferStats { took, rate: spec.bytes as f64 / took.as_secs_f64() }
 }

@@ -1,7 +1,9 @@
-//! The HTTP load: long-lived connections that each ask at a fixed period, and new connections at a steady rate.
+//! The HTTP load: persistent connections that send requests at a fixed interval, and new
+//! connections at a steady rate.
 //!
-//! One thread in the client's namespace, one request at a time on a connection. Every answer is compared with its question.
-//! Connections are opened one after the other at first, so that the load itself overruns nobody's accept queue.
+//! One thread runs in the client's namespace, with one outstanding request per connection. Every
+//! response is checked against its request. The persistent connections are opened gradually, so
+//! that the load does not overflow an accept queue.
 
 use std::{
     net::SocketAddr,
@@ -18,7 +20,7 @@ use baton_cluster::ids::Nanos;
 use baton_host::clock;
 
 use super::{
-    netstat::Tcp,
+    netstat::TcpCounters,
     record::{Event, Kind, Record},
     report::Report,
 };
@@ -29,57 +31,57 @@ mod engine;
 
 use engine::Engine;
 
-/// Records that are kept: ten minutes of the usual load.
+/// Enough records for ten minutes of the standard load.
 const RECORDS_MAX: usize = 1 << 23;
-/// A request without an answer for so long has failed.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+/// A request fails if it gets no response within this time.
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a load consists of.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// Address and port of the service.
     pub target: SocketAddr,
-    /// Long-lived connections.
-    pub kept: usize,
-    /// Between two requests on each of them.
-    pub every: Duration,
-    /// New connections a second, each for one request.
-    pub fresh_per_second: u32,
-    /// The long-lived connections are opened over so long a time, the new ones follow.
+    /// The number of persistent connections.
+    pub persistent: usize,
+    /// The time between two requests on a persistent connection.
+    pub interval: Duration,
+    /// The number of single-request connections to open per second.
+    pub new_per_second: u32,
+    /// The period over which the persistent connections are opened. New connections start after it.
     pub ramp: Duration,
 }
 
 impl Spec {
-    /// The usual load: 500 connections that ask every 50 ms, and 200 new ones a second.
-    pub fn usual(target: SocketAddr) -> Self {
+    /// Returns the standard load: 500 connections with a request every 50 ms, and 200 new
+    /// connections per second.
+    pub fn standard(target: SocketAddr) -> Self {
         let (every, ramp) = (Duration::from_millis(50), Duration::from_secs(2));
-        Self { target, kept: 500, every, fresh_per_second: 200, ramp }
+        Self { target, persistent: 500, interval: every, new_per_second: 200, ramp }
     }
 
-    /// The same with a part of the connections.
+    /// Scales the number of persistent and new connections.
     #[must_use]
-    pub fn scaled(mut self, part: f64) -> Self {
-        self.kept = (self.kept as f64 * part).ceil() as usize;
-        self.fresh_per_second = (f64::from(self.fresh_per_second) * part).ceil() as u32;
+    pub fn scaled(mut self, fraction: f64) -> Self {
+        self.persistent = (self.persistent as f64 * fraction).ceil() as usize;
+        self.new_per_second = (f64::from(self.new_per_second) * fraction).ceil() as u32;
         self
     }
 }
 
-/// A running load; it ends when dropped.
+/// A load that runs until it is dropped.
 #[derive(Debug)]
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the load's thread and its owner share.
+/// The state that a [`Load`] shares with its thread.
 #[derive(Debug, Default)]
-struct Shared {
-    /// No further request is begun.
+struct LoadState {
+    /// Tells the thread to send no more requests and to exit after the outstanding responses.
     finish: AtomicBool,
-    /// All of it ends at once.
+    /// Tells the thread to exit immediately.
     stop: AtomicBool,
-    /// Long-lived connections that have had an answer.
+    /// The number of persistent connections that have received a response.
     alive: AtomicU64,
     log: Mutex<Log>,
 }
@@ -87,20 +89,20 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Log {
     records: Vec<Record>,
-    /// Records that found no room.
+    /// The number of records that were dropped because the log was full.
     dropped: u64,
-    /// Counters of the client's TCP by time, oldest first.
-    tcp: Vec<(Nanos, Tcp)>,
-    /// (when a request was due, when it was sent): those that were worse than all in the 100 ms before.
+    /// Timestamped samples of the client's TCP counters, oldest first.
+    tcp: Vec<(Nanos, TcpCounters)>,
+    /// The scheduled and actual send times of the most delayed request in each 100 ms period.
     late: Vec<(Nanos, Nanos)>,
 }
 
-impl Shared {
+impl LoadState {
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, kind: Kind, event: Event) {
+    fn record(&self, kind: Kind, event: Event) {
         let mut log = self.log();
         if log.records.len() < RECORDS_MAX {
             log.records.push(Record { at: clock::now(), kind, event });
@@ -114,11 +116,11 @@ impl Load {
     /// Starts the load in `ns`.
     pub fn start(ns: &NetNs, spec: Spec) -> Result<Self> {
         super::raise_file_limit()?;
-        let shared = Arc::new(Shared::default());
-        let (inside, ns) = (shared.clone(), ns.clone());
+        let shared = Arc::new(LoadState::default());
+        let (thread_state, ns) = (shared.clone(), ns.clone());
         let thread = realtime::spawn("load", realtime::LOAD, move || {
             ns.enter()?;
-            let mut engine = Engine::new(spec, inside)?;
+            let mut engine = Engine::new(spec, thread_state)?;
             Ok(move || {
                 if let Err(error) = engine.run() {
                     eprintln!("baton-lab: the load ends: {error:#}");
@@ -128,14 +130,15 @@ impl Load {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Waits until every long-lived connection has had an answer.
-    pub fn ready(&self, spec: &Spec, limit: Duration) -> Result<()> {
+    /// Waits until every persistent connection has received a response.
+    pub fn ready(&self, spec: &Spec, timeout: Duration) -> Result<()> {
         let alive = || self.shared.alive.load(Ordering::Relaxed);
-        wait::until(limit, "all connections of the load to be answered", || Ok(alive() >= spec.kept as u64))
-            .with_context(|| format!("{} of {} connections were answered", alive(), spec.kept))
+        wait::until(timeout, "all connections of the load to be answered", || Ok(alive() >= spec.persistent as u64))
+            .with_context(|| format!("{} of {} connections were answered", alive(), spec.persistent))
     }
 
-    /// What the client saw in a window of time. Its end should be old enough for the last answers to have come.
+    /// Returns the report for a time window, which should end early enough for all its responses to
+    /// have arrived.
     pub fn report(&self, from: Nanos, to: Nanos) -> Result<Report> {
         let log = self.shared.log();
         if log.dropped > 0 {
@@ -146,7 +149,8 @@ impl Load {
             let before = log.tcp.iter().rev().find(|(at, _)| *at <= instant).or(log.tcp.first());
             before.map(|(_, tcp)| *tcp).unwrap_or_default()
         };
-        // Counted every 100 ms: the window's end takes the first count after it, so that nothing in it is missed.
+        // The counters are sampled every 100 ms. Use the first sample after the window, so that
+        // nothing in it is missed.
         let end = log.tcp.iter().find(|(at, _)| *at >= to).or(log.tcp.last()).map(|(_, tcp)| *tcp).unwrap_or_default();
         report.tcp = end.since(&at(from));
         let late = log.late.iter().filter(|(_, sent)| (from..to).contains(sent));
@@ -154,20 +158,22 @@ impl Load {
         Ok(report)
     }
 
-    /// When the first request that `node` answered over a connection of this kind was answered, from `from` on.
-    pub fn first_answer(&self, from: Nanos, kind: Kind, node: usize) -> Option<Nanos> {
+    /// Returns the time of the first response from `node` on a connection of this kind, starting at
+    /// `from`.
+    pub fn first_response(&self, from: Nanos, kind: Kind, node: usize) -> Option<Nanos> {
         let log = self.shared.log();
         let by_node = |event| matches!(event, Event::Answered { by, .. } if usize::from(by) == node);
         log.records.iter().filter(|r| r.at >= from && r.kind == kind).find(|r| by_node(r.event)).map(|r| r.at)
     }
 
-    /// Begins no further request, waits for the answers that are missing, and reports on everything since `from`.
+    /// Stops sending requests, waits for the outstanding responses, and reports everything since
+    /// `from`.
     pub fn finish(mut self, from: Nanos) -> Result<Report> {
         self.shared.finish.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.join().map_err(|_panic| anyhow!("the load's thread panicked"))?;
         }
-        // The end of the window is the last thing that happened: silence after the end is no gap.
+        // End the window at the last record, so that the time after it does not count as a gap.
         let to = self.shared.log().records.last().map_or(from, |r| r.at + 1);
         self.report(from, to)
     }

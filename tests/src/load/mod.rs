@@ -1,14 +1,19 @@
-//! The load of a service behind a VIP, and its judge: real sockets in the client's namespace, every request accounted for.
+//! Load generators for a service behind a VIP. They use real sockets in the client's namespace and
+//! account for every request.
 //!
-//! [`http`] holds long-lived connections that ask again and again, and opens new ones at a steady rate; [`bulk`] moves
-//! many bytes and compares them; [`idle`] upgrades connections and leaves them silent; [`udp`] asks over flows of one
-//! socket each. [`server`] answers all of them and says which node it stands on; [`proxy`] puts HAProxy in front of it.
-//! [`stage`] is a cluster with all of that. What the client saw is a list of [`record::Record`]s, from which [`report::Report`] is computed for any window of time.
+//! - [`http`] sends requests on persistent connections and opens new ones at a steady rate.
+//! - [`bulk`] transfers and verifies large amounts of data.
+//! - [`idle`] upgrades connections and leaves them idle.
+//! - [`udp`] sends requests over flows of one socket each.
+//! - [`server`] responds with the index of its node, and [`proxy`] puts HAProxy in front of it.
+//! - [`stage`] combines the servers and proxies with a cluster.
+//!
+//! The HTTP client logs [`record::Record`]s, from which a [`report::Report`] is computed for any
+//! time window.
 
 pub mod bulk;
 pub mod http;
 pub mod idle;
-pub mod line;
 mod message;
 pub mod netstat;
 pub mod pattern;
@@ -16,10 +21,11 @@ pub mod proxy;
 pub mod record;
 pub mod report;
 pub mod server;
+pub mod session;
 pub mod stage;
 pub mod udp;
 
-/// Reads what there is. The kernel may end a wait with a limit early: it goes on then.
+/// Reads from a stream and retries on EINTR, which the kernel may return for a read with a timeout.
 fn receive(stream: &mut impl std::io::Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     loop {
         match stream.read(buffer) {
@@ -29,7 +35,8 @@ fn receive(stream: &mut impl std::io::Read, buffer: &mut [u8]) -> std::io::Resul
     }
 }
 
-/// Raises this process's limit of open files to what it may have at most: a load holds thousands of sockets.
+/// Raises the soft limit on open files to the hard limit, because a load holds thousands of
+/// sockets.
 pub fn raise_file_limit() -> std::io::Result<()> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

@@ -1,4 +1,5 @@
-//! Counters of a namespace's TCP (`/proc/net/netstat`, `/proc/net/snmp`): pairs of lines, names above values.
+//! The TCP counters of a namespace. `/proc/net/netstat` and `/proc/net/snmp` consist of pairs of
+//! lines, with names in the first and values in the second.
 
 use std::{collections::BTreeMap, fs};
 
@@ -6,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::netns::NetNs;
 
-/// What tells why a SYN, or the answer to one, was lost: names of TcpExt.
+/// The `TcpExt` counters that can explain a lost SYN or SYN-ACK.
 const REASONS: [&str; 18] = [
     "EmbryonicRsts",
     "ListenDrops",
@@ -28,20 +29,20 @@ const REASONS: [&str; 18] = [
     "TCPTimeouts",
 ];
 
-/// Counters that tell of trouble.
+/// The TCP counters that indicate packet loss or resets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tcp {
-    /// SYNs and SYN-ACKs that were sent again (TcpExt TCPSynRetrans).
+pub struct TcpCounters {
+    /// Retransmitted SYNs and SYN-ACKs (`TcpExt TCPSynRetrans`).
     pub syn_retransmits: u64,
-    /// Segments sent again, the above among them (Tcp RetransSegs).
+    /// All retransmitted segments, including SYNs (`Tcp RetransSegs`).
     pub retransmits: u64,
-    /// Resets sent (Tcp OutRsts).
+    /// Resets sent (`Tcp OutRsts`).
     pub resets_sent: u64,
 }
 
-impl Tcp {
-    /// The counters of the namespace that the calling thread is in.
-    pub fn here() -> Result<Self> {
+impl TcpCounters {
+    /// Reads the counters of the calling thread's namespace.
+    pub fn current() -> Result<Self> {
         let extended =
             fs::read_to_string("/proc/thread-self/net/netstat").context("cannot read the counters of TCP")?;
         let plain = fs::read_to_string("/proc/thread-self/net/snmp").context("cannot read the counters of TCP")?;
@@ -55,12 +56,12 @@ impl Tcp {
         })
     }
 
-    /// The counters of `ns`.
+    /// Reads the counters of `ns`.
     pub fn of(ns: &NetNs) -> Result<Self> {
-        ns.run(Self::here)?
+        ns.run(Self::current)?
     }
 
-    /// What was counted since `earlier`.
+    /// Returns the increase since `earlier`.
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             syn_retransmits: self.syn_retransmits.saturating_sub(earlier.syn_retransmits),
@@ -70,7 +71,7 @@ impl Tcp {
     }
 }
 
-/// Those of [`REASONS`] that `ns` counts.
+/// Reads the counters in [`REASONS`] that the kernel provides for `ns`.
 pub fn reasons(ns: &NetNs) -> Result<BTreeMap<&'static str, u64>> {
     let text = ns.run(|| fs::read_to_string("/proc/thread-self/net/netstat"))??;
     Ok(REASONS.iter().filter_map(|name| Some((*name, value(&text, "TcpExt:", name)?))).collect())
@@ -88,14 +89,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_counter_is_found_by_its_name() {
+    fn counter_is_found_by_name() {
         let text = "TcpExt: A B\nTcpExt: 1 22\nIpExt: B\nIpExt: 3\n";
         assert_eq!((value(text, "TcpExt:", "B"), value(text, "IpExt:", "B")), (Some(22), Some(3)));
         assert_eq!(value(text, "TcpExt:", "C"), None);
     }
 
     #[test]
-    fn this_kernel_counts_them() {
-        assert!(Tcp::here().is_ok());
+    fn kernel_provides_the_counters() {
+        assert!(TcpCounters::current().is_ok());
     }
 }

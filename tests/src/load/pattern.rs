@@ -1,10 +1,12 @@
-//! The bytes of bulk transfers: both ends can tell what stands at any offset, without keeping or sending a copy.
+//! The payload of bulk transfers. Both ends can compute the byte at any offset without exchanging a
+//! copy.
 
 use std::sync::OnceLock;
 
 use rand::{RngCore, SeedableRng, rngs::SmallRng};
 
-/// Length of a period: a prime, so that data lost or doubled in steps of segments, pages or buffers doesn't line up again.
+/// The period of the pattern. It is prime, so that a lost or duplicated segment, page or buffer
+/// cannot realign with the pattern.
 const PERIOD: usize = 1_048_573;
 
 fn block() -> &'static [u8] {
@@ -16,14 +18,15 @@ fn block() -> &'static [u8] {
     })
 }
 
-/// Up to `limit` bytes of the pattern from `offset` on; at least one, if `limit` is not 0.
+/// Returns up to `limit` bytes of the pattern starting at `offset`, and at least one unless `limit`
+/// is 0.
 pub fn slice(offset: u64, limit: usize) -> &'static [u8] {
     let start = (offset % PERIOD as u64) as usize;
     let block = block();
     &block[start..PERIOD.min(start.saturating_add(limit))]
 }
 
-/// The position in `bytes` of the first that differs from the pattern from `offset` on.
+/// Returns the index of the first byte that differs from the pattern starting at `offset`.
 pub fn first_difference(offset: u64, bytes: &[u8]) -> Option<usize> {
     let mut done = 0;
     while done < bytes.len() {
@@ -42,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_byte_and_a_shift_are_found_across_the_end_of_a_period() {
+    fn corruption_and_shift_are_detected_across_a_period_boundary() {
         let offset = PERIOD as u64 - 3;
         let mut bytes: Vec<u8> = slice(offset, 10).to_vec();
         assert_eq!(bytes.len(), 3);

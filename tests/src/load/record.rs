@@ -1,19 +1,19 @@
-//! What a load's client notes: one record for each thing that became of a request or a connection.
+//! The records of a load's client: one for each outcome of a request or connection.
 
 use std::{fmt, io};
 
 use baton_cluster::ids::Nanos;
 
-/// The node that answered is not known: nothing was answered.
-pub const NOBODY: u8 = u8::MAX;
+/// The node index of a response that does not identify its node.
+pub const UNKNOWN_NODE: u8 = u8::MAX;
 
-/// Whose request or connection it was.
+/// The kind of connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// A long-lived connection.
-    Kept,
+    /// A connection that carries many requests.
+    Persistent,
     /// A connection opened for one request.
-    Fresh,
+    New,
 }
 
 /// Why a request or a connection failed.
@@ -21,20 +21,20 @@ pub enum Kind {
 pub enum Reason {
     /// The connection was reset.
     Reset,
-    /// It was closed in the middle of a request, or without the end that was announced.
+    /// The connection was closed during a request, or without `Connection: close`.
     ClosedEarly,
-    /// No answer within the patience of the client.
+    /// No response arrived within the client's timeout.
     TimedOut,
-    /// No connection could be made.
+    /// The connection was refused.
     Refused,
-    /// The answer was not the one to this request, or no HTTP.
-    Wrong,
-    /// Another error of the socket.
+    /// The response was not valid HTTP, or belonged to another request.
+    InvalidResponse,
+    /// Any other socket error.
     Socket,
 }
 
 impl Reason {
-    /// The reason for an error that a socket returned.
+    /// Classifies a socket error.
     pub fn of(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionAborted => {
@@ -42,7 +42,7 @@ impl Reason {
             }
             io::ErrorKind::ConnectionRefused => Self::Refused,
             io::ErrorKind::TimedOut => Self::TimedOut,
-            io::ErrorKind::InvalidData => Self::Wrong,
+            io::ErrorKind::InvalidData => Self::InvalidResponse,
             io::ErrorKind::UnexpectedEof => Self::ClosedEarly,
             _ => Self::Socket,
         }
@@ -56,44 +56,41 @@ impl fmt::Display for Reason {
             Self::ClosedEarly => "closed early",
             Self::TimedOut => "timed out",
             Self::Refused => "refused",
-            Self::Wrong => "wrong answer",
+            Self::InvalidResponse => "wrong answer",
             Self::Socket => "socket error",
         })
     }
 }
 
-/// What happened.
+/// The outcome of a request or connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A connection was made.
+    /// A connection was established.
     Opened,
-    /// No connection came of an attempt.
-    Unopened(Reason),
-    /// A request was answered rightly by this node, after so many nanoseconds: from its sending, or for a new connection
-    /// from the call of connect(2).
+    /// A connection attempt failed.
+    ConnectFailed(Reason),
+    /// A request received the correct response.
     Answered {
-        /// Nanoseconds.
+        /// The time since the request was sent, or since connect(2) for a new connection.
         took_ns: Nanos,
-        /// The node, by its position in the lab, or [`NOBODY`] if the answer doesn't say.
+        /// The index of the node that responded, or [`UNKNOWN_NODE`].
         by: u8,
     },
-    /// A request got no answer, or a wrong one.
+    /// A request received no response, or an invalid one.
     Failed(Reason),
-    /// A connection that was made ended by a reset, a time-out, or a close in the middle of a request.
+    /// An established connection was reset, timed out, or was closed during a request.
     Broken(Reason),
-    /// The server closed a connection, in order and without having announced it, while no request was on its way.
+    /// The server closed an idle connection gracefully, but without `Connection: close`.
     IdleClosed,
-    /// The server announced the end with an answer (`Connection: close`), closed in order, and the client opened anew.
+    /// The server sent `Connection: close` and closed gracefully, and the client reconnected.
     Reopened,
 }
 
-/// One thing that happened.
+/// A timestamped event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// When it was noticed, in nanoseconds of CLOCK_BOOTTIME.
+    /// The time at which the client observed the event, in nanoseconds of `CLOCK_BOOTTIME`.
     pub at: Nanos,
-    /// Whose it was.
     pub kind: Kind,
-    /// What it was.
     pub event: Event,
 }

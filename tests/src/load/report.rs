@@ -1,4 +1,4 @@
-//! What a client saw in a window of time, computed from its records.
+//! Statistics for a time window, computed from a client's records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,76 +10,77 @@ use baton_cluster::ids::Nanos;
 use hdrhistogram::Histogram;
 
 use super::{
-    netstat::Tcp,
-    record::{Event, Kind, NOBODY, Reason, Record},
+    netstat::TcpCounters,
+    record::{Event, Kind, Reason, Record, UNKNOWN_NODE},
 };
 
 const SECOND: Nanos = 1_000_000_000;
 const MICROSECOND: Nanos = 1_000;
-/// Latencies above this are recorded as this: an hour, in microseconds.
+/// The histogram's upper bound of one hour. Longer latencies are clamped to it.
 const HIGHEST_US: u64 = 3_600_000_000;
 
-/// One second of a window.
+/// The statistics of one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Second {
-    /// Requests answered.
+pub struct SecondStats {
+    /// The number of requests that were answered.
     pub answered: u64,
-    /// Requests that failed.
+    /// The number of requests that failed.
     pub failed: u64,
-    /// Connections that broke.
+    /// The number of connections that broke.
     pub broken: u64,
-    /// The slowest answered request, in nanoseconds.
+    /// The latency of the slowest answered request.
     pub slowest_ns: Nanos,
 }
 
-/// What a client saw.
+/// The statistics of a time window.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Requests answered.
+    /// The number of requests that were answered.
     pub answered: u64,
-    /// Requests without an answer, or with a wrong one; a new connection that could not be made counts here too.
+    /// The number of requests with a missing or invalid response, including single-request
+    /// connections that could not be established.
     pub failed: u64,
-    /// Connections that were made and then ended by a reset, a time-out, or a close in the middle of a request.
+    /// The number of established connections that were reset, timed out, or closed during a
+    /// request.
     pub broken: u64,
-    /// Connections that could not be made.
-    pub unopened: u64,
-    /// Connections that the server closed in order, while idle, without having announced it.
+    pub failed_connects: u64,
+    /// The number of idle connections that the server closed gracefully, but without
+    /// `Connection: close`.
     pub idle_closed: u64,
-    /// Connections that the server closed in order after it had announced it, and that were opened anew.
+    /// The number of connections that were reopened after `Connection: close`.
     pub reopened: u64,
-    /// Connections made.
+    /// The number of connections that were established.
     pub opened: u64,
-    /// Why requests failed and connections broke.
+    /// The reasons for failed requests and broken connections, with their counts.
     pub reasons: BTreeMap<Reason, u64>,
-    /// The slowest answered request of a long-lived connection, from its sending, in nanoseconds.
-    pub slowest_kept_ns: Nanos,
-    /// The slowest answered request over a new connection, from connect(2), in nanoseconds.
-    pub slowest_fresh_ns: Nanos,
-    /// When the slowest of all was answered, from the window's beginning, in nanoseconds.
+    /// The latency of the slowest answered request on a persistent connection.
+    pub slowest_persistent_ns: Nanos,
+    /// The latency of the slowest answered request on a new connection, including connect(2).
+    pub slowest_new_ns: Nanos,
+    /// The time from the start of the window until the slowest request was answered.
     pub slowest_after_ns: Nanos,
-    /// The longest time in which no request at all was answered, the window's ends included, in nanoseconds.
+    /// The longest time without any response, including the start and end of the window.
     pub gap_ns: Nanos,
-    /// Latencies in microseconds.
     pub latency_us: Histogram<u64>,
-    /// Second by second.
-    pub seconds: Vec<Second>,
-    /// Answers by node, long-lived and new connections apart.
-    pub by: BTreeMap<(Kind, u8), u64>,
-    /// What the client's TCP counted in the window.
-    pub tcp: Tcp,
-    /// How late the load's own thread was at worst with a request, in nanoseconds: above it, latencies may be its own.
+    pub seconds: Vec<SecondStats>,
+    /// The number of responses per kind of connection and node.
+    pub by_node: BTreeMap<(Kind, u8), u64>,
+    /// The increase of the client's TCP counters in the window.
+    pub tcp: TcpCounters,
+    /// The longest delay of the load's own thread in sending a request. Latencies of this order may
+    /// be caused by the client.
     pub late_ns: Nanos,
 }
 
 impl Report {
-    /// The report of what happened in `from..to`.
+    /// Computes the report for the window `from..to`.
     pub fn of(records: &[Record], from: Nanos, to: Nanos) -> Result<Self> {
         let mut report = Self::empty()?;
         let mut last = from;
         for record in records.iter().filter(|r| (from..to).contains(&r.at)) {
             let second = ((record.at - from) / SECOND) as usize;
             if report.seconds.len() <= second {
-                report.seconds.resize(second + 1, Second::default());
+                report.seconds.resize(second + 1, SecondStats::default());
             }
             let slowest = report.slowest_ns();
             report.add(record, second);
@@ -100,19 +101,19 @@ impl Report {
             answered: 0,
             failed: 0,
             broken: 0,
-            unopened: 0,
+            failed_connects: 0,
             idle_closed: 0,
             reopened: 0,
             opened: 0,
             reasons: BTreeMap::new(),
-            slowest_kept_ns: 0,
-            slowest_fresh_ns: 0,
+            slowest_persistent_ns: 0,
+            slowest_new_ns: 0,
             slowest_after_ns: 0,
             gap_ns: 0,
             latency_us: Histogram::new_with_bounds(1, HIGHEST_US, 3)?,
             seconds: Vec::new(),
-            by: BTreeMap::new(),
-            tcp: Tcp::default(),
+            by_node: BTreeMap::new(),
+            tcp: TcpCounters::default(),
             late_ns: 0,
         })
     }
@@ -120,19 +121,19 @@ impl Report {
     fn add(&mut self, record: &Record, second: usize) {
         match record.event {
             Event::Opened => self.opened += 1,
-            Event::Unopened(reason) => {
-                self.unopened += 1;
+            Event::ConnectFailed(reason) => {
+                self.failed_connects += 1;
                 *self.reasons.entry(reason).or_default() += 1;
             }
             Event::Answered { took_ns, by } => {
                 self.answered += 1;
                 self.latency_us.saturating_record((took_ns / MICROSECOND).max(1));
                 let slowest = match record.kind {
-                    Kind::Kept => &mut self.slowest_kept_ns,
-                    Kind::Fresh => &mut self.slowest_fresh_ns,
+                    Kind::Persistent => &mut self.slowest_persistent_ns,
+                    Kind::New => &mut self.slowest_new_ns,
                 };
                 *slowest = (*slowest).max(took_ns);
-                *self.by.entry((record.kind, by)).or_default() += 1;
+                *self.by_node.entry((record.kind, by)).or_default() += 1;
                 self.seconds[second].answered += 1;
                 self.seconds[second].slowest_ns = self.seconds[second].slowest_ns.max(took_ns);
             }
@@ -151,30 +152,30 @@ impl Report {
         }
     }
 
-    /// Requests that were begun and ended in one way or the other.
+    /// Returns the number of requests that were answered or failed.
     pub fn requests(&self) -> u64 {
         self.answered + self.failed
     }
 
-    /// Connections that were lost: broken, or closed while idle without notice.
+    /// Returns the number of connections that broke or were closed without notice.
     pub fn lost(&self) -> u64 {
         self.broken + self.idle_closed
     }
 
-    /// The slowest answered request, in nanoseconds.
+    /// Returns the latency of the slowest answered request.
     pub fn slowest_ns(&self) -> Nanos {
-        self.slowest_kept_ns.max(self.slowest_fresh_ns)
+        self.slowest_persistent_ns.max(self.slowest_new_ns)
     }
 
-    /// The nodes that answered requests of this kind.
+    /// Returns the nodes that responded on connections of this kind.
     pub fn nodes(&self, kind: Kind) -> BTreeSet<usize> {
-        let nodes = self.by.keys().filter(|(k, by)| *k == kind && *by != NOBODY);
+        let nodes = self.by_node.keys().filter(|(k, by)| *k == kind && *by != UNKNOWN_NODE);
         nodes.map(|(_, by)| usize::from(*by)).collect()
     }
 
-    /// An error that says what was lost, unless nothing was: no request, no connection, no SYN.
-    pub fn nothing_lost(&self) -> Result<()> {
-        let lost = self.failed + self.lost() + self.unopened + self.tcp.syn_retransmits;
+    /// Fails if any request, connection or SYN was lost, or if no request was answered.
+    pub fn ensure_no_loss(&self) -> Result<()> {
+        let lost = self.failed + self.lost() + self.failed_connects + self.tcp.syn_retransmits;
         if lost > 0 || self.answered == 0 {
             bail!("the client lost something: {self}");
         }
@@ -194,13 +195,13 @@ impl fmt::Display for Report {
             self.failed,
             self.opened,
             self.broken,
-            self.unopened,
+            self.failed_connects,
             self.idle_closed,
             self.reopened,
             self.tcp.syn_retransmits,
             self.tcp.retransmits,
-            ms(self.slowest_kept_ns),
-            ms(self.slowest_fresh_ns),
+            ms(self.slowest_persistent_ns),
+            ms(self.slowest_new_ns),
             ms(self.slowest_after_ns),
             self.latency_us.value_at_quantile(0.5) as f64 / 1e3,
             self.latency_us.value_at_quantile(0.99) as f64 / 1e3,
@@ -210,8 +211,8 @@ impl fmt::Display for Report {
         for (reason, count) in &self.reasons {
             write!(f, "; {reason}: {count}")?;
         }
-        for ((kind, by), count) in &self.by {
-            let kind = if *kind == Kind::Kept { "kept" } else { "new" };
+        for ((kind, by), count) in &self.by_node {
+            let kind = if *kind == Kind::Persistent { "kept" } else { "new" };
             write!(f, "; {kind} by node {by}: {count}")?;
         }
         Ok(())
@@ -225,7 +226,7 @@ mod tests {
     const MS: Nanos = 1_000_000;
 
     fn record(ms: Nanos, event: Event) -> Record {
-        Record { at: ms * MS, kind: Kind::Kept, event }
+        Record { at: ms * MS, kind: Kind::Persistent, event }
     }
 
     fn answered(ms: Nanos, took: Nanos) -> Record {
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_counts_what_lies_in_it() {
+    fn report_counts_only_records_in_the_window() {
         let records = [
             answered(1, 900),
             answered(10, 2),
@@ -251,20 +252,20 @@ mod tests {
             (report.seconds[0].answered, report.seconds[1].answered, report.seconds[1].slowest_ns),
             (2, 1, 3 * MS)
         );
-        assert_eq!(report.nodes(Kind::Kept), BTreeSet::from([1]));
+        assert_eq!(report.nodes(Kind::Persistent), BTreeSet::from([1]));
         assert_eq!(report.latency_us.len(), 3);
-        let said = report.nothing_lost().unwrap_err().to_string();
-        assert!(said.contains("1 failed") && said.contains("reset: 2"), "{said}");
+        let message = report.ensure_no_loss().unwrap_err().to_string();
+        assert!(message.contains("1 failed") && message.contains("reset: 2"), "{message}");
     }
 
     #[test]
-    fn silence_is_a_gap_and_no_success() {
+    fn window_without_responses_is_a_gap_and_fails() {
         let report = Report::of(&[], 0, 7 * MS).unwrap();
         assert_eq!(report.gap_ns, 7 * MS);
-        assert!(report.nothing_lost().is_err());
-        assert!(Report::of(&[answered(3, 1)], 0, 7 * MS).unwrap().nothing_lost().is_ok());
+        assert!(report.ensure_no_loss().is_err());
+        assert!(Report::of(&[answered(3, 1)], 0, 7 * MS).unwrap().ensure_no_loss().is_ok());
         let mut resent = Report::of(&[answered(3, 1)], 0, 7 * MS).unwrap();
         resent.tcp.syn_retransmits = 1;
-        assert!(resent.nothing_lost().is_err());
+        assert!(resent.ensure_no_loss().is_err());
     }
 }

@@ -1,11 +1,11 @@
-//! The service that a load asks: HTTP/1.1 in one thread on a node, every answer tells the node.
+//! A single-threaded HTTP/1.1 server for the load. Its responses identify the node.
 //!
-//! | request | answer |
+//! | Request | Response |
 //! | --- | --- |
 //! | `GET /echo/TEXT` | `NODE TEXT` |
-//! | `GET /bulk/BYTES` | so many bytes of the [`pattern`] |
-//! | `PUT /bulk/BYTES` | `NODE same` if the body was the pattern, else `NODE differs at OFFSET` |
-//! | `GET /chat` with `Connection: Upgrade` | 101, then every byte back |
+//! | `GET /bulk/BYTES` | That many bytes of the [`pattern`] |
+//! | `PUT /bulk/BYTES` | `NODE same` if the body matches, else `NODE differs at OFFSET` |
+//! | `GET /chat` with `Connection: Upgrade` | 101, then an echo of every byte |
 
 use std::{
     collections::HashMap,
@@ -27,20 +27,20 @@ use mio::{
 use socket2::{Domain, Socket, Type};
 
 use super::{
-    message::{self, wrong},
+    message::{self, invalid_data},
     pattern,
 };
 use crate::{netns::NetNs, realtime};
 
-/// The port that it listens on, at all addresses.
+/// The port on which the server listens, on all addresses.
 pub const PORT: u16 = 8080;
 const LISTENER: Token = Token(0);
 const BACKLOG: i32 = 4096;
 const CHUNK: usize = 256 * 1024;
-/// Bytes that a connection moves before the others have their turn.
-const TURN: usize = 4 * CHUNK;
+/// The number of bytes that a connection may transfer before the others get a turn.
+const BYTES_PER_TURN: usize = 4 * CHUNK;
 
-/// A running server; it ends when dropped.
+/// A server that runs until it is dropped.
 #[derive(Debug)]
 pub struct Server {
     stop: Arc<AtomicBool>,
@@ -61,12 +61,12 @@ impl Server {
         })?;
         let listener = TcpListener::from_std(listener.context("cannot serve HTTP")?.into());
         let stop = Arc::new(AtomicBool::new(false));
-        let inside = stop.clone();
-        let mut serving = Serving::new(listener, node)?;
+        let stopped = stop.clone();
+        let mut serving = EventLoop::new(listener, node)?;
         let thread = realtime::spawn(&format!("server{node}"), realtime::LOAD, move || {
             Ok(move || {
-                while !inside.load(Ordering::Relaxed) {
-                    if let Err(error) = serving.turn() {
+                while !stopped.load(Ordering::Relaxed) {
+                    if let Err(error) = serving.run_once() {
                         eprintln!("baton-lab: the load's server {node} ends: {error}");
                         return;
                     }
@@ -86,19 +86,19 @@ impl Drop for Server {
     }
 }
 
-struct Serving {
+struct EventLoop {
     poll: Poll,
     events: Events,
     listener: TcpListener,
     connections: HashMap<Token, Connection>,
     next: usize,
     node: u8,
-    /// Connections that had not done all they could when their turn ended.
+    /// The connections that could still make progress when their turn ended.
     unfinished: Vec<Token>,
     scratch: Vec<u8>,
 }
 
-impl Serving {
+impl EventLoop {
     fn new(mut listener: TcpListener, node: u8) -> io::Result<Self> {
         let poll = Poll::new()?;
         poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
@@ -107,8 +107,8 @@ impl Serving {
         Ok(Self { poll, events, listener, connections, next: 1, node, unfinished, scratch: vec![0; CHUNK] })
     }
 
-    /// Waits for something to do, for 100 ms at most, and does it.
-    fn turn(&mut self) -> io::Result<()> {
+    /// Waits up to 100 ms for events and handles them.
+    fn run_once(&mut self) -> io::Result<()> {
         let wait = if self.unfinished.is_empty() { Duration::from_millis(100) } else { Duration::ZERO };
         match self.poll.poll(&mut self.events, Some(wait)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
@@ -125,10 +125,10 @@ impl Serving {
             }
             let Some(connection) = self.connections.get_mut(&token) else { continue };
             match connection.serve(self.node, &mut self.scratch) {
-                Ok(Turn::Waits) => {}
-                Ok(Turn::Unfinished) => self.unfinished.push(token),
-                // How a client or a proxy ends its connection is its own affair: the client counts.
-                Ok(Turn::Over) | Err(_) => drop(self.connections.remove(&token)),
+                Ok(TurnOutcome::Blocked) => {}
+                Ok(TurnOutcome::Unfinished) => self.unfinished.push(token),
+                // Ignore how a connection ended, because the client counts the errors.
+                Ok(TurnOutcome::Closed) | Err(_) => drop(self.connections.remove(&token)),
             }
         }
         Ok(())
@@ -145,7 +145,7 @@ impl Serving {
                     self.connections.insert(token, Connection::new(stream));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                // A client that hung up before it was accepted.
+                // The client disconnected before the connection was accepted.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => return Err(error),
             }
@@ -154,16 +154,16 @@ impl Serving {
 }
 
 /// How a connection's turn ended.
-enum Turn {
-    Waits,
+enum TurnOutcome {
+    Blocked,
     Unfinished,
-    Over,
+    Closed,
 }
 
-/// What a connection's input is.
+/// How a connection's incoming bytes are interpreted.
 enum Input {
     Requests,
-    /// The body of an upload: (offset, end, first difference).
+    /// The body of an upload: the current offset, the length, and the first offset that differs.
     Body(u64, u64, Option<u64>),
     Chat,
 }
@@ -173,7 +173,7 @@ struct Connection {
     input: Input,
     bytes: Vec<u8>,
     output: Vec<u8>,
-    /// Pattern to send after `output`: from, to.
+    /// The range of the pattern to send after `output`.
     bulk: (u64, u64),
     close: bool,
     ended: bool,
@@ -185,27 +185,27 @@ impl Connection {
         Self { stream, input: Input::Requests, bytes, output, bulk: (0, 0), close: false, ended: false }
     }
 
-    fn serve(&mut self, node: u8, scratch: &mut [u8]) -> io::Result<Turn> {
+    fn serve(&mut self, node: u8, scratch: &mut [u8]) -> io::Result<TurnOutcome> {
         let mut moved = 0;
         loop {
             let written = self.write()?;
             let full = !self.output.is_empty() || self.bulk.0 < self.bulk.1;
             if self.close && !full {
-                return Ok(Turn::Over);
+                return Ok(TurnOutcome::Closed);
             }
             let read = if full || self.ended { 0 } else { self.read(scratch)? };
-            self.understand(node)?;
+            self.process_input(node)?;
             moved += written + read;
             if written + read == 0 && (full || self.output.is_empty() && self.bulk.0 >= self.bulk.1) {
-                return Ok(if self.ended && !full { Turn::Over } else { Turn::Waits });
+                return Ok(if self.ended && !full { TurnOutcome::Closed } else { TurnOutcome::Blocked });
             }
-            if moved > TURN {
-                return Ok(Turn::Unfinished);
+            if moved > BYTES_PER_TURN {
+                return Ok(TurnOutcome::Unfinished);
             }
         }
     }
 
-    /// Writes what it can; returns how many bytes that was.
+    /// Writes until the socket would block, and returns the number of bytes written.
     fn write(&mut self) -> io::Result<usize> {
         let mut total = 0;
         while !self.output.is_empty() || self.bulk.0 < self.bulk.1 {
@@ -225,7 +225,7 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
-            if total > TURN {
+            if total > BYTES_PER_TURN {
                 break;
             }
         }
@@ -239,7 +239,7 @@ impl Connection {
                 Ok(0)
             }
             Ok(count) => {
-                self.take(&scratch[..count]);
+                self.consume(&scratch[..count]);
                 Ok(count)
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(0),
@@ -247,27 +247,27 @@ impl Connection {
         }
     }
 
-    /// Bodies are compared as they come; all else waits to be understood.
-    fn take(&mut self, mut fresh: &[u8]) {
+    /// Verifies the bytes of an upload as they arrive, and buffers all others.
+    fn consume(&mut self, mut received: &[u8]) {
         if let Input::Body(offset, end, difference) = &mut self.input {
-            let body = fresh.len().min(usize::try_from(*end - *offset).unwrap_or(usize::MAX));
+            let body = received.len().min(usize::try_from(*end - *offset).unwrap_or(usize::MAX));
             if difference.is_none() {
-                *difference = pattern::first_difference(*offset, &fresh[..body]).map(|at| *offset + at as u64);
+                *difference = pattern::first_difference(*offset, &received[..body]).map(|at| *offset + at as u64);
             }
             *offset += body as u64;
-            fresh = &fresh[body..];
+            received = &received[body..];
         }
-        self.bytes.extend_from_slice(fresh);
+        self.bytes.extend_from_slice(received);
     }
 
-    /// Answers what has come whole, one request at a time.
-    fn understand(&mut self, node: u8) -> io::Result<()> {
+    /// Responds to complete requests, one at a time.
+    fn process_input(&mut self, node: u8) -> io::Result<()> {
         match self.input {
             Input::Chat => self.output.append(&mut self.bytes),
             Input::Body(offset, end, difference) if offset == end => {
                 let verdict = difference.map_or_else(|| "same".to_owned(), |at| format!("differs at {at}"));
                 self.input = Input::Requests;
-                self.answer(&format!("{node} {verdict}"));
+                self.respond(&format!("{node} {verdict}"));
             }
             Input::Body(..) => {}
             Input::Requests => {
@@ -275,17 +275,17 @@ impl Connection {
                 let rest = self.bytes.split_off(head.bytes);
                 self.bytes.clear();
                 self.close = head.close;
-                let (method, target) = head.request().ok_or_else(|| wrong("no request"))?;
+                let (method, target) = head.request().ok_or_else(|| invalid_data("no request"))?;
                 match (method, target.split_at_checked(6).unwrap_or((target, ""))) {
-                    ("GET", ("/echo/", text)) => self.answer(&format!("{node} {text}")),
+                    ("GET", ("/echo/", text)) => self.respond(&format!("{node} {text}")),
                     ("GET", ("/bulk/", count)) => {
-                        let count = count.parse().map_err(|_| wrong("no count of bytes"))?;
+                        let count = count.parse().map_err(|_| invalid_data("no count of bytes"))?;
                         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {count}\r\n\r\n");
                         self.output.extend_from_slice(head.as_bytes());
                         self.bulk = (0, count);
                     }
                     ("PUT", ("/bulk/", _)) => {
-                        let end = head.length.ok_or_else(|| wrong("an upload without a length"))?;
+                        let end = head.length.ok_or_else(|| invalid_data("an upload without a length"))?;
                         self.input = Input::Body(0, end, None);
                     }
                     ("GET", ("/chat", _)) if head.upgrade => {
@@ -295,17 +295,17 @@ impl Connection {
                     }
                     _ => self.output.extend_from_slice(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"),
                 }
-                self.take(&rest);
+                self.consume(&rest);
                 if !rest.is_empty() {
-                    // What came behind the head may be whole already.
-                    return self.understand(node);
+                    // The data after the head may already be a complete body or request.
+                    return self.process_input(node);
                 }
             }
         }
         Ok(())
     }
 
-    fn answer(&mut self, body: &str) {
+    fn respond(&mut self, body: &str) {
         let close = if self.close { "Connection: close\r\n" } else { "" };
         let text = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n{close}\r\n{body}", body.len());
         self.output.extend_from_slice(text.as_bytes());

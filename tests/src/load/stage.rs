@@ -1,5 +1,7 @@
-//! A stage for moves under load: a lab, a system under test in it, the service on its nodes, and those observers alone that
-//! send nothing to the VIPs (a probe over UDP would be a flow that never ends).
+//! The fixture for switchovers under load: a lab, a system under test, and the load's servers.
+//!
+//! Unlike a [`crate::scene::Scene`], it has no UDP probe, whose flows would keep a drain from
+//! finishing.
 
 use std::{
     collections::BTreeMap,
@@ -30,47 +32,45 @@ use crate::{
     wire::WireObserver,
 };
 
-/// For so long one node alone must have answered ARP before a cluster counts as steady.
+/// How long one node must be the only one to answer ARP before the cluster counts as steady.
 const STEADY_NS: Nanos = 60_000_000;
 
-/// Who starts HAProxy on the nodes.
+/// Which component starts HAProxy on the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proxied {
-    /// The stage: the system under test knows nothing of it.
+    /// The stage starts HAProxy, independently of the system under test.
     ByStage,
-    /// The system itself, from the files that [`proxy::configuration`] writes.
+    /// The system under test starts HAProxy, with the files that [`proxy::configuration`] writes.
     BySystem,
-    /// Nobody: clients ask the servers.
+    /// There is no proxy, and clients connect to the servers directly.
     No,
 }
 
-/// What the kernels had counted at some time that tells where packets were lost, by machine.
+/// A timestamped snapshot of each machine's kernel counters that can explain packet loss.
 #[derive(Clone, Debug)]
-pub struct Counted {
+pub struct CounterSnapshot {
     at: Nanos,
     machines: Vec<(String, BTreeMap<&'static str, u64>, Option<GateCounters>)>,
 }
 
-/// All of it. Dropping it ends everything.
+/// A cluster with the load's servers. Dropping it checks the safety invariants and removes the lab.
 pub struct Stage {
-    // Dropped in this order: the system first, the lab last.
-    /// The system under test.
+    // The fields are dropped in this order: the system first, the lab last.
     pub system: Box<dyn System>,
     /// The proxies that the stage started.
     pub proxies: Option<Proxies>,
-    /// Who answers ARP and neighbour discovery.
+    /// Records which nodes answer ARP and neighbor discovery.
     pub wire: WireObserver,
-    /// How long the machine stood still.
+    /// Records the stalls of the test machine.
     pub stall: StallMeter,
     _servers: Vec<Server>,
     _udp: Vec<udp::Server>,
-    /// The networks and machines.
     pub lab: Lab,
     began: Nanos,
 }
 
 impl Stage {
-    /// Makes the lab, starts the service on all nodes, then the system.
+    /// Creates the lab, starts the servers on all nodes, and then starts the system.
     pub fn new(spec: Spec, mut system: Box<dyn System>, proxied: Proxied) -> Result<Self> {
         let lab = Lab::new(spec)?;
         let began = clock::now();
@@ -89,45 +89,47 @@ impl Stage {
         Ok(Self { system, proxies, wire, stall, _servers: servers, _udp: udp, lab, began })
     }
 
-    /// The client's namespace.
+    /// Returns the client's namespace.
     pub fn client(&self) -> Result<NetNs> {
         Ok(self.lab.client()?.ns.clone())
     }
 
-    /// Waits until one node alone answers for the VIPs, and the system says that it is ready for a move. Returns that node.
-    pub fn steady(&mut self, limit: Duration) -> Result<usize> {
+    /// Waits until exactly one node answers for the VIPs and the system is ready for a switchover.
+    /// Returns that node.
+    pub fn wait_until_steady(&mut self, timeout: Duration) -> Result<usize> {
         let Self { system, wire, lab, .. } = self;
-        let found = wait::until_some(limit, "a cluster that serves from one node and is ready", || {
-            let four = wire.answering(VIP4.into(), STEADY_NS);
-            let [owner] = four.as_slice() else { return Ok(None) };
-            let six = wire.answering(VIP6.into(), STEADY_NS);
-            let ready = *six == four && system.settled(lab)? && system.owner(lab)? == Some(*owner);
+        let found = wait::until_some(timeout, "a cluster that serves from one node and is ready", || {
+            let ipv4_nodes = wire.answering(VIP4.into(), STEADY_NS);
+            let [owner] = ipv4_nodes.as_slice() else { return Ok(None) };
+            let ipv6_nodes = wire.answering(VIP6.into(), STEADY_NS);
+            let ready = *ipv6_nodes == ipv4_nodes && system.settled(lab)? && system.owner(lab)? == Some(*owner);
             Ok(ready.then_some(*owner))
         });
         let owner = found.with_context(|| format!("the members' logs:\n{}", self.system.logs()))?;
-        proxy::favour(&self.lab)?;
+        proxy::raise_priority(&self.lab)?;
         Ok(owner)
     }
 
-    /// What the kernels of the client and of the nodes have counted.
-    pub fn counted(&self) -> Result<Counted> {
+    /// Reads the kernel counters of the client and the nodes.
+    pub fn counters(&self) -> Result<CounterSnapshot> {
         let mut machines = vec![("client".to_owned(), reasons(&self.client()?)?, None)];
         for (node, machine) in self.lab.nodes.iter().enumerate() {
-            // A system without gates has no counters of theirs.
+            // Systems other than Baton have no gate counters.
             machines.push((machine.name.clone(), reasons(&machine.ns)?, gates::counters(&self.lab, node).ok()));
         }
-        Ok(Counted { at: clock::now(), machines })
+        Ok(CounterSnapshot { at: clock::now(), machines })
     }
 
-    /// An error if clients lost something since then, with what the kernels say of it.
-    pub fn nothing_lost(&mut self, seen: &Report, before: &Counted) -> Result<()> {
-        seen.nothing_lost().or_else(|lost| Err(lost.context(self.since(before)?)))
+    /// Fails if the report shows any loss, and adds the kernel counters since `before` to the
+    /// error.
+    pub fn ensure_no_loss(&mut self, report: &Report, before: &CounterSnapshot) -> Result<()> {
+        report.ensure_no_loss().or_else(|lost| Err(lost.context(self.describe_losses_since(before)?)))
     }
 
-    /// For the reader of a failure: where packets were lost since then, and whether the machine stood still. Who stands still for
-    /// longer than a lease drops what comes next.
-    pub fn since(&mut self, before: &Counted) -> Result<String> {
-        let now = self.counted()?;
+    /// Describes where packets were lost since `before`, and the longest stall of the test machine.
+    /// After a stall that is longer than the lease, the gate drops packets.
+    pub fn describe_losses_since(&mut self, before: &CounterSnapshot) -> Result<String> {
+        let now = self.counters()?;
         let mut text =
             format!("the machine stood still for {} ms at most\n", self.stall.worst(before.at, now.at) / MILLISECOND);
         for ((name, tcp, gate), (_, earlier, gate_earlier)) in now.machines.iter().zip(&before.machines) {
@@ -145,7 +147,7 @@ impl Drop for Stage {
     }
 }
 
-/// A port at the IPv4 VIP and at the IPv6 VIP.
+/// Returns the socket addresses for `port` on the IPv4 and IPv6 VIPs.
 pub fn at_vips(port: u16) -> [SocketAddr; 2] {
     [IpAddr::V4(VIP4), IpAddr::V6(VIP6)].map(|vip| SocketAddr::new(vip, port))
 }

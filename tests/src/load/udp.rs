@@ -1,7 +1,7 @@
-//! Questions and answers over UDP: each flow is one connected socket, and the server remembers each flow.
+//! A UDP load. Each flow is one connected socket, and the server counts the requests of each flow.
 //!
-//! An answer tells the node and how many questions of this flow it has seen: a flow that another node goes on with, which
-//! knows nothing of it, is noticed.
+//! A response contains the node and that count, so the client detects when a flow moves to a node
+//! that has no state for it.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,17 +20,17 @@ use anyhow::{Context, Result};
 
 use crate::{netns::NetNs, realtime, responder};
 
-/// The port of the servers.
 pub const PORT: u16 = 7008;
-/// A question: number of the flow and of the question. An answer: the same, the node, and how many this flow has asked.
-const QUESTION: usize = 16;
-const ANSWER: usize = QUESTION + 1 + 8;
-/// A question without an answer for so long is lost.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Flows that a server remembers.
+/// A request consists of the flow number and a sequence number. The response appends the node and
+/// the number of requests that it has seen from this flow.
+const REQUEST_BYTES: usize = 16;
+const RESPONSE_BYTES: usize = REQUEST_BYTES + 1 + 8;
+/// A request counts as lost if it gets no response within this time.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of flows that a server tracks.
 const FLOWS_MAX: usize = 1 << 16;
 
-/// A running server; it ends when dropped.
+/// A server that runs until it is dropped.
 #[derive(Debug)]
 pub struct Server {
     stop: Arc<AtomicBool>,
@@ -38,27 +38,27 @@ pub struct Server {
 }
 
 impl Server {
-    /// Answers at `vip` in `ns` as `node`. The node need not have the address yet.
+    /// Serves on `vip` in `ns` as `node`. The node does not need to have the address yet.
     pub fn start(ns: &NetNs, vip: IpAddr, node: u8) -> Result<Self> {
-        let socket = ns.run(move || responder::bind_early(SocketAddr::new(vip, PORT)))??;
+        let socket = ns.run(move || responder::bind_nonlocal(SocketAddr::new(vip, PORT)))??;
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let stop = Arc::new(AtomicBool::new(false));
-        let inside = stop.clone();
+        let stopped = stop.clone();
         let thread = realtime::spawn(&format!("udp{node}"), realtime::DATAGRAMS, move || {
             Ok(move || {
                 let mut seen: HashMap<SocketAddr, u64> = HashMap::new();
-                let mut buffer = [0; ANSWER];
-                while !inside.load(Ordering::Relaxed) {
-                    let Ok((QUESTION, asker)) = socket.recv_from(&mut buffer) else { continue };
-                    if seen.len() >= FLOWS_MAX && !seen.contains_key(&asker) {
+                let mut buffer = [0; RESPONSE_BYTES];
+                while !stopped.load(Ordering::Relaxed) {
+                    let Ok((REQUEST_BYTES, client)) = socket.recv_from(&mut buffer) else { continue };
+                    if seen.len() >= FLOWS_MAX && !seen.contains_key(&client) {
                         continue;
                     }
-                    let count = seen.entry(asker).or_default();
+                    let count = seen.entry(client).or_default();
                     *count += 1;
-                    buffer[QUESTION] = node;
-                    buffer[QUESTION + 1..].copy_from_slice(&count.to_le_bytes());
-                    // An answer that cannot be sent is a lost question: the client counts it.
-                    socket.send_to(&buffer, asker).ok();
+                    buffer[REQUEST_BYTES] = node;
+                    buffer[REQUEST_BYTES + 1..].copy_from_slice(&count.to_le_bytes());
+                    // If the send fails, the client counts the request as lost.
+                    socket.send_to(&buffer, client).ok();
                 }
             })
         })?;
@@ -75,24 +75,24 @@ impl Drop for Server {
     }
 }
 
-/// What became of the questions of all flows.
+/// The results of all flows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Questions sent.
+    /// The number of requests sent.
     pub sent: u64,
-    /// Questions never answered.
+    /// The number of requests without a response.
     pub lost: u64,
-    /// Questions that could not be sent, or came back as an ICMP error.
+    /// The number of requests that could not be sent or caused an ICMP error.
     pub refused: u64,
-    /// Flows that were answered by a node that had not seen the flow's earlier questions.
+    /// The number of responses from a node that had not seen the flow's earlier requests.
     pub strayed: u64,
-    /// The longest wait for an answer.
+    /// The highest latency.
     pub slowest: Duration,
-    /// Answers by node.
-    pub by: BTreeMap<u8, u64>,
+    /// The number of responses per node.
+    pub by_node: BTreeMap<u8, u64>,
 }
 
-/// Running flows; they end when dropped.
+/// A set of flows that run until they are dropped.
 #[derive(Debug)]
 pub struct Flows {
     stop: Arc<AtomicBool>,
@@ -101,8 +101,8 @@ pub struct Flows {
 }
 
 impl Flows {
-    /// Starts `count` flows from within `ns`, each of which asks `target` once every `every`.
-    pub fn start(ns: &NetNs, target: SocketAddr, count: usize, every: Duration) -> Result<Self> {
+    /// Starts `count` flows from `ns`. Each sends one request to `target` per `interval`.
+    pub fn start(ns: &NetNs, target: SocketAddr, count: usize, interval: Duration) -> Result<Self> {
         let any: IpAddr = if target.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
         let sockets = ns.run(move || {
             let open = |_| {
@@ -116,26 +116,27 @@ impl Flows {
         let mut flows: Vec<Flow> =
             sockets.context("cannot make the flows")?.into_iter().zip(0..).map(|(s, n)| Flow::new(s, n)).collect();
         let stop = Arc::new(AtomicBool::new(false));
-        let inside = stop.clone();
+        let stopped = stop.clone();
         let mut work = move || {
             let mut report = Report::default();
-            let pause = (every / u32::try_from(flows.len().max(1)).unwrap_or(u32::MAX)).max(Duration::from_millis(1));
+            let pause =
+                (interval / u32::try_from(flows.len().max(1)).unwrap_or(u32::MAX)).max(Duration::from_millis(1));
             let begin = Instant::now();
-            let phase = |n: usize| begin + every.mul_f64(n as f64 / flows_len(count));
+            let phase = |n: usize| begin + interval.mul_f64(n as f64 / flows_len(count));
             let mut due: Vec<Instant> = (0..flows.len()).map(phase).collect();
-            while !inside.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 for (flow, due) in flows.iter_mut().zip(&mut due) {
-                    flow.take(&mut report);
+                    flow.receive_responses(&mut report);
                     if Instant::now() >= *due {
-                        flow.ask(&mut report);
-                        *due += every;
+                        flow.send_request(&mut report);
+                        *due += interval;
                     }
                 }
                 thread::sleep(pause.min(Duration::from_millis(2)));
             }
-            let end = Instant::now() + PATIENCE;
+            let end = Instant::now() + TIMEOUT;
             while Instant::now() < end && flows.iter().any(|f| !f.waiting.is_empty()) {
-                flows.iter_mut().for_each(|flow| flow.take(&mut report));
+                flows.iter_mut().for_each(|flow| flow.receive_responses(&mut report));
                 thread::sleep(Duration::from_millis(1));
             }
             report.lost += flows.iter().map(|f| f.waiting.len() as u64).sum::<u64>();
@@ -146,7 +147,7 @@ impl Flows {
         Ok(Self { stop, thread: Some(thread), report })
     }
 
-    /// Asks no more, waits for the answers that are missing, and tells what became of all questions.
+    /// Stops sending, waits for the outstanding responses, and returns the results.
     pub fn finish(self) -> Result<Report> {
         self.stop.store(true, Ordering::Relaxed);
         self.report.recv().context("the thread of the flows panicked")
@@ -169,38 +170,38 @@ fn flows_len(count: usize) -> f64 {
 struct Flow {
     socket: UdpSocket,
     number: u64,
-    asked: u64,
-    /// Questions that were answered so far by the node that answered last.
+    sent: u64,
+    /// The node and the request count in the latest response.
     known: Option<(u8, u64)>,
     waiting: BTreeMap<u64, Instant>,
 }
 
 impl Flow {
     fn new(socket: UdpSocket, number: u64) -> Self {
-        Self { socket, number, asked: 0, known: None, waiting: BTreeMap::new() }
+        Self { socket, number, sent: 0, known: None, waiting: BTreeMap::new() }
     }
 
-    fn ask(&mut self, report: &mut Report) {
-        let old = |at: &Instant| at.elapsed() > PATIENCE;
+    fn send_request(&mut self, report: &mut Report) {
+        let old = |at: &Instant| at.elapsed() > TIMEOUT;
         let before = self.waiting.len();
         self.waiting.retain(|_, at| !old(at));
         report.lost += (before - self.waiting.len()) as u64;
-        let mut question = [0; QUESTION];
-        question[..8].copy_from_slice(&self.number.to_le_bytes());
-        question[8..].copy_from_slice(&self.asked.to_le_bytes());
+        let mut request = [0; REQUEST_BYTES];
+        request[..8].copy_from_slice(&self.number.to_le_bytes());
+        request[8..].copy_from_slice(&self.sent.to_le_bytes());
         report.sent += 1;
-        match self.socket.send(&question) {
-            Ok(_) => drop(self.waiting.insert(self.asked, Instant::now())),
+        match self.socket.send(&request) {
+            Ok(_) => drop(self.waiting.insert(self.sent, Instant::now())),
             Err(_) => report.refused += 1,
         }
-        self.asked += 1;
+        self.sent += 1;
     }
 
-    fn take(&mut self, report: &mut Report) {
-        let mut answer = [0; ANSWER + 1];
+    fn receive_responses(&mut self, report: &mut Report) {
+        let mut response = [0; RESPONSE_BYTES + 1];
         loop {
-            match self.socket.recv(&mut answer) {
-                Ok(ANSWER) => {}
+            match self.socket.recv(&mut response) {
+                Ok(RESPONSE_BYTES) => {}
                 Ok(_) => continue,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     report.refused += 1;
@@ -208,11 +209,13 @@ impl Flow {
                 }
                 Err(_) => return,
             }
-            let word = |at: usize| answer[at..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-            let (flow, question, node, count) = (word(0), word(8), answer[QUESTION], word(QUESTION + 1));
-            let Some(asked) = (flow == self.number).then(|| self.waiting.remove(&question)).flatten() else { continue };
-            report.slowest = report.slowest.max(asked.elapsed());
-            *report.by.entry(node).or_default() += 1;
+            let word = |at: usize| response[at..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            let (flow, request, node, count) = (word(0), word(8), response[REQUEST_BYTES], word(REQUEST_BYTES + 1));
+            let Some(sent_at) = (flow == self.number).then(|| self.waiting.remove(&request)).flatten() else {
+                continue;
+            };
+            report.slowest = report.slowest.max(sent_at.elapsed());
+            *report.by_node.entry(node).or_default() += 1;
             if self.known.is_some_and(|(by, seen)| by != node || count < seen) {
                 report.strayed += 1;
             }

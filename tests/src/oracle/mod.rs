@@ -20,7 +20,7 @@ use baton_host::clock;
 
 pub use self::client::Client;
 use crate::{
-    baton::{self, ASK_STATUS, GROUP},
+    baton::{self, GROUP, STATUS_REQUEST},
     metrics::Scrape,
     netns::NetNs,
     realtime,
@@ -97,7 +97,7 @@ impl Oracles {
         for (node, machine) in lab.nodes.iter().enumerate() {
             let (socket, scraped) = (baton::socket(lab, machine), machine.clone());
             let status = Sampler::start(&machine.ns, QUERY_PAUSE, move || {
-                let status = baton::status_in(&baton::ask(&socket, ASK_STATUS).ok()?).ok()?;
+                let status = baton::parse_status(&baton::send_request(&socket, STATUS_REQUEST).ok()?).ok()?;
                 status["groups"].as_array()?.iter().find(|group| group["name"] == GROUP)?["serving_here"].as_bool()
             })?;
             let metrics = Sampler::start(&machine.ns, QUERY_PAUSE, move || {
@@ -128,7 +128,7 @@ impl Oracles {
         for Reports { node, name, serving } in &self.reports {
             let reports = serving.between(from, Nanos::MAX);
             answers += reports.len();
-            if let Some((at, reported)) = first_lie(&reports, &attempts, *node) {
+            if let Some((at, reported)) = first_contradiction(&reports, &attempts, *node) {
                 let (after, client) = (Duration::from_nanos(at - from), if reported { "not served" } else { "served" });
                 bail!(
                     "{name} reported serving={reported} for 2 s while the client was {client} by it, after {after:.1?}"
@@ -147,7 +147,11 @@ impl Oracles {
 }
 
 /// Finds the first period of [`HONEST_WITHIN`] throughout which the reports contradict the client.
-fn first_lie(reports: &[(Nanos, bool)], attempts: &[(Nanos, Option<usize>)], node: usize) -> Option<(Nanos, bool)> {
+fn first_contradiction(
+    reports: &[(Nanos, bool)],
+    attempts: &[(Nanos, Option<usize>)],
+    node: usize,
+) -> Option<(Nanos, bool)> {
     let runs = reports.chunk_by(|one, next| one.1 == next.1 && next.0 - one.0 <= CONTINUOUS);
     runs.flat_map(|run| run.iter().filter(move |(at, _)| at + HONEST_WITHIN <= run[run.len() - 1].0)).copied().find(
         |(start, reported)| {
@@ -171,9 +175,11 @@ mod tests {
     #[test]
     fn a_report_may_lag_by_less_than_two_seconds() {
         let attempts = every(20, |ms| Some(usize::from(ms >= 3_000)));
-        assert_eq!(first_lie(&every(250, |ms| ms < 4_500), &attempts, 0), None);
-        assert_eq!(first_lie(&every(250, |ms| ms < 6_000), &attempts, 0), Some((3_000 * MILLISECOND, true)));
-        assert_eq!(first_lie(&every(250, |ms| ms >= 4_500), &attempts, 1), None);
-        assert!(first_lie(&every(250, |ms| ms >= 6_000), &attempts, 1).is_some_and(|(_, reported)| !reported));
+        assert_eq!(first_contradiction(&every(250, |ms| ms < 4_500), &attempts, 0), None);
+        assert_eq!(first_contradiction(&every(250, |ms| ms < 6_000), &attempts, 0), Some((3_000 * MILLISECOND, true)));
+        assert_eq!(first_contradiction(&every(250, |ms| ms >= 4_500), &attempts, 1), None);
+        assert!(
+            first_contradiction(&every(250, |ms| ms >= 6_000), &attempts, 1).is_some_and(|(_, reported)| !reported)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Clients that write numbered rows into PostgreSQL, one a transaction, and remember each that was acknowledged.
+//! Clients that insert numbered rows into PostgreSQL, one per transaction, and record which were
+//! acknowledged.
 
 use std::{
     collections::BTreeSet,
@@ -16,12 +17,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{netns::NetNs, wait};
 
-/// What each writer does after a connection that failed.
+/// The delay before a writer reconnects.
 const PAUSE: Duration = Duration::from_millis(20);
-/// So many further rows show that it is served.
-const SOME: usize = 20;
+/// The number of new rows that counts as progress.
+const PROGRESS_ROWS: usize = 20;
 
-/// The writers; they end when it is dropped.
+/// Writers that run until they are dropped.
 #[derive(Debug)]
 pub struct Ledger {
     stop: Arc<AtomicBool>,
@@ -30,7 +31,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Writes into the table `ledger (n bigint)` by so many connections at once.
+    /// Starts `writers` concurrent connections that insert into the table `ledger (n bigint)`.
     pub fn start(client: &NetNs, connection: &str, writers: usize) -> Self {
         let (stop, acknowledged) = (Arc::<AtomicBool>::default(), Arc::<Mutex<BTreeSet<u64>>>::default());
         let next = Arc::<AtomicU64>::default();
@@ -39,7 +40,7 @@ impl Ledger {
             let (client, connection) = (client.clone(), connection.to_owned());
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    // A connection that breaks is what the test is about: the next one follows.
+                    // Broken connections are expected in these tests, so reconnect.
                     drop(write(&client, &connection, &stop, &next, &acknowledged));
                     thread::sleep(PAUSE);
                 }
@@ -49,15 +50,15 @@ impl Ledger {
         Self { stop, acknowledged, writers }
     }
 
-    /// What was acknowledged so far.
+    /// Returns the rows that have been acknowledged so far.
     pub fn acknowledged(&self) -> BTreeSet<u64> {
         lock(&self.acknowledged).clone()
     }
 
-    /// Waits until further rows are acknowledged.
-    pub fn goes_on(&self, limit: Duration) -> Result<()> {
+    /// Waits until more rows are acknowledged.
+    pub fn wait_for_progress(&self, timeout: Duration) -> Result<()> {
         let before = lock(&self.acknowledged).len();
-        wait::until(limit, "further transactions", || Ok(lock(&self.acknowledged).len() >= before + SOME))
+        wait::until(timeout, "further transactions", || Ok(lock(&self.acknowledged).len() >= before + PROGRESS_ROWS))
     }
 }
 
@@ -74,7 +75,7 @@ fn lock(rows: &Mutex<BTreeSet<u64>>) -> MutexGuard<'_, BTreeSet<u64>> {
     rows.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One connection, until it breaks.
+/// Inserts rows on one connection until it breaks.
 fn write(
     client: &NetNs,
     connection: &str,
@@ -86,14 +87,14 @@ fn write(
     psql.args(["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--dbname", connection]);
     let mut psql = Session(psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
     let mut requests = psql.0.stdin.take().context("psql reads")?;
-    let mut answers = BufReader::new(psql.0.stdout.take().context("psql writes")?);
+    let mut responses = BufReader::new(psql.0.stdout.take().context("psql writes")?);
     let mut line = String::new();
     while !stop.load(Ordering::Relaxed) {
         let n = next.fetch_add(1, Ordering::Relaxed);
-        // psql prints the row once the server has said that the transaction is committed.
+        // psql prints the row only after the server has confirmed the commit.
         writeln!(requests, "INSERT INTO ledger VALUES ({n}) RETURNING n;")?;
         line.clear();
-        answers.read_line(&mut line)?;
+        responses.read_line(&mut line)?;
         ensure!(line.trim_end() == n.to_string(), "the connection has broken");
         lock(acknowledged).insert(n);
     }

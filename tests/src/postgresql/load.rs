@@ -1,4 +1,4 @@
-//! Load by pgbench, which counts its transactions, and whose tables tell whether one is there by half.
+//! A pgbench load. pgbench counts its transactions, and its tables reveal partially applied ones.
 
 use std::{
     process::Command,
@@ -14,10 +14,10 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::netns::NetNs;
 
-/// After a run of pgbench that found no server.
+/// The delay after a pgbench run that could not reach the server.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// pgbench, again and again: it ends when its connections break. The last one ends when this is dropped.
+/// Runs pgbench in a loop until dropped, because pgbench exits when its connections break.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
@@ -25,13 +25,13 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts it; its tables are there.
+    /// Starts the load. The pgbench tables must exist.
     pub fn start(client: &NetNs, connection: &str) -> Self {
         let (stop, client, connection) = (Arc::<AtomicBool>::default(), client.clone(), connection.to_owned());
-        let ends = Arc::clone(&stop);
+        let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
             let mut processed = 0;
-            while !ends.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 let mut pgbench = client.command("timeout");
                 pgbench.args(["20", "pgbench", "--no-vacuum", "--client=4", "--time=2", &connection]);
                 let count = acknowledged(&mut pgbench)?;
@@ -45,8 +45,8 @@ impl Load {
         Self { stop, thread: Some(thread) }
     }
 
-    /// How many transactions were acknowledged.
-    pub fn end(&mut self) -> Result<u64> {
+    /// Stops the load and returns the number of acknowledged transactions.
+    pub fn finish(&mut self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("the load has ended")?;
         thread.join().map_err(|_panic| anyhow!("the load panicked"))?
@@ -64,8 +64,8 @@ impl Drop for Load {
 
 fn acknowledged(pgbench: &mut Command) -> Result<u64> {
     let output = pgbench.output().context("cannot run pgbench")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    let count = said.lines().find_map(|l| l.strip_prefix("number of transactions actually processed: "));
-    // A server that cannot be reached has processed none.
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let count = stdout.lines().find_map(|l| l.strip_prefix("number of transactions actually processed: "));
+    // pgbench prints no count if it cannot reach the server.
     count.map_or(Ok(0), |count| Ok(count.split('/').next().unwrap_or_default().parse()?))
 }

@@ -1,4 +1,4 @@
-//! Clients of PostgreSQL behind the VIP, which know what they were promised.
+//! PostgreSQL clients that verify that no acknowledged transaction is lost.
 
 mod ledger;
 mod load;
@@ -10,12 +10,13 @@ use anyhow::{Context, Result, bail, ensure};
 use self::{ledger::Ledger, load::Load};
 use crate::{netns::NetNs, topology::VIP4};
 
-/// Sums that are equal while no transaction is there by half, and how many there are.
+/// Counts the pgbench transactions and compares sums that are equal if all transactions were
+/// atomic.
 const BALANCE: &str = "SELECT count(*), sum(delta) = (SELECT sum(abalance) FROM pgbench_accounts)
 AND sum(delta) = (SELECT sum(tbalance) FROM pgbench_tellers) AND sum(delta) = (SELECT sum(bbalance) FROM pgbench_branches)
 FROM pgbench_history";
 
-/// Writers of rows that are remembered once they are acknowledged, and pgbench beside them.
+/// Writers that record their acknowledged rows, and a concurrent pgbench load.
 #[derive(Debug)]
 pub struct Clients {
     ns: NetNs,
@@ -26,32 +27,32 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Makes their tables, and starts them in the client's namespace. A connection may take `patience` to be made, and `limit` is for
-    /// anything that is waited for.
-    pub fn start(ns: &NetNs, patience: Duration, limit: Duration) -> Result<Self> {
-        // What a dead node has sent last may have been acknowledged: only keepalives find out.
+    /// Creates the tables and starts the clients in `ns`. `connect_timeout` limits each connection
+    /// attempt, and `timeout` limits every other wait.
+    pub fn start(ns: &NetNs, connect_timeout: Duration, timeout: Duration) -> Result<Self> {
+        // If a node dies after acknowledging the client's last segment, only keepalives detect it.
         let connection = format!(
             "host={VIP4} user=postgres dbname=postgres connect_timeout={} keepalives_idle=1 keepalives_interval=1 \
              keepalives_count=2 tcp_user_timeout={}",
-            patience.as_secs(),
-            patience.as_millis() + 1_000
+            connect_timeout.as_secs(),
+            connect_timeout.as_millis() + 1_000
         );
-        ask(ns, &["pgbench", "--initialize", "--quiet", &connection], limit)?;
+        run_on_client(ns, &["pgbench", "--initialize", "--quiet", &connection], timeout)?;
         let tables = "CREATE TABLE ledger (n bigint PRIMARY KEY)";
-        sql(ns, &connection, tables, limit)?;
+        sql(ns, &connection, tables, timeout)?;
         let ledger = Ledger::start(ns, &connection, 4);
         let load = Load::start(ns, &connection);
-        let clients = Self { ns: ns.clone(), connection, limit, ledger, load };
-        clients.go_on()?;
+        let clients = Self { ns: ns.clone(), connection, limit: timeout, ledger, load };
+        clients.wait_for_progress()?;
         Ok(clients)
     }
 
-    /// Waits until further transactions are acknowledged.
-    pub fn go_on(&self) -> Result<()> {
-        self.ledger.goes_on(self.limit)
+    /// Waits until more transactions are acknowledged.
+    pub fn wait_for_progress(&self) -> Result<()> {
+        self.ledger.wait_for_progress(self.limit)
     }
 
-    /// Checks that every row that was acknowledged is there. Returns how many.
+    /// Checks that every acknowledged row exists, and returns their number.
     pub fn audit(&self) -> Result<usize> {
         let expected = self.ledger.acknowledged();
         let rows = self.sql("SELECT n FROM ledger")?;
@@ -66,14 +67,15 @@ impl Clients {
         Ok(expected.len())
     }
 
-    /// Ends pgbench, and checks that its transactions are there, each as a whole. Returns how many were acknowledged.
-    pub fn end(mut self) -> Result<u64> {
+    /// Stops pgbench and checks that its transactions are present and complete. Returns the number
+    /// that were acknowledged.
+    pub fn finish(mut self) -> Result<u64> {
         self.audit()?;
-        let processed = self.load.end()?;
+        let processed = self.load.finish()?;
         self.audit()?;
         let balance = self.sql(BALANCE)?;
-        let (count, even) = balance.split_once('|').context("two columns")?;
-        ensure!(even == "t", "a transaction of pgbench is there by half");
+        let (count, balanced) = balance.split_once('|').context("two columns")?;
+        ensure!(balanced == "t", "a transaction of pgbench is there by half");
         ensure!(processed > 0 && count.parse::<u64>()? >= processed, "{count} of {processed} transactions are there");
         Ok(processed)
     }
@@ -83,18 +85,18 @@ impl Clients {
     }
 }
 
-fn sql(ns: &NetNs, connection: &str, statement: &str, limit: Duration) -> Result<String> {
-    let words = ["psql", "-XqAt", "--set=ON_ERROR_STOP=1", "--dbname", connection, "--command", statement];
-    ask(ns, &words, limit)
+fn sql(ns: &NetNs, connection: &str, statement: &str, timeout: Duration) -> Result<String> {
+    let args = ["psql", "-XqAt", "--set=ON_ERROR_STOP=1", "--dbname", connection, "--command", statement];
+    run_on_client(ns, &args, timeout)
 }
 
-/// What a program on the client prints.
-fn ask(ns: &NetNs, words: &[&str], limit: Duration) -> Result<String> {
+/// Runs a command in the client's namespace and returns its standard output.
+fn run_on_client(ns: &NetNs, args: &[&str], timeout: Duration) -> Result<String> {
     let mut command = ns.command("timeout");
-    let output = command.arg(limit.as_secs().to_string()).args(words).output();
-    let output = output.with_context(|| format!("cannot run {words:?}"))?;
+    let output = command.arg(timeout.as_secs().to_string()).args(args).output();
+    let output = output.with_context(|| format!("cannot run {args:?}"))?;
     if !output.status.success() {
-        bail!("{words:?}: {} {}", output.status, String::from_utf8_lossy(&output.stderr));
+        bail!("{args:?}: {} {}", output.status, String::from_utf8_lossy(&output.stderr));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -18,7 +18,7 @@ pub use self::schedule::Topology;
 use self::schedule::{Episode, Fault, Operation};
 use crate::{
     baton::{Baton, GROUP, Profile},
-    disk::{Disk, Halted},
+    disk::{Disk, FrozenFilesystem},
     gates,
     oracle::Oracles,
     periodic::Periodic,
@@ -33,7 +33,7 @@ const RECOVERY: Duration = Duration::from_secs(90);
 /// The number of lines of each agent's log that a failure shows.
 const LOG_LINES: usize = 60;
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// The shape of the cluster.
@@ -61,7 +61,7 @@ pub struct Summary {
     pub longest_outage: Duration,
 }
 
-/// Runs episodes until the time is over or one fails.
+/// Runs episodes until the time is up or one fails.
 pub fn run(plan: Plan) -> Result<Summary> {
     let mut soak = Soak::start(plan)?;
     let began = Instant::now();
@@ -89,7 +89,7 @@ pub fn run(plan: Plan) -> Result<Summary> {
 #[derive(Default)]
 struct Active {
     periodic: Vec<Periodic>,
-    halted: Vec<Halted>,
+    halted: Vec<FrozenFilesystem>,
     /// The positions of the voters that do not count as healthy.
     failed: Vec<usize>,
 }
@@ -105,8 +105,8 @@ struct Soak {
 
 impl Soak {
     fn start(Plan { topology, seed, .. }: Plan) -> Result<Self> {
-        let usual = Spec::usual("soak");
-        let baton = Baton::new(Profile::named("default")?, gates::INSPECT).draining_for(1);
+        let usual = Spec::standard("soak");
+        let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_drain_timeout(1);
         let (spec, baton) = match topology {
             Topology::Three => (usual, baton),
             Topology::Five => (Spec { nodes: 3, spare: true, ..usual }, baton),
@@ -116,16 +116,16 @@ impl Soak {
         if topology == Topology::Pair && seed % 2 == 1 {
             lab.add_gateway()?;
         }
-        let disks = Disk::under_logs(&lab)?;
-        let mut scene = Scene::around(lab, Box::new(baton), 10 * MILLISECOND)?;
-        scene.steady(RECOVERY)?;
+        let disks = Disk::for_raft_logs(&lab)?;
+        let mut scene = Scene::in_lab(lab, Box::new(baton), 10 * MILLISECOND)?;
+        scene.wait_until_steady(RECOVERY)?;
         let (oracles, voters) = (Oracles::start(&scene.lab)?, scene.lab.voters().cloned().collect());
         Ok(Self { oracles, scene, _disks: disks, voters, topology, summary: Summary::default() })
     }
 
     /// Runs one episode, and returns its longest outage.
     fn episode(&mut self, episode: &Episode) -> Result<Duration> {
-        let owner = self.scene.one_serves(RECOVERY)?;
+        let owner = self.scene.wait_for_single_owner(RECOVERY)?;
         let (from, began) = (clock::now(), Instant::now());
         let mut active = Active::default();
         for (fault, offset) in &episode.faults {
@@ -151,7 +151,7 @@ impl Soak {
         let now = clock::now();
         self.scene.check_safety()?;
         self.oracles.check_honesty(from)?;
-        // Nobody can serve while the whole test machine is stalled.
+        // No node can serve while the whole test machine is stalled.
         let outage =
             self.oracles.check_liveness(from, bound + Duration::from_nanos(self.scene.stall.worst(from, now)))?;
         self.oracles.forget(from);
@@ -162,27 +162,27 @@ impl Soak {
 
     fn inject(&mut self, fault: Fault, voter: usize, active: &mut Active) -> Result<()> {
         let Scene { lab, system, .. } = &mut self.scene;
-        let (machine, wires, backplanes) = (&self.voters[voter], lab.wires(), lab.backplanes());
+        let (machine, wires, backplanes) = (&self.voters[voter], lab.network_faults(), lab.backplanes());
         let milliseconds = Duration::from_millis;
         match fault {
             Fault::Dead => {
                 wires.cut_off(&machine.name, &lab.networks())?;
                 system.kill(voter)?;
-                power::lose(lab, machine)?;
+                power::record_power_failure(lab, machine)?;
             }
             Fault::Killed => system.kill(voter)?,
             Fault::Paused => system.pause(voter)?,
             Fault::Isolated => wires.cut_off(&machine.name, &backplanes)?,
-            Fault::Mute => wires.mute(&machine.name, &backplanes)?,
-            Fault::Deaf => wires.deafen(&machine.name, &backplanes)?,
-            Fault::DiskHangs => active.halted.push(Halted::new(&Baton::data(lab, machine))?),
+            Fault::DropOutbound => wires.drop_outbound(&machine.name, &backplanes)?,
+            Fault::DropInbound => wires.drop_inbound(&machine.name, &backplanes)?,
+            Fault::DiskHangs => active.halted.push(FrozenFilesystem::new(&Baton::data_dir(lab, machine))?),
             Fault::Stalls => {
                 let pid = system.process(voter).context("no agent runs there")?.pid();
                 active.periodic.push(Periodic::stall(pid, milliseconds(20), milliseconds(70))?);
             }
             Fault::SlowDisk => {
                 active.periodic.push(Periodic::slow_disk(
-                    Baton::data(lab, machine),
+                    Baton::data_dir(lab, machine),
                     milliseconds(150),
                     milliseconds(250),
                 ));
@@ -220,9 +220,9 @@ impl Soak {
                 run(&["standby", "--no-wait", &machine.name]) & run(&["online", &machine.name])
             }
             Operation::Upgrade => {
-                let link = Baton::link(lab, machine);
+                let link = Baton::binary_link(lab, machine);
                 fs::remove_file(&link)?;
-                symlink(Baton::program()?, &link)?;
+                symlink(Baton::binary()?, &link)?;
                 run(&["restart"])
             }
         })
@@ -233,10 +233,10 @@ impl Soak {
         let Active { periodic, halted, failed } = active;
         drop((periodic, halted));
         let Scene { lab, system, .. } = &mut self.scene;
-        lab.wires().heal()?;
+        lab.network_faults().heal()?;
         for (voter, machine) in self.voters.iter().enumerate() {
             let running = system.process(voter).is_some_and(|agent| agent.is_running());
-            let fenced = self.topology == Topology::Pair && power::cuts(lab)?.last() == Some(&machine.name);
+            let fenced = self.topology == Topology::Pair && power::fenced_nodes(lab)?.last() == Some(&machine.name);
             ensure!(running || fenced || failed.contains(&voter), "the agent on {} has exited", machine.name);
             if running {
                 system.resume(voter)?;

@@ -47,9 +47,9 @@ pub enum Fault {
     /// The machine is cut off from the backplane.
     Isolated,
     /// What the machine sends on the backplane is lost.
-    Mute,
+    DropOutbound,
     /// What the machine should receive on the backplane is lost.
-    Deaf,
+    DropInbound,
     /// The disk under the Raft log does not respond.
     DiskHangs,
     /// The agent stalls regularly. The machine still counts as healthy.
@@ -65,8 +65,8 @@ const FAILURES: [Fault; 9] = [
     Fault::Killed,
     Fault::Paused,
     Fault::Isolated,
-    Fault::Mute,
-    Fault::Deaf,
+    Fault::DropOutbound,
+    Fault::DropInbound,
     Fault::DiskHangs,
 ];
 

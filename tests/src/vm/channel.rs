@@ -1,4 +1,4 @@
-//! What host and guest say to each other over the virtio-serial port: JSON in frames, a length before each.
+//! The protocol between host and guest on the virtio-serial port: JSON in length-prefixed frames.
 
 use std::path::PathBuf;
 
@@ -7,96 +7,94 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// The port's name, by which the guest finds it in /sys/class/virtio-ports.
 pub const PORT: &str = "baton.control";
-/// No frame is longer, in bytes; what a program prints is cut to fit ([`OUTPUT_MAX`]).
+/// The maximum frame length in bytes. Command output is truncated to [`OUTPUT_MAX`] to fit.
 const FRAME_MAX: usize = 64 << 20;
-/// What is kept of one stream of a program's output, in bytes, half from its beginning and half from its end. JSON may
-/// need six bytes for one.
+/// The number of bytes kept from each output stream, half from its start and half from its end.
+/// JSON escaping can expand one byte to six.
 pub const OUTPUT_MAX: usize = 4 << 20;
 
-/// A request with a number that its reply repeats: a reply that came too late is not taken for the next one's.
+/// A message with a sequence number. A reply repeats the number of its request, so that a late
+/// reply is not mistaken for the next one.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Numbered<T> {
-    /// Counts up from 1; 0 is the greeting.
+    /// Requests count from 1, and the guest's greeting has 0.
     pub number: u64,
-    /// What is asked or answered.
     pub body: T,
 }
 
-/// What the host asks for.
+/// A request from the host.
 #[derive(Debug, Deserialize, Serialize)]
 pub enum Request {
-    /// Run a program to its end.
+    /// Runs a command to completion.
     Run {
-        /// Program and arguments.
-        words: Vec<String>,
-        /// Its standard input.
+        /// The program and its arguments.
+        #[serde(rename = "words")]
+        args: Vec<String>,
+        /// The command's standard input.
         input: String,
-        /// Milliseconds after which it is killed with its children.
+        /// The timeout after which the command and its children are killed.
         limit_ms: u64,
     },
-    /// Start a program that goes on in the background.
+    /// Starts a background job.
     Start {
-        /// Program and arguments.
-        words: Vec<String>,
+        /// The program and its arguments.
+        #[serde(rename = "words")]
+        args: Vec<String>,
     },
-    /// How a program in the background is doing.
-    Look {
-        /// Its number.
-        job: usize,
-    },
-    /// SIGKILL for a program in the background and its children.
-    Kill {
-        /// Its number.
-        job: usize,
-    },
-    /// Say a line to whoever listens on a unix socket, and hear one.
-    Ask {
-        /// The socket.
+    /// Queries the status of a background job.
+    #[serde(rename = "Look")]
+    JobStatus { job: usize },
+    /// Sends SIGKILL to a background job and its children.
+    Kill { job: usize },
+    /// Sends a line to a Unix socket and reads one line in response.
+    #[serde(rename = "Ask")]
+    SocketRequest {
         socket: PathBuf,
-        /// The line, without its end.
+        /// The line to send, without a newline.
         line: String,
     },
 }
 
-/// What the guest answers.
+/// A reply from the guest.
 #[derive(Debug, Deserialize, Serialize)]
 pub enum Reply {
-    /// The guest is up: the release of its kernel.
+    /// The guest has booted, with this kernel release.
     Hello(String),
-    /// A program has ended.
-    Ended(Output),
-    /// A program has started, under this number.
+    /// A command has exited.
+    #[serde(rename = "Ended")]
+    Exited(Output),
+    /// A background job has started with this number.
     Started(usize),
-    /// A program in the background.
+    /// The status of a background job.
     Job(Job),
-    /// The line that was heard.
-    Heard(String),
-    /// It could not be done.
+    /// The line that was read from the socket.
+    #[serde(rename = "Heard")]
+    SocketResponse(String),
+    /// The request failed with this error.
     Refused(String),
 }
 
-/// How a program ended, and what it printed (at most [`OUTPUT_MAX`] bytes of each stream).
+/// The exit status and output of a command, with at most [`OUTPUT_MAX`] bytes per stream.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Output {
-    /// Its exit code; none if a signal ended it.
+    /// The exit code, or `None` if a signal killed the command.
     pub code: Option<i32>,
-    /// Whether it was killed because its time was up.
-    pub late: bool,
-    /// Its standard output.
+    /// Whether the command was killed because it timed out.
+    #[serde(rename = "late")]
+    pub timed_out: bool,
     pub stdout: String,
-    /// Its standard error.
     pub stderr: String,
 }
 
 impl Output {
-    /// Whether it ended by itself with exit code 0.
+    /// Returns whether the command exited with code 0.
     pub fn success(&self) -> bool {
         self.code == Some(0)
     }
 
-    /// How it ended, in words.
-    pub fn ending(&self) -> String {
-        match (self.late, self.code) {
+    /// Describes how the command exited, for error messages.
+    pub fn describe_exit(&self) -> String {
+        match (self.timed_out, self.code) {
             (true, _) => "its time was up".into(),
             (_, Some(code)) => format!("exit code {code}"),
             (_, None) => "ended by a signal".into(),
@@ -104,18 +102,17 @@ impl Output {
     }
 }
 
-/// A program in the background.
+/// The status of a background job.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Job {
-    /// Whether it still runs.
     pub running: bool,
-    /// Its exit code; none while it runs, or if a signal ended it.
+    /// The exit code, or `None` if the job is running or a signal killed it.
     pub code: Option<i32>,
-    /// What it printed so far, both streams.
+    /// The standard output and standard error so far.
     pub output: String,
 }
 
-/// The bytes of a frame.
+/// Encodes a message as a frame.
 pub fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>> {
     let body = serde_json::to_vec(message)?;
     if body.len() > FRAME_MAX {
@@ -125,19 +122,19 @@ pub fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>> {
     Ok([&length.to_be_bytes()[..], &body].concat())
 }
 
-/// Puts frames together from the pieces in which they come.
+/// Reassembles frames from a byte stream.
 #[derive(Debug, Default)]
 pub struct Decoder {
     bytes: Vec<u8>,
 }
 
 impl Decoder {
-    /// Takes what was read.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next message, once all of it is there.
+    /// Returns the next message once it is complete.
     pub fn pop<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
         let Some((head, rest)) = self.bytes.split_first_chunk::<4>() else {
             return Ok(None);
@@ -160,8 +157,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_out_as_they_went_in_however_they_are_cut() {
-        let first = Numbered { number: 7, body: Request::Look { job: 3 } };
+    fn messages_round_trip_for_any_chunk_size() {
+        let first = Numbered { number: 7, body: Request::JobStatus { job: 3 } };
         let second = Numbered { number: 8, body: Request::Kill { job: 4 } };
         let bytes = [encode(&first).unwrap(), encode(&second).unwrap()].concat();
         for cut in 1..bytes.len() {
@@ -174,13 +171,13 @@ mod tests {
                 }
             }
             assert_eq!(seen.len(), 2);
-            assert!(matches!(seen[0], Numbered { number: 7, body: Request::Look { job: 3 } }));
+            assert!(matches!(seen[0], Numbered { number: 7, body: Request::JobStatus { job: 3 } }));
             assert!(matches!(seen[1], Numbered { number: 8, body: Request::Kill { job: 4 } }));
         }
     }
 
     #[test]
-    fn what_is_no_message_is_an_error() {
+    fn malformed_frame_is_an_error() {
         for bytes in [&[0, 0, 0, 2, b'{', b'{'][..], &[0xff; 8]] {
             let mut decoder = Decoder::default();
             decoder.push(bytes);

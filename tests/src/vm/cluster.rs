@@ -1,8 +1,11 @@
-//! Baton on guests: nodes with a kernel, a clock, disks and a power switch of their own.
+//! Baton in guests: nodes that each have their own kernel, clock, disks and power.
 //!
-//! Networks, arbiter, clients and observers are the lab's, whose spec says `guests`; the arbiter's agent runs on the host. What
-//! an agent reads and writes is at the same paths in its guest as it would be here, on the guest's first disk: it outlives a
-//! loss of power. [`System`] has the faults: to kill a member is to cut its machine's power, to pause it pauses the machine.
+//! The networks, arbiter, clients and observers belong to a lab whose spec sets `guests`, and the
+//! arbiter's agent runs on the host. An agent's files have the same paths in its guest as on the
+//! host. They are on the guest's first disk, so they survive a power failure.
+//!
+//! In the [`System`] implementation, killing a member cuts its machine's power, and pausing a
+//! member pauses its machine.
 
 use std::{
     fs::{self, File},
@@ -13,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use baton_telemetry::{event::Event, record::Record};
+use baton_telemetry::{event::Event, record::FailoverRecord};
 use serde_json::Value;
 
 use super::{
@@ -28,29 +31,31 @@ use crate::{
     process::Proc,
     scene::Scene,
     system::System,
-    topology::{FRONT, Lab, Machine, backplane_mac, wire_end},
+    topology::{CLIENT_NETWORK, Lab, Machine, backplane_mac, bridge_port},
     wait,
 };
 
-/// What the agent needs; on an installed system the kernel loads them by itself.
+/// The kernel modules that the agent needs. An installed system loads them automatically.
 const MODULES: [&str; 4] = ["sch_ingress", "cls_bpf", "tcp_diag", "udp_diag"];
-/// The size of an agent's own disk, in MiB.
+/// The size of the disk for the agent's files.
 const OWN_DISK_MIB: u64 = 64;
-const SETUP_LIMIT: Duration = Duration::from_secs(300);
-/// The machines go before what else the host does: what keeps one from running for longer than a lease is a fault.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Guests take precedence over other work on the host, because a stall longer than the lease would
+/// act as a fault.
 const NICE: i8 = -10;
-/// Between two looks at whether the agents agree: a question costs a guest much, and there is nothing to wait for but them.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The minimum time between two readiness checks, because a status query is expensive for a guest.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Beats and lease for tests that ask what happens, not how soon: no stall of a host under load becomes a failover that nobody ordered.
+/// Returns the timing for tests of behavior rather than speed. The lease is long enough that a
+/// stall of a loaded host causes no failover.
 pub fn profile() -> Profile {
     Profile::custom(Duration::from_millis(100), Duration::from_millis(1_500))
 }
 
-/// Waits until a file of a guest has these words, and no others.
-pub fn until_said(scene: &mut Scene, node: usize, file: &str, words: &str, limit: Duration) -> Result<()> {
+/// Waits until the content of a file in a guest equals `words`, ignoring differences in whitespace.
+pub fn wait_for_file_content(scene: &mut Scene, node: usize, file: &str, words: &str, timeout: Duration) -> Result<()> {
     let mut last = String::new();
-    let done = wait::until(limit, "what was started in a guest", || {
+    let done = wait::until(timeout, "what was started in a guest", || {
         let guests = scene.system.guests().context("these are guests")?;
         last = guests.guest(node)?.shell(&format!("cat {file} || true"))?;
         Ok(last.split_whitespace().collect::<Vec<_>>().join(" ") == words)
@@ -58,22 +63,22 @@ pub fn until_said(scene: &mut Scene, node: usize, file: &str, words: &str, limit
     done.with_context(|| format!("it said {last:?}; the members' logs:\n{}", scene.system.logs()))
 }
 
-/// The last takeover, as the new owner has recorded it.
-pub fn last_failover(scene: &mut Scene, heir: usize) -> Result<Record> {
+/// Returns the new owner's record of the last failover.
+pub fn last_failover(scene: &mut Scene, new_owner: usize) -> Result<FailoverRecord> {
     let Scene { system, lab, .. } = scene;
     let words = ["events", "--failovers", "--json"];
-    let events = system.guests().context("these are guests")?.command(lab, heir, &words)?;
+    let events = system.guests().context("these are guests")?.command(lab, new_owner, &words)?;
     let last = events.lines().last().context("the new owner has recorded no takeover")?;
     let event: Event = serde_json::from_str(last).context("an odd event")?;
     event.failover().cloned().context("another kind of event")
 }
 
-/// A record as a part of longer output.
-pub fn indented(record: &Record) -> String {
+/// Renders a record with indentation, for use within longer output.
+pub fn indented(record: &FailoverRecord) -> String {
     record.render().lines().map(|line| format!("    {line}\n")).collect()
 }
 
-/// The guests of a lab, with the agents in them, and the arbiter's agent.
+/// The guests of a lab with their agents, and the arbiter's agent.
 pub struct Cluster {
     baton: Baton,
     image: Image,
@@ -82,45 +87,48 @@ pub struct Cluster {
     disks_mib: Vec<u64>,
     setup: String,
     nodes: Vec<Option<Node>>,
-    looked: Option<Instant>,
+    last_poll: Option<Instant>,
 }
 
-/// A guest, and its agent among the guest's programs in the background.
+/// A guest, and the job number of its agent.
 struct Node {
     guest: Guest,
     agent: Option<usize>,
 }
 
 impl Cluster {
-    /// The agents of `baton` in guests that hold what is in `image`; what Baton itself needs is added.
+    /// Runs the agents of `baton` in guests that boot `image`. Baton's own dependencies are added
+    /// to the image.
     pub fn new(baton: Baton, mut image: Image) -> Result<Self> {
-        image.modules(&MODULES).binary("/usr/bin/baton", &Baton::program()?)?.program("ip")?;
+        image.modules(&MODULES).binary("/usr/bin/baton", &Baton::binary()?)?.program("ip")?;
         let (disks_mib, setup, nodes) = (Vec::new(), String::new(), Vec::new());
-        Ok(Self { baton, image, initramfs: None, memory_mib: 512, disks_mib, setup, nodes, looked: None })
+        Ok(Self { baton, image, initramfs: None, memory_mib: 512, disks_mib, setup, nodes, last_poll: None })
     }
 
-    /// Each node has further disks of these sizes in MiB, blank at first: `/dev/vdb`, `/dev/vdc`, …
+    /// Gives each node additional blank disks of these sizes in MiB, starting at `/dev/vdb`.
     #[must_use]
     pub fn with_disks(mut self, mib: &[u64]) -> Self {
         mib.clone_into(&mut self.disks_mib);
         self
     }
 
-    /// The memory of each guest in MiB.
+    /// Sets the memory of each guest in MiB.
     #[must_use]
     pub fn with_memory(mut self, mib: u32) -> Self {
         self.memory_mib = mib;
         self
     }
 
-    /// Lines of shell that run in a guest each time it has booted, before its agent starts. `$NODE` is its name.
+    /// Sets a shell script that runs in a guest after each boot, before its agent starts. `$NODE`
+    /// is the node's name.
     #[must_use]
-    pub fn set_up_by(mut self, lines: &str) -> Self {
+    pub fn with_setup_script(mut self, lines: &str) -> Self {
         lines.clone_into(&mut self.setup);
         self
     }
 
-    /// Boots the guests that do not run, and starts no agent: what must be done before there is one can be done then.
+    /// Boots the guests that are not running without starting their agents, so that a test can
+    /// prepare them.
     pub fn boot(&mut self, lab: &Lab) -> Result<()> {
         self.baton.prepare(lab)?;
         self.nodes.resize_with(lab.nodes.len(), || None);
@@ -135,31 +143,30 @@ impl Cluster {
         Ok(())
     }
 
-    /// The guest of a node.
+    /// Returns the guest of a node.
     pub fn guest(&mut self, node: usize) -> Result<&mut Guest> {
         let node = self.nodes.get_mut(node).and_then(Option::as_mut);
         Ok(&mut node.context("that node has no guest; boot it first")?.guest)
     }
 
-    /// Runs a command of `baton` against the agent in a guest, and returns what it printed.
+    /// Runs a `baton` command against the agent in a guest, and returns its standard output.
     pub fn command(&mut self, lab: &Lab, node: usize, arguments: &[&str]) -> Result<String> {
         let file = baton::configuration_file(lab, &lab.nodes[node]);
         let file = file.to_str().context("an odd path")?;
-        self.guest(node)?.must(&[&["baton", "--config", file][..], arguments].concat())
+        self.guest(node)?.run_checked(&[&["baton", "--config", file][..], arguments].concat())
     }
 
-    /// Whether the agent in a guest runs.
-    pub fn runs(&mut self, node: usize) -> Result<bool> {
+    pub fn agent_is_running(&mut self, node: usize) -> Result<bool> {
         let node = self.nodes.get_mut(node).and_then(Option::as_mut).context("that node has no guest")?;
         let agent = node.agent.context("that guest has no agent yet")?;
-        Ok(node.guest.look(agent)?.running)
+        Ok(node.guest.job_status(agent)?.running)
     }
 
-    /// What the agent in a guest has written so far.
+    /// Returns the output of the agent in a guest.
     pub fn log(&mut self, node: usize) -> Result<String> {
         let node = self.nodes.get_mut(node).and_then(Option::as_mut).context("that node has no guest")?;
         let agent = node.agent.context("that guest has no agent yet")?;
-        Ok(node.guest.look(agent)?.output)
+        Ok(node.guest.job_status(agent)?.output)
     }
 
     fn boot_one(&mut self, lab: &Lab, machine: &Machine) -> Result<Guest> {
@@ -168,7 +175,7 @@ impl Cluster {
         spec.nice = NICE;
         spec.nics = nics(lab, machine);
         for (number, mib) in std::iter::once(&OWN_DISK_MIB).chain(&self.disks_mib).enumerate() {
-            let disk = lab.home().path().join(format!("{}.disk{number}", machine.name));
+            let disk = lab.dir().path().join(format!("{}.disk{number}", machine.name));
             if !disk.exists() {
                 File::create_new(&disk)?.set_len(mib << 20)?;
                 if number == 0 {
@@ -178,8 +185,8 @@ impl Cluster {
             spec.disks.push(disk);
         }
         eprintln!("vm: {} boots {}", machine.name, spec.kernel.release);
-        let mut guest = Guest::boot(lab.home(), &machine.ns, &spec)?;
-        guest.shell(&preparation(lab, machine))?;
+        let mut guest = Guest::boot(lab.dir(), &machine.ns, &spec)?;
+        guest.shell(&machine_setup_script(lab, machine))?;
         for file in self.baton.files(lab, machine) {
             let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
             guest.write(&file, &text, fs::metadata(&file)?.permissions().mode() & 0o777)?;
@@ -188,34 +195,34 @@ impl Cluster {
         let vips = Lab::vips().map(|vip| vip.to_string());
         guest.start(&["/init", "respond", &number, &vips[0], &vips[1]])?;
         let setup = format!("NODE={}\n{}", machine.name, self.setup);
-        let done = guest.run_for(&["sh", "-e", "-c", &setup], "", SETUP_LIMIT)?;
+        let done = guest.run_for(&["sh", "-e", "-c", &setup], "", SETUP_TIMEOUT)?;
         if !done.success() {
-            bail!("the guest could not be set up ({}):\n{}{}", done.ending(), done.stdout, done.stderr);
+            bail!("the guest could not be set up ({}):\n{}{}", done.describe_exit(), done.stdout, done.stderr);
         }
         Ok(guest)
     }
 
-    /// The image, written when the first guest boots.
+    /// Returns the path of the initramfs, which is written on first use.
     fn initramfs(&mut self, lab: &Lab) -> Result<PathBuf> {
         if let Some(file) = &self.initramfs {
             return Ok(file.clone());
         }
-        let file = lab.home().path().join("initramfs");
+        let file = lab.dir().path().join("initramfs");
         self.image.write(&file)?;
         self.initramfs = Some(file.clone());
         Ok(file)
     }
 
-    /// The statuses of all agents that answer, the arbiter's among them.
+    /// Returns the statuses of all agents that respond, including the arbiter's.
     fn statuses(&mut self, lab: &Lab) -> Result<Vec<Value>> {
         let mut statuses = self.baton.statuses(lab)?;
         for (node, machine) in self.nodes.iter_mut().zip(&lab.nodes) {
             if let Some(node) = node.as_mut().filter(|node| node.agent.is_some())
                 && node.is_up()
-                && let Ok(answer) = node.guest.ask_socket(&baton::socket(lab, machine), baton::ASK_STATUS)
-                && !baton::is_forming(&answer)
+                && let Ok(response) = node.guest.socket_request(&baton::socket(lab, machine), baton::STATUS_REQUEST)
+                && !baton::is_forming(&response)
             {
-                statuses.push(baton::status_in(&answer)?);
+                statuses.push(baton::parse_status(&response)?);
             }
         }
         Ok(statuses)
@@ -228,36 +235,37 @@ impl Node {
     }
 }
 
-/// The devices of a guest, in the order of the lab's networks.
+/// Returns a guest's network interfaces, in the order of the lab's networks.
 fn nics(lab: &Lab, machine: &Machine) -> Vec<Nic> {
     let mac = |network: &str| match network.strip_prefix("bp").and_then(|number| number.parse().ok()) {
         Some(number) => backplane_mac(number, machine.id),
-        None => machine.front_mac,
+        None => machine.client_mac,
     };
-    lab.networks().iter().map(|network| Nic { tap: wire_end(&machine.name, network), mac: mac(network) }).collect()
+    lab.networks().iter().map(|network| Nic { tap: bridge_port(&machine.name, network), mac: mac(network) }).collect()
 }
 
-/// Lines of shell that make a guest a machine of the lab: devices with their names and addresses, and the agent's folder.
-fn preparation(lab: &Lab, machine: &Machine) -> String {
+/// Returns a shell script that names and addresses a guest's interfaces, and mounts the agent's
+/// directory.
+fn machine_setup_script(lab: &Lab, machine: &Machine) -> String {
     let mut links = String::from("link set lo up\n");
-    let mut device = |number: usize, name: &str, addresses: &[String]| {
+    let mut add_interface = |number: usize, name: &str, addresses: &[String]| {
         links.push_str(&format!("link set eth{number} name {name}\nlink set {name} up\n"));
         addresses.iter().for_each(|address| links.push_str(&format!("address add {address} dev {name}\n")));
     };
-    let front = machine.front.map(|(v4, v6)| vec![format!("{v4}/24"), format!("{v6}/64 nodad")]);
-    device(0, &format!("{FRONT}0"), &front.unwrap_or_default());
+    let client_addresses = machine.client_addresses.map(|(v4, v6)| vec![format!("{v4}/24"), format!("{v6}/64 nodad")]);
+    add_interface(0, &format!("{CLIENT_NETWORK}0"), &client_addresses.unwrap_or_default());
     for (number, (name, address)) in lab.backplanes().iter().zip(&machine.backplane).enumerate() {
-        device(number + 1, name, &[format!("{address}/24")]);
+        add_interface(number + 1, name, &[format!("{address}/24")]);
     }
-    let folder = Baton::folder(lab, machine);
-    let folder = folder.display();
-    // By its path: busybox's shell has an `ip` of its own, which knows less.
+    let dir = Baton::dir(lab, machine);
+    let dir = dir.display();
+    // Use the absolute path, because busybox's shell has a built-in `ip` with fewer features.
     format!(
         "/usr/bin/ip -batch - <<END\n{links}END\n\
-         mkdir -p {folder}\n\
-         mount -t ext4 /dev/vda {folder}\n\
-         mkdir -p {folder}/data {folder}/run {folder}/bpf\n\
-         mount -t bpf bpf {folder}/bpf\n"
+         mkdir -p {dir}\n\
+         mount -t ext4 /dev/vda {dir}\n\
+         mkdir -p {dir}/data {dir}/run {dir}/bpf\n\
+         mount -t bpf bpf {dir}/bpf\n"
     )
 }
 
@@ -278,9 +286,10 @@ impl System for Cluster {
         self.baton.lease()
     }
 
-    /// A takeover with storage runs some twenty programs, one after the other: under emulation, beside other work, that takes minutes.
-    fn patience(&self) -> Duration {
-        SETUP_LIMIT
+    /// A failover with storage runs about twenty commands in sequence, which takes minutes under
+    /// emulation on a busy host.
+    fn failover_timeout(&self) -> Duration {
+        SETUP_TIMEOUT
     }
 
     fn start(&mut self, lab: &Lab) -> Result<()> {
@@ -288,7 +297,7 @@ impl System for Cluster {
         self.baton.start(lab)?;
         for (node, machine) in self.nodes.iter_mut().flatten().zip(&lab.nodes) {
             if let Some(agent) = node.agent
-                && node.guest.look(agent)?.running
+                && node.guest.job_status(agent)?.running
             {
                 continue;
             }
@@ -300,11 +309,11 @@ impl System for Cluster {
     }
 
     fn ready(&mut self, lab: &Lab) -> Result<bool> {
-        if self.looked.is_some_and(|looked| looked.elapsed() < LOOK_EVERY) {
+        if self.last_poll.is_some_and(|last_poll| last_poll.elapsed() < POLL_INTERVAL) {
             return Ok(false);
         }
-        self.looked = Some(Instant::now());
-        Ok(baton::agreed(&self.statuses(lab)?, lab.voters().count()))
+        self.last_poll = Some(Instant::now());
+        Ok(baton::is_converged(&self.statuses(lab)?, lab.voters().count()))
     }
 
     fn owner(&mut self, lab: &Lab) -> Result<Option<usize>> {
@@ -327,15 +336,15 @@ impl System for Cluster {
         self.command(lab, from, &["move", "--no-wait", baton::GROUP, &lab.nodes[to].name]).map(drop)
     }
 
-    fn wedge(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
+    fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
         bail!("threads of an agent in a guest cannot be stopped one by one")
     }
 
-    fn takeovers(&mut self, lab: &Lab) -> Result<u64> {
+    fn failover_count(&mut self, lab: &Lab) -> Result<u64> {
         baton::newest_epoch(&self.statuses(lab)?)
     }
 
-    /// The tables of the gates are in the guests' kernels.
+    /// Returns `None`, because the gate maps are in the guests' kernels.
     fn tenures(&mut self, _lab: &Lab) -> Result<Option<Vec<Tenure>>> {
         Ok(None)
     }

@@ -1,4 +1,4 @@
-//! Archives in the "newc" format, which the kernel unpacks as its first file system
+//! Writes cpio archives in the "newc" format, which the kernel unpacks as its initramfs
 //! (Documentation/driver-api/early-userspace/buffer-format.rst).
 
 use std::{
@@ -7,49 +7,48 @@ use std::{
     path::Path,
 };
 
-const FOLDER: u32 = 0o040_755;
+const DIR: u32 = 0o040_755;
 const SYMLINK: u32 = 0o120_777;
 const FILE: u32 = 0o100_000;
 
-/// Writes an archive entry by entry. The folders above an entry are made as they are needed.
+/// Writes an archive entry by entry, and adds parent directories as needed.
 #[derive(Debug)]
 pub struct Archive<W> {
     out: W,
     number: u32,
-    folders: BTreeSet<String>,
+    dirs: BTreeSet<String>,
 }
 
 impl<W: Write> Archive<W> {
-    /// An empty archive.
     pub fn new(out: W) -> Self {
-        Self { out, number: 0, folders: BTreeSet::new() }
+        Self { out, number: 0, dirs: BTreeSet::new() }
     }
 
-    /// An empty folder.
-    pub fn folder(&mut self, path: &str) -> io::Result<()> {
+    /// Adds an empty directory.
+    pub fn dir(&mut self, path: &str) -> io::Result<()> {
         let path = path.trim_matches('/');
         self.parents(path)?;
-        if self.folders.insert(path.to_owned()) {
-            self.entry(path, FOLDER, &[])?;
+        if self.dirs.insert(path.to_owned()) {
+            self.entry(path, DIR, &[])?;
         }
         Ok(())
     }
 
-    /// A file with these permissions.
+    /// Adds a regular file.
     pub fn file(&mut self, path: &str, permissions: u32, content: &[u8]) -> io::Result<()> {
         let path = path.trim_matches('/');
         self.parents(path)?;
         self.entry(path, FILE | permissions, content)
     }
 
-    /// A symbolic link.
+    /// Adds a symbolic link.
     pub fn symlink(&mut self, path: &str, target: &str) -> io::Result<()> {
         let path = path.trim_matches('/');
         self.parents(path)?;
         self.entry(path, SYMLINK, target.as_bytes())
     }
 
-    /// Ends the archive.
+    /// Writes the trailer and flushes the archive.
     pub fn finish(mut self) -> io::Result<()> {
         self.entry("TRAILER!!!", 0, &[])?;
         self.out.flush()
@@ -57,7 +56,7 @@ impl<W: Write> Archive<W> {
 
     fn parents(&mut self, path: &str) -> io::Result<()> {
         match Path::new(path).parent().and_then(Path::to_str) {
-            Some(parent) if !parent.is_empty() => self.folder(parent),
+            Some(parent) if !parent.is_empty() => self.dir(parent),
             _ => Ok(()),
         }
     }
@@ -67,7 +66,8 @@ impl<W: Write> Archive<W> {
         let too_long = |_error| io::Error::other(format!("{path} is too long for an archive"));
         let size = u32::try_from(content.len()).map_err(too_long)?;
         let name = u32::try_from(path.len() + 1).map_err(too_long)?;
-        // inode, mode, owner, group, links, time, size, device of the file and named by it (two words each), name, sum
+        // The fields are inode, mode, owner, group, link count, mtime, size, device (major and
+        // minor), rdev (major and minor), name length and checksum.
         let fields = [self.number, mode, 0, 0, 1, 0, size, 0, 0, 0, 0, name, 0];
         let mut head = "070701".to_owned();
         fields.iter().for_each(|field| head.push_str(&format!("{field:08x}")));
@@ -78,9 +78,9 @@ impl<W: Write> Archive<W> {
         self.pad(content.len(), 0)
     }
 
-    /// Zeros, at least `least`, up to a multiple of four.
-    fn pad(&mut self, length: usize, least: usize) -> io::Result<()> {
-        let zeros = (length + least).next_multiple_of(4) - length;
+    /// Writes at least `min_padding` zeros, up to a multiple of four bytes.
+    fn pad(&mut self, length: usize, min_padding: usize) -> io::Result<()> {
+        let zeros = (length + min_padding).next_multiple_of(4) - length;
         self.out.write_all(&[0; 4][..zeros])
     }
 }
@@ -90,12 +90,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_has_its_folders_once_and_every_header_at_a_multiple_of_four() {
+    fn archive_lists_each_dir_once_and_aligns_headers() {
         let mut bytes = Vec::new();
         let mut archive = Archive::new(&mut bytes);
         archive.file("/a/b/one", 0o755, b"12345").unwrap();
         archive.symlink("a/b/two", "one").unwrap();
-        archive.folder("/a").unwrap();
+        archive.dir("/a").unwrap();
         archive.finish().unwrap();
         let mut names = Vec::new();
         let mut at = 0;

@@ -1,6 +1,7 @@
-//! What runs in the guests of [`super::steer`]: the gate on its devices, told its roles line by line, and a TCP server.
+//! The guest side of [`super::steer`]: a gate that is controlled by line-based commands, and a TCP
+//! echo server.
 //!
-//! There is no agent: lease and peer are set to hold for longer than any test lasts.
+//! No agent runs, so the lease and the peer's state are set to outlast any test.
 
 use std::{
     io::{BufRead, Read, Write},
@@ -12,59 +13,60 @@ use anyhow::{Context, Result, bail};
 use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_ebpf::steering::mac_number;
 use baton_host::clock;
-use baton_kernel::{self as kernel, Chain, Device, Kernel, KernelConfig, LinkConfig, LinkHook, Path, VipRow};
+use baton_kernel::{self as kernel, Chain, Interface, Kernel, KernelConfig, LinkConfig, LinkHook, PeerPath, VipRow};
 
 use crate::topology::Mac;
 
-/// An hour, ns.
+/// One hour.
 const LONG_NS: u64 = 3_600_000_000_000;
 /// The slot of the only group.
 const SLOT: u32 = 1;
 
-/// Which node this is, and where the gate stands.
+/// This node's identity, and the interfaces to which the gate attaches.
 #[derive(Clone, Debug)]
-pub struct Place {
-    /// This voter, 1 or 2; the other one is the peer.
+pub struct GateSetup {
+    /// This voter's ID, 1 or 2. The peer has the other one.
     pub me: VoterId,
-    /// The front device.
-    pub front: String,
-    /// The backplane device.
+    pub client_interface: String,
+    /// The backplane interface.
     pub link: String,
-    /// The peer's hardware address there.
+    /// The peer's MAC address on the backplane.
     pub peer_mac: Mac,
-    /// The VIP.
     pub vip: Ipv4Addr,
 }
 
-/// Attaches the gate, which knows no VIP at first, then does what each line of standard input says, and answers each with
-/// a line that begins with its number: `vip` (know the VIP), `role EPOCH owner|steer|drain|receive|closed`, `counters`.
-pub fn gate(place: &Place) -> Result<()> {
-    let kernel = kernel::attach(&config(place)?)?;
+/// Attaches the gate without any VIP, and executes commands from standard input. Each response
+/// starts with the number of its command.
+///
+/// The commands are `vip` (adds the VIP to the gate), `counters`, and
+/// `role EPOCH owner|steer|drain|receive|closed`.
+pub fn gate(setup: &GateSetup) -> Result<()> {
+    let kernel = kernel::attach(&config(setup)?)?;
     let tables = kernel.tables();
-    let peer = other(place.me);
+    let peer = other(setup.me);
     tables.control().lease_end.store(clock::now() + LONG_NS);
     let row = tables.peer(peer);
     row.host_seen.store(clock::now());
-    row.links[0].mac.store(mac_number(place.peer_mac));
-    let ifindex = index(&place.link)?;
-    tables.set_path(peer, Some(Path { ifindex, peer_mac: place.peer_mac, own_mac: mac(&place.link)? }));
+    row.links[0].mac.store(mac_number(setup.peer_mac));
+    let ifindex = index(&setup.link)?;
+    tables.set_path(peer, Some(PeerPath { ifindex, peer_mac: setup.peer_mac, own_mac: mac(&setup.link)? }));
     println!("0 attached");
     for (number, line) in std::io::stdin().lock().lines().enumerate() {
-        let answer = obey(&kernel, place, &line?).unwrap_or_else(|error| format!("error: {error:#}"));
-        println!("{} {answer}", number + 1);
+        let response = execute(&kernel, setup, &line?).unwrap_or_else(|error| format!("error: {error:#}"));
+        println!("{} {response}", number + 1);
     }
     Ok(())
 }
 
-fn obey(kernel: &Kernel, place: &Place, line: &str) -> Result<String> {
+fn execute(kernel: &Kernel, setup: &GateSetup, line: &str) -> Result<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words[..] {
         ["vip"] => {
-            let row = VipRow { address: IpAddr::V4(place.vip), slot: SLOT, front: index(&place.front)? };
+            let row = VipRow { address: IpAddr::V4(setup.vip), slot: SLOT, ifindex: index(&setup.client_interface)? };
             kernel.set_vips(&[row])?;
         }
         ["role", epoch, role] => {
-            let peer = other(place.me);
+            let peer = other(setup.me);
             let role = match role {
                 "owner" => GateRole::Owner { steer: None },
                 "steer" => GateRole::Owner { steer: Some(peer) },
@@ -84,12 +86,13 @@ fn obey(kernel: &Kernel, place: &Place, line: &str) -> Result<String> {
     Ok("done".into())
 }
 
-/// Serves TCP on all addresses: greets with one byte, then gives back what it gets.
+/// Serves TCP on all addresses. Each connection gets one greeting byte, followed by an echo of its
+/// input.
 pub fn serve(greeting: u8, port: u16) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).context("cannot listen")?;
     println!("listening");
     for stream in listener.incoming() {
-        // A client that goes away early is its own affair.
+        // Ignore the error if a client disconnects early.
         thread::spawn(move || stream.and_then(|stream| echo(stream, greeting)).ok());
     }
     Ok(())
@@ -120,27 +123,27 @@ fn mac(device: &str) -> Result<Mac> {
     parse_mac(text.with_context(|| format!("no device {device}"))?.trim())
 }
 
-/// `52:54:00:00:00:01` as bytes.
+/// Parses a MAC address such as `52:54:00:00:00:01`.
 pub fn parse_mac(text: &str) -> Result<Mac> {
     let bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<_>, _>>()?;
     Mac::try_from(bytes).map_err(|_odd| anyhow::anyhow!("{text} is no hardware address"))
 }
 
-fn config(place: &Place) -> Result<KernelConfig> {
-    let device = |name: &str| Ok::<_, anyhow::Error>(Device { ifindex: index(name)?, name: name.to_owned() });
+fn config(setup: &GateSetup) -> Result<KernelConfig> {
+    let device = |name: &str| Ok::<_, anyhow::Error>(Interface { ifindex: index(name)?, name: name.to_owned() });
     Ok(KernelConfig {
         cluster: "vm".into(),
         cluster_id: 1,
-        node: format!("node{}", place.me.0),
+        node: format!("node{}", setup.me.0),
         bpffs: "/sys/fs/bpf".into(),
-        me: place.me,
+        me: setup.me,
         voters: vec![VoterId(1), VoterId(2)],
         key: [1, 2],
         other_key: None,
         port: 7420,
         incarnation: 1,
-        links: vec![LinkConfig { device: device(&place.link)?, hook: LinkHook::Tc }],
-        fronts: vec![device(&place.front)?],
+        links: vec![LinkConfig { interface: device(&setup.link)?, hook: LinkHook::Tc }],
+        client_interfaces: vec![device(&setup.client_interface)?],
         others: Vec::new(),
         vips: Vec::new(),
         macs: Vec::new(),
@@ -154,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hardware_addresses_are_read() {
+    fn mac_addresses_are_parsed() {
         assert_eq!(parse_mac("52:54:00:00:0a:ff").unwrap(), [0x52, 0x54, 0, 0, 10, 255]);
         assert!(parse_mac("52:54").is_err() && parse_mac("").is_err());
         assert_eq!((other(VoterId(1)), other(VoterId(2))), (VoterId(2), VoterId(1)));

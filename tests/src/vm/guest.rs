@@ -1,4 +1,4 @@
-//! A running guest: QEMU, and the control channel over which programs are run in it.
+//! A running guest: its QEMU process, and the control channel for running commands in it.
 
 use std::{
     ffi::OsString,
@@ -17,53 +17,50 @@ use super::{
     kernel::Kernel,
     network::Nic,
 };
-use crate::{home::Home, netns::NetNs, process::Proc, wait};
+use crate::{lab_dir::LabDir, netns::NetNs, process::Proc, wait};
 
-/// From the start of QEMU to the guest's greeting: some seconds, and many on a machine under load.
-const BOOT_LIMIT: Duration = Duration::from_secs(180);
-/// From the start of QEMU to its end of the channel.
-const SOCKET_LIMIT: Duration = Duration::from_secs(30);
-/// What a request may take beside the time that the program itself is given.
+/// The timeout for the guest's greeting. A boot takes a few seconds, or much longer on a loaded
+/// host.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The timeout for QEMU to create the control socket.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that a request may take in addition to the command's own timeout.
 const SLACK: Duration = Duration::from_secs(60);
-/// What a program is given where the caller names no time.
-const RUN_LIMIT: Duration = Duration::from_secs(60);
-/// Lines of the console that an error shows.
+/// The default timeout of a command.
+const RUN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of console lines in an error message.
 const CONSOLE_LINES: usize = 25;
 
-/// What a guest is made of.
+/// The hardware and software of a guest.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// A name for files and messages, unique among the guests of a home.
+    /// A name for files and messages, which must be unique within the lab's directory.
     pub name: String,
-    /// The kernel.
     pub kernel: Kernel,
-    /// The initramfs.
     pub initramfs: PathBuf,
-    /// Memory in MiB.
     pub memory_mib: u32,
-    /// CPUs.
     pub cpus: u8,
-    /// Network devices, `eth0`, `eth1`, … in the guest.
+    /// The network interfaces, which appear as `eth0`, `eth1` and so on.
     pub nics: Vec<Nic>,
-    /// Disks, `/dev/vda`, `/dev/vdb`, … in the guest: files of the host, as long as the disk. What the guest has written is in the
-    /// file even when its power is cut.
+    /// The raw disk images, which appear as `/dev/vda`, `/dev/vdb` and so on. Data that the guest
+    /// has written survives a simulated power failure.
     pub disks: Vec<PathBuf>,
-    /// Niceness of its machine (nice(1)).
+    /// The nice value of the QEMU process.
     pub nice: i8,
 }
 
 impl Spec {
-    /// One CPU, 512 MiB, no network, no disk.
+    /// Returns a spec with one CPU, 512 MiB of memory, no network and no disk.
     pub fn new(name: &str, kernel: &Kernel, initramfs: PathBuf) -> Self {
         let (name, kernel) = (name.to_owned(), kernel.clone());
         Self { name, kernel, initramfs, memory_mib: 512, cpus: 1, nics: Vec::new(), disks: Vec::new(), nice: 0 }
     }
 }
 
-/// A guest; it ends when dropped, and with the process that made it.
+/// A guest that runs until it is dropped or this process exits.
 #[derive(Debug)]
 pub struct Guest {
-    /// The release of its kernel, as it tells it.
+    /// The kernel release that the guest reported.
     pub release: String,
     qemu: Proc,
     console: PathBuf,
@@ -73,71 +70,72 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Starts a guest whose taps are in `ns`, and waits until it greets.
-    pub fn boot(home: &Home, ns: &NetNs, spec: &Spec) -> Result<Self> {
-        let socket = home.path().join(format!("{}.sock", spec.name));
-        let console = home.path().join(format!("{}.console", spec.name));
+    /// Starts a guest whose taps are in `ns`, and waits for its greeting.
+    pub fn boot(lab_dir: &LabDir, ns: &NetNs, spec: &Spec) -> Result<Self> {
+        let socket = lab_dir.path().join(format!("{}.sock", spec.name));
+        let console = lab_dir.path().join(format!("{}.console", spec.name));
         let mut command = Command::new("nice");
         command.arg("-n").arg(spec.nice.to_string()).arg("qemu-system-x86_64").args(arguments(spec, &socket, &console));
-        let mut qemu = Proc::spawn(home, ns, &spec.name, command)?;
-        // Where sessions share the CPUs first, a process's own niceness counts within its session alone (sched(7), autogroups).
+        let mut qemu = Proc::spawn(lab_dir, ns, &spec.name, command)?;
+        // With autogroup scheduling, a process's nice value applies only within its session
+        // (sched(7)).
         fs::write(format!("/proc/{}/autogroup", qemu.pid()), spec.nice.to_string()).ok();
-        let channel = wait::until_some(SOCKET_LIMIT, "QEMU's control socket", || {
+        let channel = wait::until_some(SOCKET_TIMEOUT, "QEMU's control socket", || {
             if !qemu.is_running() {
                 bail!("QEMU ended: {}", qemu.output().trim_end());
             }
             Ok(UnixStream::connect(&socket).ok())
         })?;
         let mut guest = Self { release: String::new(), qemu, console, channel, decoder: Decoder::default(), number: 0 };
-        match guest.receive(BOOT_LIMIT)? {
+        match guest.receive(BOOT_TIMEOUT)? {
             Reply::Hello(release) => guest.release = release,
             other => bail!("{} greeted with {other:?}", spec.name),
         }
         Ok(guest)
     }
 
-    /// Runs a program to its end, for a minute at most.
-    pub fn run(&mut self, words: &[&str]) -> Result<Output> {
-        self.run_for(words, "", RUN_LIMIT)
+    /// Runs a command to completion, with a timeout of one minute.
+    pub fn run(&mut self, args: &[&str]) -> Result<Output> {
+        self.run_for(args, "", RUN_TIMEOUT)
     }
 
-    /// Runs a program with this input to its end; when the time is up it is killed and the output says so.
-    pub fn run_for(&mut self, words: &[&str], input: &str, limit: Duration) -> Result<Output> {
-        let limit_ms = u64::try_from(limit.as_millis())?;
-        match self.ask(Request::Run { words: owned(words), input: input.to_owned(), limit_ms }, limit + SLACK)? {
-            Reply::Ended(output) => Ok(output),
-            other => bail!("{words:?}: an answer that does not fit: {other:?}"),
+    /// Runs a command with `input` on its standard input. If it times out, it is killed and
+    /// [`Output::timed_out`] is set.
+    pub fn run_for(&mut self, args: &[&str], input: &str, timeout: Duration) -> Result<Output> {
+        let limit_ms = u64::try_from(timeout.as_millis())?;
+        match self.request(Request::Run { args: owned(args), input: input.to_owned(), limit_ms }, timeout + SLACK)? {
+            Reply::Exited(output) => Ok(output),
+            other => bail!("{args:?}: an answer that does not fit: {other:?}"),
         }
     }
 
-    /// Runs a program that must succeed, and hands back its standard output.
-    pub fn must(&mut self, words: &[&str]) -> Result<String> {
-        let output = self.run(words)?;
+    /// Runs a command that must succeed, and returns its standard output.
+    pub fn run_checked(&mut self, args: &[&str]) -> Result<String> {
+        let output = self.run(args)?;
         if !output.success() {
-            bail!("{words:?} in {}: {}\n{}{}", self.qemu.name(), output.ending(), output.stdout, output.stderr);
+            bail!("{args:?} in {}: {}\n{}{}", self.qemu.name(), output.describe_exit(), output.stdout, output.stderr);
         }
         Ok(output.stdout)
     }
 
-    /// Runs lines of shell (busybox), which must succeed; the first line that fails ends them.
+    /// Runs a busybox shell script, which fails at the first failing command.
     pub fn shell(&mut self, lines: &str) -> Result<String> {
-        self.must(&["sh", "-e", "-c", lines])
+        self.run_checked(&["sh", "-e", "-c", lines])
     }
 
-    /// Starts a program in the background.
-    pub fn start(&mut self, words: &[&str]) -> Result<usize> {
-        match self.ask(Request::Start { words: owned(words) }, SLACK)? {
+    /// Starts a background job and returns its number.
+    pub fn start(&mut self, args: &[&str]) -> Result<usize> {
+        match self.request(Request::Start { args: owned(args) }, SLACK)? {
             Reply::Started(job) => Ok(job),
-            other => bail!("{words:?}: an answer that does not fit: {other:?}"),
+            other => bail!("{args:?}: an answer that does not fit: {other:?}"),
         }
     }
 
-    /// How a program in the background is doing.
-    pub fn look(&mut self, job: usize) -> Result<Job> {
-        self.job(Request::Look { job })
+    pub fn job_status(&mut self, job: usize) -> Result<Job> {
+        self.job(Request::JobStatus { job })
     }
 
-    /// Kills a program in the background.
+    /// Kills a background job.
     pub fn kill(&mut self, job: usize) -> Result<Job> {
         self.job(Request::Kill { job })
     }
@@ -145,32 +143,34 @@ impl Guest {
     /// Writes a file with these permissions.
     pub fn write(&mut self, path: &Path, text: &str, permissions: u32) -> Result<()> {
         let name = path.to_str().with_context(|| format!("{} is no name for a guest's file", path.display()))?;
-        let words = ["sh", "-e", "-c", "cat >\"$0\"; chmod \"$1\" \"$0\"", name, &format!("{permissions:o}")];
-        let output = self.run_for(&words, text, RUN_LIMIT)?;
+        let args = ["sh", "-e", "-c", "cat >\"$0\"; chmod \"$1\" \"$0\"", name, &format!("{permissions:o}")];
+        let output = self.run_for(&args, text, RUN_TIMEOUT)?;
         ensure!(output.success(), "cannot write {name} in {}: {}", self.qemu.name(), output.stderr);
         Ok(())
     }
 
-    /// Says a line to whoever listens on a unix socket in the guest, and hands back the line that answers it.
-    pub fn ask_socket(&mut self, socket: &Path, line: &str) -> Result<String> {
-        match self.ask(Request::Ask { socket: socket.to_owned(), line: line.to_owned() }, SLACK)? {
-            Reply::Heard(line) => Ok(line),
+    /// Sends a line to a Unix socket in the guest and returns the response line.
+    pub fn socket_request(&mut self, socket: &Path, line: &str) -> Result<String> {
+        match self.request(Request::SocketRequest { socket: socket.to_owned(), line: line.to_owned() }, SLACK)? {
+            Reply::SocketResponse(line) => Ok(line),
             other => bail!("{}: an answer that does not fit: {other:?}", socket.display()),
         }
     }
 
-    /// What helps where something hangs: the end of the kernel's log, with the stacks of all tasks that are blocked in it.
-    pub fn blocked(&mut self) -> String {
-        let told = self.shell("echo w >/proc/sysrq-trigger; dmesg | tail -n 400");
-        told.unwrap_or_else(|error| format!("{error:#}"))
+    /// Returns the end of the kernel log with the stacks of all blocked tasks, for diagnosing a
+    /// hang.
+    pub fn blocked_tasks(&mut self) -> String {
+        let output = self.shell("echo w >/proc/sysrq-trigger; dmesg | tail -n 400");
+        output.unwrap_or_else(|error| format!("{error:#}"))
     }
 
-    /// The machine that the guest runs on: killing it is to cut its power, stopping it pauses the guest.
+    /// Returns the QEMU process. Killing it cuts the guest's power, and stopping it pauses the
+    /// guest.
     pub fn machine(&mut self) -> &mut Proc {
         &mut self.qemu
     }
 
-    /// The end of what the guest's console showed.
+    /// Returns the last lines of the guest's console.
     pub fn console(&self) -> String {
         let text = fs::read(&self.console).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -179,26 +179,26 @@ impl Guest {
     }
 
     fn job(&mut self, request: Request) -> Result<Job> {
-        match self.ask(request, SLACK)? {
+        match self.request(request, SLACK)? {
             Reply::Job(job) => Ok(job),
             other => bail!("an answer that does not fit: {other:?}"),
         }
     }
 
-    fn ask(&mut self, request: Request, limit: Duration) -> Result<Reply> {
+    fn request(&mut self, request: Request, timeout: Duration) -> Result<Reply> {
         self.number += 1;
         let frame = encode(&Numbered { number: self.number, body: request })?;
-        self.channel.set_write_timeout(Some(limit))?;
-        self.channel.write_all(&frame).with_context(|| self.state("cannot be asked"))?;
-        match self.receive(limit)? {
-            Reply::Refused(why) => bail!("{}: {why}", self.qemu.name()),
+        self.channel.set_write_timeout(Some(timeout))?;
+        self.channel.write_all(&frame).with_context(|| self.failure_message("cannot be asked"))?;
+        match self.receive(timeout)? {
+            Reply::Refused(reason) => bail!("{}: {reason}", self.qemu.name()),
             reply => Ok(reply),
         }
     }
 
     /// Waits for the reply to the last request.
-    fn receive(&mut self, limit: Duration) -> Result<Reply> {
-        let end = Instant::now() + limit;
+    fn receive(&mut self, timeout: Duration) -> Result<Reply> {
+        let end = Instant::now() + timeout;
         let mut buffer = vec![0; 64 << 10];
         loop {
             while let Some(Numbered { number, body }) = self.decoder.pop()? {
@@ -206,35 +206,35 @@ impl Guest {
                     return Ok(body);
                 }
             }
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                bail!("{}", self.state(&format!("said nothing for {limit:?}")));
+            let remaining = end.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
+                bail!("{}", self.failure_message(&format!("said nothing for {timeout:?}")));
             }
-            self.channel.set_read_timeout(Some(left))?;
+            self.channel.set_read_timeout(Some(remaining))?;
             match self.channel.read(&mut buffer) {
-                Ok(0) => bail!("{}", self.state("ended")),
+                Ok(0) => bail!("{}", self.failure_message("ended")),
                 Ok(length) => self.decoder.push(&buffer[..length]),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                Err(error) => return Err(error).with_context(|| self.state("cannot be heard")),
+                Err(error) => return Err(error).with_context(|| self.failure_message("cannot be heard")),
             }
         }
     }
 
-    /// A sentence about the guest, with what QEMU and the console said.
-    fn state(&self, what: &str) -> String {
+    /// Builds an error message that includes the output of QEMU and the console.
+    fn failure_message(&self, what: &str) -> String {
         let (qemu, console) = (self.qemu.output(), self.console());
         format!("guest {} {what}; its console ends with:\n{}{console}", self.qemu.name(), qemu.trim_start())
     }
 }
 
-fn owned(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn owned(args: &[&str]) -> Vec<String> {
+    args.iter().map(|word| (*word).to_owned()).collect()
 }
 
 fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Vec<OsString> {
     let command_line = "console=ttyS0 loglevel=4 panic=-1 reboot=t mitigations=off nokaslr random.trust_cpu=on \
                         cryptomgr.notests no_timer_check tsc=reliable net.ifnames=0";
-    let mut words: Vec<OsString> = [
+    let mut args: Vec<OsString> = [
         "-accel",
         "tcg",
         "-machine",
@@ -253,7 +253,7 @@ fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Vec<OsString> {
     ]
     .map(OsString::from)
     .into();
-    let mut add = |option: &str, value: OsString| words.extend([option.into(), value]);
+    let mut add = |option: &str, value: OsString| args.extend([option.into(), value]);
     add("-smp", spec.cpus.to_string().into());
     add("-m", format!("{}M", spec.memory_mib).into());
     add("-kernel", spec.kernel.vmlinux.clone().into());
@@ -268,10 +268,10 @@ fn arguments(spec: &Spec, socket: &Path, console: &Path) -> Vec<OsString> {
         add("-device", format!("virtio-net-pci,netdev=net{number},mac={mac}").into());
     }
     for (number, disk) in spec.disks.iter().enumerate() {
-        // The host outlives its guests, so its cache may keep what they flush.
+        // The host outlives its guests, so flushed data may stay in its page cache.
         let options = format!("if=none,id=disk{number},format=raw,cache=unsafe");
         add("-drive", format!("{options},file={}", disk.display()).into());
         add("-device", format!("virtio-blk-pci,drive=disk{number}").into());
     }
-    words
+    args
 }

@@ -1,4 +1,5 @@
-//! The initramfs of a guest: process 1, modules, programs with the libraries that they need, and files.
+//! Builds a guest's initramfs from init, kernel modules, binaries with their libraries, and other
+//! files.
 
 use std::{
     collections::BTreeMap,
@@ -12,16 +13,16 @@ use anyhow::{Context, Result, bail};
 
 use super::{cpio::Archive, debian::output, kernel::Kernel, modules::Modules};
 
-/// Where modules lie in a guest; `order` names them in the order in which they load.
+/// The directory of the modules in a guest. Its file `order` lists them in load order.
 pub const MODULES: &str = "/modules";
-/// What every guest needs: the control channel, network devices, disks, randomness.
+/// The drivers that every guest needs: the control channel, network, disks and random numbers.
 const DEVICES: [&str; 5] = ["virtio_pci", "virtio_console", "virtio_net", "virtio_blk", "virtio_rng"];
-/// Folders that something is mounted on.
-const FOLDERS: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/tmp", "/root"];
-/// Where this machine's programs are looked for.
+/// The mount points and other directories that every guest needs.
+const DIRS: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/tmp", "/root"];
+/// The directories in which the host's binaries are looked up.
 const PATH: [&str; 6] = ["/usr/sbin", "/usr/bin", "/sbin", "/bin", "/usr/local/sbin", "/usr/local/bin"];
 
-/// What will be in a guest.
+/// The contents of an initramfs.
 #[derive(Debug)]
 pub struct Image {
     kernel: Kernel,
@@ -31,7 +32,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// A guest with the least: `baton-guest` as process 1, and busybox.
+    /// Creates a minimal image with `baton-guest` as init, and busybox.
     pub fn new(kernel: &Kernel, guest: &Path) -> Result<Self> {
         let mut image =
             Self { kernel: kernel.clone(), modules: Vec::new(), files: BTreeMap::new(), links: BTreeMap::new() };
@@ -45,24 +46,23 @@ impl Image {
         Ok(image)
     }
 
-    /// The kernel that it is for.
     pub fn kernel(&self) -> &Kernel {
         &self.kernel
     }
 
-    /// Modules that process 1 loads, beside what they depend on.
+    /// Adds kernel modules, which init loads together with their dependencies.
     pub fn modules(&mut self, names: &[&str]) -> &mut Self {
         self.modules.extend(names.iter().map(|name| (*name).to_owned()));
         self
     }
 
-    /// A program of this machine, found by its name.
+    /// Adds a binary from the host by name.
     pub fn program(&mut self, name: &str) -> Result<&mut Self> {
         let file = find(name)?;
         self.binary(&format!("/usr/bin/{name}"), &file)
     }
 
-    /// A program from a file, under a path in the guest, with the shared libraries that it is linked to.
+    /// Adds the host's binary `file` at `path`, together with its shared libraries.
     pub fn binary(&mut self, path: &str, file: &Path) -> Result<&mut Self> {
         for library in libraries(file)? {
             self.files.insert(library.clone(), (library.into(), 0o755));
@@ -70,19 +70,19 @@ impl Image {
         Ok(self.file(path, file, 0o755))
     }
 
-    /// A file, under a path in the guest, with these permissions.
+    /// Adds the host's `file` at `path`.
     pub fn file(&mut self, path: &str, file: &Path, permissions: u32) -> &mut Self {
         self.files.insert(path.to_owned(), (file.to_owned(), permissions));
         self
     }
 
-    /// A folder of this machine with all that is in it, under the same path in the guest.
-    pub fn folder(&mut self, folder: &Path) -> Result<&mut Self> {
-        let entries = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+    /// Adds a host directory recursively, at the same path.
+    pub fn dir(&mut self, dir: &Path) -> Result<&mut Self> {
+        let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
         for entry in entries {
             let path = entry?.path();
             if path.is_dir() {
-                self.folder(&path)?;
+                self.dir(&path)?;
             } else {
                 let name = path.to_str().with_context(|| format!("{} is no text", path.display()))?;
                 self.file(name, &path, 0o644);
@@ -95,7 +95,7 @@ impl Image {
     pub fn write(&self, path: &Path) -> Result<()> {
         let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
         let mut archive = Archive::new(BufWriter::new(file));
-        FOLDERS.iter().try_for_each(|folder| archive.folder(folder))?;
+        DIRS.iter().try_for_each(|dir| archive.dir(dir))?;
         for (path, (file, permissions)) in &self.files {
             archive.file(path, *permissions, &content(file)?)?;
         }
@@ -113,24 +113,26 @@ impl Image {
 }
 
 fn find(program: &str) -> Result<PathBuf> {
-    PATH.iter().map(|folder| Path::new(folder).join(program)).find(|file| file.is_file()).with_context(|| {
+    PATH.iter().map(|dir| Path::new(dir).join(program)).find(|file| file.is_file()).with_context(|| {
         format!("there is no `{program}` on this machine; `cargo xtask setup --vm` installs what guests need")
     })
 }
 
-/// The shared libraries and the loader of a program, by the paths that it finds them under (ldd(1)).
+/// Returns the paths of a binary's shared libraries and dynamic loader, from ldd(1).
 fn libraries(file: &Path) -> Result<Vec<String>> {
     let listed = Command::new("ldd").arg(file).env("LC_ALL", "C").output().context("cannot run `ldd`")?;
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     if let Some(line) = listed.lines().find(|line| line.contains("not found")) {
         bail!("{} lacks a library: {}", file.display(), line.trim());
     }
-    // `name => path (address)`, `path (address)`, or a line without a path for the kernel's part and static programs.
+    // A line is `name => path (address)` or `path (address)`. The lines for the vDSO and for static
+    // binaries have no path.
     let paths = listed.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
     Ok(paths.filter(|path| !path.ends_with(':')).map(str::to_owned).collect())
 }
 
-/// A file's bytes; of a program, those that are needed to run it: debugging information is many times as long.
+/// Reads a file. Large binaries are stripped, because their debug information is many times their
+/// size.
 fn content(file: &Path) -> Result<Vec<u8>> {
     let bytes = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     if !bytes.starts_with(b"\x7fELF") || bytes.len() < 4 << 20 {

@@ -1,4 +1,4 @@
-//! Process 1 of a guest, and the server that does what the host asks for over the control port.
+//! A guest's init process, and the server that executes the host's requests from the control port.
 
 use std::{
     fs::{self, File},
@@ -21,9 +21,9 @@ use super::{
     image::MODULES,
     jobs::{Jobs, run},
 };
-use crate::{baton::ask, wait};
+use crate::{baton::send_request, wait};
 
-/// What is mounted: type and place.
+/// The filesystem types and their mount points.
 const MOUNTS: [(&str, &str); 7] = [
     ("proc", "/proc"),
     ("sysfs", "/sys"),
@@ -35,24 +35,25 @@ const MOUNTS: [(&str, &str); 7] = [
 ];
 const PROGRAMS: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// How long the control port may take to appear.
-const PORT_LIMIT: Duration = Duration::from_secs(30);
+const PORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs as process 1, or as the server that process 1 starts: process 1 itself only buries orphans, and ends the
-/// guest once the server has ended.
+/// Runs as init, or as the server that init starts. Init only reaps orphans, and shuts the guest
+/// down when the server exits.
 pub fn main() -> Result<()> {
     if std::process::id() == 1 {
-        if let Err(error) = prepare().and_then(|()| bury_until_the_server_ends()) {
+        if let Err(error) = prepare().and_then(|()| reap_until_server_exits()) {
             eprintln!("baton-guest: {error:#}");
         }
-        // QEMU runs with -no-reboot, so this is its end.
+        // QEMU runs with -no-reboot, so this makes it exit.
         reboot(RebootCommand::Restart).context("cannot end the guest")?;
     }
     serve()
 }
 
 fn prepare() -> Result<()> {
-    for (kind, place) in MOUNTS {
-        mount(kind, place, kind, MountFlags::empty(), None).with_context(|| format!("cannot mount {place}"))?;
+    for (kind, mount_point) in MOUNTS {
+        mount(kind, mount_point, kind, MountFlags::empty(), None)
+            .with_context(|| format!("cannot mount {mount_point}"))?;
     }
     let order = fs::read_to_string(Path::new(MODULES).join("order")).context("no list of modules")?;
     order.lines().try_for_each(load)
@@ -60,7 +61,7 @@ fn prepare() -> Result<()> {
 
 fn load(module: &str) -> Result<()> {
     let file = File::open(Path::new(MODULES).join(module).with_extension("ko"))?;
-    // SAFETY: finit_module(2) takes an open file, a string that ends with NUL, and flags.
+    // SAFETY: finit_module(2) gets an open descriptor and a NUL-terminated string.
     let done = unsafe { libc::syscall(libc::SYS_finit_module, file.as_raw_fd(), c"".as_ptr(), 0) };
     let error = std::io::Error::last_os_error();
     if done != 0 && error.kind() != ErrorKind::AlreadyExists {
@@ -69,7 +70,7 @@ fn load(module: &str) -> Result<()> {
     Ok(())
 }
 
-fn bury_until_the_server_ends() -> Result<()> {
+fn reap_until_server_exits() -> Result<()> {
     let server = Command::new("/proc/self/exe")
         .env("PATH", PROGRAMS)
         .env("HOME", "/root")
@@ -77,7 +78,7 @@ fn bury_until_the_server_ends() -> Result<()> {
         .spawn()
         .context("cannot start the server")?;
     loop {
-        // SAFETY: waitpid(2) with no place for a status only buries children.
+        // SAFETY: waitpid(2) writes nothing when the status pointer is null.
         match unsafe { libc::waitpid(-1, std::ptr::null_mut(), 0) } {
             pid if pid > 0 && pid.unsigned_abs() == server.id() => return Ok(()),
             pid if pid > 0 => {}
@@ -86,39 +87,41 @@ fn bury_until_the_server_ends() -> Result<()> {
     }
 }
 
-/// Greets the host, then does one request after the other.
+/// Greets the host, and then handles requests one at a time.
 fn serve() -> Result<()> {
-    let path = wait::until_some(PORT_LIMIT, "the control port", control_port)?;
+    let path = wait::until_some(PORT_TIMEOUT, "the control port", control_port)?;
     let mut port = File::options().read(true).write(true).open(&path).context("cannot open the control port")?;
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?.trim().to_owned();
     port.write_all(&encode(&Numbered { number: 0, body: Reply::Hello(release) })?)?;
     let (mut jobs, mut decoder, mut buffer) = (Jobs::default(), Decoder::default(), vec![0; 64 << 10]);
     loop {
         match port.read(&mut buffer) {
-            // The host has let go of its end; whether the guest goes on is decided by who runs QEMU.
+            // The host has closed its end. Keep running, because the host decides when QEMU exits.
             Ok(0) => thread::sleep(Duration::from_millis(10)),
             Ok(length) => decoder.push(&buffer[..length]),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error).context("cannot read from the control port"),
         }
         while let Some(Numbered { number, body }) = decoder.pop()? {
-            let reply = answer(&mut jobs, body).unwrap_or_else(|error| Reply::Refused(format!("{error:#}")));
+            let reply = handle_request(&mut jobs, body).unwrap_or_else(|error| Reply::Refused(format!("{error:#}")));
             port.write_all(&encode(&Numbered { number, body: reply })?)?;
         }
     }
 }
 
-fn answer(jobs: &mut Jobs, request: Request) -> Result<Reply> {
+fn handle_request(jobs: &mut Jobs, request: Request) -> Result<Reply> {
     Ok(match request {
-        Request::Run { words, input, limit_ms } => Reply::Ended(run(&words, input, Duration::from_millis(limit_ms))?),
-        Request::Start { words } => Reply::Started(jobs.start(&words)?),
-        Request::Look { job } => Reply::Job(jobs.look(job)?),
+        Request::Run { args: words, input, limit_ms } => {
+            Reply::Exited(run(&words, input, Duration::from_millis(limit_ms))?)
+        }
+        Request::Start { args: words } => Reply::Started(jobs.start(&words)?),
+        Request::JobStatus { job } => Reply::Job(jobs.status(job)?),
         Request::Kill { job } => Reply::Job(jobs.kill(job)?),
-        Request::Ask { socket, line } => Reply::Heard(ask(&socket, &line)?),
+        Request::SocketRequest { socket, line } => Reply::SocketResponse(send_request(&socket, &line)?),
     })
 }
 
-/// The device whose name is the control port's. There is no udev here that would make a link.
+/// Finds the control port's device by name, because there is no udev to create a link.
 fn control_port() -> Result<Option<PathBuf>> {
     let Ok(ports) = fs::read_dir("/sys/class/virtio-ports") else {
         return Ok(None);

@@ -1,4 +1,5 @@
-//! Programs that the guest runs for the host: to their end with a limit, or in the background.
+//! Runs commands in the guest for the host, either to completion with a timeout or in the
+//! background.
 
 use std::{
     fs::File,
@@ -15,28 +16,26 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::channel::{Job, OUTPUT_MAX, Output};
 
-/// How often a program is looked at.
-const PAUSE: Duration = Duration::from_millis(2);
-/// How long a stream is read on after its program has ended: a child may have kept it.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long to keep reading a stream after the command exits, since a child may hold it open.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// The programs in the background. Their number is their position.
+/// The background jobs, indexed by job number.
 #[derive(Debug, Default)]
 pub struct Jobs(Vec<(Child, PathBuf, Option<ExitStatus>)>);
 
 impl Jobs {
-    /// Starts a program; both its streams go to a file.
-    pub fn start(&mut self, words: &[String]) -> Result<usize> {
+    /// Starts a job, with its standard output and standard error redirected to one file.
+    pub fn start(&mut self, args: &[String]) -> Result<usize> {
         let number = self.0.len();
         let log = std::env::temp_dir().join(format!("job-{number}.log"));
         let out = File::create(&log)?;
-        let child = command(words)?.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn();
-        self.0.push((child.with_context(|| format!("cannot start {words:?}"))?, log, None));
+        let child = command(args)?.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn();
+        self.0.push((child.with_context(|| format!("cannot start {args:?}"))?, log, None));
         Ok(number)
     }
 
-    /// How a program is doing.
-    pub fn look(&mut self, number: usize) -> Result<Job> {
+    pub fn status(&mut self, number: usize) -> Result<Job> {
         let (child, log, ended) = self.0.get_mut(number).with_context(|| format!("there is no job {number}"))?;
         if ended.is_none() {
             *ended = child.try_wait()?;
@@ -47,30 +46,30 @@ impl Jobs {
         Ok(Job { running: ended.is_none(), code: ended.and_then(|status| status.code()), output })
     }
 
-    /// Ends a program and its children.
+    /// Kills a job and its children.
     pub fn kill(&mut self, number: usize) -> Result<Job> {
-        if self.look(number)?.running
+        if self.status(number)?.running
             && let Some((child, _, ended)) = self.0.get_mut(number)
         {
             kill(child);
             *ended = Some(child.wait()?);
         }
-        self.look(number)
+        self.status(number)
     }
 }
 
-/// Runs a program to its end, or until its time is up.
-pub fn run(words: &[String], input: String, limit: Duration) -> Result<Output> {
-    let mut command = command(words)?;
+/// Runs a command until it exits or times out.
+pub fn run(args: &[String], input: String, timeout: Duration) -> Result<Output> {
+    let mut command = command(args)?;
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("cannot start {words:?}"))?;
+    let mut child = command.spawn().with_context(|| format!("cannot start {args:?}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that does not read its input is no error.
+        // The command does not have to read its input.
         thread::spawn(move || stdin.write_all(input.as_bytes()).ok());
     }
     let (stdout, stderr) = (collect(child.stdout.take()), collect(child.stderr.take()));
-    let end = Instant::now() + limit;
-    let (status, late) = loop {
+    let end = Instant::now() + timeout;
+    let (status, timed_out) = loop {
         if let Some(status) = child.try_wait()? {
             break (status, false);
         }
@@ -78,22 +77,22 @@ pub fn run(words: &[String], input: String, limit: Duration) -> Result<Output> {
             kill(&child);
             break (child.wait()?, true);
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     };
     let text = |stream: &std::sync::mpsc::Receiver<Vec<u8>>| {
         let bytes = stream.recv_timeout(DRAIN).unwrap_or_else(|_late| b"(its output is still held open)".to_vec());
         String::from_utf8_lossy(&bytes).into_owned()
     };
-    let mut output = Output { code: status.code(), late, stdout: text(&stdout), stderr: text(&stderr) };
+    let mut output = Output { code: status.code(), timed_out, stdout: text(&stdout), stderr: text(&stderr) };
     if let Some(signal) = status.signal() {
         output.stderr.push_str(&format!("\n(ended by signal {signal})"));
     }
     Ok(output)
 }
 
-/// A program that leads a process group of its own.
-fn command(words: &[String]) -> Result<Command> {
-    let (program, arguments) = words.split_first().context("no program is named")?;
+/// Builds a command that runs in its own process group.
+fn command(args: &[String]) -> Result<Command> {
+    let (program, arguments) = args.split_first().context("no program is named")?;
     let mut command = Command::new(program);
     command.args(arguments).process_group(0);
     Ok(command)
@@ -101,23 +100,23 @@ fn command(words: &[String]) -> Result<Command> {
 
 fn kill(child: &Child) {
     if let Some(group) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
-        // It may have ended by itself.
+        // The process may have exited already.
         kill_process_group(group, Signal::KILL).ok();
     }
 }
 
-/// Reads a stream to its end in a thread of its own.
+/// Reads a stream to its end on a separate thread.
 fn collect(stream: Option<impl Read + Send + 'static>) -> std::sync::mpsc::Receiver<Vec<u8>> {
     let (done, result) = std::sync::mpsc::channel();
-    thread::spawn(move || done.send(stream.map(ends).unwrap_or_default()).ok());
+    thread::spawn(move || done.send(stream.map(head_and_tail).unwrap_or_default()).ok());
     result
 }
 
-/// The beginning and the end of a stream: a talkative program goes on, and is cut in the middle.
-fn ends(mut stream: impl Read) -> Vec<u8> {
+/// Reads a whole stream, and omits the middle if it is longer than [`OUTPUT_MAX`].
+fn head_and_tail(mut stream: impl Read) -> Vec<u8> {
     let half = OUTPUT_MAX / 2;
     let mut kept = Vec::new();
-    // An error is the end, too.
+    // Treat a read error as the end of the stream.
     stream.by_ref().take(half as u64).read_to_end(&mut kept).ok();
     let (mut end, mut cut, mut buffer) = (Vec::new(), false, vec![0; 64 << 10]);
     while let Ok(length @ 1..) = stream.read(&mut buffer) {
@@ -144,37 +143,37 @@ mod tests {
     }
 
     #[test]
-    fn a_program_gets_its_input_and_its_end_is_told() {
+    fn run_passes_input_and_reports_exit_code() {
         let output = run(&words("cat; echo aside >&2; exit 3"), "hello".into(), Duration::from_secs(20)).unwrap();
-        assert_eq!((output.code, output.late), (Some(3), false));
+        assert_eq!((output.code, output.timed_out), (Some(3), false));
         assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("hello", "aside\n"));
         assert!(run(&["/no/such/program".into()], String::new(), Duration::from_secs(1)).is_err());
     }
 
     #[test]
-    fn a_program_ends_when_its_time_is_up() {
+    fn run_kills_the_command_on_timeout() {
         let output = run(&words("echo begun; sleep 1000"), String::new(), Duration::from_secs(3)).unwrap();
-        assert!(output.late && output.code.is_none());
+        assert!(output.timed_out && output.code.is_none());
         assert_eq!(output.stdout, "begun\n");
     }
 
     #[test]
-    fn long_output_keeps_its_ends() {
+    fn long_output_keeps_head_and_tail() {
         let text: Vec<u8> = (0..OUTPUT_MAX * 2).map(|n| (n / 1000 % 251) as u8).collect();
-        let (kept, half) = (ends(&text[..]), OUTPUT_MAX / 2);
+        let (kept, half) = (head_and_tail(&text[..]), OUTPUT_MAX / 2);
         assert_eq!(kept[..half], text[..half]);
         assert_eq!(kept[kept.len() - half..], text[text.len() - half..]);
         assert!(kept.len() < OUTPUT_MAX + 100);
-        assert_eq!(ends(&text[..OUTPUT_MAX]), text[..OUTPUT_MAX]);
+        assert_eq!(head_and_tail(&text[..OUTPUT_MAX]), text[..OUTPUT_MAX]);
     }
 
     #[test]
-    fn a_job_goes_on_until_it_is_killed() {
+    fn job_runs_until_killed() {
         let mut jobs = Jobs::default();
         let number = jobs.start(&words("echo begun; sleep 1000")).unwrap();
-        crate::wait::until(Duration::from_secs(20), "output", || Ok(jobs.look(number)?.output == "begun\n")).unwrap();
-        assert!(jobs.look(number).unwrap().running);
+        crate::wait::until(Duration::from_secs(20), "output", || Ok(jobs.status(number)?.output == "begun\n")).unwrap();
+        assert!(jobs.status(number).unwrap().running);
         assert!(!jobs.kill(number).unwrap().running);
-        assert!(jobs.look(number + 1).is_err());
+        assert!(jobs.status(number + 1).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! A kernel for guests: fetched from Debian once, unpacked, and kept in a cache.
+//! Kernels for guests, which are downloaded from Debian once, unpacked and cached.
 
 use std::{
     fs::{self, File},
@@ -11,31 +11,33 @@ use anyhow::{Context, Result, bail};
 
 use super::debian::Apt;
 
-/// The kernels that can be had: series and the release of Debian that ships it.
+/// The available kernel series, each with the Debian release that ships it.
 pub const SERIES: [(&str, &str); 3] = [("5.10", "bullseye"), ("6.1", "bookworm"), ("6.12", "trixie")];
 
-/// A kernel that QEMU can start.
+/// A kernel that QEMU can boot.
 #[derive(Clone, Debug)]
 pub struct Kernel {
-    /// `6.1`.
+    /// The series, such as `6.1`.
     pub series: String,
-    /// `6.1.0-56-cloud-amd64`.
+    /// The release, such as `6.1.0-56-cloud-amd64`.
     pub release: String,
-    /// The uncompressed kernel. QEMU starts it by the PVH entry, in half the time that a compressed one takes.
+    /// The uncompressed kernel. QEMU boots it through the PVH entry point in half the time that a
+    /// compressed one takes.
     pub vmlinux: PathBuf,
-    /// The folder of its modules.
+    /// The directory of the kernel's modules.
     pub modules: PathBuf,
 }
 
 impl Kernel {
-    /// A kernel of the series from the cache, or from Debian if it isn't there or `refresh` asks for the newest.
+    /// Returns a kernel of the series from the cache. Downloads the newest one if none is cached or
+    /// `refresh` is set.
     pub fn get(cache: &Path, series: &str, refresh: bool) -> Result<Self> {
         let Some((_, debian)) = SERIES.iter().find(|(known, _)| *known == series) else {
             let known = SERIES.map(|(known, _)| known).join(", ");
             bail!("no kernel {series}; there are {known}");
         };
         fs::create_dir_all(cache).with_context(|| format!("cannot make {}", cache.display()))?;
-        // Runs side by side share the cache: one fetches, the others wait for it.
+        // Concurrent runs share the cache, so one downloads while the others wait.
         let lock = cache.join("lock");
         let lock = File::create(&lock).with_context(|| format!("cannot open {}", lock.display()))?;
         lock.lock().context("cannot lock the cache of kernels")?;
@@ -47,15 +49,15 @@ impl Kernel {
     }
 
     fn open(link: &Path, series: &str) -> Result<Self> {
-        let folder = fs::canonicalize(link).with_context(|| format!("cannot read {}", link.display()))?;
-        let release = folder.file_name().and_then(|n| n.to_str()).context("a cache with an odd name")?.to_owned();
-        let modules = folder.join("modules");
-        Ok(Self { series: series.to_owned(), vmlinux: folder.join("vmlinux"), modules, release })
+        let dir = fs::canonicalize(link).with_context(|| format!("cannot read {}", link.display()))?;
+        let release = dir.file_name().and_then(|n| n.to_str()).context("a cache with an odd name")?.to_owned();
+        let modules = dir.join("modules");
+        Ok(Self { series: series.to_owned(), vmlinux: dir.join("vmlinux"), modules, release })
     }
 }
 
-/// Fetches a kernel into a folder named by its release, and points the link there in one step: a guest that another
-/// run starts meanwhile keeps the folder that it has.
+/// Downloads a kernel into a directory named after its release, and atomically points `link` to it.
+/// A guest that another run is starting keeps its existing directory.
 fn fetch(cache: &Path, link: &Path, debian: &str) -> Result<()> {
     eprintln!("vm: fetching the kernel of Debian {debian}");
     let work = tempfile::Builder::new().prefix("fetch-").tempdir_in(cache)?;
@@ -63,22 +65,23 @@ fn fetch(cache: &Path, link: &Path, debian: &str) -> Result<()> {
     let modules = ["lib/modules", "usr/lib/modules"].map(|path| unpacked.join(path));
     let modules = modules.iter().find(|path| path.exists()).context("the package has no modules")?;
     let release = fs::read_dir(modules)?.next().context("the package has no modules")??.file_name();
-    let folder = cache.join(&release);
-    if !folder.exists() {
+    let dir = cache.join(&release);
+    if !dir.exists() {
         let image = unpacked.join("boot").join(format!("vmlinuz-{}", release.to_string_lossy()));
-        let made = work.path().join("made");
-        fs::create_dir(&made)?;
+        let staging = work.path().join("made");
+        fs::create_dir(&staging)?;
         let image = fs::read(&image).with_context(|| format!("cannot read {}", image.display()))?;
-        fs::write(made.join("vmlinux"), uncompressed(&image)?)?;
-        fs::rename(modules.join(&release), made.join("modules"))?;
-        fs::rename(&made, &folder)?;
+        fs::write(staging.join("vmlinux"), uncompressed(&image)?)?;
+        fs::rename(modules.join(&release), staging.join("modules"))?;
+        fs::rename(&staging, &dir)?;
     }
     let fresh = work.path().join("link");
     std::os::unix::fs::symlink(&release, &fresh)?;
     fs::rename(&fresh, link).with_context(|| format!("cannot make {}", link.display()))
 }
 
-/// The kernel inside a bzImage (Documentation/arch/x86/boot.rst, `payload_offset` and `payload_length`).
+/// Extracts the kernel from a bzImage (`payload_offset` and `payload_length` in
+/// Documentation/arch/x86/boot.rst).
 fn uncompressed(image: &[u8]) -> Result<Vec<u8>> {
     let word = |at: usize| {
         let bytes = image.get(at..at + 4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok());
@@ -91,7 +94,7 @@ fn uncompressed(image: &[u8]) -> Result<Vec<u8>> {
             sectors => usize::from(*sectors),
         };
         let start = (setup + 1) * 512 + word(0x248)?;
-        // The last four bytes are the size before compression, which no decompressor wants.
+        // Omit the last four bytes, the uncompressed size, which the decompressors reject.
         image.get(start..(start + word(0x24c)?).checked_sub(4)?)
     })();
     let payload = payload.context("the kernel is no bzImage")?;
@@ -110,7 +113,7 @@ fn uncompressed(image: &[u8]) -> Result<Vec<u8>> {
         .with_context(|| format!("cannot run `{program}`; `cargo xtask setup --vm` installs what guests need"))?;
     let mut input = child.stdin.take().context("a pipe")?;
     let output = std::thread::scope(|scope| {
-        // That the program ended early is said by its exit code.
+        // If the decompressor exits early, its exit code reports the error.
         scope.spawn(move || input.write_all(payload).ok());
         child.wait_with_output()
     })?;
@@ -125,12 +128,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_kernel_is_refused() {
+    fn invalid_image_and_unknown_series_are_rejected() {
         for bytes in [&[][..], &[0; 100], &[0xff; 4096]] {
             assert!(uncompressed(bytes).is_err());
         }
-        let folder = tempfile::tempdir().unwrap();
-        let error = Kernel::get(folder.path(), "2.4", false).unwrap_err();
+        let dir = tempfile::tempdir().unwrap();
+        let error = Kernel::get(dir.path(), "2.4", false).unwrap_err();
         assert!(error.to_string().contains("6.12"));
     }
 }

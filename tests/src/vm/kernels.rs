@@ -1,4 +1,5 @@
-//! Test binaries on other kernels: each kernel boots once, runs them all, and a table shows how each test ended.
+//! Runs test binaries on other kernels. Each kernel boots once and runs all binaries, and a table
+//! shows the result of each test.
 
 use std::{
     collections::BTreeMap,
@@ -15,13 +16,14 @@ use super::{
     kernel::Kernel,
     network::Network,
 };
-use crate::home::Home;
+use crate::lab_dir::LabDir;
 
-/// What a test binary may take under emulation, where the verifier needs half a minute for what takes half a second here.
-const BINARY_LIMIT: Duration = Duration::from_secs(1_800);
-/// Of what a failing binary printed, so many lines are shown from the beginning, and as many from the end.
+/// The timeout of a test binary. Under emulation, the BPF verifier needs 30 s for what takes 0.5 s
+/// on the host.
+const BINARY_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// The number of lines to show from both the start and the end of a failing binary's output.
 const SHOWN_LINES: usize = 60;
-/// Modules that the tests need. The kernel would load most of them by itself, had it a modprobe.
+/// The modules that the tests need. The guest has no modprobe to load them on demand.
 const MODULES: [&str; 14] = [
     "veth",
     "bridge",
@@ -38,19 +40,18 @@ const MODULES: [&str; 14] = [
     "nft_chain_nat",
     "nft_fib_inet",
 ];
-/// Programs of this machine that the tests run.
+/// The host's binaries that the tests run.
 const PROGRAMS: [&str; 3] = ["ip", "nft", "tc"];
 
 /// A test binary.
 #[derive(Clone, Debug)]
 pub struct Binary {
-    /// `programs_gate`.
+    /// The name, such as `programs_gate`.
     pub name: String,
-    /// Where it is.
     pub file: PathBuf,
 }
 
-/// How tests ended, by kernel and by test; a test's name is `binary::test`.
+/// The results per kernel and test. A test is named `binary::test`.
 #[derive(Debug, Default)]
 pub struct Results {
     kernels: Vec<String>,
@@ -61,16 +62,16 @@ pub struct Results {
 }
 
 impl Results {
-    /// No results yet; what failing binaries print is kept below the folder `logs`. With a filter, only tests whose name
-    /// contains it are run.
+    /// Creates empty results. The output of failing binaries is saved in the directory `logs`. If
+    /// `filter` is set, only tests whose name contains it run.
     pub fn new(logs: PathBuf, filter: Option<String>) -> Self {
         Self { logs, filter, ..Self::default() }
     }
 
-    /// Runs the binaries on a kernel and takes the results in.
+    /// Runs the binaries on a kernel and records the results.
     pub fn run(&mut self, kernel: &Kernel, guest: &Path, binaries: &[Binary]) -> Result<()> {
-        let home = Home::new("kernels")?;
-        let network = Network::new(&home, &[])?;
+        let lab_dir = LabDir::new("kernels")?;
+        let network = Network::new(&lab_dir, &[])?;
         let mut image = Image::new(kernel, guest)?;
         image.modules(&MODULES);
         for program in PROGRAMS {
@@ -79,7 +80,7 @@ impl Results {
         for Binary { name, file } in binaries {
             image.binary(&format!("/tests/{name}"), file)?;
         }
-        let initramfs = home.path().join("initramfs");
+        let initramfs = lab_dir.path().join("initramfs");
         image.write(&initramfs)?;
         let spec = Spec::new(&format!("linux-{}", kernel.series), kernel, initramfs);
         let mut guest = None;
@@ -88,8 +89,8 @@ impl Results {
             let running = match guest.take() {
                 Some(guest) => guest,
                 None => {
-                    let mut guest = Guest::boot(&home, &network.ns, &spec)?;
-                    guest.must(&["ip", "link", "set", "lo", "up"])?;
+                    let mut guest = Guest::boot(&lab_dir, &network.ns, &spec)?;
+                    guest.run_checked(&["ip", "link", "set", "lo", "up"])?;
                     guest
                 }
             };
@@ -98,56 +99,56 @@ impl Results {
         Ok(())
     }
 
-    /// Runs a binary in a guest, and hands the guest back if it is still of use.
+    /// Runs a binary in a guest, and returns the guest if it is still usable.
     fn run_one(&mut self, kernel: &str, mut guest: Guest, name: &str) -> Option<Guest> {
         let start = Instant::now();
         let program = format!("/tests/{name}");
         let words: Vec<&str> =
-            // Those that measure time are too slow under emulation.
+            // Skip the timing tests, which are too slow under emulation.
             [program.as_str(), "--test-threads=1", "--skip=speed::"].into_iter().chain(self.filter.as_deref()).collect();
-        let output = match guest.run_for(&words, "", BINARY_LIMIT) {
+        let output = match guest.run_for(&words, "", BINARY_TIMEOUT) {
             Ok(output) => output,
             Err(error) => {
-                self.note(kernel, name, "(the guest)", "FAILED");
+                self.record(kernel, name, "(the guest)", "FAILED");
                 self.failures.push(format!("{kernel}: {name}: {error:#}"));
                 return None;
             }
         };
         let ended = results(&output.stdout);
         for (test, result) in &ended {
-            self.note(kernel, name, test, result);
+            self.record(kernel, name, test, result);
         }
         let failed = ended.iter().any(|(_, result)| result == "FAILED");
-        let good = ended.iter().filter(|(_, result)| result == "ok").count();
-        eprintln!("vm: {kernel}: {name}: {good} of {} in {} s", ended.len(), start.elapsed().as_secs());
+        let passed = ended.iter().filter(|(_, result)| result == "ok").count();
+        eprintln!("vm: {kernel}: {name}: {passed} of {} in {} s", ended.len(), start.elapsed().as_secs());
         if !output.success() || (ended.is_empty() && self.filter.is_none()) {
             if !failed {
-                self.note(kernel, name, "(the binary)", "FAILED");
+                self.record(kernel, name, "(the binary)", "FAILED");
             }
-            let (ending, console) = (output.ending(), guest.console());
+            let (ending, console) = (output.describe_exit(), guest.console());
             let printed = format!("{}{}\nThe console ends with:\n{console}\n", output.stdout, output.stderr);
-            self.failures.push(format!("{kernel}: {name}: {ending}\n{}", self.keep(kernel, name, &printed)));
+            self.failures.push(format!("{kernel}: {name}: {ending}\n{}", self.save_log(kernel, name, &printed)));
         }
-        Some(guest).filter(|_| !output.late)
+        Some(guest).filter(|_| !output.timed_out)
     }
 
-    /// Writes what a binary printed to a file, and hands back as much of it as a person wants to see at once.
-    fn keep(&self, kernel: &str, name: &str, printed: &str) -> String {
+    /// Saves a binary's output to a file, and returns an excerpt and the file's path.
+    fn save_log(&self, kernel: &str, name: &str, printed: &str) -> String {
         let file = self.logs.join(format!("{kernel}-{name}.log"));
         let kept = std::fs::create_dir_all(&self.logs).and_then(|()| std::fs::write(&file, printed));
-        let place = match kept {
+        let location = match kept {
             Ok(()) => format!("all of it: {}", file.display()),
             Err(error) => format!("{} cannot be written: {error}", file.display()),
         };
-        format!("{}\n({place})", abridged(printed))
+        format!("{}\n({location})", abridged(printed))
     }
 
-    fn note(&mut self, kernel: &str, binary: &str, test: &str, result: &str) {
+    fn record(&mut self, kernel: &str, binary: &str, test: &str, result: &str) {
         let row = self.tests.entry(format!("{binary}::{test}")).or_default();
         row.insert(kernel.to_owned(), result.to_owned());
     }
 
-    /// A row for each test, a column for each kernel.
+    /// Formats a table with a row for each test and a column for each kernel.
     pub fn table(&self) -> String {
         let mut table = Table::new();
         table.load_preset(UTF8_FULL_CONDENSED);
@@ -159,7 +160,7 @@ impl Results {
         table.to_string()
     }
 
-    /// What failed, with all that was printed; an error if anything did, or if nothing ran.
+    /// Prints the failures. Returns an error if any binary failed or no test ran.
     pub fn verdict(&self) -> Result<()> {
         self.failures.iter().for_each(|failure| eprintln!("\n{failure}"));
         if !self.failures.is_empty() {
@@ -169,22 +170,22 @@ impl Results {
     }
 }
 
-/// The first and the last lines: a verifier's log between them can have thousands.
+/// Keeps the first and last lines, because a verifier log in between can have thousands.
 fn abridged(printed: &str) -> String {
     let lines: Vec<&str> = printed.lines().collect();
-    let left_out = lines.len().saturating_sub(2 * SHOWN_LINES);
-    if left_out == 0 {
+    let omitted = lines.len().saturating_sub(2 * SHOWN_LINES);
+    if omitted == 0 {
         return printed.to_owned();
     }
     let (first, last) = (&lines[..SHOWN_LINES], &lines[lines.len() - SHOWN_LINES..]);
-    format!("{}\n… {left_out} lines …\n{}", first.join("\n"), last.join("\n"))
+    format!("{}\n… {omitted} lines …\n{}", first.join("\n"), last.join("\n"))
 }
 
-/// The tests that a test binary told of, by its lines `test NAME ... RESULT`.
+/// Parses the `test NAME ... RESULT` lines of a test binary.
 fn results(printed: &str) -> Vec<(String, String)> {
     let lines = printed.lines().filter_map(|line| line.strip_prefix("test "));
     let parts = lines.filter_map(|line| line.split_once(" ... "));
-    // What the test itself prints may stand between the dots and the result.
+    // The test's own output may appear between the dots and the result.
     parts
         .map(|(test, rest)| {
             (test.to_owned(), rest.split_whitespace().next().unwrap_or("?").trim_end_matches(',').to_owned())
@@ -197,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_are_read_from_what_a_test_binary_prints() {
+    fn results_are_parsed_from_test_output() {
         let printed = "\nrunning 3 tests\ntest a ... ok\ntest b::c - should panic ... FAILED\n\
                        test d ... ignored, too slow\n\ntest result: FAILED. 1 passed\n";
         let expected = [("a", "ok"), ("b::c - should panic", "FAILED"), ("d", "ignored")];
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_printed_is_abridged_in_the_middle() {
+    fn long_output_is_abridged_in_the_middle() {
         let lines = |range: std::ops::Range<usize>| range.map(|n| format!("line {n}\n")).collect::<String>();
         assert_eq!(abridged(&lines(0..120)), lines(0..120));
         let short = abridged(&lines(0..1000));
@@ -213,11 +214,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_run_and_anything_failed_are_errors() {
+    fn verdict_fails_if_no_test_ran_or_any_failed() {
         let mut all = Results::default();
         assert!(all.verdict().is_err());
         all.kernels.push("6.1".into());
-        all.note("6.1", "x", "y", "ok");
+        all.record("6.1", "x", "y", "ok");
         assert!(all.verdict().is_ok());
         assert!(all.table().contains("x::y"));
         all.failures.push("z".into());

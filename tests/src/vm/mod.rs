@@ -1,12 +1,15 @@
-//! Guests under QEMU: other kernels than this machine's, and machines that share nothing with each other.
+//! QEMU guests, for testing other kernels and machines that share nothing with each other.
 //!
-//! QEMU emulates in software, so no hardware virtualisation is needed. A guest is Debian's cloud kernel
-//! ([`kernel::Kernel`], fetched once) with an initramfs that is made for the purpose ([`image::Image`]): the modules
-//! asked for, programs of this machine with the libraries that they need, and `baton-guest` as process 1
-//! ([`init::main`]). Commands go to it over a virtio-serial port ([`channel`]), so a guest needs no network for them
-//! ([`guest::Guest`]); the networks that it has are bridges in a namespace ([`network::Network`]). [`cluster::Cluster`] is
-//! the whole of Baton on guests, in a lab with clients and observers.
+//! QEMU uses software emulation, so no hardware virtualization is needed. A guest boots Debian's
+//! cloud kernel ([`kernel::Kernel`]) with a custom initramfs ([`image::Image`]). The initramfs
+//! contains the requested modules, host binaries with their libraries, and `baton-guest` as init
+//! ([`init::main`]).
+//!
+//! [`guest::Guest`] sends commands over a virtio-serial port ([`channel`]), so it needs no network.
+//! A guest's networks are bridges in a namespace ([`network::Network`]). [`cluster::Cluster`] runs
+//! a complete Baton cluster on guests, in a lab with clients and observers.
 
+pub mod ceph_cluster;
 pub mod channel;
 pub mod cluster;
 pub mod containers;
@@ -27,9 +30,8 @@ pub mod modules;
 pub mod network;
 pub mod nfs;
 pub mod power;
-pub mod shared;
+pub mod remote_resource;
 pub mod steer;
 pub mod storage;
 pub mod takeovers;
-pub mod told;
 pub mod watchdog;

@@ -1,4 +1,4 @@
-//! Kernel modules: found by name in an unpacked package, with what they depend on, in the order in which they load.
+//! Finds kernel modules in an unpacked package, and orders them after their dependencies.
 
 use std::{
     collections::HashMap,
@@ -9,19 +9,19 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-/// Modules nest no deeper than this by far; deeper means a circle.
+/// Real dependency chains are much shorter, so a deeper one indicates a cycle.
 const DEPTH_MAX: usize = 32;
 
 /// A module to be loaded.
 #[derive(Clone, Debug)]
 pub struct Module {
-    /// Its name, with underscores.
+    /// The name, with hyphens replaced by underscores.
     pub name: String,
-    /// The object that the kernel takes.
+    /// The uncompressed object file.
     pub content: Vec<u8>,
 }
 
-/// The modules below a folder, by name.
+/// The modules in a directory tree, by name.
 #[derive(Debug)]
 pub struct Modules {
     files: HashMap<String, PathBuf>,
@@ -29,17 +29,17 @@ pub struct Modules {
 }
 
 impl Modules {
-    /// Looks at `/lib/modules/RELEASE` of a package.
-    pub fn new(folder: &Path) -> Result<Self> {
+    /// Indexes the `/lib/modules/RELEASE` directory of a package.
+    pub fn new(dir: &Path) -> Result<Self> {
         let mut modules = Self { files: HashMap::new(), built_in: Vec::new() };
-        modules.collect(&folder.join("kernel"))?;
-        let list = folder.join("modules.builtin");
+        modules.collect(&dir.join("kernel"))?;
+        let list = dir.join("modules.builtin");
         let list = fs::read_to_string(&list).with_context(|| format!("cannot read {}", list.display()))?;
         modules.built_in = list.lines().filter_map(|line| name(Path::new(line))).collect();
         Ok(modules)
     }
 
-    /// These modules and all that they need, each after what it depends on; what is built in is left out.
+    /// Returns the wanted modules and their dependencies in load order, without built-in modules.
     pub fn in_order(&self, wanted: &[&str]) -> Result<Vec<Module>> {
         let mut order = Vec::new();
         for module in wanted {
@@ -64,8 +64,8 @@ impl Modules {
         Ok(())
     }
 
-    fn collect(&mut self, folder: &Path) -> Result<()> {
-        for entry in fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))? {
+    fn collect(&mut self, dir: &Path) -> Result<()> {
+        for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
             let path = entry?.path();
             if path.is_dir() {
                 self.collect(&path)?;
@@ -77,7 +77,7 @@ impl Modules {
     }
 }
 
-/// `veth` of `…/veth.ko` and `…/veth.ko.xz`.
+/// Returns the module name of a path, such as `veth` for `veth.ko` and `veth.ko.xz`.
 fn name(path: &Path) -> Option<String> {
     let (name, end) = path.file_name()?.to_str()?.split_once('.')?;
     end.starts_with("ko").then(|| name.replace('-', "_"))
@@ -95,7 +95,7 @@ fn read(file: &Path) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// The names after `depends=` in the module's information, strings that end with NUL.
+/// Parses the `depends=` entry in the module's NUL-terminated information strings.
 fn depends(content: &[u8]) -> Vec<String> {
     let key = b"\0depends=";
     let Some(at) = content.windows(key.len()).position(|bytes| bytes == key) else {
@@ -115,15 +115,15 @@ mod tests {
     }
 
     #[test]
-    fn modules_come_after_what_they_depend_on() {
-        let folder = tempfile::tempdir().unwrap();
-        let kernel = folder.path().join("kernel/net");
+    fn modules_are_ordered_after_their_dependencies() {
+        let dir = tempfile::tempdir().unwrap();
+        let kernel = dir.path().join("kernel/net");
         fs::create_dir_all(&kernel).unwrap();
         for (file, depends) in [("a-b.ko", "c,built"), ("c.ko", "d"), ("d.ko", ""), ("round.ko", "round")] {
             fs::write(kernel.join(file), fake(depends)).unwrap();
         }
-        fs::write(folder.path().join("modules.builtin"), "kernel/lib/built.ko\n").unwrap();
-        let modules = Modules::new(folder.path()).unwrap();
+        fs::write(dir.path().join("modules.builtin"), "kernel/lib/built.ko\n").unwrap();
+        let modules = Modules::new(dir.path()).unwrap();
         let names = |wanted: &[&str]| {
             let order = modules.in_order(wanted).map_err(|error| error.to_string())?;
             Ok::<_, String>(order.into_iter().map(|m| m.name).collect::<Vec<_>>())

@@ -1,37 +1,37 @@
-//! The networks of guests: bridges in one namespace, a tap for each network device of a guest.
+//! Networks for guests: bridges in one namespace, with a tap for each guest interface.
 
 use anyhow::Result;
 
-use crate::{home::Home, netns::NetNs, topology::Mac};
+use crate::{lab_dir::LabDir, netns::NetNs, topology::Mac};
 
-/// A network device of a guest.
+/// A network interface of a guest.
 #[derive(Clone, Debug)]
 pub struct Nic {
-    /// The tap at the host's end. Taking it down cuts the guest off.
+    /// The tap on the host. Taking it down disconnects the guest.
     pub tap: String,
-    /// The hardware address in the guest.
+    /// The MAC address in the guest.
     pub mac: Mac,
 }
 
-/// Bridges in a namespace of their own. The namespace itself can stand on each of them, as one more machine.
+/// Bridges in a dedicated namespace. The namespace can also act as a host on each bridge.
 #[derive(Debug)]
 pub struct Network {
-    /// Where bridges and taps are, and QEMU runs.
+    /// The namespace that contains the bridges, the taps and QEMU.
     pub ns: NetNs,
     taps: u8,
 }
 
 impl Network {
-    /// A namespace with these bridges, up, without addresses.
-    pub fn new(home: &Home, bridges: &[&str]) -> Result<Self> {
-        let ns = NetNs::new(home.path().join("guests.net"))?;
+    /// Creates a namespace with these bridges, which are up and have no addresses.
+    pub fn new(lab_dir: &LabDir, bridges: &[&str]) -> Result<Self> {
+        let ns = NetNs::new(lab_dir.path().join("guests.net"))?;
         for bridge in bridges {
             ns.ip(&format!("link add {bridge} type bridge\nlink set {bridge} up"))?;
         }
         Ok(Self { ns, taps: 0 })
     }
 
-    /// A tap on a bridge, for one device of one guest.
+    /// Adds a tap to a bridge, for one interface of one guest.
     pub fn nic(&mut self, bridge: &str) -> Result<Nic> {
         self.taps += 1;
         let tap = format!("tap{}", self.taps);

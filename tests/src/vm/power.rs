@@ -1,4 +1,4 @@
-//! The power of guests: a management controller for each ([`Bmc`]), and a fence agent in the guests that speaks to it by `ipmitool`.
+//! Power control for guests: a [`Bmc`] for each guest, and a fence agent that calls `ipmitool`.
 
 use anyhow::Result;
 
@@ -8,10 +8,10 @@ use crate::{
     topology::Lab,
 };
 
-/// The agent's name in the lab's folder.
+/// The file name of the fence agent in the lab's directory.
 pub const AGENT: &str = "fence_ipmi";
 
-/// Its text. The agents of Debian's package are in Python, which would fill the guests.
+/// The fence agent's script. Debian's fence agents need Python, which is too large for the guests.
 pub const TEXT: &str = r#"#!/bin/sh
 while IFS='=' read -r name value; do
     case "$name" in
@@ -30,16 +30,17 @@ on|off) power "$action" >/dev/null ;;
 esac
 "#;
 
-/// Starts the controllers of the lab's nodes, which cut the power of their guests. Returns them with the sections `[[fence_device]]`.
+/// Starts a BMC for each node, which can cut the power of its guest. Returns the BMCs and their
+/// `[[fence_device]]` sections.
 pub fn start(lab: &Lab) -> Result<(Vec<Bmc>, String)> {
-    let home = lab.home().path();
+    let home = lab.dir().path();
     let password = home.join("password");
     let (mut controllers, mut sections) = (Vec::new(), String::new());
     for (number, node) in (0..).zip(&lab.nodes) {
-        let controller = Bmc::start(lab.home(), lab.client()?, &node.name, number)?;
-        // What runs the guest has its console on the command line.
+        let controller = Bmc::start(lab.dir(), lab.client()?, &node.name, number)?;
+        // The console path on the command line identifies the guest's QEMU process.
         let console = home.join(format!("{}.console", node.name));
-        controller.when_switched(&format!(
+        controller.on_power_change(&format!(
             "[ \"$1\" = 0 ] || exit 0\nfor file in $(grep -alsF -e '{}' /proc/[0-9]*/cmdline); do\n\
              pid=${{file#/proc/}}; pid=${{pid%/cmdline}}; [ \"$pid\" = $$ ] || kill -KILL \"$pid\"\ndone",
             console.display()
@@ -59,8 +60,8 @@ pub fn start(lab: &Lab) -> Result<(Vec<Bmc>, String)> {
     Ok((controllers, sections))
 }
 
-/// What the agent needs in a guest. Returns lines of shell that write the secret there.
+/// Adds `ipmitool` to an image. Returns a shell script that writes the password file in a guest.
 pub fn add(image: &mut Image, lab: &Lab) -> Result<String> {
     image.program("ipmitool")?;
-    Ok(format!("umask 077; echo '{PASSWORD}' >{}/password; umask 022", lab.home().path().display()))
+    Ok(format!("umask 077; echo '{PASSWORD}' >{}/password; umask 022", lab.dir().path().display()))
 }

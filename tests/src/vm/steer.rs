@@ -1,7 +1,8 @@
-//! A planned move between two guests that answer with SYN cookies, each by a secret of its own.
+//! Tests a switchover between two guests that use SYN cookies, each with its own secret.
 //!
-//! Namespaces of one machine share the secret of the cookies, so only guests can show that a cookie is told by the node
-//! that gave it. Client and guests are joined by taps with checksum and segmentation offload, as hardware would be.
+//! Namespaces on one machine share the cookie secret, so only guests can show that a cookie is
+//! recognized by the node that issued it. The client and the guests are connected by taps with
+//! checksum and segmentation offload, like real hardware.
 //!
 //! ```text
 //!              front 10.9.0.0/24                       back 10.9.1.0/24
@@ -24,43 +25,45 @@ use super::{
     kernel::Kernel,
     network::Network,
 };
-use crate::{home::Home, netns::NetNs, topology::Mac, wait};
+use crate::{lab_dir::LabDir, netns::NetNs, topology::Mac, wait};
 
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 9, 0, 100);
 const PORT: u16 = 9000;
 const MODULES: [&str; 2] = ["sch_ingress", "cls_bpf"];
-/// For a program that starts, or the gate that attaches, under emulation.
-const START_LIMIT: Duration = Duration::from_secs(240);
-/// For an answer of a client's peer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
-/// What a connection carries once it stands: enough for large segments both ways.
+/// The timeout for starting a command or attaching the gate under emulation.
+const START_TIMEOUT: Duration = Duration::from_secs(240);
+/// The client's timeout for a response from the server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of bytes to echo on each connection, which is enough for large segments in both
+/// directions.
 const BULK: usize = 2 << 20;
-/// What comes before it.
-const FIRST: u8 = 0xba;
-/// The client's kernel opens a connection, but its part of the handshake is held: only SYNs get out.
+/// The byte that the client sends before the bulk data.
+const FIRST_BYTE: u8 = 0xba;
+/// An nftables table that lets only the client's SYNs out, so that its handshakes stay incomplete.
 const HOLD: &str = "table ip hold { chain out { type filter hook output priority 0;
     tcp dport 9000 tcp flags & (syn | ack) != syn counter drop; }; }";
 
-/// A guest with the gate.
+/// A guest that runs the gate.
 struct Node {
     guest: Guest,
     name: char,
-    front_mac: Mac,
+    client_mac: Mac,
     gate: usize,
-    orders: usize,
+    commands_sent: usize,
 }
 
-/// What a gate counted: sent to the peer, of that sent back as final, taken from the peer.
+/// A gate's counts of packets: sent to the peer, returned to the peer as final, and accepted from
+/// the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Counted {
+struct SteerCounters {
     steered: u64,
     bounced: u64,
     taken: u64,
 }
 
 impl Node {
-    /// Sets the guest's network up, and starts server and gate.
-    fn start(mut guest: Guest, name: char, host: u8, front_mac: Mac, peer_mac: Mac) -> Result<Self> {
+    /// Configures the guest's network, and starts the server and the gate.
+    fn start(mut guest: Guest, name: char, host: u8, client_mac: Mac, peer_mac: Mac) -> Result<Self> {
         guest.shell(&format!(
             "sysctl -q -w net.ipv4.tcp_syncookies=2 net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2
              ip link set lo up
@@ -70,99 +73,102 @@ impl Node {
              mkfifo /tmp/orders"
         ))?;
         let server = guest.start(&["baton-gate", "serve", &name.to_string(), &PORT.to_string()])?;
-        let line = format!("exec baton-gate gate {host} eth0 eth1 {} {VIP} <>/tmp/orders", shown(peer_mac));
+        let line = format!("exec baton-gate gate {host} eth0 eth1 {} {VIP} <>/tmp/orders", format_mac(peer_mac));
         let gate = guest.start(&["sh", "-c", &line])?;
-        let mut node = Self { guest, name, front_mac, gate, orders: 0 };
+        let mut node = Self { guest, name, client_mac, gate, commands_sent: 0 };
         node.await_line(server, "listening")?;
         node.await_line(gate, "0 ")?;
         Ok(node)
     }
 
-    /// Gives the gate an order, and hands back the answer.
-    fn order(&mut self, order: &str) -> Result<String> {
-        self.orders += 1;
-        self.guest.shell(&format!("echo {order} >/tmp/orders"))?;
-        let answer = self.await_line(self.gate, &format!("{} ", self.orders))?;
-        ensure!(!answer.starts_with("error"), "{} does not obey `{order}`: {answer}", self.name);
-        Ok(answer)
+    /// Sends a command to the gate and returns the response.
+    fn command(&mut self, command: &str) -> Result<String> {
+        self.commands_sent += 1;
+        self.guest.shell(&format!("echo {command} >/tmp/orders"))?;
+        let response = self.await_line(self.gate, &format!("{} ", self.commands_sent))?;
+        ensure!(!response.starts_with("error"), "{} does not obey `{command}`: {response}", self.name);
+        Ok(response)
     }
 
-    fn counted(&mut self) -> Result<Counted> {
-        let answer = self.order("counters")?;
-        let numbers: Vec<u64> = answer.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
-        let [steered, bounced, taken] = numbers[..] else { bail!("odd counters: {answer}") };
-        Ok(Counted { steered, bounced, taken })
+    fn counters(&mut self) -> Result<SteerCounters> {
+        let response = self.command("counters")?;
+        let numbers: Vec<u64> = response.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+        let [steered, bounced, taken] = numbers[..] else { bail!("odd counters: {response}") };
+        Ok(SteerCounters { steered, bounced, taken })
     }
 
-    /// Adds the VIP to a device, or takes it away: `add`, `del`.
-    fn vip(&mut self, verb: &str, device: &str) -> Result<()> {
-        self.guest.must(&["ip", "addr", verb, &format!("{VIP}/32"), "dev", device]).map(drop)
+    /// Adds the VIP to an interface or removes it. `verb` is `add` or `del`.
+    fn vip(&mut self, verb: &str, interface: &str) -> Result<()> {
+        self.guest.run_checked(&["ip", "addr", verb, &format!("{VIP}/32"), "dev", interface]).map(drop)
     }
 
-    /// How many SYNs it has answered with a cookie.
+    /// Returns the number of SYN cookies that the guest has sent.
     fn cookies(&mut self) -> Result<u64> {
         let text = self.guest.shell("cat /proc/net/netstat")?;
         counter(&text, "TcpExt:", "SyncookiesSent").with_context(|| format!("no counter of cookies in {}", self.name))
     }
 
-    /// The rest of the first line of a program's output that begins so.
-    fn await_line(&mut self, job: usize, begin: &str) -> Result<String> {
-        wait::until_some(START_LIMIT, &format!("`{begin}` in {}", self.name), || {
-            let look = self.guest.look(job)?;
-            // A line that is not whole yet has no end.
-            let whole = look.output.rsplit_once('\n').map_or("", |(lines, _)| lines);
-            let found = whole.lines().find_map(|line| line.strip_prefix(begin)).map(str::to_owned);
-            if found.is_none() && !look.running {
-                bail!("a program in {} ended: {}", self.name, look.output);
+    /// Waits for a line of a job's output that starts with `prefix`, and returns the rest of it.
+    fn await_line(&mut self, job: usize, prefix: &str) -> Result<String> {
+        wait::until_some(START_TIMEOUT, &format!("`{prefix}` in {}", self.name), || {
+            let status = self.guest.job_status(job)?;
+            // Ignore a last line that is still incomplete.
+            let complete = status.output.rsplit_once('\n').map_or("", |(lines, _)| lines);
+            let found = complete.lines().find_map(|line| line.strip_prefix(prefix)).map(str::to_owned);
+            if found.is_none() && !status.running {
+                bail!("a program in {} ended: {}", self.name, status.output);
             }
             Ok(found)
         })
     }
 }
 
-/// A client whose frames to the VIP go to the front of the node that it is told.
+/// A client that sends its frames for the VIP to a selected node.
 struct Client(NetNs);
 
 impl Client {
-    fn new(home: &Home, network: &Network) -> Result<Self> {
-        let ns = NetNs::new(home.path().join("client.net"))?;
+    fn new(lab_dir: &LabDir, network: &Network) -> Result<Self> {
+        let ns = NetNs::new(lab_dir.path().join("client.net"))?;
         ns.ip(&format!("link add client type veth peer name wire netns {}", network.ns.path().display()))?;
         network.ns.ip("link set wire master front up")?;
         ns.ip("addr add 10.9.0.250/24 dev client\nlink set client up")?;
         Ok(Self(ns))
     }
 
-    fn turn_to(&self, node: &Node) -> Result<()> {
-        self.0.ip(&format!("neigh replace {VIP} lladdr {} dev client nud permanent", shown(node.front_mac)))
+    fn send_via(&self, node: &Node) -> Result<()> {
+        self.0.ip(&format!("neigh replace {VIP} lladdr {} dev client nud permanent", format_mac(node.client_mac)))
     }
 
-    /// Opens a connection, whose greeting is not awaited.
+    /// Opens a connection without waiting for the greeting.
     fn connect(&self) -> Result<TcpStream> {
         let to = SocketAddr::from((VIP, PORT));
-        let stream = self.0.run(move || TcpStream::connect_timeout(&to, ANSWER_LIMIT))?.context("cannot connect")?;
-        stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-        stream.set_write_timeout(Some(ANSWER_LIMIT))?;
+        let stream =
+            self.0.run(move || TcpStream::connect_timeout(&to, RESPONSE_TIMEOUT))?.context("cannot connect")?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(stream)
     }
 
-    /// Opens connections of which the client's kernel has got the answer to its SYN, while the server waits for its own.
+    /// Opens connections that are established on the client, while the server still waits for the
+    /// final ACK.
     fn half_open(&self, number: usize) -> Result<Vec<TcpStream>> {
-        self.0.feed("nft", &["-f", "-"], HOLD)?;
+        self.0.run_with_input("nft", &["-f", "-"], HOLD)?;
         let opened = (0..number).map(|_| self.connect()).collect();
-        self.0.feed("nft", &["-f", "-"], "delete table ip hold")?;
+        self.0.run_with_input("nft", &["-f", "-"], "delete table ip hold")?;
         opened
     }
 }
 
-/// Ends the handshake by a single segment, for a cookie is told by the first one alone; tells who greeted.
-fn greeted(stream: &mut TcpStream) -> Result<char> {
-    stream.write_all(&[FIRST])?;
+/// Completes the handshake with a single segment, because only the first segment can validate a
+/// cookie. Returns the node that sent the greeting.
+fn read_greeting(stream: &mut TcpStream) -> Result<char> {
+    stream.write_all(&[FIRST_BYTE])?;
     let mut greeting = [0];
     stream.read_exact(&mut greeting).context("nobody greets")?;
     Ok(char::from(greeting[0]))
 }
 
-/// Sends, and gets back, enough for large segments.
+/// Sends enough data for large segments and verifies the echo.
 fn exercise(stream: &mut TcpStream) -> Result<()> {
     let sent: Vec<u8> = (0..BULK).map(|n| (n % 251) as u8).collect();
     let mut writer = stream.try_clone()?;
@@ -171,90 +177,93 @@ fn exercise(stream: &mut TcpStream) -> Result<()> {
     let mut back = vec![0; 1 + BULK];
     stream.read_exact(&mut back).context("no answer")?;
     writing.join().map_err(|_panic| anyhow!("the writer panicked"))??;
-    ensure!(back[0] == FIRST && back[1..] == sent, "what came back is not what was sent");
+    ensure!(back[0] == FIRST_BYTE && back[1..] == sent, "what came back is not what was sent");
     Ok(())
 }
 
 fn expect(what: &str, mut stream: TcpStream, node: char) -> Result<()> {
-    let who = greeted(&mut stream).with_context(|| what.to_owned())?;
+    let who = read_greeting(&mut stream).with_context(|| what.to_owned())?;
     ensure!(who == node, "{what}: answered by {who}, not {node}");
     exercise(&mut stream).with_context(|| format!("{what}: by {who}"))?;
     println!("  {node}: {what}");
     Ok(())
 }
 
-/// Moves the VIP from A to B and looks at who ends each handshake.
+/// Moves the VIP from A to B, and checks which node completes each handshake.
 pub fn run(kernel: &Kernel, guest: &Path, gate: &Path) -> Result<()> {
-    let home = Home::new("steer")?;
-    let mut network = Network::new(&home, &["front", "back"])?;
-    let client = Client::new(&home, &network)?;
-    let (mut a, mut b) = guests(&home, &mut network, kernel, guest, gate)?;
+    let lab_dir = LabDir::new("steer")?;
+    let mut network = Network::new(&lab_dir, &["front", "back"])?;
+    let client = Client::new(&lab_dir, &network)?;
+    let (mut a, mut b) = guests(&lab_dir, &mut network, kernel, guest, gate)?;
 
-    // A serves; its gate does not know the VIP yet, so nothing is on record but the cookies.
+    // A serves, but its gate does not know the VIP yet, so only the cookies identify these flows.
     a.vip("add", "eth0")?;
-    client.turn_to(&a)?;
+    client.send_via(&a)?;
     let early = client.half_open(2)?;
     let [first, second]: [TcpStream; 2] = early.try_into().map_err(|_| anyhow!("two connections"))?;
     ensure!(a.cookies()? >= 2, "A did not answer with cookies");
-    // Now it does, and notes what is opened.
-    a.order("vip")?;
-    a.order("role 1 owner")?;
-    let standing = client.connect()?;
+    // From here on, A's gate records new flows.
+    a.command("vip")?;
+    a.command("role 1 owner")?;
+    let established = client.connect()?;
     let late = client.half_open(1)?.pop().context("a connection")?;
 
-    // The move (docs/internals/architecture.md).
+    // Perform the steps of a switchover (docs/internals/architecture.md).
     b.vip("add", "lo")?;
-    b.order("vip")?;
-    b.order("role 1 receive")?;
-    b.order("role 2 steer")?;
-    a.order("role 1 drain")?;
+    b.command("vip")?;
+    b.command("role 1 receive")?;
+    b.command("role 2 steer")?;
+    a.command("role 1 drain")?;
     a.vip("add", "lo")?;
     a.vip("del", "eth0")?;
     b.vip("add", "eth0")?;
 
-    // The client has not heard of the move: new flows go on to B, what has A's cookie stays.
+    // The client still sends to A. New flows must be forwarded to B, and flows with A's cookie must
+    // stay.
     expect("cookie given before the move and not on record, brought to A's front", first, 'A')?;
-    let counted = a.counted()?;
-    ensure!((counted.steered, counted.bounced) == (0, 0), "A sent its own flow on: {counted:?}");
+    let counters = a.counters()?;
+    ensure!((counters.steered, counters.bounced) == (0, 0), "A sent its own flow on: {counters:?}");
     expect("new, by A's front", client.connect()?, 'B')?;
-    ensure!(a.counted()?.steered > 0 && b.counted()?.taken > 0, "the new flow was not steered");
+    ensure!(a.counters()?.steered > 0 && b.counters()?.taken > 0, "the new flow was not steered");
     ensure!(b.cookies()? >= 1, "B did not answer with a cookie");
 
-    // Now it has. B has given cookies, too, so it must tell A's from its own by its secret.
-    client.turn_to(&b)?;
+    // The client now sends to B. B has also issued cookies, so it needs its secret to tell them
+    // from A's.
+    client.send_via(&b)?;
     expect("new, by B's front", client.connect()?, 'B')?;
-    let before = b.counted()?.steered;
+    let before = b.counters()?.steered;
     expect("cookie given before the move and not on record, brought to B's front", second, 'A')?;
-    ensure!(b.counted()?.steered > before, "B did not steer A's flow");
+    ensure!(b.counters()?.steered > before, "B did not steer A's flow");
     expect("cookie given before the move, brought to B's front", late, 'A')?;
-    expect("stood before the move, goes on by B's front", standing, 'A')?;
-    let bounced = [a.counted()?.bounced, b.counted()?.bounced];
+    expect("stood before the move, goes on by B's front", established, 'A')?;
+    let bounced = [a.counters()?.bounced, b.counters()?.bounced];
     ensure!(bounced == [0, 0], "packets were sent back: {bounced:?}");
     Ok(())
 }
 
-/// Boots both, one after the other, and starts what runs in them.
-fn guests(home: &Home, network: &mut Network, kernel: &Kernel, guest: &Path, gate: &Path) -> Result<(Node, Node)> {
+/// Boots both guests in sequence, and starts their servers and gates.
+fn guests(lab_dir: &LabDir, network: &mut Network, kernel: &Kernel, guest: &Path, gate: &Path) -> Result<(Node, Node)> {
     let mut image = Image::new(kernel, guest)?;
     image.modules(&MODULES).binary("/usr/bin/baton-gate", gate)?.program("ip")?;
-    let initramfs = home.path().join("initramfs");
+    let initramfs = lab_dir.path().join("initramfs");
     image.write(&initramfs)?;
     let mut boot = |name: char| {
         let mut spec = Spec::new(&name.to_string(), kernel, initramfs.clone());
         spec.nics = vec![network.nic("front")?, network.nic("back")?];
         eprintln!("vm: {}: {name}", kernel.release);
-        let guest = Guest::boot(home, &network.ns, &spec)?;
+        let guest = Guest::boot(lab_dir, &network.ns, &spec)?;
         Ok::<_, anyhow::Error>((guest, spec.nics[0].mac, spec.nics[1].mac))
     };
-    let ((a, a_front, a_back), (b, b_front, b_back)) = (boot('A')?, boot('B')?);
-    Ok((Node::start(a, 'A', 1, a_front, b_back)?, Node::start(b, 'B', 2, b_front, a_back)?))
+    let ((a, a_client, a_back), (b, b_client, b_back)) = (boot('A')?, boot('B')?);
+    Ok((Node::start(a, 'A', 1, a_client, b_back)?, Node::start(b, 'B', 2, b_client, a_back)?))
 }
 
-fn shown(mac: Mac) -> String {
+fn format_mac(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// A counter of /proc/net/netstat: a line of names, then a line of numbers, both with the same prefix.
+/// Parses a counter from /proc/net/netstat, which has a line of names and a line of values with the
+/// same prefix.
 fn counter(text: &str, prefix: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().filter(|line| line.starts_with(prefix));
     let (names, numbers) = (lines.next()?, lines.next()?);

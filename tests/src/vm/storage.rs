@@ -1,21 +1,21 @@
-//! A group whose storage both nodes reach: a thin volume of LVM on an image of Ceph, in guests with the kernel's own drivers. The
-//! owner's machine stands still and goes on, and loses its power.
+//! Tests a group on shared storage: a thin LVM volume on a Ceph image, in guests with the real
+//! kernel drivers. The scenarios include pausing the owner's machine and cutting its power.
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 
 use super::{
+    ceph_cluster::{CephCluster, Stack, TIMEOUT},
     cluster::{indented, last_failover},
     guest::Guest,
     image::Image,
     kernel::Kernel,
     lvm,
-    shared::{LIMIT, Shared, Stack},
 };
 use crate::{baton::GROUP, scene::Scene, wait};
 
-/// What is on the image, from the bottom up. `@M` is the monitor's address.
+/// The group's resources, from the bottom up. `@M` is replaced by the monitor's address.
 const RESOURCES: &str = r#"
 [[group.resource]]
 name = "disk"
@@ -45,18 +45,18 @@ options = "errors=remount-ro"
 fsck = "force"
 "#;
 
-/// Makes a thin volume with a filesystem.
+/// Creates a thin volume with a filesystem.
 const PREPARE: &str = "/sbin/lvm vgcreate store /dev/rbd0
 /sbin/lvm lvcreate -q -T -L 48M -V 40M -n db store/pool
 mkfs.ext4 -q /dev/store/db
 /sbin/lvm vgchange -an store";
 
-/// Tells what is in all files.
+/// Prints the checksums of all files.
 const SUMS: &str = "find /srv -type f | sort | xargs md5sum";
 
-/// The group, its storage, and what has been written to it.
+/// The cluster, and the number of files written to its storage.
 struct Store {
-    on: Shared,
+    cluster: CephCluster,
     written: u32,
 }
 
@@ -65,158 +65,159 @@ impl Store {
         let mut image = Image::new(kernel, guest)?;
         lvm::add(&mut image)?;
         let stack = Stack { name: "storage", resources: RESOURCES, image: "store", setup: lvm::SETUP, fill: PREPARE };
-        Ok(Self { on: Shared::start(image, &stack)?, written: 0 })
+        Ok(Self { cluster: CephCluster::start(image, &stack)?, written: 0 })
     }
 
-    /// Writes a file on the owner. When this returns the storage has it.
+    /// Writes a file on the owner and syncs it to the storage.
     fn write(&mut self, owner: usize) -> Result<()> {
         let number = self.written + 1;
-        self.on.guest(owner)?.shell(&format!("echo {number} >/srv/{number}; sync"))?;
+        self.cluster.guest(owner)?.shell(&format!("echo {number} >/srv/{number}; sync"))?;
         self.written = number;
         Ok(())
     }
 
-    /// Whether all that was ever written is there.
+    /// Checks that all files written so far are present.
     fn verify(&mut self, owner: usize) -> Result<()> {
         let expected: String = (1..=self.written).map(|number| format!("{number}\n")).collect();
-        let found = self.on.guest(owner)?.shell("cat $(ls -d /srv/[0-9]* | sort -t/ -k3 -n)")?;
+        let found = self.cluster.guest(owner)?.shell("cat $(ls -d /srv/[0-9]* | sort -t/ -k3 -n)")?;
         crate::ensure_safe!(found == expected, "what was written is not there: {found:?} instead of {expected:?}");
         Ok(())
     }
 }
 
-/// A planned move; a machine that stands still and goes on; one that loses its power; monitors that are silent; a pool that stays active;
-/// and a volume group that somebody else has.
+/// Tests a switchover, a paused owner, a power failure, a hung monitor, a thin pool that stays
+/// active, and a volume group that belongs to another host.
 pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let mut store = Store::new(kernel, guest)?;
-    let first = store.on.steady()?;
+    let first = store.cluster.wait_until_steady()?;
     store.write(first)?;
-    moved(&mut store)?;
-    stands_still(&mut store)?;
-    loses_power(&mut store)?;
-    monitor_silent(&mut store)?;
-    pool_stays(&mut store)?;
-    elsewhere(&mut store)
+    planned_move(&mut store)?;
+    owner_paused(&mut store)?;
+    owner_loses_power(&mut store)?;
+    monitor_hangs(&mut store)?;
+    pool_stays_active(&mut store)?;
+    foreign_volume_group(&mut store)
 }
 
-fn moved(store: &mut Store) -> Result<()> {
-    let owner = store.on.steady()?;
-    store.on.move_from(owner)?;
-    let heir = store.on.taken_from(owner)?;
-    store.verify(heir)?;
-    store.write(heir)?;
-    ensure!(store.on.ceph.shut_out()?.is_empty(), "a planned move needs no fence");
+fn planned_move(store: &mut Store) -> Result<()> {
+    let owner = store.cluster.wait_until_steady()?;
+    store.cluster.move_from(owner)?;
+    let new_owner = store.cluster.wait_for_other_owner(owner)?;
+    store.verify(new_owner)?;
+    store.write(new_owner)?;
+    ensure!(store.cluster.ceph.blocklist()?.is_empty(), "a planned move needs no fence");
     println!("  a planned move: the volumes are active on the other node, with all that was written");
     Ok(())
 }
 
-fn stands_still(store: &mut Store) -> Result<()> {
-    let owner = store.on.steady()?;
+fn owner_paused(store: &mut Store) -> Result<()> {
+    let owner = store.cluster.wait_until_steady()?;
     store.write(owner)?;
-    // It writes on when it comes back. Once nothing is mounted there, there is no such folder, so it must not be made later.
-    store.on.guest(owner)?.shell("mkdir -p /srv/late")?;
+    // The writer continues when the guest resumes. Create its directory now, so that its writes
+    // fail instead of going to the root filesystem after the unmount.
+    store.cluster.guest(owner)?.shell("mkdir -p /srv/late")?;
     let write = "while echo late >>/srv/late/file; do sync; done; echo ended";
-    let writer = store.on.guest(owner)?.start(&["sh", "-c", write])?;
-    store.on.guest(owner)?.shell("until [ -s /srv/late/file ]; do :; done")?;
-    store.on.scene.system.pause(owner)?;
-    let heir = store.on.taken_from(owner)?;
-    let shut_out = store.on.ceph.shut_out()?;
-    ensure!(!shut_out.is_empty(), "the client of the node that stands still was not shut out");
-    store.verify(heir)?;
-    store.write(heir)?;
-    let before = store.on.guest(heir)?.shell(&format!("sync; {SUMS}"))?;
-    store.on.scene.system.resume(owner)?;
-    let ended = wait::until(LIMIT, "the late writer to fail", || {
-        let job = store.on.guest(owner)?.look(writer)?;
+    let writer = store.cluster.guest(owner)?.start(&["sh", "-c", write])?;
+    store.cluster.guest(owner)?.shell("until [ -s /srv/late/file ]; do :; done")?;
+    store.cluster.scene.system.pause(owner)?;
+    let new_owner = store.cluster.wait_for_other_owner(owner)?;
+    let blocklist = store.cluster.ceph.blocklist()?;
+    ensure!(!blocklist.is_empty(), "the client of the node that stands still was not shut out");
+    store.verify(new_owner)?;
+    store.write(new_owner)?;
+    let before = store.cluster.guest(new_owner)?.shell(&format!("sync; {SUMS}"))?;
+    store.cluster.scene.system.resume(owner)?;
+    let ended = wait::until(TIMEOUT, "the late writer to fail", || {
+        let job = store.cluster.guest(owner)?.job_status(writer)?;
         Ok(!job.running || job.output.contains("ended"))
     });
-    ended.with_context(|| store.on.hangs(owner))?;
-    let refused = store.on.guest(owner)?.shell("dmesg | grep 'rbd.*result -108' | head -n 3")?;
+    ended.with_context(|| store.cluster.hang_diagnostics(owner))?;
+    let refused = store.cluster.guest(owner)?.shell("dmesg | grep 'rbd.*result -108' | head -n 3")?;
     ensure!(!refused.is_empty(), "no late write was refused");
-    store.on.steady()?;
-    let after = store.on.guest(heir)?.shell(&format!("echo 3 >/proc/sys/vm/drop_caches; {SUMS}"))?;
+    store.cluster.wait_until_steady()?;
+    let after = store.cluster.guest(new_owner)?.shell(&format!("echo 3 >/proc/sys/vm/drop_caches; {SUMS}"))?;
     crate::ensure_safe!(before == after, "the late writes changed the data:\n{before}\n{after}");
     println!("  the owner's machine stands still, then goes on: shut out, taken over, its late writes refused");
-    println!("{}", indented(&last_failover(&mut store.on.scene, heir)?));
+    println!("{}", indented(&last_failover(&mut store.cluster.scene, new_owner)?));
     Ok(())
 }
 
-fn loses_power(store: &mut Store) -> Result<()> {
-    let owner = store.on.steady()?;
+fn owner_loses_power(store: &mut Store) -> Result<()> {
+    let owner = store.cluster.wait_until_steady()?;
     store.write(owner)?;
-    store.on.scene.system.kill(owner)?;
-    let heir = store.on.taken_from(owner)?;
-    store.verify(heir)?;
+    store.cluster.scene.system.kill(owner)?;
+    let new_owner = store.cluster.wait_for_other_owner(owner)?;
+    store.verify(new_owner)?;
     println!(
         "  the owner's power is cut: taken over, with all that was written\n{}",
-        indented(&last_failover(&mut store.on.scene, heir)?)
+        indented(&last_failover(&mut store.cluster.scene, new_owner)?)
     );
-    let Scene { system, lab, .. } = &mut store.on.scene;
+    let Scene { system, lab, .. } = &mut store.cluster.scene;
     system.start(lab)?;
     Ok(())
 }
 
-fn monitor_silent(store: &mut Store) -> Result<()> {
-    let owner = store.on.steady()?;
-    store.on.ceph.monitor().pause()?;
-    store.on.move_from(owner)?;
-    let told = wait::until_some(LIMIT, "an explanation", || {
-        let logs = store.on.scene.system.logs();
+fn monitor_hangs(store: &mut Store) -> Result<()> {
+    let owner = store.cluster.wait_until_steady()?;
+    store.cluster.ceph.monitor().pause()?;
+    store.cluster.move_from(owner)?;
+    let message = wait::until_some(TIMEOUT, "an explanation", || {
+        let logs = store.cluster.scene.system.logs();
         Ok(logs
             .lines()
             .find(|line| line.contains("the monitors accept connections, but the request timed out"))
             .map(str::to_owned))
     });
-    store.on.ceph.monitor().resume()?;
-    println!("  a monitor that hangs: {}", told?);
-    let owner = store.on.steady()?;
+    store.cluster.ceph.monitor().resume()?;
+    println!("  a monitor that hangs: {}", message?);
+    let owner = store.cluster.wait_until_steady()?;
     store.verify(owner)
 }
 
-fn pool_stays(store: &mut Store) -> Result<()> {
-    let owner = store.on.steady()?;
-    let name = store.on.scene.lab.nodes[owner].name.clone();
-    let lvm = |guest: &mut Guest, command: &str, words: &[&str]| {
+fn pool_stays_active(store: &mut Store) -> Result<()> {
+    let owner = store.cluster.wait_until_steady()?;
+    let name = store.cluster.scene.lab.nodes[owner].name.clone();
+    let lvm = |guest: &mut Guest, command: &str, args: &[&str]| {
         let identity = format!("global/system_id_source=\"lvmlocal\" local/system_id=\"{name}\"");
-        let done = guest.run_for(&[&["/sbin/lvm", command, "--config", &identity], words].concat(), "", LIMIT)?;
-        ensure!(done.success(), "{command} ({}):\n{}{}", done.ending(), done.stdout, done.stderr);
+        let done = guest.run_for(&[&["/sbin/lvm", command, "--config", &identity], args].concat(), "", TIMEOUT)?;
+        ensure!(done.success(), "{command} ({}):\n{}{}", done.describe_exit(), done.stdout, done.stderr);
         anyhow::Ok(())
     };
-    lvm(store.on.guest(owner)?, "lvcreate", &["-q", "-V", "8M", "-n", "backup", "--thinpool", "pool", "store"])?;
-    store.on.told(owner, &["group", "stop", "--no-wait", GROUP])?;
-    let told = wait::until_some(LIMIT, "the stop to find the pool in use", || {
-        let logs = store.on.scene.system.logs();
+    lvm(store.cluster.guest(owner)?, "lvcreate", &["-q", "-V", "8M", "-n", "backup", "--thinpool", "pool", "store"])?;
+    store.cluster.command(owner, &["group", "stop", "--no-wait", GROUP])?;
+    let message = wait::until_some(TIMEOUT, "the stop to find the pool in use", || {
+        let logs = store.cluster.scene.system.logs();
         Ok(logs.lines().find(|line| line.contains("pool-tpool is in use by")).map(str::to_owned))
     });
-    let told = told.with_context(|| store.on.hangs(owner))?;
-    lvm(store.on.guest(owner)?, "lvremove", &["-q", "-f", "store/backup"])?;
-    wait::until(LIMIT, "the image to be free", || {
-        Ok(store.on.guest(owner)?.shell("ls /sys/bus/rbd/devices")?.is_empty())
+    let message = message.with_context(|| store.cluster.hang_diagnostics(owner))?;
+    lvm(store.cluster.guest(owner)?, "lvremove", &["-q", "-f", "store/backup"])?;
+    wait::until(TIMEOUT, "the image to be free", || {
+        Ok(store.cluster.guest(owner)?.shell("ls /sys/bus/rbd/devices")?.is_empty())
     })?;
-    drop(store.on.told(owner, &["group", "start", GROUP]));
-    let owner = store.on.steady()?;
+    drop(store.cluster.command(owner, &["group", "start", GROUP]));
+    let owner = store.cluster.wait_until_steady()?;
     store.verify(owner)?;
-    println!("  a pool that stays active for another volume: {told}");
+    println!("  a pool that stays active for another volume: {message}");
     Ok(())
 }
 
-fn elsewhere(store: &mut Store) -> Result<()> {
-    let owner = store.on.steady()?;
-    let name = store.on.scene.lab.nodes[owner].name.clone();
-    store.on.told(owner, &["group", "stop", "--no-wait", GROUP])?;
-    wait::until(LIMIT, "the image to be free", || {
-        Ok(store.on.guest(owner)?.shell("ls /sys/bus/rbd/devices")?.is_empty())
+fn foreign_volume_group(store: &mut Store) -> Result<()> {
+    let owner = store.cluster.wait_until_steady()?;
+    let name = store.cluster.scene.lab.nodes[owner].name.clone();
+    store.cluster.command(owner, &["group", "stop", "--no-wait", GROUP])?;
+    wait::until(TIMEOUT, "the image to be free", || {
+        Ok(store.cluster.guest(owner)?.shell("ls /sys/bus/rbd/devices")?.is_empty())
     })?;
     let identity = format!("global/system_id_source=\"lvmlocal\" local/system_id=\"{name}\"");
     let give = format!("/sbin/lvm vgchange --config '{identity}' --yes --systemid stranger store");
-    store.on.by_hand(owner, &give)?;
-    // It gets an owner, which cannot start it: the order may say so.
-    drop(store.on.told(owner, &["group", "start", GROUP]));
-    let told = wait::until_some(LIMIT, "a refusal", || {
+    store.cluster.manual_map(owner, &give)?;
+    // The group gets an owner that cannot start it, so the command may fail.
+    drop(store.cluster.command(owner, &["group", "start", GROUP]));
+    let message = wait::until_some(TIMEOUT, "a refusal", || {
         // Quotes are escaped inside a quoted log field.
-        let logs = store.on.scene.system.logs().replace("\\\"", "\"");
+        let logs = store.cluster.scene.system.logs().replace("\\\"", "\"");
         Ok(logs.lines().find(|line| line.contains("belongs to \"stranger\"")).map(str::to_owned))
     })?;
-    println!("  a volume group of somebody else: {told}");
+    println!("  a volume group of somebody else: {message}");
     Ok(())
 }

@@ -1,32 +1,32 @@
-//! How soon a group with storage runs elsewhere once its owner has failed, and where the time goes: the same again and again, as the
-//! new owners' flight records tell it.
+//! Measures repeated failovers of a group with storage, and breaks their duration down by phase
+//! using the new owners' flight records.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use baton_cluster::ids::Nanos;
-use baton_telemetry::record::{PhaseName, Record};
+use baton_telemetry::record::{FailoverRecord, PhaseName};
 use clap::ValueEnum;
 
 use super::{
+    ceph_cluster::{CephCluster, Stack, TIMEOUT},
     cluster::last_failover,
-    drbd::service::{On, Service},
+    drbd::service::{Service, StorageLayout},
     image::Image,
     kernel::Kernel,
-    shared::{LIMIT, Shared, Stack},
 };
 use crate::{spread::Spread, trial::Fault, wait};
 
-/// What the group's data is on.
+/// The storage that holds the group's data.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Storage {
-    /// A disk that DRBD replicates: filesystem and service on it.
+    /// A DRBD disk with a filesystem and a service.
     Drbd,
-    /// An image of Ceph, with a filesystem.
+    /// A Ceph image with a filesystem.
     Rbd,
 }
 
-/// The image, and what is on it.
+/// The resources for the Ceph image and its filesystem.
 const ON_CEPH: &str = r#"
 [[group.resource]]
 name = "disk"
@@ -44,12 +44,12 @@ type = "ext4"
 fsck = "never"
 "#;
 
-/// Lets so many owners fail, one after the other, and prints what the takeovers took.
+/// Runs `times` failovers and prints their durations.
 pub fn run(kernel: &Kernel, guest: &Path, storage: Storage, fault: Fault, times: usize) -> Result<()> {
     ensure!(times > 0, "nothing to do: `--times 0`");
     let records = match storage {
         Storage::Drbd => {
-            let mut service = Service::start(kernel, guest, On::Disk)?;
+            let mut service = Service::start(kernel, guest, StorageLayout::Disk)?;
             (0..times).map(|_| service.survive(fault)).collect::<Result<Vec<_>>>()?
         }
         Storage::Rbd => on_ceph(kernel, guest, fault, times)?,
@@ -58,21 +58,21 @@ pub fn run(kernel: &Kernel, guest: &Path, storage: Storage, fault: Fault, times:
     Ok(())
 }
 
-fn on_ceph(kernel: &Kernel, guest: &Path, fault: Fault, times: usize) -> Result<Vec<Record>> {
+fn on_ceph(kernel: &Kernel, guest: &Path, fault: Fault, times: usize) -> Result<Vec<FailoverRecord>> {
     let stack =
         Stack { name: "takeovers", resources: ON_CEPH, image: "store", setup: "", fill: "mkfs.ext4 -q /dev/rbd0" };
-    let mut hosts = Shared::start(Image::new(kernel, guest)?, &stack)?;
+    let mut hosts = CephCluster::start(Image::new(kernel, guest)?, &stack)?;
     let mut records = Vec::new();
     for number in 1..=times {
-        let owner = hosts.steady()?;
+        let owner = hosts.wait_until_steady()?;
         let text = hosts.guest(owner)?.shell(&format!("echo {number} >>/srv/file; sync; wc -l </srv/file"))?;
         ensure!(text.trim() == number.to_string(), "of {number} lines {} are there", text.trim());
         fault.apply(&mut hosts.scene, owner)?;
-        let heir = hosts.taken_from(owner)?;
+        let new_owner = hosts.wait_for_other_owner(owner)?;
         let name = hosts.scene.lab.nodes[owner].name.clone();
-        // It is written once the story is over.
-        let record = wait::until_some(LIMIT, "the takeover's record", || {
-            let record = last_failover(&mut hosts.scene, heir)?;
+        // The record is published only after the failover has completed.
+        let record = wait::until_some(TIMEOUT, "the takeover's record", || {
+            let record = last_failover(&mut hosts.scene, new_owner)?;
             Ok((record.from.as_ref() == Some(&name)).then_some(record))
         })?;
         println!("{}", record.render());
@@ -82,8 +82,8 @@ fn on_ceph(kernel: &Kernel, guest: &Path, fault: Fault, times: usize) -> Result<
     Ok(records)
 }
 
-/// Medians of all that the records have in common.
-fn summary(records: &[Record]) -> Result<String> {
+/// Formats the median and maximum of each phase that all records have.
+fn summary(records: &[FailoverRecord]) -> Result<String> {
     let spread = |what: &str, took: Vec<Nanos>| {
         let spread = Spread::of(took).map(|s| format!("  {:>7.0} ms, at most {:>5.0}  {what}\n", s.median, s.worst));
         spread.unwrap_or_default()
@@ -98,17 +98,18 @@ fn summary(records: &[Record]) -> Result<String> {
     let mut text = format!("{} owners failed; medians, under emulation\n", records.len());
     text += &spread(
         "from the last heartbeat until the owner was found silent",
-        between(PhaseName::LastBeat, PhaseName::Silent)?,
+        between(PhaseName::LastBeat, PhaseName::FailureDetected)?,
     );
-    text += &spread("from then until all ran elsewhere", between(PhaseName::Silent, PhaseName::Started)?);
+    text += &spread("from then until all ran elsewhere", between(PhaseName::FailureDetected, PhaseName::Started)?);
     text += &spread("of that, until the old owner was fenced", between(PhaseName::FenceAwaited, PhaseName::Fenced)?);
     let first = records.first().context("there is a record")?;
     for phase in &first.phases {
-        let same = |record: &Record| {
+        let same = |record: &FailoverRecord| {
             let found = record.phases.iter().find(|p| p.phase == phase.phase && p.detail == phase.detail);
             found.map(|p| p.took_ns)
         };
-        // Names of nodes differ, and a client's first packet may come at any time.
+        // Skip phases that some records lack. Node names differ, and a client's first packet can
+        // arrive at any time.
         if let Some(took) = records.iter().map(same).collect::<Option<Vec<_>>>() {
             text += &spread(&format!("  {} {}", phase.phase.as_str(), phase.detail), took);
         }

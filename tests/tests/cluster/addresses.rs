@@ -1,23 +1,23 @@
-//! What goes with the addresses: routes and rules; another machine that looks who answers for them; and strangers who claim them.
+//! Tests routes and rules, VIP reachability probes, address conflicts and virtual MAC addresses.
 
 use std::{net::IpAddr, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_host::clock;
 use baton_lab::{
+    address_conflict::{claim, claim_repeatedly},
     baton::{Baton, GROUP},
     lock::Exclusive,
     probe::Probe,
     records,
     scene::Scene,
-    stranger::{claim, insist},
     topology::{Lab, Machine, Spec, VIP4, VIP6},
     trial::Fault,
     wait,
 };
 use serde_json::Value;
 
-use super::{LIMIT, MILLISECOND, SERVED, fail_over, usual};
+use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, fail_over};
 
 const ROUTES: &str = r#"
 [[group.route]]
@@ -33,8 +33,8 @@ from = "192.0.2.100"
 table = 100
 "#;
 
-/// The group as the agent on a node tells of it.
-fn told(scene: &Scene, node: usize) -> Result<Value> {
+/// Returns the group's status on a node, with the agent's warnings added.
+fn group_status(scene: &Scene, node: usize) -> Result<Value> {
     let machine = &scene.lab.nodes[node];
     let status = Baton::status(&scene.lab, machine)?.context("the agent gives no answer")?;
     let groups = status["groups"].as_array().context("the status has groups")?;
@@ -49,8 +49,9 @@ fn ip(machine: &Machine, arguments: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Whether all of [`ROUTES`] is on a node, or nothing of it.
-fn routes(machine: &Machine) -> Result<Option<bool>> {
+/// Returns `Some(true)` if a node has all of [`ROUTES`], `Some(false)` if it has none, and `None`
+/// otherwise.
+fn has_routes(machine: &Machine) -> Result<Option<bool>> {
     let found = [
         ip(machine, "route show table 100")?.contains("default via 192.0.2.201 dev front0 proto 211 src 192.0.2.100"),
         ip(machine, "route show")?.contains("blackhole 198.51.100.0/24"),
@@ -60,132 +61,138 @@ fn routes(machine: &Machine) -> Result<Option<bool>> {
 }
 
 fn mac(machine: &Machine) -> String {
-    machine.front_mac.map(|byte| format!("{byte:02x}")).join(":")
+    machine.client_mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 #[test]
-fn routes_and_rules_are_where_the_group_is() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let agents = usual().with_resources(ROUTES);
-    let mut scene = Scene::new(Spec::usual("routes"), Box::new(agents), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+fn routes_and_rules_move_with_the_group() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let agents = default_agents().with_resources(ROUTES);
+    let mut scene = Scene::new(Spec::standard("routes"), Box::new(agents), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let nodes = scene.lab.nodes.clone();
-    ensure!(routes(&nodes[owner])? == Some(true) && routes(&nodes[1 - owner])? == Some(false));
+    ensure!(has_routes(&nodes[owner])? == Some(true) && has_routes(&nodes[1 - owner])? == Some(false));
     Baton::command(&scene.lab, &nodes[owner], &["move", GROUP, &nodes[1 - owner].name])?;
-    wait::until(LIMIT, "the routes to have gone along", || {
-        Ok(routes(&nodes[1 - owner])? == Some(true) && routes(&nodes[owner])? == Some(false))
+    wait::until(TIMEOUT, "the routes to have gone along", || {
+        Ok(has_routes(&nodes[1 - owner])? == Some(true) && has_routes(&nodes[owner])? == Some(false))
     })?;
-    ensure!(scene.steady(LIMIT)? == 1 - owner);
-    // What an agent that was killed has left there is removed by the next one.
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
+    // The next agent removes the routes that the killed agent left behind.
     fail_over(&mut scene, Fault::Kill)?;
-    wait::until(LIMIT, "the routes to have gone along", || {
-        Ok(routes(&nodes[owner])? == Some(true) && routes(&nodes[1 - owner])? == Some(false))
+    wait::until(TIMEOUT, "the routes to have gone along", || {
+        Ok(has_routes(&nodes[owner])? == Some(true) && has_routes(&nodes[1 - owner])? == Some(false))
     })
 }
 
 #[test]
-fn after_a_takeover_another_machine_looks_who_answers() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("seen"), Box::new(usual()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
-    let (here, there) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
-    let well = |seen: &Value, by: &str| seen["by"] == by && seen["wrong"].as_array().is_some_and(Vec::is_empty);
-    wait::until(LIMIT, "the standby to have looked", || Ok(well(&told(&scene, owner)?["seen"], &there.name)))?;
+fn another_member_probes_the_vips_after_a_move() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = Scene::new(Spec::standard("seen"), Box::new(default_agents()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (old_owner, new_owner) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
+    let is_reachable = |seen: &Value, by: &str| seen["by"] == by && seen["wrong"].as_array().is_some_and(Vec::is_empty);
+    wait::until(TIMEOUT, "the standby to have looked", || {
+        Ok(is_reachable(&group_status(&scene, owner)?["seen"], &new_owner.name))
+    })?;
 
-    // The next owner's front is dead behind its link, which nothing on that machine can notice.
-    scene.lab.wires().cut_off(&there.name, &["front"])?;
-    Baton::command(&scene.lab, &here, &["move", "--no-wait", GROUP, &there.name])?;
-    wait::until(LIMIT, "the former owner to miss the VIPs", || {
-        let group = told(&scene, 1 - owner)?;
+    // The next owner's client network fails beyond its link, so that node cannot detect the
+    // failure.
+    scene.lab.network_faults().cut_off(&new_owner.name, &["front"])?;
+    Baton::command(&scene.lab, &old_owner, &["move", "--no-wait", GROUP, &new_owner.name])?;
+    wait::until(TIMEOUT, "the former owner to miss the VIPs", || {
+        let group = group_status(&scene, 1 - owner)?;
         let wrong = group["seen"]["wrong"].as_array().is_some_and(|wrong| {
             wrong.iter().any(|w| w.as_str().is_some_and(|w| w == format!("no ARP or NDP reply for {VIP4}")))
         });
         Ok(wrong && group["warnings"].to_string().contains("clients may not reach web"))
     })?;
-    let record = wait::until_some(LIMIT, "the record of the move", || {
-        let records = records::of(&scene.lab, &there)?;
-        Ok(records.into_iter().find(|r| r.to.as_deref() == Some(&*there.name) && r.from.is_some()))
+    let record = wait::until_some(TIMEOUT, "the record of the move", || {
+        let records = records::of(&scene.lab, &new_owner)?;
+        Ok(records.into_iter().find(|r| r.to.as_deref() == Some(&*new_owner.name) && r.from.is_some()))
     })?;
     let text = record.render();
     ensure!(text.contains("VIP NOT reachable from another member") && text.contains("no ARP or NDP reply"), "{text}");
 
-    scene.lab.wires().heal()?;
-    wait::until(LIMIT, "the VIPs to be seen again", || Ok(well(&told(&scene, 1 - owner)?["seen"], &here.name)))?;
-    ensure!(scene.steady(LIMIT)? == 1 - owner);
+    scene.lab.network_faults().heal()?;
+    wait::until(TIMEOUT, "the VIPs to be seen again", || {
+        Ok(is_reachable(&group_status(&scene, 1 - owner)?["seen"], &old_owner.name))
+    })?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }
 
 #[test]
-fn an_arbiter_on_the_front_looks_when_no_node_is_left() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let spec = Spec { arbiter_asks: true, ..Spec::usual("arbiter-asks") };
-    let mut scene = Scene::new(spec, Box::new(usual()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+fn arbiter_probes_the_vips_when_no_other_node_is_left() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let spec = Spec { arbiter_probes: true, ..Spec::standard("arbiter-asks") };
+    let mut scene = Scene::new(spec, Box::new(default_agents()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.system.kill(owner)?;
-    let next = scene.served_by_another(owner, SERVED, LIMIT)?;
-    wait::until(LIMIT, "the arbiter to have looked", || {
-        let seen = &told(&scene, next)?["seen"];
+    let next = scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
+    wait::until(TIMEOUT, "the arbiter to have looked", || {
+        let seen = &group_status(&scene, next)?["seen"];
         Ok(seen["by"] == "arb" && seen["wrong"].as_array().is_some_and(Vec::is_empty))
     })
 }
 
 #[test]
-fn a_vip_that_a_stranger_claims_is_told_of_and_defended() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let spec = Spec { clients: 2, back_ends: 1, ..Spec::usual("defended") };
-    let mut scene = Scene::new(spec, Box::new(usual()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
-    let (node, client, stranger) =
-        (scene.lab.nodes[owner].clone(), scene.lab.clients[1].clone(), scene.lab.back_ends[0].clone());
-    let leads_to = |mac: &str| -> Result<bool> {
+fn address_conflict_is_reported_and_defended() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let spec = Spec { clients: 2, backends: 1, ..Spec::standard("defended") };
+    let mut scene = Scene::new(spec, Box::new(default_agents()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (node, client, other_host) =
+        (scene.lab.nodes[owner].clone(), scene.lab.clients[1].clone(), scene.lab.backends[0].clone());
+    let resolves_to = |mac: &str| -> Result<bool> {
         let all = Lab::vips().into_iter().map(|vip: IpAddr| ip(&client, &format!("neigh show {vip} dev front0")));
         Ok(all.collect::<Result<Vec<_>>>()?.iter().all(|known| known.contains(mac)))
     };
     for vip in Lab::vips() {
         client.ns.command("ping").args(["-c1", "-W5", &vip.to_string()]).output()?;
     }
-    ensure!(leads_to(&mac(&node))?, "the client does not know the owner");
-    insist(&stranger)?;
-    wait::until(LIMIT, "the claims to be told", || {
-        let group = told(&scene, owner)?;
+    ensure!(resolves_to(&mac(&node))?, "the client does not know the owner");
+    claim_repeatedly(&other_host)?;
+    wait::until(TIMEOUT, "the claims to be told", || {
+        let group = group_status(&scene, owner)?;
         let vips = group["vips"].as_array().context("the group has VIPs")?;
-        Ok(vips.iter().all(|vip| vip["claimed_by"]["mac"] == mac(&stranger).as_str()))
+        Ok(vips.iter().all(|vip| vip["claimed_by"]["mac"] == mac(&other_host).as_str()))
     })?;
-    wait::until(LIMIT, "the client to be led back", || leads_to(&mac(&node)))?;
-    ensure!(scene.steady(LIMIT)? == owner, "the group moved");
+    wait::until(TIMEOUT, "the client to be led back", || resolves_to(&mac(&node)))?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the group moved");
     Ok(())
 }
 
 #[test]
-fn a_group_is_given_up_to_a_stranger_where_that_is_the_policy() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let spec = Spec { back_ends: 1, ..Spec::usual("released") };
-    let agents = usual().placed_by("on_conflict = \"release\"\n");
+fn address_conflict_releases_the_group_under_the_release_policy() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let spec = Spec { backends: 1, ..Spec::standard("released") };
+    let agents = default_agents().with_group_settings("on_conflict = \"release\"\n");
     let mut scene = Scene::new(spec, Box::new(agents), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
-    let stranger = scene.lab.back_ends[0].clone();
-    claim(&stranger)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
+    let other_host = scene.lab.backends[0].clone();
+    claim(&other_host)?;
     thread::sleep(Duration::from_secs(1));
-    ensure!(scene.system.takeovers(&scene.lab)? == epoch, "it was given up for one claim");
-    claim(&stranger)?;
-    scene.served_by_another(owner, SERVED, LIMIT)?;
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "it was given up for one claim");
+    claim(&other_host)?;
+    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
     Ok(())
 }
 
 #[test]
-fn neighbours_that_never_learn_follow_a_virtual_mac() -> Result<()> {
+fn virtual_mac_works_with_static_neighbor_entries() -> Result<()> {
     const MAC: &str = "00:00:5e:00:01:33";
-    let _one = Exclusive::take()?;
-    let agents = usual().placed_by(&format!("virtual_mac = \"{MAC}\"\n"));
-    let mut scene = Scene::new(Spec::usual("virtual-mac"), Box::new(agents), MILLISECOND)?;
+    let _lock = Exclusive::take()?;
+    let agents = default_agents().with_group_settings(&format!("virtual_mac = \"{MAC}\"\n"));
+    let mut scene = Scene::new(Spec::standard("virtual-mac"), Box::new(agents), MILLISECOND)?;
     let client = scene.lab.client()?.clone();
     scene.probe6 = Some(Probe::start(&client.ns, VIP6.into(), MILLISECOND)?);
-    // The wire tells nodes apart by the address that they share here.
+    // The wire observer identifies nodes by MAC address, which they share here. Use the probes
+    // instead.
     let served = |scene: &mut Scene, before: Option<usize>| {
-        wait::until_some(LIMIT, "one node to serve both families, and the other to be ready", || {
-            let owner = scene.probe.steady_owner(SERVED);
-            let six = scene.probe6.as_ref().and_then(|probe| probe.steady_owner(SERVED));
+        wait::until_some(TIMEOUT, "one node to serve both families, and the other to be ready", || {
+            let owner = scene.probe.steady_owner(STEADY_WINDOW);
+            let six = scene.probe6.as_ref().and_then(|probe| probe.steady_owner(STEADY_WINDOW));
             let owner = owner.filter(|_| six == owner).map(usize::from).filter(|owner| Some(*owner) != before);
             Ok(owner.filter(|_| scene.system.ready(&scene.lab).unwrap_or(false)))
         })
@@ -198,18 +205,21 @@ fn neighbours_that_never_learn_follow_a_virtual_mac() -> Result<()> {
     }
 
     scene.system.kill(first)?;
-    scene.served_by_another(first, SERVED, LIMIT)?;
+    scene.wait_for_other_owner(first, STEADY_WINDOW, TIMEOUT)?;
     scene.system.start(&scene.lab)?;
     let second = served(&mut scene, Some(first))?;
     let (from, nodes) = (clock::now(), scene.lab.nodes.clone());
     Baton::command(&scene.lab, &nodes[second], &["move", GROUP, &nodes[first].name])?;
     served(&mut scene, Some(second))?;
     let to = clock::now();
-    let report = scene.probe.report(from, to - SERVED);
-    ensure!(report.lost == 0 || scene.stall.worst(from, to) > super::EXCUSES, "the move lost answers: {report:?}");
+    let report = scene.probe.report(from, to - STEADY_WINDOW);
+    ensure!(
+        report.lost == 0 || scene.stall.worst(from, to) > super::STALL_THRESHOLD,
+        "the move lost answers: {report:?}"
+    );
 
-    wait::until(LIMIT, "another machine to have seen the address", || {
-        let seen = &told(&scene, first)?["seen"];
+    wait::until(TIMEOUT, "another machine to have seen the address", || {
+        let seen = &group_status(&scene, first)?["seen"];
         Ok(seen["by"] == nodes[second].name.as_str() && seen["wrong"].as_array().is_some_and(Vec::is_empty))
     })?;
     Ok(())

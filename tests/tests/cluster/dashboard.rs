@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use baton_lab::{lock::Exclusive, process::Proc, scene::Scene, topology::Spec, wait};
 use serde_json::Value;
 
-use super::{LIMIT, MILLISECOND, usual};
+use super::{MILLISECOND, TIMEOUT, default_agents};
 
 const DASHBOARD: &str = include_str!("../../../config/grafana.json");
 const RULES: &str = include_str!("../../../config/alerts.yml");
@@ -34,16 +34,16 @@ fn queries() -> Result<Vec<String>> {
 
 #[test]
 fn prometheus_answers_each_query_of_the_dashboard() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("dashboard"), Box::new(usual()), 5 * MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = Scene::new(Spec::standard("dashboard"), Box::new(default_agents()), 5 * MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (lab, ns) = (&scene.lab, &scene.lab.nodes[owner].ns);
-    let (file, data) = (lab.home().path().join("prometheus.yml"), lab.home().path().join("prometheus"));
+    let (file, data) = (lab.dir().path().join("prometheus.yml"), lab.dir().path().join("prometheus"));
     fs::write(&file, SCRAPE)?;
     fs::write(file.with_file_name("alerts.yml"), RULES)?;
     let mut command = Command::new("prometheus");
     command.arg("--config.file").arg(file).arg("--storage.tsdb.path").arg(data);
-    let server = Proc::spawn(lab.home(), ns, "prometheus", {
+    let server = Proc::spawn(lab.dir(), ns, "prometheus", {
         command.arg("--web.listen-address=127.0.0.1:9090");
         command
     })?;
@@ -52,13 +52,14 @@ fn prometheus_answers_each_query_of_the_dashboard() -> Result<()> {
     for query in queries {
         // No alert fires here, so the alert query only has to be valid.
         let may_be_empty = query.contains("ALERTS");
-        let mut said = String::new();
-        let answered = wait::until(LIMIT, "an answer", || {
+        let mut last_output = String::new();
+        let answered = wait::until(TIMEOUT, "an answer", || {
             let output = ns.command("promtool").args(["query", "instant", "http://127.0.0.1:9090", &query]).output()?;
-            said = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            last_output =
+                format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             Ok(output.status.success() && (may_be_empty || !output.stdout.trim_ascii().is_empty()))
         });
-        answered.with_context(|| format!("{query}\n{said}\n{}", server.output()))?;
+        answered.with_context(|| format!("{query}\n{last_output}\n{}", server.output()))?;
     }
     Ok(())
 }

@@ -12,12 +12,15 @@ use baton_lab::{
     trial::Fault,
     wait,
 };
-use baton_telemetry::{event::Event, notice::Happened, record::Record};
+use baton_telemetry::{event::Event, notice::NoticeKind, record::FailoverRecord};
 
-use super::{EXCUSES, LIMIT, MILLISECOND, SERVED, nobody_answers, on_record, scene, serves, usual};
+use super::{
+    MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, assert_not_served, default_agents, scene, wait_for_events,
+    wait_until_serving,
+};
 
 /// The allowed difference between a reported downtime and the client's longest gap.
-const TOLERANCE: u64 = 2 * EXCUSES;
+const TOLERANCE: u64 = 2 * STALL_THRESHOLD;
 
 /// Fails on a node that has an interface named `sick`.
 const CHECK: &str = r#"
@@ -35,11 +38,11 @@ fn events(scene: &Scene, machine: &Machine, scope: &str) -> Result<Vec<Event>> {
 }
 
 /// Waits for a member's record of a change that gave the group to a node and ended an outage, or had none.
-fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<Record> {
-    wait::until_some(LIMIT, &format!("a record with a downtime on {}", machine.name), || {
+fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<FailoverRecord> {
+    wait::until_some(TIMEOUT, &format!("a record with a downtime on {}", machine.name), || {
         let events = events(scene, machine, "--local")?;
         let last = events.iter().rev().filter_map(Event::failover).find(|record| record.group.is_some());
-        let is_final = |record: &&Record| record.downtime_ns.is_some() && !record.ongoing;
+        let is_final = |record: &&FailoverRecord| record.downtime_ns.is_some() && !record.ongoing;
         Ok(last.filter(is_final).filter(|record| record.to.as_ref() == Some(&scene.lab.nodes[owner].name)).cloned())
     })
 }
@@ -47,8 +50,8 @@ fn record(scene: &Scene, machine: &Machine, owner: usize) -> Result<Record> {
 /// The client's longest time without a response since `from`.
 fn gap_since(scene: &Scene, from: u64) -> u64 {
     let to = clock::now();
-    // The last responses may still be on their way.
-    thread::sleep(Duration::from_nanos(SERVED));
+    // The last responses may still be in flight.
+    thread::sleep(Duration::from_nanos(STEADY_WINDOW));
     scene.probe.report(from, to).gap_ns
 }
 
@@ -61,12 +64,12 @@ fn matches_client(downtime: Option<u64>, gap: u64) -> Result<()> {
 
 #[test]
 fn a_move_has_no_downtime_and_one_identity_on_all_members() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("downtime-move", usual())?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("downtime-move", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, target, from) = (&scene.lab.nodes[owner], 1 - owner, clock::now());
     Baton::move_group(&scene.lab, node, &[GROUP, &scene.lab.nodes[target].name])?;
-    serves(&scene, target)?;
+    wait_until_serving(&scene, target)?;
     matches_client(Some(0), gap_since(&scene, from))?;
 
     let id = record(&scene, node, target)?.id();
@@ -77,19 +80,20 @@ fn a_move_has_no_downtime_and_one_identity_on_all_members() -> Result<()> {
         ensure!(by_operator, "{record:?}");
     }
     let merged = events(&scene, node, "--cluster")?;
-    let copies: Vec<&Record> = merged.iter().filter_map(Event::failover).filter(|record| record.id() == id).collect();
+    let copies: Vec<&FailoverRecord> =
+        merged.iter().filter_map(Event::failover).filter(|record| record.id() == id).collect();
     ensure!(copies.len() == 1 && copies[0].recorded_by == scene.lab.nodes[target].name, "{copies:?}");
     Ok(())
 }
 
 #[test]
 fn a_crash_counts_from_the_last_heartbeat_and_the_dead_member_is_named() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("downtime-crash", usual())?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("downtime-crash", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let from = clock::now();
     Fault::CutOff.apply(&mut scene, owner)?;
-    serves(&scene, 1 - owner)?;
+    wait_until_serving(&scene, 1 - owner)?;
     let gap = gap_since(&scene, from);
 
     let (dead, survivor) = (&scene.lab.nodes[owner].name, &scene.lab.nodes[1 - owner]);
@@ -99,7 +103,7 @@ fn a_crash_counts_from_the_last_heartbeat_and_the_dead_member_is_named() -> Resu
         ensure!(record.id() == id, "{record:?}");
         matches_client(record.downtime_ns, gap)?;
     }
-    let output = Baton::order(&scene.lab, survivor, &["events"])?.output()?;
+    let output = Baton::build_command(&scene.lab, survivor, &["events"])?.output()?;
     let warning = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success() && warning.contains(&format!("events of {dead} are missing")), "{warning}");
     Ok(())
@@ -107,16 +111,16 @@ fn a_crash_counts_from_the_last_heartbeat_and_the_dead_member_is_named() -> Resu
 
 #[test]
 fn a_failed_resource_counts_until_another_node_serves() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("downtime-check", usual().with_resources(CHECK))?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("downtime-check", default_agents().with_resources(CHECK))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, standby, from) = (&scene.lab.nodes[owner], &scene.lab.nodes[1 - owner], clock::now());
     standby.ns.ip("link add name sick type bridge\n")?;
-    on_record(&scene, 1 - owner, &[&format!("health check {GROUP}/alive failed on {}", standby.name)])?;
+    wait_for_events(&scene, 1 - owner, &[&format!("health check {GROUP}/alive failed on {}", standby.name)])?;
     node.ns.ip("link add name sick type bridge\n")?;
-    nobody_answers(&scene)?;
+    assert_not_served(&scene)?;
     standby.ns.ip("link delete sick\n")?;
-    serves(&scene, 1 - owner)?;
+    wait_until_serving(&scene, 1 - owner)?;
     let gap = gap_since(&scene, from);
 
     for member in scene.lab.voters() {
@@ -130,30 +134,31 @@ fn a_failed_resource_counts_until_another_node_serves() -> Result<()> {
 
 #[test]
 fn a_loss_of_quorum_is_recorded_with_its_downtime() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("downtime-quorum", usual())?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("downtime-quorum", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, from) = (scene.lab.nodes[owner].clone(), clock::now());
     for member in scene.lab.voters().filter(|member| member.name != node.name) {
-        scene.lab.wires().cut_off(&member.name, &scene.lab.backplanes())?;
+        scene.lab.network_faults().cut_off(&member.name, &scene.lab.backplanes())?;
     }
-    nobody_answers(&scene)?;
-    scene.lab.wires().heal()?;
-    scene.steady(LIMIT)?;
+    assert_not_served(&scene)?;
+    scene.lab.network_faults().heal()?;
+    scene.wait_until_steady(TIMEOUT)?;
     let gap = gap_since(&scene, from);
 
-    // The group may resume on its owner or fail over, so either kind of event may have the figure.
+    // The group may resume on its owner or fail over, so either kind of event may have the
+    // downtime.
     let downtime = |event: &Event| match event {
         Event::Notice(notice) => notice.downtime_ns,
         Event::Failover(record) => record.downtime_ns.filter(|_| !record.ongoing),
     };
-    let longest = wait::until_some(LIMIT, "the outage to be recorded", || {
+    let longest = wait::until_some(TIMEOUT, "the outage to be recorded", || {
         Ok(events(&scene, &node, "--local")?.iter().filter_map(downtime).max().filter(|nanos| *nanos > TOLERANCE))
     })?;
     matches_client(Some(longest), gap)?;
     let events = events(&scene, &node, "--local")?;
-    for what in [Happened::QuorumLost, Happened::QuorumRestored] {
-        let is_recorded = events.iter().any(|event| matches!(event, Event::Notice(notice) if notice.what == what));
+    for what in [NoticeKind::QuorumLost, NoticeKind::QuorumRestored] {
+        let is_recorded = events.iter().any(|event| matches!(event, Event::Notice(notice) if notice.kind == what));
         ensure!(is_recorded, "{what:?} is missing: {events:?}");
     }
     Ok(())

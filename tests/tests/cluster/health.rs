@@ -1,4 +1,5 @@
-//! Health checks fail over at once, and the node recovers by itself.
+//! Tests that a failed health check causes an immediate failover, and that the node recovers
+//! automatically.
 
 use anyhow::{Result, ensure};
 use baton_lab::{
@@ -7,9 +8,9 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, scene, serves, usual};
+use super::{TIMEOUT, default_agents, scene, wait_until_serving};
 
-/// The lab has one file system, so the interface `sick` stands for a node's own condition.
+/// The nodes share one filesystem, so the check fails on a node that has an interface named `sick`.
 const CHECK: &str = r#"
 [[group.resource]]
 name = "alive"
@@ -21,23 +22,23 @@ rise = 2
 "#;
 
 fn fails_over_and_recovers(scope: &str) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut scene =
-        scene(&format!("health-{scope}"), usual().with_resources(&format!("{CHECK}scope = \"{scope}\"\n")))?;
-    let owner = scene.steady(LIMIT)?;
+        scene(&format!("health-{scope}"), default_agents().with_resources(&format!("{CHECK}scope = \"{scope}\"\n")))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let node = scene.lab.nodes[owner].clone();
     node.ns.ip("link add name sick type bridge\n")?;
-    serves(&scene, 1 - owner)?;
+    wait_until_serving(&scene, 1 - owner)?;
     let events = Baton::command(&scene.lab, &node, &["events", "--local"])?;
     ensure!(!events.contains("was restarted on"), "the check was restarted in place:\n{events}");
     ensure!(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_err());
 
     // No `group cleanup` is needed.
     node.ns.ip("link delete sick\n")?;
-    wait::until(LIMIT, "the node to be eligible", || {
+    wait::until(TIMEOUT, "the node to be eligible", || {
         Ok(Baton::command(&scene.lab, &node, &["move", GROUP, &node.name]).is_ok())
     })?;
-    serves(&scene, owner)
+    wait_until_serving(&scene, owner)
 }
 
 #[test]

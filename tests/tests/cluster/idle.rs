@@ -1,4 +1,4 @@
-//! A cluster in which nothing happens: its cores sleep while the heartbeats go on.
+//! Tests an idle cluster, in which the core threads sleep while heartbeats continue.
 
 use std::{thread, time::Duration};
 
@@ -10,26 +10,27 @@ use baton_lab::{
 };
 use serde_json::{Value, json};
 
-use super::{LIMIT, MILLISECOND, hasty, scene};
+use super::{MILLISECOND, TIMEOUT, scene, short_lease_agents};
 
-/// Longer than a hold: all that a core saw before is out of date then.
-const UNDISTURBED: Duration = Duration::from_millis(170);
-/// After a longer stall a node may rightly be unheard.
-const CALM: u64 = 50 * MILLISECOND;
+/// This is longer than a hold, so the heartbeats that the core last saw are outdated afterward.
+const IDLE_TIME: Duration = Duration::from_millis(170);
+/// After a longer stall of the machine, a node may legitimately be considered unreachable.
+const STALL_MAX: u64 = 50 * MILLISECOND;
 
 #[test]
-fn an_order_that_wakes_an_agent_is_judged_by_the_newest_heartbeats() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("idle", hasty())?;
+fn request_to_an_idle_agent_is_validated_with_the_latest_heartbeats() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("idle", short_lease_agents())?;
     for _ in 0..10 {
-        let owner = scene.steady(LIMIT)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
         let (here, to) = (&scene.lab.nodes[owner], &scene.lab.nodes[1 - owner]);
         let from = clock::now();
-        thread::sleep(UNDISTURBED);
-        // Not by the command line, which asks for the status first.
-        let order = json!({"request": "move", "group": GROUP, "node": to.name, "dry_run": true});
-        let answer: Value = Baton::ask(&scene.lab, here, &order)?;
-        ensure!(answer["response"] != "error" || scene.stall.worst(from, clock::now()) > CALM, "{answer}");
+        thread::sleep(IDLE_TIME);
+        // Use the control socket directly, because the CLI would wake the core with a status query
+        // first.
+        let request = json!({"request": "move", "group": GROUP, "node": to.name, "dry_run": true});
+        let response: Value = Baton::request(&scene.lab, here, &request)?;
+        ensure!(response["response"] != "error" || scene.stall.worst(from, clock::now()) > STALL_MAX, "{response}");
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use baton_lab::{
 use etherparse::{PacketBuilder, SlicedPacket, TransportSlice};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{LIMIT, MILLISECOND, usual};
+use super::{MILLISECOND, TIMEOUT, default_agents};
 
 const PORT: u16 = 7012;
 
@@ -85,48 +85,48 @@ impl Tunnel {
 }
 
 /// Waits until the gate's programs are attached to an interface.
-fn gated(scene: &Scene, node: &Machine, interface: &'static str) -> Result<()> {
+fn wait_for_gate(scene: &Scene, node: &Machine, interface: &'static str) -> Result<()> {
     let index = node
         .ns
         .run(move || baton_netlink::link::by_name(&mut baton_netlink::RequestSocket::open()?, interface))??
         .index;
     let pins =
         Baton::bpffs(&scene.lab, node).join(format!("baton/lab-{}/v{}", node.name, baton_ebpf::layout::LAYOUT_VERSION));
-    wait::until(LIMIT, "the gate on the new interface", || {
+    wait::until(TIMEOUT, "the gate on the new interface", || {
         Ok(pins.join(format!("link_tunnel_ingress_{index}")).exists())
     })
 }
 
 #[test]
 fn a_former_owner_accepts_no_connection_through_a_tunnel() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec::usual("tunnels"))?;
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec::standard("tunnels"))?;
     let node = lab.nodes[0].clone();
     let _server = node.ns.run(|| TcpListener::bind(("::", PORT)))??;
     let early = Tunnel::create(&node, 1)?;
-    let mut scene = Scene::around(lab, Box::new(usual().draining_for(30)), MILLISECOND)?;
-    if scene.steady(LIMIT)? != 0 {
+    let mut scene = Scene::in_lab(lab, Box::new(default_agents().with_drain_timeout(30)), MILLISECOND)?;
+    if scene.wait_until_steady(TIMEOUT)? != 0 {
         Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
     }
     let mut tunnels = [early, Tunnel::create(&node, 2)?];
-    gated(&scene, &node, "vpn2")?;
+    wait_for_gate(&scene, &node, "vpn2")?;
     let mut accepted = || -> Result<Vec<bool>> {
         let each = tunnels.iter_mut().flat_map(|tunnel| [tunnel.accepts(VIP4.into()), tunnel.accepts(VIP6.into())]);
         each.collect()
     };
-    wait::until(LIMIT, "the owner to serve its tunnels", || Ok(accepted()? == [true; 4]))?;
+    wait::until(TIMEOUT, "the owner to serve its tunnels", || Ok(accepted()? == [true; 4]))?;
 
     // The probe's flow keeps the drain open, and the VIP stays on the old owner's loopback interface.
     Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &scene.lab.nodes[1].name])?;
     let seen = accepted()?;
     ensure_safe!(seen == [false; 4], "a draining node accepted new connections: {seen:?}");
     Baton::move_group(&scene.lab, &node, &["--no-drain", GROUP, &node.name])?;
-    wait::until(LIMIT, "the owner to serve its tunnels again", || Ok(accepted()? == [true; 4]))?;
+    wait::until(TIMEOUT, "the owner to serve its tunnels again", || Ok(accepted()? == [true; 4]))?;
 
     // The probe's flow still drains on the other node, so its answers do not show that the failover has happened.
     scene.system.kill(0)?;
     let other = &scene.lab.nodes[1];
-    wait::until(LIMIT, "the other node to own the group", || {
+    wait::until(TIMEOUT, "the other node to own the group", || {
         Ok(Baton::status(&scene.lab, other)?.is_some_and(|status| status["groups"][0]["owner"] == *other.name))
     })?;
     let seen = accepted()?;

@@ -1,5 +1,5 @@
-//! The cluster's key is changed while the cluster serves: no client notices, no step can be taken too early, and the old key is worth
-//! nothing in the end.
+//! Tests key rotation in a serving cluster. Clients are not affected, no step can be taken too
+//! early, and the old key is no longer accepted at the end.
 
 use std::fs;
 
@@ -8,12 +8,12 @@ use baton_lab::{baton::Baton, lock::Exclusive, scene::Scene, topology::Machine, 
 use rustix::process::Signal;
 
 use super::{
-    LIMIT,
-    restart::{both_probed, comes_up, incarnation, unnoticed},
-    scene, serves, usual, warned,
+    TIMEOUT, default_agents,
+    restart::{assert_hitless_restart, incarnation, wait_for_new_agent, with_ipv6_probe},
+    scene, wait_for_warning, wait_until_serving,
 };
 
-/// The fingerprints that a machine's agent tells of another one, or of itself.
+/// Returns the fingerprints of the keys that a member uses.
 fn keys(scene: &Scene, of: &Machine) -> Result<Vec<String>> {
     let status = Baton::status(&scene.lab, of)?;
     let voters = status.as_ref().and_then(|s| s["voters"].as_array()).into_iter().flatten();
@@ -22,15 +22,15 @@ fn keys(scene: &Scene, of: &Machine) -> Result<Vec<String>> {
 }
 
 #[test]
-fn the_key_changes_while_the_cluster_serves() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = both_probed(scene("keys", usual())?)?;
-    scene.steady(LIMIT)?;
+fn key_rotation_does_not_interrupt_service() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = with_ipv6_probe(scene("keys", default_agents())?)?;
+    scene.wait_until_steady(TIMEOUT)?;
     let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
     let first = &machines[0];
     let old = keys(&scene, first)?;
     ensure!(old.len() == 1, "{old:?}");
-    // All machines of the lab read the same file, each when it is reloaded.
+    // All members share one key file, and each reads it when it is reloaded.
     for (step, then, early) in [("add", "switch", true), ("switch", "retire", true), ("retire", "add", false)] {
         Baton::command(&scene.lab, first, &["key", step])?;
         for (voter, machine) in machines.iter().enumerate() {
@@ -39,15 +39,15 @@ fn the_key_changes_while_the_cluster_serves() -> Result<()> {
                 let why = refused.err().map(|error| format!("{error:#}")).unwrap_or_default();
                 ensure!(why.contains("key list"), "`key {then}` before {} knew of `key {step}`: {why:?}", machine.name);
             }
-            unnoticed(&mut scene, machine, |scene| {
+            assert_hitless_restart(&mut scene, machine, |scene| {
                 let before = incarnation(scene, machine)?;
                 scene.system.process(voter).expect("its agent runs").signal(Signal::HUP)?;
-                comes_up(scene, machine, before)
+                wait_for_new_agent(scene, machine, before)
             })?;
         }
-        // What the others say of their keys arrives with their next reports.
+        // The other members report their keys with their next reports.
         let count = if early { 2 } else { 1 };
-        wait::until(LIMIT, "all machines to say so", || {
+        wait::until(TIMEOUT, "all machines to say so", || {
             let table = Baton::command(&scene.lab, first, &["key", "list"])?;
             let same = machines.iter().map(|m| keys(&scene, m)).collect::<Result<Vec<_>>>()?;
             Ok(!table.contains("different") && same.iter().all(|k| k.len() == count && *k == same[0]))
@@ -59,39 +59,40 @@ fn the_key_changes_while_the_cluster_serves() -> Result<()> {
 }
 
 #[test]
-fn a_machine_with_another_key_or_of_another_cluster_is_refused_and_told() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("strangers", usual())?;
-    let owner = scene.steady(LIMIT)?;
+fn member_with_a_wrong_key_or_cluster_name_is_rejected_and_reported() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("strangers", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
-    let (standby, told_by) = (&machines[1 - owner], &machines[owner]);
-    let key = Baton::folder(&scene.lab, standby).join("other.key");
+    let (standby, reporter) = (&machines[1 - owner], &machines[owner]);
+    let key = Baton::dir(&scene.lab, standby).join("other.key");
     let key = key.to_str().context("a path that is text")?;
     Baton::command(&scene.lab, standby, &["keygen", key])?;
-    let mistakes = [
+    let misconfigurations = [
         ("key_file = \"", format!("key_file = \"{key}\" # "), "heartbeats with an invalid signature"),
         ("name = \"lab\"", "name = \"elsewhere\"".to_owned(), "heartbeats from another cluster"),
     ];
-    for (right, wrong, words) in mistakes {
+    for (right, wrong, warning) in misconfigurations {
         scene.system.kill(1 - owner)?;
         Baton::edit_one(&scene.lab, standby, right, &wrong)?;
-        // Its log is of the cluster that it knows.
-        let data = Baton::data(&scene.lab, standby);
+        // Move the Raft log aside, because it belongs to the original cluster.
+        let data = Baton::data_dir(&scene.lab, standby);
         let kept = data.with_extension("kept");
         fs::rename(&data, &kept)?;
         fs::create_dir(&data)?;
         scene.system.start(&scene.lab)?;
-        warned(&scene, told_by, words)?;
-        serves(&scene, owner)?;
+        wait_for_warning(&scene, reporter, warning)?;
+        wait_until_serving(&scene, owner)?;
         scene.system.kill(1 - owner)?;
         fs::remove_dir_all(&data)?;
         fs::rename(&kept, &data)?;
         Baton::edit_one(&scene.lab, standby, &wrong, right)?;
-        // The programs of the other cluster are on its devices still, as docs/troubleshooting/messages.md says: a reboot takes them away.
+        // The BPF programs of the other cluster are still attached (see
+        // docs/troubleshooting/messages.md). Remove them, as a reboot would.
         let pins = Baton::bpffs(&scene.lab, standby).join("baton");
         fs::remove_dir_all(pins)?;
         scene.system.start(&scene.lab)?;
-        ensure!(scene.steady(LIMIT)? == owner);
+        ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
     }
     Ok(())
 }

@@ -17,17 +17,19 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, STAYS, keeps_serving, scene, usual, warned};
+use super::{
+    MILLISECOND, QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, assert_keeps_serving, default_agents, scene, wait_for_warning,
+};
 
 /// The arbiter stalls more often than once per hold, as a small and busy virtual machine does.
 fn fails_over_despite_stalls(name: &str, fault: impl FnOnce(&mut Scene, usize) -> Result<()>) -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene(name, usual())?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene(name, default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let arbiter = scene.system.arbiter_process().context("it runs")?.pid();
     let _stalls = Periodic::stall(arbiter, Duration::from_millis(40), Duration::from_millis(500))?;
     fault(&mut scene, owner)?;
-    scene.served_by_another(owner, SERVED, LIMIT).map(drop)
+    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).map(drop)
 }
 
 #[test]
@@ -37,23 +39,23 @@ fn a_voter_that_stalls_regularly_does_not_block_the_failover_of_a_dead_owner() -
 
 #[test]
 fn a_voter_that_stalls_regularly_does_not_block_the_failover_of_a_hung_owner() -> Result<()> {
-    fails_over_despite_stalls("stalls-hung", |scene, owner| scene.system.wedge(&scene.lab, owner))
+    fails_over_despite_stalls("stalls-hung", |scene, owner| scene.system.hang(&scene.lab, owner))
 }
 
 #[test]
 fn dead_machines_do_not_starve_the_heartbeats_to_living_ones() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let baton = Baton::new(Profile::custom(Duration::from_millis(5), Duration::from_millis(600)), gates::INSPECT);
-    let spec = Spec { nodes: 3, spare: true, backplanes: 1, ..Spec::usual("dead-peers") };
+    let spec = Spec { nodes: 3, spare: true, backplanes: 1, ..Spec::standard("dead-peers") };
     let mut scene = Scene::new(spec, Box::new(baton), 5 * MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let oracles = Oracles::start(&scene.lab)?;
     let voters: Vec<Machine> = scene.lab.voters().cloned().collect();
     for dead in [(owner + 1) % 3, 4] {
-        scene.lab.wires().cut_off(&voters[dead].name, &scene.lab.backplanes())?;
+        scene.lab.network_faults().cut_off(&voters[dead].name, &scene.lab.backplanes())?;
         scene.system.kill(dead)?;
     }
-    // The neighbour entries would expire after a minute. From then on, datagrams wait for ARP.
+    // The neighbor entries would expire after a minute. From then on, datagrams wait for ARP.
     let from = clock::now();
     voters[owner].ns.ip("neigh flush dev bp0")?;
     thread::sleep(Duration::from_secs(10));
@@ -68,9 +70,9 @@ fn dead_machines_do_not_starve_the_heartbeats_to_living_ones() -> Result<()> {
 }
 
 /// Waits until the at-risk metric of every voter has this value.
-pub(super) fn at_risk_everywhere(scene: &Scene, expected: bool) -> Result<()> {
+pub(super) fn wait_for_at_risk_metric(scene: &Scene, expected: bool) -> Result<()> {
     scene.lab.voters().try_for_each(|machine| {
-        wait::until(LIMIT, &format!("at_risk={expected} on {}", machine.name), || {
+        wait::until(TIMEOUT, &format!("at_risk={expected} on {}", machine.name), || {
             Ok((Scrape::of(machine)?.sum("baton_group_at_risk", "") > 0.0) == expected)
         })
     })
@@ -78,50 +80,50 @@ pub(super) fn at_risk_everywhere(scene: &Scene, expected: bool) -> Result<()> {
 
 #[test]
 fn every_voter_reports_a_standby_whose_firewall_blocks_the_backplane() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("blocked-standby", usual())?;
-    let standby = scene.lab.nodes.clone().swap_remove(1 - scene.steady(LIMIT)?);
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("blocked-standby", default_agents())?;
+    let standby = scene.lab.nodes.clone().swap_remove(1 - scene.wait_until_steady(TIMEOUT)?);
     let arbiter = &scene.lab.arbiter.as_ref().context("an arbiter")?.backplane;
     // The second rule leaves the owner connected to both, so only their reports reveal the problem.
     for rule in ["iifname \"bp*\" drop".to_owned(), format!("ip saddr {{ {}, {} }} drop", arbiter[0], arbiter[1])] {
-        at_risk_everywhere(&scene, false)?;
+        wait_for_at_risk_metric(&scene, false)?;
         let table = format!("table inet t {{\nchain input {{\ntype filter hook input priority 0;\n{rule}\n}}\n}}\n");
-        standby.ns.feed("nft", &["-f", "-"], &table)?;
-        at_risk_everywhere(&scene, true)?;
+        standby.ns.run_with_input("nft", &["-f", "-"], &table)?;
+        wait_for_at_risk_metric(&scene, true)?;
         for machine in scene.lab.voters() {
-            warned(&scene, machine, "a failure of ")?;
+            wait_for_warning(&scene, machine, "a failure of ")?;
         }
-        standby.ns.feed("nft", &["-f", "-"], "delete table inet t\n")?;
+        standby.ns.run_with_input("nft", &["-f", "-"], "delete table inet t\n")?;
     }
-    at_risk_everywhere(&scene, false)
+    wait_for_at_risk_metric(&scene, false)
 }
 
 #[test]
 fn a_node_whose_configuration_differs_takes_over_the_vips_that_all_agree_on() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("last-choice", usual())?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("last-choice", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let standby = scene.lab.nodes[1 - owner].clone();
     let added = "[[group.vip]]\naddress = \"192.0.2.101/24\"\ndevice = \"front0\"\n[[group.vip]]";
     Baton::edit_one(&scene.lab, &standby, "[[group.vip]]", added)?;
     Baton::command(&scene.lab, &standby, &["restart"])?;
-    warned(&scene, &scene.lab.nodes[owner], "configuration mismatch with")?;
+    wait_for_warning(&scene, &scene.lab.nodes[owner], "configuration mismatch with")?;
     scene.system.kill(owner)?;
-    scene.served_by_another(owner, SERVED, LIMIT)?;
-    keeps_serving(&scene, 1 - owner, STAYS)
+    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
+    assert_keeps_serving(&scene, 1 - owner, QUIET_PERIOD)
 }
 
 #[test]
 fn a_full_data_directory_is_reported_until_there_is_space() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec::usual("disk-space"))?;
-    let _disks = Disk::under_logs(&lab)?;
-    let mut scene = Scene::around(lab, Box::new(usual()), MILLISECOND)?;
-    let standby = scene.lab.nodes.clone().swap_remove(1 - scene.steady(LIMIT)?);
-    let filler = disk::fill(&Baton::data(&scene.lab, &standby))?;
-    warned(&scene, &standby, "free disk space")?;
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec::standard("disk-space"))?;
+    let _disks = Disk::for_raft_logs(&lab)?;
+    let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
+    let standby = scene.lab.nodes.clone().swap_remove(1 - scene.wait_until_steady(TIMEOUT)?);
+    let filler = disk::fill(&Baton::data_dir(&scene.lab, &standby))?;
+    wait_for_warning(&scene, &standby, "free disk space")?;
     fs::remove_file(filler)?;
-    wait::until(LIMIT, "the warning to end", || {
+    wait::until(TIMEOUT, "the warning to end", || {
         Ok(Baton::status(&scene.lab, &standby)?.is_some_and(|status| !status.to_string().contains("free disk space")))
     })
 }

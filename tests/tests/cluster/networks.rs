@@ -1,4 +1,4 @@
-//! Backplanes that are full of storage traffic, that lose packets, and that are dead.
+//! Tests backplanes that are saturated by storage traffic, lose packets or fail.
 
 use std::{
     net::{Ipv4Addr, UdpSocket},
@@ -19,14 +19,15 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, fail_over, scene, usual, voters::unnoticed};
+use super::{MILLISECOND, TIMEOUT, default_agents, fail_over, membership::assert_hitless, scene};
 
-/// Longer than a busy machine stands still, and shorter than the queues of full links.
+/// The lease is longer than the stalls of a busy machine, and shorter than the queuing delay of a
+/// saturated link.
 const LEASE: Duration = Duration::from_millis(400);
-/// Many leases.
-const LASTS: Duration = Duration::from_secs(5);
+/// The fault lasts for many leases.
+const FAULT_DURATION: Duration = Duration::from_secs(5);
 
-/// How long a datagram without priority takes from one machine to the other; `None` if it was dropped.
+/// Measures the one-way delay of a datagram without priority. Returns `None` if it was dropped.
 fn delay(from: &Machine, to: &Machine) -> Result<Option<Duration>> {
     let socket = |ns: &NetNs, address: Ipv4Addr| ns.run(move || UdpSocket::bind((address, 0)))?.context("a socket");
     let (sender, receiver) = (socket(&from.ns, from.backplane[0])?, socket(&to.ns, to.backplane[0])?);
@@ -36,68 +37,71 @@ fn delay(from: &Machine, to: &Machine) -> Result<Option<Duration>> {
     Ok(receiver.recv(&mut [0; 8]).is_ok().then(|| began.elapsed()))
 }
 
-/// The owner serves on for a while, and no client loses an answer.
-fn goes_on(scene: &mut Scene, owner: usize, epoch: u64) -> Result<()> {
-    unnoticed(scene, "the state of the backplane", |_| {
-        thread::sleep(LASTS);
+/// Checks that the owner keeps serving for [`FAULT_DURATION`] and that no probe is lost.
+fn assert_owner_keeps_serving(scene: &mut Scene, owner: usize, epoch: u64) -> Result<()> {
+    assert_hitless(scene, "the state of the backplane", |_| {
+        thread::sleep(FAULT_DURATION);
         Ok(())
     })?;
-    ensure!(scene.steady(LIMIT)? == owner && scene.system.takeovers(&scene.lab)? == epoch, "the owner changed");
+    ensure!(
+        scene.wait_until_steady(TIMEOUT)? == owner && scene.system.failover_count(&scene.lab)? == epoch,
+        "the owner changed"
+    );
     Ok(())
 }
 
 #[test]
-fn a_backplane_full_of_storage_traffic_costs_no_lease() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn saturated_backplane_does_not_expire_the_lease() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let agents = Baton::new(Profile::custom(Duration::from_millis(20), LEASE), gates::INSPECT);
     let mut scene = scene("saturated", agents)?;
-    let owner = scene.steady(LIMIT)?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
     let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
     let storage = Saturated::start(&scene.lab)?;
-    wait::until(LIMIT, "queues longer than a lease", || {
+    wait::until(TIMEOUT, "queues longer than a lease", || {
         Ok(delay(&machines[0], &machines[1])?.is_none_or(|d| d > LEASE))
     })?;
 
-    goes_on(&mut scene, owner, epoch)?;
+    assert_owner_keeps_serving(&mut scene, owner, epoch)?;
     fail_over(&mut scene, Fault::Kill)?;
     drop(storage);
     Ok(())
 }
 
 #[test]
-fn a_dead_backplane_is_survived_where_the_front_carries_heartbeats() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut lab = Lab::new(Spec { arbiter_asks: true, ..Spec::usual("front-beats") })?;
+fn heartbeats_on_the_client_network_survive_a_backplane_failure() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut lab = Lab::new(Spec { arbiter_probes: true, ..Spec::standard("front-beats") })?;
     for machine in lab.nodes.iter_mut().chain(&mut lab.arbiter) {
-        let (front, _) = machine.front.context("every voter stands on the front")?;
+        let (front, _) = machine.client_addresses.context("every voter stands on the front")?;
         machine.backplane.push(front);
     }
-    let mut scene = Scene::around(lab, Box::new(usual()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
+    let mut scene = Scene::in_lab(lab, Box::new(default_agents()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
     for machine in scene.lab.voters() {
-        scene.lab.wires().cut_off(&machine.name, &scene.lab.backplanes())?;
+        scene.lab.network_faults().cut_off(&machine.name, &scene.lab.backplanes())?;
     }
-    goes_on(&mut scene, owner, epoch)?;
+    assert_owner_keeps_serving(&mut scene, owner, epoch)?;
     fail_over(&mut scene, Fault::Kill)?;
     Ok(())
 }
 
 #[test]
-fn a_link_that_loses_heartbeats_is_said_and_steered_packets_take_another() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("lossy", usual())?;
-    let owner = scene.steady(LIMIT)?;
+fn lossy_link_is_reported_and_steering_uses_another_link() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("lossy", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (node, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].name.clone());
-    // `None`: the agent gives no answer.
+    // Returns `None` if the agent does not respond.
     let warned = |scene: &Scene| -> Result<Option<bool>> {
         let Some(status) = Baton::status(&scene.lab, &node)? else { return Ok(None) };
         let warnings = status["warnings"].as_array().context("the status has warnings")?;
         let about = format!("backplane link bp0 to {other} is losing ");
         Ok(Some(warnings.iter().filter_map(|w| w.as_str()).any(|w| w.starts_with(&about))))
     };
-    // The agent tells each change of the way, by its own address there.
+    // The agent logs each change of the steering link, with its own address on that link.
     let steered_by = |scene: &mut Scene| -> Result<Option<usize>> {
         let output = scene.system.process(owner).context("the owner's agent runs")?.output();
         let last = output.lines().rfind(|line| line.contains("connection forwarding available"));
@@ -109,13 +113,14 @@ fn a_link_that_loses_heartbeats_is_said_and_steered_packets_take_another() -> Re
         "the first link is well and carries steered packets"
     );
 
-    // All that comes arrives: only the answers that lack tell of it.
-    scene.lab.wires().lose_some_sent(&node.name, "bp0", 10)?;
-    wait::until(LIMIT, "the loss to be told", || Ok(warned(&scene)? == Some(true)))?;
-    wait::until(LIMIT, "the other link to be taken", || Ok(steered_by(&mut scene)? == Some(1)))?;
-    ensure!(scene.steady(LIMIT)? == owner, "the owner changed");
-    scene.lab.wires().heal()?;
-    wait::until(LIMIT, "the first link to be well", || {
+    // Only outgoing packets are lost, so the node can detect the loss only by missing
+    // acknowledgments.
+    scene.lab.network_faults().add_outbound_packet_loss(&node.name, "bp0", 10)?;
+    wait::until(TIMEOUT, "the loss to be told", || Ok(warned(&scene)? == Some(true)))?;
+    wait::until(TIMEOUT, "the other link to be taken", || Ok(steered_by(&mut scene)? == Some(1)))?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
+    scene.lab.network_faults().heal()?;
+    wait::until(TIMEOUT, "the first link to be well", || {
         Ok(warned(&scene)? == Some(false) && steered_by(&mut scene)? == Some(0))
     })?;
     Ok(())
@@ -123,24 +128,24 @@ fn a_link_that_loses_heartbeats_is_said_and_steered_packets_take_another() -> Re
 
 #[test]
 fn a_backplane_interface_that_is_recreated_is_used_without_a_restart() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("replugged", usual())?;
-    let owner = scene.steady(LIMIT)?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("replugged", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
     let (node, other) = (scene.lab.nodes[owner].clone(), scene.lab.nodes[1 - owner].clone());
-    // One link after the other, so that in the end only re-created interfaces carry heartbeats.
+    // Re-create one link after the other, so that in the end only new interfaces carry heartbeats.
     for (machine, backplane) in [(&node, 0), (&node, 1), (&other, 0), (&other, 1)] {
-        scene.lab.wires().replug(machine, backplane)?;
+        scene.lab.network_faults().recreate_interface(machine, backplane)?;
         // The link counts as up for another hold after it has been removed.
         std::thread::sleep(Duration::from_millis(1_500));
-        wait::until(LIMIT, "all links to be up", || {
+        wait::until(TIMEOUT, "all links to be up", || {
             let status = Baton::status(&scene.lab, machine)?.context("the agent has exited")?;
             let mut links =
                 status["voters"].as_array().into_iter().flatten().flat_map(|voter| voter["links"].as_array()).flatten();
             Ok(links.all(|link| link["up"] == true))
         })?;
     }
-    goes_on(&mut scene, owner, epoch)?;
+    assert_owner_keeps_serving(&mut scene, owner, epoch)?;
     let moved = Baton::move_group(&scene.lab, &node, &[baton_lab::baton::GROUP, &other.name])?;
     ensure!(!moved.contains("without draining"), "packets are steered over the new interfaces: {moved}");
     fail_over(&mut scene, Fault::Kill)?;

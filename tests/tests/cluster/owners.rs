@@ -1,4 +1,4 @@
-//! Several owners at a time: a pair of which each node has an address of its own, and five voters of which four serve.
+//! Tests clusters with several owners: an active-active pair, and five members of which four serve.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -17,10 +17,10 @@ use baton_lab::{
     wire::WireObserver,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, usual};
+use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents};
 
-/// What the lab's own observers do for its own VIPs, for others.
-pub(super) struct Others {
+/// Probes and a wire observer for VIPs other than the lab's default ones.
+pub(super) struct VipObservers {
     vips: Vec<IpAddr>,
     probes: Vec<Probe>,
     wire: WireObserver,
@@ -28,8 +28,8 @@ pub(super) struct Others {
     _responders: Vec<Responder>,
 }
 
-impl Others {
-    pub(super) fn watch(lab: &Lab, vips: &[&str]) -> Result<Self> {
+impl VipObservers {
+    pub(super) fn start(lab: &Lab, vips: &[&str]) -> Result<Self> {
         let vips = vips.iter().map(|vip| vip.parse()).collect::<Result<Vec<IpAddr>, _>>()?;
         let mut responders = Vec::new();
         for (node, machine) in lab.nodes.iter().enumerate() {
@@ -43,87 +43,89 @@ impl Others {
         Ok(Self { vips, probes, wire, began: clock::now(), _responders: responders })
     }
 
-    /// Who serves each of them.
+    /// Returns the node that serves each VIP.
     pub(super) fn owners(&self) -> Vec<Option<usize>> {
-        self.probes.iter().map(|probe| probe.steady_owner(SERVED).map(usize::from)).collect()
+        self.probes.iter().map(|probe| probe.steady_owner(STEADY_WINDOW).map(usize::from)).collect()
     }
 
-    pub(super) fn await_owners(&self, what: &str, right: impl Fn(&[usize]) -> bool) -> Result<()> {
-        let found = wait::until(LIMIT, what, || {
+    pub(super) fn await_owners(&self, what: &str, condition: impl Fn(&[usize]) -> bool) -> Result<()> {
+        let found = wait::until(TIMEOUT, what, || {
             let owners: Option<Vec<usize>> = self.owners().into_iter().collect();
-            Ok(owners.is_some_and(|owners| right(&owners)))
+            Ok(owners.is_some_and(|owners| condition(&owners)))
         });
         found.with_context(|| format!("{:?} are served by {:?}", self.vips, self.owners()))
     }
 
-    /// No address had two owners at once, by the answers on the wire and by the gates.
-    pub(super) fn one_owner_each(&self, lab: &Lab) -> Result<()> {
+    /// Checks that no VIP ever had two owners, according to both the wire observer and the gates.
+    pub(super) fn assert_single_owners(&self, lab: &Lab) -> Result<()> {
         let now = clock::now();
         let seen = self.vips.iter().map(|vip| self.wire.tenures(*vip, self.began, now));
         let recorded = gates::by_slot(lab)?.into_values();
         for tenures in seen.chain(recorded) {
-            baton_lab::safety::one_holder("of an address", &tenures)?;
+            baton_lab::safety::ensure_one_holder("of an address", &tenures)?;
         }
         Ok(())
     }
 }
 
-/// `config/active-active.toml` as it stands, but for cluster, voters and devices.
+/// Runs the groups of `config/active-active.toml` with the lab's members and interfaces.
 #[test]
-fn a_pair_of_which_each_node_serves_stands_in_for_one_another() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn active_active_pair_fails_over_and_fails_back() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let shipped = include_str!("../../../config/active-active.toml");
     let (_, groups) = shipped.split_once("\n[[group]]\n").context("the example has groups")?;
     let groups = format!("[[group]]\n{groups}").replace("eth0", "front0");
-    let lab = Lab::new(Spec::usual("active-active"))?;
-    let others = Others::watch(&lab, &["192.0.2.10", "192.0.2.11"])?;
-    let mut scene = Scene::around(lab, Box::new(usual().with_groups(&groups)), MILLISECOND)?;
-    scene.steady(LIMIT)?;
-    others.await_owners("each node to serve its own", |owners| owners == [0, 1])?;
+    let lab = Lab::new(Spec::standard("active-active"))?;
+    let observers = VipObservers::start(&lab, &["192.0.2.10", "192.0.2.11"])?;
+    let mut scene = Scene::in_lab(lab, Box::new(default_agents().with_groups(&groups)), MILLISECOND)?;
+    scene.wait_until_steady(TIMEOUT)?;
+    observers.await_owners("each node to serve its own", |owners| owners == [0, 1])?;
 
-    scene.lab.wires().cut_off("lb1", &scene.lab.networks())?;
-    others.await_owners("one node to serve both", |owners| owners == [1, 1])?;
-    scene.lab.wires().heal()?;
-    others.await_owners("the other's to go back", |owners| owners == [0, 1])?;
-    scene.steady(LIMIT)?;
-    others.one_owner_each(&scene.lab)
+    scene.lab.network_faults().cut_off("lb1", &scene.lab.networks())?;
+    observers.await_owners("one node to serve both", |owners| owners == [1, 1])?;
+    scene.lab.network_faults().heal()?;
+    observers.await_owners("the other's to go back", |owners| owners == [0, 1])?;
+    scene.wait_until_steady(TIMEOUT)?;
+    observers.assert_single_owners(&scene.lab)
 }
 
 #[test]
-fn of_five_voters_two_may_die_at_once_and_every_group_is_served() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn five_members_tolerate_two_simultaneous_failures() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let groups = (1..=3).fold(String::new(), |text, n| {
         text + &format!(
             "[[group]]\nname = \"g{n}\"\n\n[[group.vip]]\naddress = \"192.0.2.1{n}/24\"\ndevice = \"front0\"\n\n"
         )
     });
-    let lab = Lab::new(Spec { nodes: 4, ..Spec::usual("five-voters") })?;
-    let others = Others::watch(&lab, &["192.0.2.11", "192.0.2.12", "192.0.2.13"])?;
-    // Five agents share two CPUs, and no group that moved for want of them would go back.
+    let lab = Lab::new(Spec { nodes: 4, ..Spec::standard("five-voters") })?;
+    let observers = VipObservers::start(&lab, &["192.0.2.11", "192.0.2.12", "192.0.2.13"])?;
+    // Five agents share two CPUs, and a group that fails over because of a stall would not move
+    // back.
     let profile = Profile::custom(Duration::from_millis(40), Duration::from_secs(1));
     let agents = Baton::new(profile, gates::INSPECT).with_groups(&groups);
-    let mut scene = Scene::around(lab, Box::new(agents), 2 * MILLISECOND)?;
-    scene.steady(LIMIT)?;
+    let mut scene = Scene::in_lab(lab, Box::new(agents), 2 * MILLISECOND)?;
+    scene.wait_until_steady(TIMEOUT)?;
     for (node, group) in [GROUP, "g1", "g2", "g3"].into_iter().enumerate() {
-        let order = ["move", "--no-wait", group, &scene.lab.nodes[node].name];
+        let arguments = ["move", "--no-wait", group, &scene.lab.nodes[node].name];
         let mut refused = String::new();
-        let taken = wait::until(LIMIT, "an order to be taken", || {
-            let moved = Baton::command(&scene.lab, &scene.lab.nodes[0], &order);
+        let accepted = wait::until(TIMEOUT, "an order to be taken", || {
+            let moved = Baton::command(&scene.lab, &scene.lab.nodes[0], &arguments);
             refused = moved.err().map(|error| format!("{error:#}")).unwrap_or_default();
-            // A node that has just started is given nothing yet; one that has the group is not either.
+            // Retry while the target has just started and is not eligible yet. It may also own the
+            // group already.
             Ok(refused.is_empty() || refused.contains("nothing to do"))
         });
-        taken.context(refused)?;
+        accepted.context(refused)?;
     }
-    others.await_owners("each node to serve one group", |owners| owners == [1, 2, 3])?;
-    ensure!(scene.steady(LIMIT)? == 0);
+    observers.await_owners("each node to serve one group", |owners| owners == [1, 2, 3])?;
+    ensure!(scene.wait_until_steady(TIMEOUT)? == 0);
 
     for dead in ["lb1", "lb2"] {
-        scene.lab.wires().cut_off(dead, &scene.lab.networks())?;
+        scene.lab.network_faults().cut_off(dead, &scene.lab.networks())?;
     }
-    others.await_owners("those that live to serve all", |owners| owners[0] >= 2 && owners[1..] == [2, 3])?;
-    ensure!(scene.served_by_another(0, SERVED, LIMIT)? >= 2);
-    scene.lab.wires().heal()?;
-    scene.steady(LIMIT)?;
-    others.one_owner_each(&scene.lab)
+    observers.await_owners("those that live to serve all", |owners| owners[0] >= 2 && owners[1..] == [2, 3])?;
+    ensure!(scene.wait_for_other_owner(0, STEADY_WINDOW, TIMEOUT)? >= 2);
+    scene.lab.network_faults().heal()?;
+    scene.wait_until_steady(TIMEOUT)?;
+    observers.assert_single_owners(&scene.lab)
 }

@@ -1,4 +1,5 @@
-//! Two machines without an arbiter: whoever is left switches the other's power off, and goes on alone (docs/internals/safety.md, rule 12).
+//! Tests two-node clusters without an arbiter, in which the surviving node powers off its peer and
+//! continues alone (docs/internals/safety.md, rule 12).
 
 use std::{fs, thread, time::Duration};
 
@@ -19,165 +20,167 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use serde_json::Value;
 
 use super::{
-    LIMIT, MILLISECOND, SERVED, STAYS, fail_over, nobody_answers, usual,
-    voters::{learns_the_log, read_again, unnoticed},
-    warned,
+    MILLISECOND, QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, assert_not_served, default_agents, fail_over,
+    membership::{assert_hitless, reload_agents, wait_for_replication},
+    wait_for_warning,
 };
 
 fn pair(name: &str) -> Result<Scene> {
     let baton = Baton::new(Profile::named("default")?, gates::INSPECT).two_nodes();
-    let lab = baton_lab::topology::Lab::new(Spec { arbiter: false, ..Spec::usual(name) })?;
+    let lab = baton_lab::topology::Lab::new(Spec { arbiter: false, ..Spec::standard(name) })?;
     lab.add_gateway()?;
-    Scene::around(lab, Box::new(baton), MILLISECOND)
+    Scene::in_lab(lab, Box::new(baton), MILLISECOND)
 }
 
-/// What an agent says of the pair.
-pub(super) fn said(scene: &Scene, node: usize) -> Result<Value> {
+/// Returns the `pair` section of an agent's status.
+pub(super) fn pair_status(scene: &Scene, node: usize) -> Result<Value> {
     Ok(Baton::status(&scene.lab, &scene.lab.nodes[node])?.map_or(Value::Null, |status| status["pair"].clone()))
 }
 
-/// Waits until this node goes on alone.
-pub(super) fn alone(scene: &Scene, node: usize) -> Result<()> {
+/// Waits until this node continues without its peer.
+pub(super) fn wait_until_alone(scene: &Scene, node: usize) -> Result<()> {
     let name = &scene.lab.nodes[node].name;
-    wait::until(LIMIT, &format!("{name} to go on alone"), || Ok(said(scene, node)?["alone"] == name.as_str()))
+    wait::until(TIMEOUT, &format!("{name} to go on alone"), || Ok(pair_status(scene, node)?["alone"] == name.as_str()))
 }
 
-/// The fenced machine boots: both are a pair again, and the one that serves goes on.
-pub(super) fn together(scene: &mut Scene, owner: usize) -> Result<()> {
+/// Boots the fenced node, and checks that the pair forms again without a change of owner.
+pub(super) fn restart_and_rejoin(scene: &mut Scene, owner: usize) -> Result<()> {
     scene.system.start(&scene.lab)?;
-    ensure!(scene.steady(LIMIT)? == owner, "the owner changed");
-    paired(scene)
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
+    wait_until_paired(scene)
 }
 
-/// Waits until either may fence the other.
-pub(super) fn paired(scene: &Scene) -> Result<()> {
+/// Waits until each node may fence the other.
+pub(super) fn wait_until_paired(scene: &Scene) -> Result<()> {
     for node in [0, 1] {
-        wait::until(LIMIT, "a pair", || {
-            let said = said(scene, node)?;
-            Ok(said["alone"].is_null() && said["may_fence"] == true)
+        wait::until(TIMEOUT, "a pair", || {
+            let status = pair_status(scene, node)?;
+            Ok(status["alone"].is_null() && status["may_fence"] == true)
         })?;
     }
     Ok(())
 }
 
 #[test]
-fn the_owner_dies_and_the_other_serves_once_it_is_fenced() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn standby_takes_over_after_fencing_the_dead_owner() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-owner")?;
-    let owner = scene.steady(LIMIT)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let other = 1 - owner;
     let from = clock::now();
     scene.system.kill(owner)?;
-    let served = scene.served_by_another(owner, SERVED, LIMIT).with_context(|| scene.system.logs())?;
+    let served = scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).with_context(|| scene.system.logs())?;
     ensure!(served == other, "{served} serves");
     println!("served again after {} ms", scene.probe.report(from, clock::now()).gap_ns / MILLISECOND);
-    alone(&scene, other)?;
-    ensure!(power::cuts(&scene.lab)? == [scene.lab.nodes[owner].name.clone()]);
-    together(&mut scene, other)?;
+    wait_until_alone(&scene, other)?;
+    ensure!(power::fenced_nodes(&scene.lab)? == [scene.lab.nodes[owner].name.clone()]);
+    restart_and_rejoin(&mut scene, other)?;
     Ok(())
 }
 
 #[test]
-fn the_standby_dies_and_no_client_notices() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn standby_crash_does_not_affect_clients() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-standby")?;
-    let owner = scene.steady(LIMIT)?;
-    unnoticed(&mut scene, "the death of the standby", |scene| {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    assert_hitless(&mut scene, "the death of the standby", |scene| {
         scene.system.kill(1 - owner)?;
-        alone(scene, owner)
+        wait_until_alone(scene, owner)
     })?;
-    unnoticed(&mut scene, "its return", |scene| together(scene, owner))?;
+    assert_hitless(&mut scene, "its return", |scene| restart_and_rejoin(scene, owner))?;
     Ok(())
 }
 
 #[test]
-fn the_link_between_them_breaks_and_only_the_standby_is_fenced() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn backplane_failure_fences_only_the_standby() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-link")?;
-    let owner = scene.steady(LIMIT)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (name, other) = (scene.lab.nodes[owner].name.clone(), scene.lab.nodes[1 - owner].name.clone());
-    unnoticed(&mut scene, "a broken backplane", |scene| {
-        scene.lab.wires().cut_between(&name, &other, &scene.lab.backplanes())?;
-        alone(scene, owner)
+    assert_hitless(&mut scene, "a broken backplane", |scene| {
+        scene.lab.network_faults().cut_between(&name, &other, &scene.lab.backplanes())?;
+        wait_until_alone(scene, owner)
     })?;
-    // It boots while the link is still broken: it must not shoot back.
+    // The fenced node boots while the link is still down. It must not fence the survivor.
     scene.system.start(&scene.lab)?;
-    thread::sleep(STAYS);
-    ensure!(power::cuts(&scene.lab)? == [other], "{:?}", power::cuts(&scene.lab)?);
-    scene.lab.wires().heal()?;
-    together(&mut scene, owner)?;
+    thread::sleep(QUIET_PERIOD);
+    ensure!(power::fenced_nodes(&scene.lab)? == [other], "{:?}", power::fenced_nodes(&scene.lab)?);
+    scene.lab.network_faults().heal()?;
+    restart_and_rejoin(&mut scene, owner)?;
     Ok(())
 }
 
 #[test]
-fn the_standby_leaves_in_order_and_nobody_is_fenced() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn graceful_stop_of_either_node_causes_no_fence() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-leaves")?;
-    let owner = scene.steady(LIMIT)?;
-    unnoticed(&mut scene, "the stop of the standby", |scene| {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    assert_hitless(&mut scene, "the stop of the standby", |scene| {
         let standby = scene.system.process(1 - owner).context("it runs")?;
-        standby.terminate(LIMIT)?;
-        alone(scene, owner)
+        standby.terminate(TIMEOUT)?;
+        wait_until_alone(scene, owner)
     })?;
-    ensure!(power::cuts(&scene.lab)?.is_empty() && said(&scene, owner)?["left"] == true);
-    together(&mut scene, owner)?;
-    // The same with the owner: its groups go first.
+    ensure!(power::fenced_nodes(&scene.lab)?.is_empty() && pair_status(&scene, owner)?["left"] == true);
+    restart_and_rejoin(&mut scene, owner)?;
+    // When the owner stops, it moves its groups away first.
     let owner_process = scene.system.process(owner).context("it runs")?;
-    owner_process.terminate(LIMIT)?;
-    ensure!(scene.served_by_another(owner, SERVED, LIMIT)? == 1 - owner);
-    alone(&scene, 1 - owner)?;
-    ensure!(power::cuts(&scene.lab)?.is_empty(), "{:?}", power::cuts(&scene.lab)?);
+    owner_process.terminate(TIMEOUT)?;
+    ensure!(scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)? == 1 - owner);
+    wait_until_alone(&scene, 1 - owner)?;
+    ensure!(power::fenced_nodes(&scene.lab)?.is_empty(), "{:?}", power::fenced_nodes(&scene.lab)?);
     Ok(())
 }
 
 #[test]
-fn a_device_that_fails_blocks_the_takeover_until_an_operator_says_that_the_owner_is_off() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn failed_fence_device_blocks_failover_until_manual_confirmation() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-word")?;
-    let owner = scene.steady(LIMIT)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (name, other) = (scene.lab.nodes[owner].name.clone(), scene.lab.nodes[1 - owner].clone());
     power::set_broken(&scene.lab, true)?;
     scene.system.kill(owner)?;
-    // The machine keeps its power and its addresses, so only the gate silences it.
-    thread::sleep(STAYS);
-    let answer = scene.probe.first_answer(clock::now() - 500 * MILLISECOND);
+    // The machine keeps its power and its addresses, so only the gate stops it from serving.
+    thread::sleep(QUIET_PERIOD);
+    let answer = scene.probe.first_response(clock::now() - 500 * MILLISECOND);
     ensure_safe!(answer.is_none(), "a node answered after its lease had expired: {answer:?}");
-    warned(&scene, &other, "could not be fenced")?;
-    nobody_answers(&scene)?;
+    wait_for_warning(&scene, &other, "could not be fenced")?;
+    assert_not_served(&scene)?;
     Baton::command(&scene.lab, &other, &["fence", "confirm", &name])?;
-    ensure!(scene.served_by_another(owner, SERVED, LIMIT)? == 1 - owner);
+    ensure!(scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)? == 1 - owner);
     power::set_broken(&scene.lab, false)?;
-    together(&mut scene, 1 - owner)?;
+    restart_and_rejoin(&mut scene, 1 - owner)?;
     Ok(())
 }
 
 #[test]
-fn a_machine_whose_disk_was_replaced_learns_the_log_from_the_other() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn node_with_a_replaced_disk_replicates_the_log_from_its_peer() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-disk")?;
-    let owner = scene.steady(LIMIT)?;
-    unnoticed(&mut scene, "a new disk in the standby", |scene| {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    assert_hitless(&mut scene, "a new disk in the standby", |scene| {
         scene.system.kill(1 - owner)?;
-        alone(scene, owner)?;
-        let data = Baton::data(&scene.lab, &scene.lab.nodes[1 - owner]);
+        wait_until_alone(scene, owner)?;
+        let data = Baton::data_dir(&scene.lab, &scene.lab.nodes[1 - owner]);
         fs::remove_dir_all(&data)?;
         fs::create_dir(&data)?;
         scene.system.start(&scene.lab)?;
-        // Its first start counts from where the other knows it, and ends; systemd starts it again.
-        wait::until(LIMIT, "the first start to end", || {
+        // The first start adopts the incarnation that the peer knows, and exits. systemd would
+        // restart it.
+        wait::until(TIMEOUT, "the first start to end", || {
             Ok(!scene.system.process(1 - owner).context("it was started")?.is_running())
         })?;
-        together(scene, owner)
+        restart_and_rejoin(scene, owner)
     })?;
     Ok(())
 }
 
-/// docs/how-to/two-node-cluster.md, "From two machines to three".
+/// Follows "From two machines to three" in docs/how-to/two-node-cluster.md.
 #[test]
-fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("pair-grows"), Box::new(usual().two_nodes().without("arb")), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+fn adding_an_arbiter_to_a_running_pair_ends_fencing() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene =
+        Scene::new(Spec::standard("pair-grows"), Box::new(default_agents().two_nodes().without("arb")), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
     let section = Baton::section(&scene.lab, &arbiter);
     Baton::edit(&scene.lab, |_, text| {
@@ -187,141 +190,152 @@ fn a_third_machine_comes_while_two_serve_and_from_then_on_nobody_is_fenced() -> 
             1,
         )
     })?;
-    read_again(&mut scene, &nodes)?;
-    ensure!(said(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(), "they are a pair until it votes");
+    reload_agents(&mut scene, &nodes)?;
+    ensure!(pair_status(&scene, owner)?["other"] == nodes[1 - owner].name.as_str(), "they are a pair until it votes");
     scene.system.start(&scene.lab)?;
-    learns_the_log(&mut scene, &arbiter, &nodes[owner])?;
-    unnoticed(&mut scene, "the third vote", |scene| {
-        let said = Baton::command(&scene.lab, &nodes[owner], &["voter", "add", &arbiter.name])?;
-        ensure!(said.contains("the cluster has 3 voting members"), "{said}");
+    wait_for_replication(&mut scene, &arbiter, &nodes[owner])?;
+    assert_hitless(&mut scene, "the third vote", |scene| {
+        let status = Baton::command(&scene.lab, &nodes[owner], &["voter", "add", &arbiter.name])?;
+        ensure!(status.contains("the cluster has 3 voting members"), "{status}");
         Ok(())
     })?;
     for node in [0, 1] {
-        wait::until(LIMIT, "the end of the pair", || Ok(said(&scene, node)?.is_null()))?;
+        wait::until(TIMEOUT, "the end of the pair", || Ok(pair_status(&scene, node)?.is_null()))?;
     }
-    ensure!(scene.steady(LIMIT)? == owner, "the owner changed");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner changed");
 
-    unnoticed(&mut scene, "the death of the arbiter", |scene| {
+    assert_hitless(&mut scene, "the death of the arbiter", |scene| {
         scene.system.arbiter_process().context("it runs")?.kill()?;
-        thread::sleep(STAYS);
+        thread::sleep(QUIET_PERIOD);
         scene.system.start(&scene.lab)
     })?;
-    scene.steady(LIMIT)?;
-    unnoticed(&mut scene, "the death of the standby", |scene| {
+    scene.wait_until_steady(TIMEOUT)?;
+    assert_hitless(&mut scene, "the death of the standby", |scene| {
         scene.system.kill(1 - owner)?;
-        thread::sleep(STAYS);
+        thread::sleep(QUIET_PERIOD);
         scene.system.start(&scene.lab)
     })?;
-    scene.steady(LIMIT)?;
+    scene.wait_until_steady(TIMEOUT)?;
     fail_over(&mut scene, Fault::Kill)?;
     fail_over(&mut scene, Fault::CutOff)?;
-    ensure!(power::cuts(&scene.lab)?.is_empty(), "{:?}", power::cuts(&scene.lab)?);
+    ensure!(power::fenced_nodes(&scene.lab)?.is_empty(), "{:?}", power::fenced_nodes(&scene.lab)?);
     Ok(())
 }
 
-/// Waits until the standby leads: no further election is due then, during which an order would be refused.
-fn standby_leads(scene: &Scene, owner: usize) -> Result<()> {
+/// Waits until the standby is the leader. No further election is due then, during which a request
+/// would be refused.
+fn wait_until_standby_leads(scene: &Scene, owner: usize) -> Result<()> {
     let nodes = &scene.lab.nodes;
-    wait::until(LIMIT, "the standby to lead", || {
+    wait::until(TIMEOUT, "the standby to lead", || {
         Ok(Baton::status(&scene.lab, &nodes[0])?
             .is_some_and(|status| status["leader"] == nodes[1 - owner].name.as_str()))
     })
 }
 
-/// Takes the arbiter's vote.
-fn vacate(scene: &mut Scene) -> Result<()> {
-    unnoticed(scene, "the end of the third vote", |scene| {
-        let said = Baton::command(&scene.lab, &scene.lab.nodes[0], &["voter", "remove", "arb"])?;
-        ensure!(said.contains("the cluster has 2 voting members") && said.contains("in a two-node cluster"), "{said}");
-        paired(scene)
+/// Removes the arbiter from the voting members.
+fn remove_arbiter(scene: &mut Scene) -> Result<()> {
+    assert_hitless(scene, "the end of the third vote", |scene| {
+        let status = Baton::command(&scene.lab, &scene.lab.nodes[0], &["voter", "remove", "arb"])?;
+        ensure!(
+            status.contains("the cluster has 2 voting members") && status.contains("in a two-node cluster"),
+            "{status}"
+        );
+        wait_until_paired(scene)
     })
 }
 
-/// Kills the owner of two, which the other then switches off.
-fn replace_owner(scene: &mut Scene, owner: usize) -> Result<()> {
+/// Kills the owner of a pair, and checks that the other node fences it and takes over.
+fn kill_owner_and_expect_fence(scene: &mut Scene, owner: usize) -> Result<()> {
     scene.system.kill(owner)?;
-    scene.served_by_another(owner, SERVED, LIMIT).with_context(|| scene.system.logs())?;
-    ensure!(power::cuts(&scene.lab)? == [scene.lab.nodes[owner].name.clone()], "{:?}", power::cuts(&scene.lab)?);
-    alone(scene, 1 - owner)
+    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT).with_context(|| scene.system.logs())?;
+    ensure!(
+        power::fenced_nodes(&scene.lab)? == [scene.lab.nodes[owner].name.clone()],
+        "{:?}",
+        power::fenced_nodes(&scene.lab)?
+    );
+    wait_until_alone(scene, 1 - owner)
 }
 
-/// docs/how-to/two-node-cluster.md, "From three machines to two".
+/// Follows "From three machines to two" in docs/how-to/two-node-cluster.md.
 #[test]
-fn the_third_machine_goes_while_two_serve_and_from_then_on_they_fence() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("pair-shrinks"), Box::new(usual().with_power_switch()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+fn removing_the_arbiter_from_a_running_cluster_enables_fencing() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene =
+        Scene::new(Spec::standard("pair-shrinks"), Box::new(default_agents().with_power_switch()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.voters().last().context("an arbiter")?.clone());
-    vacate(&mut scene)?;
-    standby_leads(&scene, owner)?;
-    unnoticed(&mut scene, "its return", |scene| {
+    remove_arbiter(&mut scene)?;
+    wait_until_standby_leads(&scene, owner)?;
+    assert_hitless(&mut scene, "its return", |scene| {
         Baton::command(&scene.lab, &nodes[0], &["voter", "add", &arbiter.name]).map(drop)
     })?;
-    scene.steady(LIMIT)?;
-    vacate(&mut scene)?;
+    scene.wait_until_steady(TIMEOUT)?;
+    remove_arbiter(&mut scene)?;
 
-    scene.system.arbiter_process().context("it runs")?.terminate(LIMIT)?;
+    scene.system.arbiter_process().context("it runs")?.terminate(TIMEOUT)?;
     let section = Baton::section(&scene.lab, &arbiter);
     Baton::edit(&scene.lab, |_, text| text.replace(&section, "").replacen("port =", "two_nodes = true\nport =", 1))?;
-    read_again(&mut scene, &nodes)?;
-    together(&mut scene, owner)?;
-    replace_owner(&mut scene, owner)?;
-    together(&mut scene, 1 - owner)?;
+    reload_agents(&mut scene, &nodes)?;
+    restart_and_rejoin(&mut scene, owner)?;
+    kill_owner_and_expect_fence(&mut scene, owner)?;
+    restart_and_rejoin(&mut scene, 1 - owner)?;
     Ok(())
 }
 
 #[test]
 fn two_nodes_whose_arbiter_is_dead_become_a_pair_without_a_restart() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = Scene::new(Spec::usual("pair-left"), Box::new(usual().with_power_switch()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene =
+        Scene::new(Spec::standard("pair-left"), Box::new(default_agents().with_power_switch()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     scene.system.arbiter_process().context("it runs")?.kill()?;
-    standby_leads(&scene, owner)?;
-    vacate(&mut scene)?;
-    replace_owner(&mut scene, owner)?;
-    // The arbiter comes back too, with a log in which it still votes.
-    unnoticed(&mut scene, "the return of both", |scene| {
+    wait_until_standby_leads(&scene, owner)?;
+    remove_arbiter(&mut scene)?;
+    kill_owner_and_expect_fence(&mut scene, owner)?;
+    // The arbiter also returns, with a Raft log in which it still votes.
+    assert_hitless(&mut scene, "the return of both", |scene| {
         scene.system.start(&scene.lab)?;
-        paired(scene)
+        wait_until_paired(scene)
     })?;
     Ok(())
 }
 
-/// One fault after another, at random; what is down comes back between them.
+/// Injects a random sequence of faults, and lets the pair recover after each one.
 #[test]
 fn a_pair_survives_one_fault_after_another() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut scene = pair("pair-chaos")?;
     let seed = std::env::var("BATON_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let rounds = std::env::var("BATON_ROUNDS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(6);
-    let mut chance = SmallRng::seed_from_u64(seed);
+    let mut random = SmallRng::seed_from_u64(seed);
     for round in 0..rounds {
-        let owner = scene.steady(LIMIT).with_context(|| format!("round {round} of seed {seed}"))?;
-        let (node, fault) = (chance.random_range(0..2), chance.random_range(0..6));
+        let owner = scene.wait_until_steady(TIMEOUT).with_context(|| format!("round {round} of seed {seed}"))?;
+        let (node, fault) = (random.random_range(0..2), random.random_range(0..6));
         let name = scene.lab.nodes[node].name.clone();
         println!("round {round}: {} serves, fault {fault} on {name}", scene.lab.nodes[owner].name);
-        let (wires, backplanes) = (scene.lab.wires(), scene.lab.backplanes());
+        let (wires, backplanes) = (scene.lab.network_faults(), scene.lab.backplanes());
         match fault {
             0 => scene.system.kill(node)?,
             1 => scene.system.pause(node)?,
             2 => wires.cut_off(&name, &scene.lab.networks())?,
             3 => wires.cut_off(&name, &backplanes)?,
-            4 => wires.deafen(&name, &backplanes)?,
-            _ => wires.mute(&name, &backplanes)?,
+            4 => wires.drop_inbound(&name, &backplanes)?,
+            _ => wires.drop_outbound(&name, &backplanes)?,
         }
-        thread::sleep(Duration::from_millis(chance.random_range(100..6_000)));
-        scene.lab.wires().heal()?;
+        thread::sleep(Duration::from_millis(random.random_range(100..6_000)));
+        scene.lab.network_faults().heal()?;
         if fault == 1 && scene.system.process(node).is_some_and(Proc::is_running) {
             scene.system.resume(node)?;
         }
-        // Whoever was fenced boots, and systemd starts an agent that has ended.
-        wait::until(LIMIT, "both to be a pair again", || {
+        // Restart a node that was fenced or whose agent has exited, as a reboot or systemd would.
+        wait::until(TIMEOUT, "both to be a pair again", || {
             scene.system.start(&scene.lab)?;
-            let both = [said(&scene, 0)?, said(&scene, 1)?];
+            let both = [pair_status(&scene, 0)?, pair_status(&scene, 1)?];
             thread::sleep(Duration::from_millis(200));
             // A fence that was requested before the fault ended still powers its target off.
-            let settled =
-                |said: &Value| said["alone"].is_null() && said["missed_ns"].is_null() && said["fencing"] == false;
+            let settled = |status: &Value| {
+                status["alone"].is_null() && status["missed_ns"].is_null() && status["fencing"] == false
+            };
             Ok(both.iter().all(settled))
         })
         .with_context(|| format!("round {round} of seed {seed}:\n{}", scene.system.logs()))?;

@@ -1,11 +1,11 @@
-//! When a pair fences, and what an operator controls (docs/how-to/two-node-cluster.md).
+//! Tests when a pair fences, and how an operator controls that (docs/how-to/two-node-cluster.md).
 
 use std::{fs, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    disk::{Disk, Halted},
+    disk::{Disk, FrozenFilesystem},
     gates,
     lock::Exclusive,
     power,
@@ -15,11 +15,10 @@ use baton_lab::{
 };
 
 use super::{
-    LIMIT, MILLISECOND, STAYS, keeps_serving,
-    liveness::at_risk_everywhere,
-    nobody_answers,
-    pair::{alone, paired, said, together},
-    serves, warned,
+    MILLISECOND, QUIET_PERIOD, TIMEOUT, assert_keeps_serving, assert_not_served,
+    liveness::wait_for_at_risk_metric,
+    pair::{pair_status, restart_and_rejoin, wait_until_alone, wait_until_paired},
+    wait_for_warning, wait_until_serving,
 };
 
 /// A healthy pair, with its owner first.
@@ -31,25 +30,23 @@ struct Pair {
 
 impl Pair {
     fn start(name: &str, gateway: bool, baton: Baton) -> Result<Self> {
-        let lab = Lab::new(Spec { arbiter: false, ..Spec::usual(name) })?;
+        let lab = Lab::new(Spec { arbiter: false, ..Spec::standard(name) })?;
         if gateway {
             lab.add_gateway()?;
         }
-        let mut scene = Scene::around(lab, Box::new(baton.two_nodes()), MILLISECOND)?;
-        let owner = scene.steady(LIMIT)?;
-        paired(&scene)?;
+        let mut scene = Scene::in_lab(lab, Box::new(baton.two_nodes()), MILLISECOND)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        wait_until_paired(&scene)?;
         if gateway {
-            wait::until(
-                LIMIT,
-                "the standby's first probe",
-                || Ok(said(&scene, 1 - owner)?["may_fence_early"] == true),
-            )?;
+            wait::until(TIMEOUT, "the standby's first probe", || {
+                Ok(pair_status(&scene, 1 - owner)?["may_fence_early"] == true)
+            })?;
         }
         let node = |position: usize| (position, scene.lab.nodes[position].clone());
         Ok(Self { owner: node(owner), standby: node(1 - owner), scene })
     }
 
-    fn usual(name: &str, gateway: bool) -> Result<Self> {
+    fn with_defaults(name: &str, gateway: bool) -> Result<Self> {
         Self::start(name, gateway, Baton::new(Profile::named("default")?, gates::INSPECT))
     }
 
@@ -58,37 +55,37 @@ impl Pair {
     }
 
     fn cuts(&self) -> Result<Vec<String>> {
-        power::cuts(&self.scene.lab)
+        power::fenced_nodes(&self.scene.lab)
     }
 
     fn cut_backplane(&self) -> Result<()> {
-        self.scene.lab.wires().cut_off(&self.owner.1.name, &self.scene.lab.backplanes())
+        self.scene.lab.network_faults().cut_off(&self.owner.1.name, &self.scene.lab.backplanes())
     }
 }
 
 #[test]
 fn a_node_that_an_operator_powers_off_stays_off_until_it_runs_again() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-keep-off", false)?;
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-keep-off", false)?;
     let ((owner, node), (standby, other)) = (pair.owner.clone(), pair.standby.clone());
     pair.run(&node, &["fence", "off", &other.name, "--yes"])?;
-    alone(&pair.scene, owner)?;
+    wait_until_alone(&pair.scene, owner)?;
     pair.run(&node, &["restart"])?;
-    warned(&pair.scene, &node, &format!("`baton fence on {}`", other.name))?;
-    thread::sleep(STAYS);
+    wait_for_warning(&pair.scene, &node, &format!("`baton fence on {}`", other.name))?;
+    thread::sleep(QUIET_PERIOD);
     ensure!(!power::is_on(&pair.scene.lab, &other), "it was powered on");
 
     // The operator presses the power button. After that, a fence is followed by a power-on again.
-    together(&mut pair.scene, owner)?;
-    wait::until(LIMIT, "the marker to be removed", || {
+    restart_and_rejoin(&mut pair.scene, owner)?;
+    wait::until(TIMEOUT, "the marker to be removed", || {
         Ok(Baton::status(&pair.scene.lab, &node)?.is_some_and(|status| status["voters"][standby]["kept_off"] == false))
     })?;
-    let blocker = pair.scene.lab.home().path().join("cannot-power-on");
+    let blocker = pair.scene.lab.dir().path().join("cannot-power-on");
     fs::write(&blocker, "")?;
     pair.scene.system.kill(standby)?;
-    warned(&pair.scene, &node, "could not be powered on")?;
+    wait_for_warning(&pair.scene, &node, "could not be powered on")?;
     fs::remove_file(blocker)?;
-    wait::until(LIMIT, "the power-on to be retried", || Ok(power::is_on(&pair.scene.lab, &other)))?;
+    wait::until(TIMEOUT, "the power-on to be retried", || Ok(power::is_on(&pair.scene.lab, &other)))?;
     let history = pair.run(&node, &["fence", "history"])?;
     ensure!(history.matches(&format!("{} fenced {}", node.name, other.name)).count() == 2, "{history}");
     Ok(())
@@ -96,111 +93,112 @@ fn a_node_that_an_operator_powers_off_stays_off_until_it_runs_again() -> Result<
 
 #[test]
 fn a_node_that_was_declared_lost_stays_off_and_does_not_serve_if_it_boots() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-forget", false)?;
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-forget", false)?;
     let ((lost, node), (survivor, other)) = (pair.owner.clone(), pair.standby.clone());
     pair.cut_backplane()?;
-    alone(&pair.scene, lost)?;
-    wait::until(LIMIT, "the power-on", || Ok(power::is_on(&pair.scene.lab, &other)))?;
+    wait_until_alone(&pair.scene, lost)?;
+    wait::until(TIMEOUT, "the power-on", || Ok(power::is_on(&pair.scene.lab, &other)))?;
     pair.scene.system.start(&pair.scene.lab)?;
     let confirm = ["fence", "confirm", &node.name, "--forget"];
-    warned(&pair.scene, &other, "another machine answers for a VIP")?;
+    wait_for_warning(&pair.scene, &other, "another machine answers for a VIP")?;
     ensure!(pair.run(&other, &confirm).is_err(), "the confirmation is false, and the other node serves");
 
     pair.run(&other, &["fence", "off", &node.name, "--yes", "--force"])?;
-    warned(&pair.scene, &other, &format!("`baton {}`", confirm.join(" ")))?;
+    wait_for_warning(&pair.scene, &other, &format!("`baton {}`", confirm.join(" ")))?;
     pair.run(&other, &confirm)?;
-    serves(&pair.scene, survivor)?;
-    thread::sleep(STAYS);
+    wait_until_serving(&pair.scene, survivor)?;
+    thread::sleep(QUIET_PERIOD);
     ensure!(!power::is_on(&pair.scene.lab, &node), "it was powered on");
 
     // The operator ignores the manual. The teardown checks that there was one owner throughout.
     pair.scene.system.start(&pair.scene.lab)?;
-    warned(&pair.scene, &node, "another machine answers for a VIP")?;
-    thread::sleep(STAYS);
-    pair.scene.lab.wires().heal()?;
-    wait::until(LIMIT, "the node to rejoin", || {
+    wait_for_warning(&pair.scene, &node, "another machine answers for a VIP")?;
+    thread::sleep(QUIET_PERIOD);
+    pair.scene.lab.network_faults().heal()?;
+    wait::until(TIMEOUT, "the node to rejoin", || {
         // Its agent exits to set the overruled log aside, and systemd would restart it.
         pair.scene.system.start(&pair.scene.lab)?;
         thread::sleep(Duration::from_millis(200));
-        Ok(said(&pair.scene, survivor)?["alone"].is_null())
+        Ok(pair_status(&pair.scene, survivor)?["alone"].is_null())
     })?;
-    serves(&pair.scene, survivor)
+    wait_until_serving(&pair.scene, survivor)
 }
 
-/// The device takes almost ten seconds, and carries out a request whose sender has died.
-fn one_survives(
+/// Checks that only the expected node is powered off. The device takes almost ten seconds, and
+/// completes a request even if its sender has died.
+fn assert_one_node_survives(
     name: &str,
     gateway: bool,
     fault: impl FnOnce(&Pair) -> Result<()>,
     victim_is_owner: bool,
 ) -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let device =
         "\n[[fence_device]]\nname = \"power\"\nagent = \"{lab}/fence_lab\"\nplugs = { lb1 = \"lb1\", lb2 = \"lb2\" }\n";
-    let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_power_switch_as(device);
+    let baton = Baton::new(Profile::named("default")?, gates::INSPECT).with_fence_devices(device);
     let pair = Pair::start(name, gateway, baton)?;
     power::set_delay(&pair.scene.lab, Duration::from_millis(9_500))?;
     fault(&pair)?;
     let (victim, survivor) = if victim_is_owner { (&pair.owner, &pair.standby) } else { (&pair.standby, &pair.owner) };
-    alone(&pair.scene, survivor.0)?;
-    serves(&pair.scene, survivor.0)?;
+    wait_until_alone(&pair.scene, survivor.0)?;
+    wait_until_serving(&pair.scene, survivor.0)?;
     ensure!(pair.cuts()? == [victim.1.name.clone()], "{:?}", pair.cuts()?);
     Ok(())
 }
 
 fn cut_off(pair: &Pair, machine: &Machine) -> Result<()> {
-    pair.scene.lab.wires().cut_off(&machine.name, &pair.scene.lab.networks())
+    pair.scene.lab.network_faults().cut_off(&machine.name, &pair.scene.lab.networks())
 }
 
 #[test]
 fn with_a_gateway_only_an_owner_that_is_cut_off_loses_power() -> Result<()> {
-    one_survives("pair-owner-cut", true, |pair| cut_off(pair, &pair.owner.1), true)
+    assert_one_node_survives("pair-owner-cut", true, |pair| cut_off(pair, &pair.owner.1), true)
 }
 
 #[test]
 fn without_a_gateway_only_an_owner_that_is_cut_off_loses_power() -> Result<()> {
-    one_survives("pair-owner-quiet", false, |pair| cut_off(pair, &pair.owner.1), true)
+    assert_one_node_survives("pair-owner-quiet", false, |pair| cut_off(pair, &pair.owner.1), true)
 }
 
 #[test]
-fn a_standby_that_has_lost_the_gateway_does_not_fence_the_owner_for_a_neighbour() -> Result<()> {
+fn standby_without_the_gateway_does_not_fence_despite_neighbor_traffic() -> Result<()> {
     let fault = |pair: &Pair| {
         // The client's broadcasts still reach the standby, as those of a machine in the same rack would.
         let (lab, standby) = (&pair.scene.lab, &pair.standby.1.name);
-        lab.wires().cut_between(standby, &lab.observer.name, &["front"])?;
-        lab.wires().cut_between(standby, &pair.owner.1.name, &lab.networks())
+        lab.network_faults().cut_between(standby, &lab.observer.name, &["front"])?;
+        lab.network_faults().cut_between(standby, &pair.owner.1.name, &lab.networks())
     };
-    one_survives("pair-standby-cut", true, fault, false)
+    assert_one_node_survives("pair-standby-cut", true, fault, false)
 }
 
 #[test]
 fn an_owner_whose_agent_hangs_is_replaced_and_the_status_shows_the_time_left() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-countdown", false)?;
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-countdown", false)?;
     pair.scene.system.pause(pair.owner.0)?;
-    warned(&pair.scene, &pair.standby.1, "will be fenced in 1")?;
-    warned(&pair.scene, &pair.standby.1, &format!("`baton fence confirm {}`", pair.owner.1.name))?;
+    wait_for_warning(&pair.scene, &pair.standby.1, "will be fenced in 1")?;
+    wait_for_warning(&pair.scene, &pair.standby.1, &format!("`baton fence confirm {}`", pair.owner.1.name))?;
     // The expired lease makes the confirmation harmless, although the machine has power.
     let confirmed = pair.run(&pair.standby.1, &["fence", "confirm", &pair.owner.1.name]);
-    confirmed.and_then(|_| serves(&pair.scene, pair.standby.0))?;
+    confirmed.and_then(|_| wait_until_serving(&pair.scene, pair.standby.0))?;
     pair.scene.system.kill(pair.owner.0)
 }
 
 #[test]
 fn a_reload_of_the_standby_does_not_postpone_the_fence() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-reload-waits", false)?;
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-reload-waits", false)?;
     pair.scene.system.pause(pair.owner.0)?;
-    warned(&pair.scene, &pair.standby.1, "will be fenced in")?;
+    wait_for_warning(&pair.scene, &pair.standby.1, "will be fenced in")?;
     pair.run(&pair.standby.1, &["restart", "--no-wait"])?;
     ensure!(pair.cuts()? == [pair.owner.1.name.clone()], "the agent restarted before it had fenced the owner");
-    serves(&pair.scene, pair.standby.0)
+    wait_until_serving(&pair.scene, pair.standby.0)
 }
 
 #[test]
 fn a_group_without_a_vip_fails_over() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let group = "[[group]]\nname = \"guest\"\nfence = [\"device\"]\n[[group.resource]]\nname = \"up\"\nkind = \"check\"\ncommand = [\"/bin/true\"]\n";
     let mut pair =
         Pair::start("pair-no-vip", true, Baton::new(Profile::named("default")?, gates::INSPECT).with_groups(group))?;
@@ -213,83 +211,83 @@ fn a_group_without_a_vip_fails_over() -> Result<()> {
         Baton::move_group(&pair.scene.lab, &standby.1, &["guest", &standby.1.name])?;
     }
     pair.scene.system.kill(standby.0)?;
-    wait::until(LIMIT, "the failover", || Ok(owner_of_guest(&pair.scene)?.as_ref() == Some(&survivor.1.name)))
+    wait::until(TIMEOUT, "the failover", || Ok(owner_of_guest(&pair.scene)?.as_ref() == Some(&survivor.1.name)))
 }
 
 #[test]
-fn a_stall_of_one_second_powers_nobody_off() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-stall", true)?;
+fn one_second_stall_causes_no_fence() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-stall", true)?;
     for node in [pair.owner.0, pair.standby.0] {
         pair.scene.system.pause(node)?;
         thread::sleep(Duration::from_secs(1));
         pair.scene.system.resume(node)?;
-        thread::sleep(STAYS);
+        thread::sleep(QUIET_PERIOD);
     }
     ensure!(pair.cuts()?.is_empty(), "{:?}", pair.cuts()?);
-    serves(&pair.scene, pair.owner.0)
+    wait_until_serving(&pair.scene, pair.owner.0)
 }
 
 #[test]
 fn maintenance_mode_prevents_fencing() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let pair = Pair::usual("pair-maintenance", false)?;
+    let _lock = Exclusive::take()?;
+    let pair = Pair::with_defaults("pair-maintenance", false)?;
     pair.run(&pair.owner.1, &["maintenance", "on", "--node", &pair.standby.1.name])?;
     pair.cut_backplane()?;
-    warned(&pair.scene, &pair.owner.1, "maintenance mode prevents fencing")?;
-    thread::sleep(STAYS);
+    wait_for_warning(&pair.scene, &pair.owner.1, "maintenance mode prevents fencing")?;
+    thread::sleep(QUIET_PERIOD);
     ensure!(pair.cuts()?.is_empty(), "{:?}", pair.cuts()?);
     Ok(())
 }
 
 #[test]
 fn an_owner_keeps_serving_and_may_still_fence_after_reloads_with_a_dead_peer() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-reload", false)?;
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-reload", false)?;
     let (owner, node) = pair.owner.clone();
     power::set_broken(&pair.scene.lab, true)?;
     pair.scene.system.kill(pair.standby.0)?;
     for _ in 0..2 {
-        warned(&pair.scene, &node, "could not be fenced")?;
+        wait_for_warning(&pair.scene, &node, "could not be fenced")?;
         pair.run(&node, &["restart", "--no-wait", "--within", "3s"])?;
-        keeps_serving(&pair.scene, owner, STAYS + STAYS / 2)?;
+        assert_keeps_serving(&pair.scene, owner, QUIET_PERIOD + QUIET_PERIOD / 2)?;
     }
     power::set_broken(&pair.scene.lab, false)?;
-    alone(&pair.scene, owner)?;
-    serves(&pair.scene, owner)
+    wait_until_alone(&pair.scene, owner)?;
+    wait_until_serving(&pair.scene, owner)
 }
 
 #[test]
 fn an_owner_keeps_serving_after_a_reload_while_the_disk_of_its_peer_hangs() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let lab = Lab::new(Spec { arbiter: false, ..Spec::usual("pair-hung-disk") })?;
-    let _disks = Disk::under_logs(&lab)?;
-    let mut scene = Scene::around(lab, Box::new(super::usual().two_nodes()), MILLISECOND)?;
-    let owner = scene.steady(LIMIT)?;
-    paired(&scene)?;
-    let halted = Halted::new(&Baton::data(&scene.lab, &scene.lab.nodes[1 - owner]))?;
+    let _lock = Exclusive::take()?;
+    let lab = Lab::new(Spec { arbiter: false, ..Spec::standard("pair-hung-disk") })?;
+    let _disks = Disk::for_raft_logs(&lab)?;
+    let mut scene = Scene::in_lab(lab, Box::new(super::default_agents().two_nodes()), MILLISECOND)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    wait_until_paired(&scene)?;
+    let halted = FrozenFilesystem::new(&Baton::data_dir(&scene.lab, &scene.lab.nodes[1 - owner]))?;
     Baton::command(&scene.lab, &scene.lab.nodes[owner], &["restart", "--no-wait", "--within", "4s"])?;
-    keeps_serving(&scene, owner, Duration::from_secs(6))?;
+    assert_keeps_serving(&scene, owner, Duration::from_secs(6))?;
     drop(halted);
-    ensure!(scene.steady(LIMIT)? == owner, "the owner has changed");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner has changed");
     Ok(())
 }
 
 #[test]
 fn a_device_that_reports_a_running_node_as_off_is_reported_and_not_trusted() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut pair = Pair::usual("pair-wrong-plug", true)?;
+    let _lock = Exclusive::take()?;
+    let mut pair = Pair::with_defaults("pair-wrong-plug", true)?;
     let (owner, standby) = (pair.owner.clone(), pair.standby.clone());
-    fs::write(Baton::folder(&pair.scene.lab, &owner.1).join("off"), "")?;
+    fs::write(Baton::dir(&pair.scene.lab, &owner.1).join("off"), "")?;
     let tested = pair.run(&standby.1, &["fence", "test"]).err().map(|error| error.to_string());
     ensure!(tested.as_ref().is_some_and(|error| error.contains("although")), "{tested:?}");
     pair.run(&standby.1, &["restart"])?;
-    warned(&pair.scene, &standby.1, "is running, so it is not trusted")?;
-    at_risk_everywhere(&pair.scene, true)?;
+    wait_for_warning(&pair.scene, &standby.1, "is running, so it is not trusted")?;
+    wait_for_at_risk_metric(&pair.scene, true)?;
 
     pair.scene.system.pause(owner.0)?;
-    warned(&pair.scene, &standby.1, "could not be fenced")?;
-    nobody_answers(&pair.scene)?;
+    wait_for_warning(&pair.scene, &standby.1, "could not be fenced")?;
+    assert_not_served(&pair.scene)?;
     ensure!(pair.cuts()?.is_empty(), "the wrong machine would have lost power");
     Ok(())
 }

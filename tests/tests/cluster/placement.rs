@@ -1,4 +1,4 @@
-//! Where a group goes when its old owner is back, and when checks speak against its node.
+//! Tests failback and weighted checks.
 
 use std::{fs, thread, time::Duration};
 
@@ -11,62 +11,63 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, scene, usual};
+use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, scene};
 
-/// lb1 by far; the first node of the lab.
+/// The index of lb1, which [`PREFER`] strongly prefers.
 const PREFERRED: usize = 0;
 const PREFER: &str = "prefer = { lb1 = 1000 }\nfailback = ";
-/// A group that wanted to go back would have done so many times over.
-const STAYS: Duration = Duration::from_secs(5);
+/// A failback would happen in far less time than this.
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
-/// The preferred node serves. One whose agent came up much later than the other's has to be told.
-fn prefers(scene: &mut Scene) -> Result<()> {
-    let first = scene.steady(LIMIT)?;
+/// Makes the preferred node the owner. A move is needed if its agent started much later than the
+/// other.
+fn move_to_preferred(scene: &mut Scene) -> Result<()> {
+    let first = scene.wait_until_steady(TIMEOUT)?;
     if first != PREFERRED {
         scene.system.planned_move(&scene.lab, first, PREFERRED)?;
-        scene.served_by_another(first, SERVED, LIMIT)?;
+        scene.wait_for_other_owner(first, STEADY_WINDOW, TIMEOUT)?;
     }
-    ensure!(scene.steady(LIMIT)? == PREFERRED, "{GROUP} left the preferred node");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == PREFERRED, "{GROUP} left the preferred node");
     Ok(())
 }
 
-/// The preferred node serves, dies, and is back; the other one serves by then.
-fn died_and_is_back(name: &str, failback: bool) -> Result<Scene> {
-    let mut scene = scene(name, usual().placed_by(&format!("{PREFER}{failback}\n")))?;
-    prefers(&mut scene)?;
+/// Crashes the preferred node while it serves, and restarts it after the other node has taken over.
+fn crash_and_restart_preferred(name: &str, failback: bool) -> Result<Scene> {
+    let mut scene = scene(name, default_agents().with_group_settings(&format!("{PREFER}{failback}\n")))?;
+    move_to_preferred(&mut scene)?;
     scene.system.kill(PREFERRED)?;
-    scene.served_by_another(PREFERRED, SERVED, LIMIT)?;
+    scene.wait_for_other_owner(PREFERRED, STEADY_WINDOW, TIMEOUT)?;
     scene.system.start(&scene.lab)?;
     Ok(scene)
 }
 
 #[test]
 fn a_group_stays_when_a_better_node_returns() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = died_and_is_back("no-failback", false)?;
-    let owner = scene.steady(LIMIT)?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
-    thread::sleep(STAYS);
-    ensure!(scene.steady(LIMIT)? == owner && owner != PREFERRED, "{GROUP} went back by itself");
-    ensure!(scene.system.takeovers(&scene.lab)? == epoch, "{GROUP} moved without a fault");
+    let _lock = Exclusive::take()?;
+    let mut scene = crash_and_restart_preferred("no-failback", false)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
+    thread::sleep(QUIET_PERIOD);
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner && owner != PREFERRED, "{GROUP} went back by itself");
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} moved without a fault");
     Ok(())
 }
 
 #[test]
 fn a_group_with_failback_returns() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = died_and_is_back("failback", true)?;
-    wait::until(LIMIT, "the preferred node to serve again", || {
-        Ok(scene.probe.steady_owner(SERVED).map(usize::from) == Some(PREFERRED))
+    let _lock = Exclusive::take()?;
+    let mut scene = crash_and_restart_preferred("failback", true)?;
+    wait::until(TIMEOUT, "the preferred node to serve again", || {
+        Ok(scene.probe.steady_owner(STEADY_WINDOW).map(usize::from) == Some(PREFERRED))
     })?;
-    ensure!(scene.steady(LIMIT)? == PREFERRED);
-    let epoch = scene.system.takeovers(&scene.lab)?;
-    thread::sleep(STAYS);
-    ensure!(scene.system.takeovers(&scene.lab)? == epoch, "{GROUP} goes to and fro");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == PREFERRED);
+    let epoch = scene.system.failover_count(&scene.lab)?;
+    thread::sleep(QUIET_PERIOD);
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} goes to and fro");
     Ok(())
 }
 
-/// Holds on a node until `ill-NODE` is there.
+/// Passes on a node unless the file `ill-NODE` exists.
 const SCRIPT: &str = "#!/bin/sh\n[ ! -e \"$(dirname \"$0\")/ill-$BATON_NODE\" ]\n";
 const CHECK: &str = r#"
 [[group.track]]
@@ -78,24 +79,27 @@ weight = 500
 "#;
 
 #[test]
-fn a_group_leaves_a_node_against_which_checks_speak_and_stays_away() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let agents = usual().placed_by("prefer = { lb1 = 1000 }\n").with_resources(CHECK).with_program("uplink", SCRIPT);
-    let mut scene = Scene::new(Spec::usual("weighed"), Box::new(agents), MILLISECOND)?;
-    prefers(&mut scene)?;
+fn failed_weighted_check_moves_the_group_without_failback() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let agents = default_agents()
+        .with_group_settings("prefer = { lb1 = 1000 }\n")
+        .with_resources(CHECK)
+        .with_script("uplink", SCRIPT);
+    let mut scene = Scene::new(Spec::standard("weighed"), Box::new(agents), MILLISECOND)?;
+    move_to_preferred(&mut scene)?;
     let node = scene.lab.nodes[PREFERRED].clone();
-    let ill = scene.lab.home().path().join(format!("ill-{}", node.name));
-    fs::write(&ill, "")?;
-    scene.served_by_another(PREFERRED, SERVED, LIMIT)?;
+    let failure_marker = scene.lab.dir().path().join(format!("ill-{}", node.name));
+    fs::write(&failure_marker, "")?;
+    scene.wait_for_other_owner(PREFERRED, STEADY_WINDOW, TIMEOUT)?;
     let warned = || -> Result<bool> {
         let status = Baton::status(&scene.lab, &node)?.context("the agent gives no answer")?;
         Ok(status["warnings"].to_string().contains("weighted check web/uplink fails on lb1 (score -500)"))
     };
     ensure!(warned()?);
-    fs::remove_file(&ill)?;
-    wait::until(LIMIT, "the check to hold again", || Ok(!warned()?))?;
-    let epoch = scene.system.takeovers(&scene.lab)?;
-    thread::sleep(STAYS);
-    ensure!(scene.system.takeovers(&scene.lab)? == epoch, "{GROUP} went back by itself");
+    fs::remove_file(&failure_marker)?;
+    wait::until(TIMEOUT, "the check to hold again", || Ok(!warned()?))?;
+    let epoch = scene.system.failover_count(&scene.lab)?;
+    thread::sleep(QUIET_PERIOD);
+    ensure!(scene.system.failover_count(&scene.lab)? == epoch, "{GROUP} went back by itself");
     Ok(())
 }

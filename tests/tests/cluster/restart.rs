@@ -1,4 +1,5 @@
-//! Planned restarts of an agent: the VIPs go on answering, the owner stays, and a program that does not come up is given up.
+//! Tests reloads: the VIPs keep serving and the owner does not change, unless the new agent fails
+//! to start.
 
 use std::{fs, os::unix::fs::symlink, path::Path, thread, time::Duration};
 
@@ -14,17 +15,17 @@ use baton_lab::{
 };
 use rustix::process::Signal;
 
-use super::{EXCUSES, LIMIT, MILLISECOND, SERVED, hasty, scene, usual};
+use super::{MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents, scene, short_lease_agents};
 
-/// The youngest answers may be on their way.
-pub(super) const SETTLE: Duration = Duration::from_millis(30);
+/// The time during which the latest responses may still be in flight.
+pub(super) const IN_FLIGHT_TIME: Duration = Duration::from_millis(30);
 
-fn both_families(name: &str) -> Result<Scene> {
-    both_probed(scene(name, usual())?)
+fn dual_stack_scene(name: &str) -> Result<Scene> {
+    with_ipv6_probe(scene(name, default_agents())?)
 }
 
-/// The same scene with a client that asks over IPv6, too.
-pub(super) fn both_probed(mut scene: Scene) -> Result<Scene> {
+/// Adds an IPv6 probe to a scene.
+pub(super) fn with_ipv6_probe(mut scene: Scene) -> Result<Scene> {
     scene.probe6 = Some(Probe::start(&scene.lab.client()?.ns, VIP6.into(), MILLISECOND)?);
     Ok(scene)
 }
@@ -34,29 +35,32 @@ pub(super) fn incarnation(scene: &Scene, machine: &Machine) -> Result<u64> {
     status["incarnation"].as_u64().context("the status tells the incarnation")
 }
 
-/// A restart that no client may notice.
-pub(super) fn unnoticed(
+/// Runs `restart`, and checks that the agent was replaced without lost probes or a change of owner.
+pub(super) fn assert_hitless_restart(
     scene: &mut Scene,
     machine: &Machine,
     restart: impl FnOnce(&mut Scene) -> Result<()>,
 ) -> Result<()> {
-    let owner = scene.steady(LIMIT)?;
-    let (epoch, before) = (scene.system.takeovers(&scene.lab)?, incarnation(scene, machine)?);
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (epoch, before) = (scene.system.failover_count(&scene.lab)?, incarnation(scene, machine)?);
     let from = clock::now();
     restart(scene)?;
     ensure!(incarnation(scene, machine)? == before + 1, "another agent runs");
-    thread::sleep(SETTLE);
-    let to = clock::now() - u64::try_from(SETTLE.as_nanos())?;
+    thread::sleep(IN_FLIGHT_TIME);
+    let to = clock::now() - u64::try_from(IN_FLIGHT_TIME.as_nanos())?;
     for probe in [Some(&scene.probe), scene.probe6.as_ref()].into_iter().flatten() {
         let report = probe.report(from, to);
-        let excused = scene.stall.worst(from, to) > EXCUSES;
+        let excused = scene.stall.worst(from, to) > STALL_THRESHOLD;
         ensure!(report.lost == 0 || excused, "a client noticed: {report:?}\n{}", scene.system.logs());
     }
-    ensure!(scene.steady(LIMIT)? == owner && scene.system.takeovers(&scene.lab)? == epoch, "the owner changed");
+    ensure!(
+        scene.wait_until_steady(TIMEOUT)? == owner && scene.system.failover_count(&scene.lab)? == epoch,
+        "the owner changed"
+    );
     Ok(())
 }
 
-pub(super) fn in_place(machine: &Machine) -> impl FnOnce(&mut Scene) -> Result<()> + use<> {
+pub(super) fn reload_in_place(machine: &Machine) -> impl FnOnce(&mut Scene) -> Result<()> + use<> {
     let machine = machine.clone();
     move |scene| {
         let done = Baton::command(&scene.lab, &machine, &["restart"]);
@@ -65,141 +69,146 @@ pub(super) fn in_place(machine: &Machine) -> impl FnOnce(&mut Scene) -> Result<(
 }
 
 #[test]
-fn the_owner_restarts_and_no_client_notices() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = both_families("restart-owner")?;
-    let owner = scene.steady(LIMIT)?;
+fn reload_of_the_owner_is_hitless() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = dual_stack_scene("restart-owner")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let machine = scene.lab.nodes[owner].clone();
     let pid = scene.system.process(owner).context("the owner's agent runs")?.pid();
     for _ in 0..10 {
-        unnoticed(&mut scene, &machine, in_place(&machine))?;
+        assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
     }
-    unnoticed(&mut scene, &machine, |scene| {
+    assert_hitless_restart(&mut scene, &machine, |scene| {
         let before = incarnation(scene, &machine)?;
         scene.system.process(owner).context("the owner's agent runs")?.signal(Signal::HUP)?;
-        comes_up(scene, &machine, before)
+        wait_for_new_agent(scene, &machine, before)
     })?;
     let agent = scene.system.process(owner).context("the owner's agent runs")?;
     let adopted = agent.output().matches("reload complete").count();
     ensure!(adopted == 11, "it adopted {adopted} times:\n{}", agent.output());
     ensure!(agent.pid() == pid && agent.is_running(), "it is the same process");
-    wait::until(LIMIT, "the last keeper to end", || {
+    wait::until(TIMEOUT, "the last keeper to end", || {
         Ok(fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.trim().is_empty())
     })?;
     Ok(())
 }
 
 #[test]
-fn the_owner_ends_is_started_again_and_no_client_notices() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = both_families("restart-exit")?;
-    let owner = scene.steady(LIMIT)?;
+fn reload_of_the_owner_by_exit_and_restart_is_hitless() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = dual_stack_scene("restart-exit")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let machine = scene.lab.nodes[owner].clone();
     for _ in 0..3 {
-        unnoticed(&mut scene, &machine, |scene| ends_and_starts(scene, owner, |_| Ok(())))?;
+        assert_hitless_restart(&mut scene, &machine, |scene| exit_and_restart(scene, owner, |_| Ok(())))?;
     }
     Ok(())
 }
 
-/// `restart --exit`, and the lab is the process manager.
-fn ends_and_starts(scene: &mut Scene, node: usize, between: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+/// Runs `baton restart --exit`, with the lab acting as the process manager.
+fn exit_and_restart(scene: &mut Scene, node: usize, between: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let machine = scene.lab.nodes[node].clone();
     let before = incarnation(scene, &machine)?;
     Baton::command(&scene.lab, &machine, &["restart", "--exit", "--no-wait"])?;
-    wait::until(LIMIT, "the agent to end", || Ok(scene.system.process(node).is_none_or(|agent| !agent.is_running())))?;
+    wait::until(TIMEOUT, "the agent to end", || {
+        Ok(scene.system.process(node).is_none_or(|agent| !agent.is_running()))
+    })?;
     between(&Baton::bpffs(&scene.lab, &machine))?;
     scene.system.start(&scene.lab)?;
-    comes_up(scene, &machine, before)
+    wait_for_new_agent(scene, &machine, before)
 }
 
-/// Waits until an agent after `before` answers, and its start is in the log.
-pub(super) fn comes_up(scene: &Scene, machine: &Machine, before: u64) -> Result<()> {
-    wait::until(LIMIT, "another agent", || {
-        // One that ends breaks off in the middle of its answer.
+/// Waits until an incarnation after `before` responds and is recorded in the Raft log.
+pub(super) fn wait_for_new_agent(scene: &Scene, machine: &Machine, before: u64) -> Result<()> {
+    wait::until(TIMEOUT, "another agent", || {
+        // An exiting agent may close the connection in the middle of its response.
         let Some(status) = Baton::status(&scene.lab, machine).ok().flatten() else { return Ok(false) };
         let own = status["voters"].as_array().and_then(|voters| voters.iter().find(|v| v["id"] == status["id"]));
-        let on_record = own.and_then(|v| v["incarnation"].as_u64());
-        Ok(status["incarnation"].as_u64() > Some(before) && on_record == status["incarnation"].as_u64())
+        let committed = own.and_then(|v| v["incarnation"].as_u64());
+        Ok(status["incarnation"].as_u64() > Some(before) && committed == status["incarnation"].as_u64())
     })
 }
 
 #[test]
-fn a_standby_and_the_arbiter_restart_and_nobody_notices() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = both_families("restart-others")?;
-    let owner = scene.steady(LIMIT)?;
+fn reload_of_the_standby_and_the_arbiter_is_hitless() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = dual_stack_scene("restart-others")?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
     for machine in [scene.lab.nodes[1 - owner].clone(), arbiter.clone(), arbiter] {
-        unnoticed(&mut scene, &machine, in_place(&machine))?;
+        assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
     }
     Ok(())
 }
 
 #[test]
-fn a_program_that_does_not_come_up_is_given_up_after_its_time() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("restart-broken", usual())?;
-    let owner = scene.steady(LIMIT)?;
+fn group_fails_over_if_the_new_agent_does_not_start_in_time() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("restart-broken", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let machine = scene.lab.nodes[owner].clone();
-    let link = Baton::link(&scene.lab, &machine);
+    let link = Baton::binary_link(&scene.lab, &machine);
     fs::remove_file(&link)?;
     let refused = Baton::command(&scene.lab, &machine, &["restart"]);
     ensure!(refused.is_err_and(|e| e.to_string().contains("baton")), "nothing is there to execute");
-    ensure!(scene.steady(LIMIT)? == owner, "a refused restart changes nothing");
+    ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "a refused restart changes nothing");
 
     symlink("/bin/false", &link)?;
     ensure!(Baton::command(&scene.lab, &machine, &["restart"]).is_err(), "the validation has failed");
     fs::remove_file(&link)?;
 
-    // This program passes the validation and then exits instead of starting.
+    // This binary passes the validation and then exits instead of starting.
     symlink("/bin/true", &link)?;
     let from = clock::now();
     Baton::command(&scene.lab, &machine, &["restart", "--within", "2s", "--no-wait"])?;
-    scene.served_by_another(owner, SERVED, LIMIT)?;
-    let moved = scene.probe.first_answer_by_another(from, owner).context("another one answers")?;
+    scene.wait_for_other_owner(owner, STEADY_WINDOW, TIMEOUT)?;
+    let moved = scene.probe.first_response_from_other(from, owner).context("another one answers")?;
     ensure!(
         moved - from >= 2_000 * MILLISECOND,
         "the keeper held it for its time: {} ms",
         (moved - from) / MILLISECOND
     );
     fs::remove_file(&link)?;
-    symlink(Baton::program()?, &link)?;
+    symlink(Baton::binary()?, &link)?;
     scene.system.start(&scene.lab)?;
-    ensure!(scene.steady(LIMIT)? != owner);
+    ensure!(scene.wait_until_steady(TIMEOUT)? != owner);
     Ok(())
 }
 
 #[test]
-fn a_configuration_with_mistakes_is_refused_before_anything_ends() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("restart-mistakes", usual())?;
-    let owner = scene.steady(LIMIT)?;
+fn reload_with_an_invalid_configuration_leaves_the_agent_running() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("restart-mistakes", default_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let machine = scene.lab.nodes[owner].clone();
     let before = incarnation(&scene, &machine)?;
-    let file = Baton::folder(&scene.lab, &machine).join("baton.toml");
+    let file = Baton::dir(&scene.lab, &machine).join("baton.toml");
     let text = fs::read_to_string(&file)?;
     fs::write(&file, text.replace("[this]", "[this]\nno_such_key = 1"))?;
     let refused = Baton::command(&scene.lab, &machine, &["restart"]);
     ensure!(refused.is_err_and(|e| e.to_string().contains("no_such_key")), "it names the mistake");
-    ensure!(incarnation(&scene, &machine)? == before && scene.steady(LIMIT)? == owner, "nothing has ended");
+    ensure!(
+        incarnation(&scene, &machine)? == before && scene.wait_until_steady(TIMEOUT)? == owner,
+        "nothing has ended"
+    );
     fs::write(&file, text)?;
-    unnoticed(&mut scene, &machine, in_place(&machine))?;
+    assert_hitless_restart(&mut scene, &machine, reload_in_place(&machine))?;
     Ok(())
 }
 
 #[test]
 fn maps_of_another_layout_are_not_adopted() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut scene = scene("restart-layout", hasty())?;
-    let owner = scene.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut scene = scene("restart-layout", short_lease_agents())?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let node = scene.lab.nodes[owner].name.clone();
-    ends_and_starts(&mut scene, owner, |bpffs| {
-        let folder = bpffs.join("baton").join(format!("{CLUSTER}-{node}"));
-        let current = fs::read_dir(&folder)?.next().context("a folder of pins")??.path();
-        Ok(fs::rename(current, folder.join("v0"))?)
+    exit_and_restart(&mut scene, owner, |bpffs| {
+        let dir = bpffs.join("baton").join(format!("{CLUSTER}-{node}"));
+        let current = fs::read_dir(&dir)?.next().context("a folder of pins")??.path();
+        Ok(fs::rename(current, dir.join("v0"))?)
     })?;
     let logs = scene.system.logs();
     ensure!(logs.contains("starting normally") && logs.contains("incompatible layout"), "it says why: {logs}");
-    scene.steady(LIMIT)?;
+    scene.wait_until_steady(TIMEOUT)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A promotable OCF agent whose resource runs on every node: passive, and promoted where the group is.
+//! Tests a promotable OCF resource that runs on every node and is promoted on the owner.
 
 use std::{fs, path::PathBuf};
 
@@ -12,9 +12,9 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, MILLISECOND, SERVED, fail_over, on_record, taken, usual};
+use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events};
 
-/// `pair-NODE` holds the role in which it runs there; `log` what was asked, of all nodes.
+/// The file `pair-NODE` holds the role on that node, and `log` records the actions of all nodes.
 const AGENT: &str = r#"#!/bin/sh
 D=$(dirname "$0")/../../..
 me=$D/pair-$OCF_RESKEY_CRM_meta_on_node
@@ -47,7 +47,7 @@ monitor_interval = "200ms"
 
 struct Pair {
     scene: Scene,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Pair {
@@ -56,19 +56,19 @@ impl Pair {
     }
 
     fn role(&self, node: usize) -> String {
-        let text = fs::read_to_string(self.folder.join(format!("pair-{}", self.name(node))));
+        let text = fs::read_to_string(self.dir.join(format!("pair-{}", self.name(node))));
         text.unwrap_or_default().trim().to_owned()
     }
 
-    /// What was asked since the last time.
+    /// Returns the actions since the last call.
     fn log(&self) -> Result<Vec<String>> {
-        taken(&self.folder.join("log"))
+        take_log(&self.dir.join("log"))
     }
 
-    /// Waits until the owner serves, promoted, with the other as its replica.
-    fn settles(&self, owner: usize) -> Result<()> {
-        wait::until(LIMIT, "one to be promoted and the other passive", || {
-            let serves = self.scene.probe.steady_owner(SERVED).map(usize::from) == Some(owner);
+    /// Waits until the owner is promoted and serves, and the other node is a replica.
+    fn wait_for_roles(&self, owner: usize) -> Result<()> {
+        wait::until(TIMEOUT, "one to be promoted and the other passive", || {
+            let serves = self.scene.probe.steady_owner(STEADY_WINDOW).map(usize::from) == Some(owner);
             Ok(serves && self.role(owner) == "active" && self.role(1 - owner) == "passive")
         })
     }
@@ -76,36 +76,37 @@ impl Pair {
 
 #[test]
 fn a_replica_waits_on_the_other_node_and_is_promoted_with_the_group() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let agents = usual().with_resources(PAIR).with_program("ocf/resource.d/test/Pair", AGENT);
-    let scene = Scene::new(Spec::usual("roles"), Box::new(agents), MILLISECOND)?;
-    let folder = scene.lab.home().path().to_owned();
-    let mut pair = Pair { scene, folder };
-    let owner = pair.scene.steady(LIMIT)?;
-    let heir = 1 - owner;
-    pair.settles(owner)?;
+    let _lock = Exclusive::take()?;
+    let agents = default_agents().with_resources(PAIR).with_script("ocf/resource.d/test/Pair", AGENT);
+    let scene = Scene::new(Spec::standard("roles"), Box::new(agents), MILLISECOND)?;
+    let dir = scene.lab.dir().path().to_owned();
+    let mut pair = Pair { scene, dir };
+    let owner = pair.scene.wait_until_steady(TIMEOUT)?;
+    let successor = 1 - owner;
+    pair.wait_for_roles(owner)?;
     pair.log()?;
 
-    // The owner's steps down before the other's steps up, and neither is stopped.
-    let (here, there) = (pair.scene.lab.nodes[owner].clone(), pair.scene.lab.nodes[heir].clone());
-    Baton::move_group(&pair.scene.lab, &here, &[GROUP, &there.name])?;
-    ensure!(pair.role(heir) == "active" && pair.role(owner) == "passive", "the move waited for it");
+    // The old owner is demoted before the new owner is promoted, and neither instance is stopped.
+    let (old_owner, new_owner) = (pair.scene.lab.nodes[owner].clone(), pair.scene.lab.nodes[successor].clone());
+    Baton::move_group(&pair.scene.lab, &old_owner, &[GROUP, &new_owner.name])?;
+    ensure!(pair.role(successor) == "active" && pair.role(owner) == "passive", "the move waited for it");
     let log = pair.log()?;
-    ensure!(log == [format!("demote {}", here.name), format!("promote {}", there.name)], "{log:?}");
-    let shown = Baton::command(&pair.scene.lab, &there, &["group", "show", GROUP])?;
+    ensure!(log == [format!("demote {}", old_owner.name), format!("promote {}", new_owner.name)], "{log:?}");
+    let shown = Baton::command(&pair.scene.lab, &new_owner, &["group", "show", GROUP])?;
     ensure!(shown.contains("replica") && shown.contains("running"), "{shown}");
-    on_record(&pair.scene, heir, &["resource promoted"])?;
-    pair.settles(heir)?;
+    wait_for_events(&pair.scene, successor, &["resource promoted"])?;
+    pair.wait_for_roles(successor)?;
 
-    // A replica that died is started again; the group does not move for it.
-    fs::remove_file(pair.folder.join(format!("pair-{}", here.name)))?;
-    pair.settles(heir)?;
-    ensure!(pair.log()? == [format!("start {}", here.name)]);
+    // A crashed replica is restarted, and the group does not move.
+    fs::remove_file(pair.dir.join(format!("pair-{}", old_owner.name)))?;
+    pair.wait_for_roles(successor)?;
+    ensure!(pair.log()? == [format!("start {}", old_owner.name)]);
 
-    // Its node dies: the replica is promoted, and the dead one's is demoted once the agent there is back.
+    // The owner crashes. The replica is promoted, and the old instance is demoted when its agent
+    // returns.
     fail_over(&mut pair.scene, Fault::Kill)?;
-    pair.settles(owner)?;
+    pair.wait_for_roles(owner)?;
     let log = pair.log()?;
-    ensure!(log == [format!("promote {}", here.name), format!("demote {}", there.name)], "{log:?}");
+    ensure!(log == [format!("promote {}", old_owner.name), format!("demote {}", new_owner.name)], "{log:?}");
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Groups of resources in order: the order itself, failures, and what cannot be stopped. The resources are scripts that write down
-//! what is asked of them, in one file for all nodes, and fail on demand.
+//! Tests groups of ordered resources: start and stop order, failures, and failed stops.
+//!
+//! The resources are scripts that log their actions to one file for all nodes, and fail on demand.
 
 use std::{fs, path::PathBuf, thread};
 
@@ -14,10 +15,14 @@ use baton_lab::{
 };
 use serde_json::Value;
 
-use super::{LIMIT, MILLISECOND, SERVED, STAYS, fail_over, on_record, serves, taken, usual};
+use super::{
+    MILLISECOND, QUIET_PERIOD, STEADY_WINDOW, TIMEOUT, default_agents, fail_over, take_log, wait_for_events,
+    wait_until_serving,
+};
 
-/// `$D/run-NODE-RESOURCE` is there while it runs; `$D/ill-…` makes its monitor fail, `$D/stuck-…` its stop, `$D/broken-…` its start; with `$D/slow-…` its stop
-/// takes longer than an agent of addresses alone waits at its end.
+/// `$D/run-NODE-RESOURCE` exists while the resource runs. The marker `ill-…` makes its monitor
+/// fail, `stuck-…` its stop, and `broken-…` its start. With `slow-…`, the stop takes longer than
+/// the shutdown timeout of an agent that has only VIPs.
 const SCRIPT: &str = r#"#!/bin/sh
 D=$(dirname "$0")
 me=$BATON_NODE-$BATON_RESOURCE
@@ -30,7 +35,7 @@ stop) [ ! -e "$D/stuck-$me" ] || { echo "still in use" >&2; exit 1; }
 esac
 "#;
 
-/// Three resources: `data`, and on it `left` and `right`, which do not wait for one another.
+/// Three resources: `left` and `right` depend on `data`, but not on each other.
 const STACK: &str = r#"
 [[group.resource]]
 name = "data"
@@ -53,37 +58,40 @@ monitor_interval = "100ms"
 /// A cluster whose group is a stack of such scripts.
 struct Stack {
     scene: Scene,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Stack {
     fn new(name: &str) -> Result<Self> {
-        let agents =
-            usual().placed_by("migration_threshold = 2\n").with_resources(STACK).with_program("service", SCRIPT);
-        let scene = Scene::new(Spec::usual(name), Box::new(agents), MILLISECOND)?;
-        let folder = scene.lab.home().path().to_owned();
-        Ok(Self { scene, folder })
+        let agents = default_agents()
+            .with_group_settings("migration_threshold = 2\n")
+            .with_resources(STACK)
+            .with_script("service", SCRIPT);
+        let scene = Scene::new(Spec::standard(name), Box::new(agents), MILLISECOND)?;
+        let dir = scene.lab.dir().path().to_owned();
+        Ok(Self { scene, dir })
     }
 
     fn node(&self, node: usize) -> String {
         self.scene.lab.nodes[node].name.clone()
     }
 
-    /// What was asked since the last time.
+    /// Returns the actions since the last call.
     fn log(&self) -> Result<Vec<String>> {
-        taken(&self.folder.join("log"))
+        take_log(&self.dir.join("log"))
     }
 
-    fn mark(&self, what: &str, node: usize, resource: &str) -> PathBuf {
-        self.folder.join(format!("{what}-{}-{resource}", self.node(node)))
+    fn marker(&self, kind: &str, node: usize, resource: &str) -> PathBuf {
+        self.dir.join(format!("{kind}-{}-{resource}", self.node(node)))
     }
 
-    fn set(&self, what: &str, node: usize, resource: &str) -> Result<()> {
-        Ok(fs::write(self.mark(what, node, resource), "")?)
+    fn set(&self, kind: &str, node: usize, resource: &str) -> Result<()> {
+        Ok(fs::write(self.marker(kind, node, resource), "")?)
     }
 
-    /// The resources of the group as the agent on a node tells them.
-    fn told(&self, node: usize, resource: &str) -> Result<Value> {
+    /// Returns a resource's status on a node, or the state of the whole group if `resource` is
+    /// empty.
+    fn resource_status(&self, node: usize, resource: &str) -> Result<Value> {
         let status =
             Baton::status(&self.scene.lab, &self.scene.lab.nodes[node])?.context("the agent gives no answer")?;
         let groups = status["groups"].as_array().context("the status has groups")?;
@@ -98,13 +106,14 @@ impl Stack {
         resources.iter().find(|r| r["name"] == resource).cloned().context("the node has the resource")
     }
 
-    fn serves(&self, node: usize) -> Result<()> {
-        serves(&self.scene, node)
+    fn wait_until_serving(&self, node: usize) -> Result<()> {
+        wait_until_serving(&self.scene, node)
     }
 }
 
-/// What a stack on a node asks for, with `left` and `right` in either order.
-fn is_whole(log: &[String], action: &str, node: &str) -> bool {
+/// Returns whether `log` is a complete start or stop on `node`, with `left` and `right` in either
+/// order.
+fn is_complete_sequence(log: &[String], action: &str, node: &str) -> bool {
     let line = |resource: &str| format!("{action} {resource} {node}");
     let (first, last) = if action == "start" { (0, 1) } else { (2, 0) };
     let mut both = log.get(last..last + 2).unwrap_or_default().to_vec();
@@ -114,128 +123,146 @@ fn is_whole(log: &[String], action: &str, node: &str) -> bool {
 
 #[test]
 fn a_stack_moves_in_order_and_never_runs_twice() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-moves")?;
-    let mut owner = stack.scene.steady(LIMIT)?;
-    ensure!(is_whole(&stack.log()?, "start", &stack.node(owner)));
+    let mut owner = stack.scene.wait_until_steady(TIMEOUT)?;
+    ensure!(is_complete_sequence(&stack.log()?, "start", &stack.node(owner)));
     for _ in 0..3 {
         let (from, to) = (stack.node(owner), stack.node(1 - owner));
-        let said = Baton::move_group(&stack.scene.lab, &stack.scene.lab.nodes[owner], &[GROUP, &to])?;
+        let output = Baton::move_group(&stack.scene.lab, &stack.scene.lab.nodes[owner], &[GROUP, &to])?;
         owner = 1 - owner;
-        // It returns when all of it runs there.
+        // The command returns only when all resources run on the target.
         let log = stack.log()?;
-        ensure!(said.contains(&format!("is running on {to}")), "{said}");
-        stack.serves(owner)?;
-        ensure!(log.len() == 6 && is_whole(&log[..3], "stop", &from) && is_whole(&log[3..], "start", &to), "{log:?}");
+        ensure!(output.contains(&format!("is running on {to}")), "{output}");
+        stack.wait_until_serving(owner)?;
+        ensure!(
+            log.len() == 6
+                && is_complete_sequence(&log[..3], "stop", &from)
+                && is_complete_sequence(&log[3..], "start", &to),
+            "{log:?}"
+        );
     }
     Ok(())
 }
 
 #[test]
-fn what_a_dead_node_left_is_stopped_before_it_may_own_the_group_again() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn leftover_resources_are_stopped_when_a_crashed_node_returns() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-dies")?;
-    let owner = stack.scene.steady(LIMIT)?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
     stack.log()?;
-    // The trial's repair starts the agent again.
+    // The trial restarts the agent when it repairs the fault.
     fail_over(&mut stack.scene, Fault::Kill)?;
     let (dead, other) = (stack.node(owner), stack.node(1 - owner));
-    wait::until(LIMIT, "the rest to be stopped", || Ok(!stack.mark("run", owner, "data").exists()))?;
+    wait::until(TIMEOUT, "the rest to be stopped", || Ok(!stack.marker("run", owner, "data").exists()))?;
     let log = stack.log()?;
-    ensure!(is_whole(&log[..3], "start", &other) && is_whole(&log[3..], "stop", &dead), "{log:?}");
+    ensure!(
+        is_complete_sequence(&log[..3], "start", &other) && is_complete_sequence(&log[3..], "stop", &dead),
+        "{log:?}"
+    );
     Ok(())
 }
 
 #[test]
-fn a_failure_is_mended_in_place_and_the_next_one_moves_the_group() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn first_failure_restarts_in_place_and_second_fails_over() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-fails")?;
-    let owner = stack.scene.steady(LIMIT)?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
     let (here, there) = (stack.node(owner), stack.node(1 - owner));
-    let epoch = stack.scene.system.takeovers(&stack.scene.lab)?;
+    let epoch = stack.scene.system.failover_count(&stack.scene.lab)?;
     stack.log()?;
     stack.set("ill", owner, "left")?;
-    wait::until(LIMIT, "the failure to be counted", || {
-        let left = stack.told(owner, "left")?;
+    wait::until(TIMEOUT, "the failure to be counted", || {
+        let left = stack.resource_status(owner, "left")?;
         Ok(left["failures"] == 1 && left["state"] == "running")
     })?;
     let again = [format!("stop left {here}"), format!("start left {here}")];
     let log = stack.log()?;
     ensure!(log == again, "more than what failed was restarted: {log:?}");
-    ensure!(stack.scene.system.takeovers(&stack.scene.lab)? == epoch, "it moved for one failure");
-    ensure!(stack.told(owner, "left")?["last_error"].as_str().is_some_and(|e| e.contains("left")));
+    ensure!(stack.scene.system.failover_count(&stack.scene.lab)? == epoch, "it moved for one failure");
+    ensure!(stack.resource_status(owner, "left")?["last_error"].as_str().is_some_and(|e| e.contains("left")));
     let failed = format!("{GROUP}/left failed on {here} (monitor): ");
     let again = format!("{GROUP}/left was restarted on {here}: failure 1 of 2 before failover");
-    on_record(&stack.scene, owner, &[&failed, &again])?;
+    wait_for_events(&stack.scene, owner, &[&failed, &again])?;
 
     stack.set("ill", owner, "left")?;
-    stack.serves(1 - owner)?;
+    stack.wait_until_serving(1 - owner)?;
     let log = stack.log()?;
-    ensure!(log.len() == 6 && is_whole(&log[..3], "stop", &here) && is_whole(&log[3..], "start", &there), "{log:?}");
+    ensure!(
+        log.len() == 6
+            && is_complete_sequence(&log[..3], "stop", &here)
+            && is_complete_sequence(&log[3..], "start", &there),
+        "{log:?}"
+    );
     Ok(())
 }
 
 #[test]
 fn a_group_that_cannot_be_stopped_is_blocked_and_started_nowhere_else() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-blocked")?;
-    let owner = stack.scene.steady(LIMIT)?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
     let (here, there) = (stack.node(owner), stack.node(1 - owner));
     stack.log()?;
     stack.set("stuck", owner, "data")?;
     let machine = stack.scene.lab.nodes[owner].clone();
     Baton::move_group(&stack.scene.lab, &machine, &["--no-wait", GROUP, &there])?;
-    wait::until(LIMIT, "the group to be blocked", || {
-        Ok(stack.told(owner, "")?["blocked"]
+    wait::until(TIMEOUT, "the group to be blocked", || {
+        Ok(stack.resource_status(owner, "")?["blocked"]
             .as_str()
-            .is_some_and(|why| why.contains("data") && why.contains("still in use")))
+            .is_some_and(|reason| reason.contains("data") && reason.contains("still in use")))
     })?;
-    ensure!(stack.told(owner, "data")?["state"] == "blocked");
-    // It can be asked for on any machine.
+    ensure!(stack.resource_status(owner, "data")?["state"] == "blocked");
+    // The error is visible on every member.
     let arbiter = stack.scene.lab.arbiter.clone().context("the lab has an arbiter")?;
     let shown = Baton::command(&stack.scene.lab, &arbiter, &["group", "show", GROUP])?;
     ensure!(shown.contains(&format!("On {here}:")) && shown.contains("still in use"), "{shown}");
     let blocked = format!("{GROUP} is BLOCKED on {here}: ");
-    on_record(
+    wait_for_events(
         &stack.scene,
         owner,
         &[&format!("{GROUP}/data "), "(stop): ", "still in use", &blocked, "group cleanup"],
     )?;
-    thread::sleep(STAYS);
+    thread::sleep(QUIET_PERIOD);
     let log = stack.log()?;
     ensure!(log.iter().all(|line| line.starts_with("stop") && line.ends_with(&here)), "{log:?}");
     ensure!(log.len() == 2, "what stands on it was stopped, once: {log:?}");
 
-    fs::remove_file(stack.mark("stuck", owner, "data"))?;
-    // The move may have been given up meanwhile: then it starts here again.
-    wait::until(LIMIT, "somebody to serve", || Ok(stack.scene.probe.steady_owner(SERVED).is_some()))?;
-    ensure!(stack.told(owner, "")?["blocked"].is_null());
-    on_record(&stack.scene, owner, &[&format!("{GROUP} is no longer blocked on {here}")])?;
+    fs::remove_file(stack.marker("stuck", owner, "data"))?;
+    // If the move was aborted in the meantime, the group restarts on the old owner.
+    wait::until(TIMEOUT, "somebody to serve", || Ok(stack.scene.probe.steady_owner(STEADY_WINDOW).is_some()))?;
+    ensure!(stack.resource_status(owner, "")?["blocked"].is_null());
+    wait_for_events(&stack.scene, owner, &[&format!("{GROUP} is no longer blocked on {here}")])?;
     Ok(())
 }
 
 #[test]
-fn an_agent_that_ends_in_order_waits_for_its_stacks() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn graceful_shutdown_waits_for_resources_to_stop() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-ends")?;
-    let owner = stack.scene.steady(LIMIT)?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
     let (here, there) = (stack.node(owner), stack.node(1 - owner));
     stack.log()?;
     stack.set("slow", owner, "data")?;
     let agent = stack.scene.system.process(owner).context("the owner's agent runs")?;
-    let status = agent.terminate(LIMIT)?;
+    let status = agent.terminate(TIMEOUT)?;
     ensure!(status.success(), "the agent did not end in order: {status}\n{}", stack.scene.system.logs());
-    stack.serves(1 - owner)?;
+    stack.wait_until_serving(1 - owner)?;
     let log = stack.log()?;
-    ensure!(log.len() == 6 && is_whole(&log[..3], "stop", &here) && is_whole(&log[3..], "start", &there), "{log:?}");
+    ensure!(
+        log.len() == 6
+            && is_complete_sequence(&log[..3], "stop", &here)
+            && is_complete_sequence(&log[3..], "start", &there),
+        "{log:?}"
+    );
     Ok(())
 }
 
 #[test]
-fn a_start_that_fails_goes_elsewhere() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn failed_start_moves_the_group_to_another_node() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-broken")?;
-    let owner = stack.scene.steady(LIMIT)?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
     let (here, there) = (stack.node(owner), stack.node(1 - owner));
     stack.log()?;
     stack.set("broken", 1 - owner, "right")?;
@@ -246,50 +273,50 @@ fn a_start_that_fails_goes_elsewhere() -> Result<()> {
         error.contains(&format!("was moved to {there} but did not stay there: ")) && error.contains("right: "),
         "{error}"
     );
-    ensure!(stack.told(1 - owner, "right")?["failures"] == 2);
-    stack.serves(owner)?;
+    ensure!(stack.resource_status(1 - owner, "right")?["failures"] == 2);
+    stack.wait_until_serving(owner)?;
     let log = stack.log()?;
-    ensure!(is_whole(&log[..3], "stop", &here), "{log:?}");
-    ensure!(is_whole(&log[log.len() - 3..], "start", &here), "{log:?}");
+    ensure!(is_complete_sequence(&log[..3], "stop", &here), "{log:?}");
+    ensure!(is_complete_sequence(&log[log.len() - 3..], "start", &here), "{log:?}");
     let last_there = log.iter().rposition(|line| line.ends_with(&there)).context("nothing was tried there")?;
     ensure!(last_there < log.len() - 3, "it was started here before it was stopped there: {log:?}");
 
-    // The node refuses it for a while, with the reason, until somebody has mended it.
+    // The node refuses the group and gives the reason, until an operator clears the failure.
     let error = moved(&stack).err().context("a node that failed takes it again")?.to_string();
     ensure!(error.contains(&format!("cannot move {GROUP} to {there}: ")) && error.contains("(right: "), "{error}");
     ensure!(error.contains(&format!("`baton group cleanup {GROUP}`")), "{error}");
-    fs::remove_file(stack.mark("broken", 1 - owner, "right"))?;
+    fs::remove_file(stack.marker("broken", 1 - owner, "right"))?;
     Baton::command(&stack.scene.lab, &machine, &["group", "cleanup", GROUP])?;
-    wait::until(LIMIT, "the node to take it again", || Ok(moved(&stack).is_ok()))?;
+    wait::until(TIMEOUT, "the node to take it again", || Ok(moved(&stack).is_ok()))?;
     Ok(())
 }
 
 #[test]
 fn a_reload_that_would_leave_a_resource_running_is_refused() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut stack = Stack::new("stack-renamed")?;
-    let owner = stack.scene.steady(LIMIT)?;
+    let owner = stack.scene.wait_until_steady(TIMEOUT)?;
     let node = stack.node(owner);
-    ensure!(is_whole(&stack.log()?, "start", &node));
+    ensure!(is_complete_sequence(&stack.log()?, "start", &node));
     let lab = &stack.scene.lab;
     let machines: Vec<_> = lab.voters().cloned().collect();
-    let order = |words: &[&str]| Baton::command(lab, &lab.nodes[owner], words);
+    let command = |words: &[&str]| Baton::command(lab, &lab.nodes[owner], words);
     Baton::edit(lab, |_, text| text.replace("name = \"right\"", "name = \"other\""))?;
-    let error = order(&["restart"]).err().context("the agent forgets what it has started")?.to_string();
+    let error = command(&["restart"]).err().context("the agent forgets what it has started")?.to_string();
     ensure!(
         error.contains("right (script) is running on this node") && error.contains("`baton group stop "),
         "{error}"
     );
     ensure!(stack.log()?.is_empty());
 
-    order(&["group", "stop", GROUP])?;
+    command(&["group", "stop", GROUP])?;
     for machine in &machines {
         Baton::command(lab, machine, &["restart", "--within", "60s"])?;
     }
-    order(&["group", "start", GROUP])?;
-    stack.scene.steady(LIMIT)?;
+    command(&["group", "start", GROUP])?;
+    stack.scene.wait_until_steady(TIMEOUT)?;
     let log = stack.log()?;
-    ensure!(is_whole(&log[..3], "stop", &node), "{log:?}");
+    ensure!(is_complete_sequence(&log[..3], "stop", &node), "{log:?}");
     ensure!(log.len() == 6 && log[3..].iter().any(|line| line.starts_with("start other ")), "{log:?}");
     Ok(())
 }

@@ -13,7 +13,7 @@ use baton_lab::{
     wait,
 };
 
-use super::LIMIT;
+use super::TIMEOUT;
 
 const VIP: &str = "192.0.2.10";
 
@@ -44,18 +44,18 @@ struct Site<'a> {
 
 impl<'a> Site<'a> {
     fn new(name: &str, page: &'a str) -> Result<Self> {
-        let lab = Lab::new(Spec { arbiter_asks: true, backplanes: 1, back_ends: 1, ..Spec::usual(name) })?;
+        let lab = Lab::new(Spec { arbiter_probes: true, backplanes: 1, backends: 1, ..Spec::standard(name) })?;
         let assign = |machine: &Machine, interface: &str, address: &str| {
             machine.ns.ip(&format!("address flush dev {interface} scope global\naddress add {address} dev {interface}"))
         };
-        assign(&lab.back_ends[0], "front0", "192.0.2.21/24")?;
+        assign(&lab.backends[0], "front0", "192.0.2.21/24")?;
         assign(lab.client()?, "front0", "192.0.2.31/24")?;
         let (mut members, mut processes) = (BTreeMap::new(), Vec::new());
         for machine in lab.voters() {
             assign(machine, "front0", &format!("192.0.2.1{}/24", machine.id))?;
             assign(machine, "bp0", &format!("10.0.0.{}/24", machine.id))?;
             let (process, booted) = Booted::boot(&lab, machine, Path::new("/"), "mount -t bpf bpf sys/fs/bpf\n")?;
-            booted.write("/usr/bin/baton", 0o755, fs::read(Baton::program()?)?)?;
+            booted.write("/usr/bin/baton", 0o755, fs::read(Baton::binary()?)?)?;
             booted.write("/etc/systemd/system/baton.service", 0o644, UNIT)?;
             booted.run(&["systemctl", "daemon-reload"])?;
             members.insert(machine.name.clone(), booted);
@@ -65,7 +65,7 @@ impl<'a> Site<'a> {
     }
 
     /// Runs the page's blocks up to the next one that contains `command`, and returns the output of that one.
-    fn follow_until(&mut self, command: &str) -> Result<String> {
+    fn run_until(&mut self, command: &str) -> Result<String> {
         loop {
             let block = self.remaining.next().with_context(|| format!("the page has no further `{command}`"))?;
             let mut output = String::new();
@@ -88,8 +88,8 @@ impl<'a> Site<'a> {
         }
         if machine == "web1" {
             let mut server = Command::new("sh");
-            server.args(["-c", &format!("exec {script}")]).env("TMPDIR", self.lab.home().path());
-            self.processes.push(Proc::spawn(self.lab.home(), &self.lab.back_ends[0].ns, "web1", server)?);
+            server.args(["-c", &format!("exec {script}")]).env("TMPDIR", self.lab.dir().path());
+            self.processes.push(Proc::spawn(self.lab.dir(), &self.lab.backends[0].ns, "web1", server)?);
             return Ok(String::new());
         }
         let member = self.members.get(machine).with_context(|| format!("unknown machine {machine}"))?;
@@ -107,7 +107,7 @@ impl<'a> Site<'a> {
             return output.with_context(|| member.journal("baton"));
         }
         member.run(&["sh", "-c", &format!("({script}) </dev/null >/root/init.log 2>&1 &")])?;
-        self.token = wait::until_some(LIMIT, "the token", || {
+        self.token = wait::until_some(TIMEOUT, "the token", || {
             let output = member.run(&["cat", "/root/init.log"]).unwrap_or_default();
             Ok(output.split_once("baton cluster join ").and_then(|(_, rest)| Some(rest.split_once('\n')?.0.to_owned())))
         })?;
@@ -122,7 +122,7 @@ impl<'a> Site<'a> {
 
     fn wait_for_health(&self, verdict: &str) -> Result<()> {
         let mut last = String::new();
-        let reached = wait::until(LIMIT, verdict, || {
+        let reached = wait::until(TIMEOUT, verdict, || {
             last = self.members["lb1"].run(&["baton", "status"]).unwrap_or_else(|error| error.to_string());
             // An owner hands over the leadership, and commands are refused during that election.
             let owner_leads = ["lb1", "lb2"]
@@ -135,15 +135,15 @@ impl<'a> Site<'a> {
 
     /// The node whose MAC address responds to the client's ping.
     fn pinged_node(&self) -> Result<usize> {
-        wait::until_some(LIMIT, "a response to ping", || {
+        wait::until_some(TIMEOUT, "a response to ping", || {
             let neighbor = self.on_client(&format!("ping -c1 -W1 {VIP} && ip neighbor show {VIP}")).unwrap_or_default();
-            let mac = |node: &Machine| node.front_mac.map(|byte| format!("{byte:02x}")).join(":");
+            let mac = |node: &Machine| node.client_mac.map(|byte| format!("{byte:02x}")).join(":");
             Ok(self.lab.nodes.iter().position(|node| neighbor.contains(&mac(node))))
         })
     }
 
     fn wait_for_http_from(&self, node: &str) -> Result<()> {
-        wait::until(LIMIT, &format!("an HTTP response from {node}"), || {
+        wait::until(TIMEOUT, &format!("an HTTP response from {node}"), || {
             let response = self.on_client(&format!("curl -fsI -m 2 http://{VIP}/")).unwrap_or_default();
             Ok(response.contains(&format!("x-node: {node}")))
         })
@@ -153,7 +153,7 @@ impl<'a> Site<'a> {
     fn finish_with_failover_from(mut self, node: &str) -> Result<()> {
         let last = self.remaining.next().context("the page has no further block")?;
         ensure!(self.remaining.next().is_none(), "the test does not run the page's last blocks");
-        wait::until(LIMIT, "the failover in the events", || {
+        wait::until(TIMEOUT, "the failover in the events", || {
             let events = self.run(last.machines[0], last.script)?;
             Ok(events.lines().any(|line| line.contains(&format!("{node} -> ")) && line.contains("unreachable")))
         })
@@ -162,43 +162,43 @@ impl<'a> Site<'a> {
 
 #[test]
 fn the_quick_start_works_as_printed() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut site = Site::new("quick-start", include_str!("../../../docs/getting-started/quick-start.md"))?;
-    site.follow_until("systemctl enable")?;
+    site.run_until("systemctl enable")?;
     site.wait_for_health("OK")?;
-    site.follow_until("baton status")?;
+    site.run_until("baton status")?;
     let first = site.pinged_node()?;
-    site.follow_until("baton move")?;
+    site.run_until("baton move")?;
     ensure!(site.pinged_node()? != first, "the VIP did not move");
 
     let owner = site.lab.nodes[1 - first].name.clone();
-    site.lab.wires().cut_off(&owner, &site.lab.networks())?;
+    site.lab.network_faults().cut_off(&owner, &site.lab.networks())?;
     ensure!(site.pinged_node()? == first, "the VIP did not fail over");
     site.finish_with_failover_from(&owner)
 }
 
 #[test]
 fn the_haproxy_tutorial_works_as_printed() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut site = Site::new("tutorial", include_str!("../../../docs/getting-started/haproxy-pair.md"))?;
-    site.follow_until("systemctl enable")?;
+    site.run_until("systemctl enable")?;
     site.wait_for_health("OK")?;
-    let first = site.follow_until("curl")?;
-    site.follow_until("baton move web")?;
+    let first = site.run_until("curl")?;
+    site.run_until("baton move web")?;
     site.wait_for_http_from(if first.contains("lb1") { "lb2" } else { "lb1" })?;
-    site.follow_until("baton move web lb1")?;
+    site.run_until("baton move web lb1")?;
     site.wait_for_http_from("lb1")?;
 
-    site.follow_until("systemctl reload baton")?;
+    site.run_until("systemctl reload baton")?;
     site.wait_for_health("OK")?;
-    site.follow_until("touch")?;
+    site.run_until("touch")?;
     site.wait_for_http_from("lb2")?;
     site.wait_for_health("DEGRADED")?;
-    site.follow_until("rm ")?;
+    site.run_until("rm ")?;
     site.wait_for_health("OK")?;
     site.wait_for_http_from("lb2")?;
 
-    site.lab.wires().cut_off("lb2", &site.lab.networks())?;
+    site.lab.network_faults().cut_off("lb2", &site.lab.networks())?;
     site.wait_for_http_from("lb1")?;
     site.finish_with_failover_from("lb2")
 }

@@ -1,4 +1,4 @@
-//! Agents of two versions in one cluster: an upgrade machine by machine, with a failover at every step.
+//! Tests a rolling upgrade from an earlier version, with failovers at every step.
 
 use std::{env, fs, os::unix::fs::symlink, path::PathBuf};
 
@@ -13,67 +13,71 @@ use baton_lab::{
 };
 
 use super::{
-    LIMIT, SERVED, agents, fail_over,
-    restart::{in_place, unnoticed},
+    STEADY_WINDOW, TIMEOUT, agents, fail_over,
+    restart::{assert_hitless_restart, reload_in_place},
     scene,
 };
 
-/// What names the earlier program; `cargo xtask versions` builds it.
+/// The environment variable with the path of the earlier binary, which `cargo xtask versions`
+/// builds.
 const EARLIER: &str = "BATON_EARLIER_BIN";
 
-/// An order by the program that the machine's agent is: a later one may say more than it understands. While agents start there may be no
-/// leader, or nobody who can steer, so it is given until it is taken.
-fn order(scene: &Scene, machine: &Machine, arguments: &[&str]) -> Result<()> {
-    let file = Baton::folder(&scene.lab, machine).join("baton.toml");
+/// Runs a command with the machine's own binary, because a newer CLI may send requests that its
+/// agent does not understand. Retries until the request is accepted, since there may be no leader
+/// or no steering while agents start.
+fn retry_command(scene: &Scene, machine: &Machine, arguments: &[&str]) -> Result<()> {
+    let file = Baton::dir(&scene.lab, machine).join("baton.toml");
     let mut refused = String::new();
-    let taken = wait::until(LIMIT, "an order to be taken", || {
-        let mut command = machine.ns.command(Baton::link(&scene.lab, machine));
+    let accepted = wait::until(TIMEOUT, "an order to be taken", || {
+        let mut command = machine.ns.command(Baton::binary_link(&scene.lab, machine));
         let output = command.arg("--config").arg(&file).args(arguments).output()?;
         refused = String::from_utf8_lossy(&output.stderr).into_owned();
         Ok(output.status.success())
     });
-    taken.with_context(|| format!("`baton {}` on {}: {refused}", arguments.join(" "), machine.name))
+    accepted.with_context(|| format!("`baton {}` on {}: {refused}", arguments.join(" "), machine.name))
 }
 
-/// Puts this version's program in the place of the machine's.
+/// Installs the current binary on a machine.
 fn install(scene: &Scene, machine: &Machine) -> Result<()> {
-    let link = Baton::link(&scene.lab, machine);
+    let link = Baton::binary_link(&scene.lab, machine);
     fs::remove_file(&link)?;
-    Ok(symlink(Baton::program()?, &link)?)
+    Ok(symlink(Baton::binary()?, &link)?)
 }
 
-/// As a package does it: the agent is replaced while it serves, and no client notices.
+/// Upgrades as a package does, with a reload that clients do not notice.
 fn upgrade_in_place(scene: &mut Scene, machine: &Machine) -> Result<()> {
     install(scene, machine)?;
-    unnoticed(scene, machine, in_place(machine))
+    assert_hitless_restart(scene, machine, reload_in_place(machine))
 }
 
-/// As an operator does it who replaces the program: the node is emptied before, and its agent started again.
+/// Upgrades manually: puts the node in standby mode, replaces the binary and restarts the agent.
 fn upgrade(scene: &mut Scene, machine: &Machine) -> Result<()> {
     let position = scene.lab.voters().position(|m| m.name == machine.name).context("a voter")?;
     if scene.lab.is_node(machine) {
-        order(scene, machine, &["standby", &machine.name])?;
+        retry_command(scene, machine, &["standby", &machine.name])?;
         let other = |owner: u8| usize::from(owner) != position;
-        wait::until(LIMIT, "the node to be empty", || Ok(scene.probe.steady_owner(SERVED).is_some_and(other)))?;
+        wait::until(TIMEOUT, "the node to be empty", || {
+            Ok(scene.probe.steady_owner(STEADY_WINDOW).is_some_and(other))
+        })?;
     }
-    scene.system.process(position).context("an agent runs there")?.terminate(LIMIT)?;
+    scene.system.process(position).context("an agent runs there")?.terminate(TIMEOUT)?;
     install(scene, machine)?;
     scene.system.start(&scene.lab)?;
-    wait::until(LIMIT, "the new agent", || Ok(Baton::status(&scene.lab, machine)?.is_some()))?;
+    wait::until(TIMEOUT, "the new agent", || Ok(Baton::status(&scene.lab, machine)?.is_some()))?;
     if scene.lab.is_node(machine) {
-        order(scene, machine, &["online", &machine.name])?;
+        retry_command(scene, machine, &["online", &machine.name])?;
     }
-    scene.steady(LIMIT).map(drop)
+    scene.wait_until_steady(TIMEOUT).map(drop)
 }
 
-/// A move to every node, and a failover from each.
-fn everybody_can_serve(scene: &mut Scene, state: &str) -> Result<()> {
+/// Checks that failovers and planned moves work with the current mix of versions.
+fn assert_every_node_can_serve(scene: &mut Scene, state: &str) -> Result<()> {
     for _ in 0..2 {
         fail_over(scene, Fault::Kill).with_context(|| format!("a failover with {state}"))?;
-        let owner = scene.steady(LIMIT)?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
         let to = scene.lab.nodes[1 - owner].clone();
-        order(scene, &to, &["move", GROUP, &to.name]).with_context(|| format!("with {state}"))?;
-        ensure!(scene.steady(LIMIT)? == 1 - owner, "nothing moved with {state}");
+        retry_command(scene, &to, &["move", GROUP, &to.name]).with_context(|| format!("with {state}"))?;
+        ensure!(scene.wait_until_steady(TIMEOUT)? == 1 - owner, "nothing moved with {state}");
     }
     Ok(())
 }
@@ -81,20 +85,20 @@ fn everybody_can_serve(scene: &mut Scene, state: &str) -> Result<()> {
 /// Without an earlier binary, this upgrades from the current one and so tests only the procedure.
 #[test]
 fn a_cluster_is_upgraded_machine_by_machine() -> Result<()> {
-    let earlier = env::var_os(EARLIER).map_or_else(Baton::program, |path| Ok(PathBuf::from(path)))?;
-    let _one = Exclusive::take()?;
-    // The maps of another version cannot be read: who serves is seen on the wire.
-    let mut scene = scene("versions", agents(None).begun_with(earlier))?;
-    let owner = scene.steady(LIMIT)?;
+    let earlier = env::var_os(EARLIER).map_or_else(Baton::binary, |path| Ok(PathBuf::from(path)))?;
+    let _lock = Exclusive::take()?;
+    // The maps of another version cannot be read, so only the wire observer identifies the owner.
+    let mut scene = scene("versions", agents(None).with_initial_binary(earlier))?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
     let (nodes, arbiter) = (scene.lab.nodes.clone(), scene.lab.arbiter.clone().context("an arbiter")?);
     upgrade(&mut scene, &arbiter)?;
-    everybody_can_serve(&mut scene, "a new arbiter")?;
+    assert_every_node_can_serve(&mut scene, "a new arbiter")?;
     upgrade(&mut scene, &nodes[1 - owner])?;
-    everybody_can_serve(&mut scene, "one new node")?;
-    if scene.steady(LIMIT)? != owner {
-        order(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
+    assert_every_node_can_serve(&mut scene, "one new node")?;
+    if scene.wait_until_steady(TIMEOUT)? != owner {
+        retry_command(&scene, &nodes[owner], &["move", GROUP, &nodes[owner].name])?;
     }
     upgrade_in_place(&mut scene, &nodes[owner])?;
-    everybody_can_serve(&mut scene, "new agents alone")?;
+    assert_every_node_can_serve(&mut scene, "new agents alone")?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! A service that runs on every node (`everywhere = true`): a planned move keeps its connections, and a standby starts it again by itself.
+//! Tests a service with `everywhere = true`: a planned move keeps its connections, and a standby
+//! restarts it automatically.
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
@@ -12,9 +13,9 @@ use baton_lab::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LIMIT, agents, idle::outlive_a_move};
+use super::{TIMEOUT, agents, idle::assert_idle_connections_survive_move};
 
-/// HAProxy as any daemon, and a check of it, as configurations that come from keepalived have.
+/// HAProxy as a generic daemon with a health check, as in a configuration imported from keepalived.
 const RESOURCES: &str = r#"
 [[group.resource]]
 name = "proxy"
@@ -30,7 +31,8 @@ command = ["/bin/true"]
 scope = "node"
 "#;
 
-/// Not a `process`: the lab's nodes share their control groups. The test writes HAProxy's files once the lab is there.
+/// This is not a `process` resource, because the lab's nodes share their cgroups. The test writes
+/// HAProxy's configuration after the lab has started.
 const SCRIPT: &str = r#"#!/bin/sh
 files=$(dirname "$0")/haproxy-$BATON_NODE
 case $1 in
@@ -40,26 +42,26 @@ monitor) grep -qs '^State:.[^Z]' /proc/$(cat $files.pid || echo none)/status || 
 esac
 "#;
 
-/// The process that serves on a node, once it is another one than `before`.
+/// Waits for a proxy process other than `before` on a node.
 fn proxy_on(lab: &Lab, node: usize, before: Option<Pid>) -> Result<Pid> {
     let running = || Ok(proxy::worker(lab, &lab.nodes[node]).ok().filter(|pid| Some(*pid) != before));
-    wait::until_some(LIMIT, "the proxy to run", running).with_context(|| format!("on {}", lab.nodes[node].name))
+    wait::until_some(TIMEOUT, "the proxy to run", running).with_context(|| format!("on {}", lab.nodes[node].name))
 }
 
 #[test]
-fn a_service_of_all_nodes_keeps_its_connections_in_a_move() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let agents = agents().with_resources(RESOURCES).with_program("proxy", SCRIPT);
-    let mut stage = Stage::new(Spec::usual("everywhere"), Box::new(agents), Proxied::No)?;
+fn service_running_everywhere_keeps_its_connections_during_a_move() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let agents = agents().with_resources(RESOURCES).with_script("proxy", SCRIPT);
+    let mut stage = Stage::new(Spec::standard("everywhere"), Box::new(agents), Proxied::No)?;
     for machine in &stage.lab.nodes {
         proxy::configuration(&stage.lab, machine)?;
     }
-    let owner = stage.steady(LIMIT)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let (on_owner, killed) = (proxy_on(&stage.lab, owner, None)?, proxy_on(&stage.lab, 1 - owner, None)?);
     kill_process(killed, Signal::KILL)?;
     let on_standby = proxy_on(&stage.lab, 1 - owner, Some(killed))?;
 
-    outlive_a_move(&mut stage, proxy::PORT)?;
+    assert_idle_connections_survive_move(&mut stage, proxy::PORT)?;
     let now = (proxy_on(&stage.lab, owner, None)?, proxy_on(&stage.lab, 1 - owner, None)?);
     ensure!(now == (on_owner, on_standby), "the move has restarted a proxy:\n{}", stage.system.logs());
     Ok(())

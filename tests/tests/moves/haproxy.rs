@@ -1,4 +1,4 @@
-//! HAProxy is killed on the owner: the other node takes the group, and every client is served again.
+//! Tests a crash of HAProxy on the owner: the group fails over, and every client is served again.
 
 use std::{collections::BTreeSet, io, thread, time::Duration};
 
@@ -8,99 +8,101 @@ use baton_lab::{
     baton::{Baton, GROUP},
     load::{
         http::{self, Load},
-        line::Line,
         proxy,
         record::Kind,
+        session::HttpSession,
         stage::{Proxied, Stage, at_vips},
     },
     lock::Exclusive,
     topology::{Lab, Spec},
     wait,
 };
-use baton_netlink::sockets::Sockets;
+use baton_netlink::sock_diag::TcpSockets;
 use rustix::process::{Signal, kill_process};
 
-use super::{LIMIT, agents, desk, with_haproxy};
+use super::{TIMEOUT, admin_host, agents, with_haproxy};
 
-/// The ports of clients that use them again.
+/// The source ports that clients reuse.
 const PORTS: std::ops::Range<u16> = 20_000..20_020;
 
 #[test]
 fn a_killed_haproxy_makes_the_other_node_serve() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut stage = with_haproxy("haproxy-dies")?;
-    let owner = stage.steady(LIMIT)?;
-    let spec = http::Spec::usual(at_vips(proxy::PORT)[0]).scaled(0.2);
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let spec = http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2);
     let load = Load::start(&stage.client()?, spec.clone())?;
-    load.ready(&spec, LIMIT)?;
+    load.ready(&spec, TIMEOUT)?;
     let killed = clock::now();
     kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
-    wait::until(LIMIT, "the other node to answer", || {
+    wait::until(TIMEOUT, "the other node to answer", || {
         thread::sleep(Duration::from_millis(20));
-        Ok(load.report(killed, clock::now())?.nodes(Kind::Fresh).contains(&(1 - owner)))
+        Ok(load.report(killed, clock::now())?.nodes(Kind::New).contains(&(1 - owner)))
     })?;
-    // A second in which nothing fails any more: all clients are back.
-    wait::until(LIMIT, "the clients to be served without a failure", || {
+    // All clients have recovered once a full second passes without failures.
+    wait::until(TIMEOUT, "the clients to be served without a failure", || {
         thread::sleep(Duration::from_secs(1));
         let now = clock::now();
         let recent = load.report(now - 1_000_000_000, now)?;
-        Ok(recent.failed == 0 && recent.nodes(Kind::Kept).into_iter().eq([1 - owner]))
+        Ok(recent.failed == 0 && recent.nodes(Kind::Persistent).into_iter().eq([1 - owner]))
     })?;
     let report = load.report(killed, clock::now())?;
     eprintln!("{report}");
-    ensure!(report.lost() >= spec.kept as u64, "connections to a dead process survived? {report}");
-    forgive(&stage)?;
-    // It was started anew where it died, and is ready to take over again.
-    ensure!(stage.steady(LIMIT)? == 1 - owner);
+    ensure!(report.lost() >= spec.persistent as u64, "connections to a dead process survived? {report}");
+    clear_failures(&stage)?;
+    // HAProxy was restarted on the old owner, which is ready to take over again.
+    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }
 
-/// Kills the owner's HAProxy, and waits until the other node has the group and nothing of it is left where it was.
+/// Kills the owner's HAProxy, and waits until the group has failed over and the old connections are
+/// gone.
 fn kill(stage: &mut Stage) -> Result<()> {
-    let owner = stage.steady(LIMIT)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     kill_process(proxy::worker(&stage.lab, &stage.lab.nodes[owner])?, Signal::KILL)?;
-    wait::until(LIMIT, "the other node to own the group", || {
+    wait::until(TIMEOUT, "the other node to own the group", || {
         thread::sleep(Duration::from_millis(20));
         Ok(stage.system.owner(&stage.lab)? == Some(1 - owner))
     })?;
     let ns = stage.lab.nodes[owner].ns.clone();
-    wait::until(LIMIT, "the connections of the dead process to be gone", || {
+    wait::until(TIMEOUT, "the connections of the dead process to be gone", || {
         thread::sleep(Duration::from_millis(20));
         let vips: BTreeSet<_> = Lab::vips().into_iter().collect();
-        Ok(ns.run(move || Sockets::open()?.alive(&vips))?? == 0)
+        Ok(ns.run(move || TcpSockets::open()?.count_connections(&vips))?? == 0)
     })?;
-    forgive(stage)
+    clear_failures(stage)
 }
 
-/// The node that gave the group up would refuse it for half a minute.
-fn forgive(stage: &Stage) -> Result<()> {
-    Baton::command(&stage.lab, desk(stage)?, &["group", "cleanup", GROUP]).map(drop)
+/// Clears the failure. Otherwise the old owner would refuse the group for 30 s.
+fn clear_failures(stage: &Stage) -> Result<()> {
+    Baton::command(&stage.lab, admin_host(stage)?, &["group", "cleanup", GROUP]).map(drop)
 }
 
-/// The gate holds what the kernel sends when a process dies, so its sockets wait for an answer for minutes. Once the group is back,
-/// one that is left would answer for a client's next connection from the same port.
+/// The gate drops the packets that the kernel sends for a dead process, so its sockets linger for
+/// minutes. When the group returns, a leftover socket would intercept the client's next connection
+/// from the same port.
 #[test]
-fn clients_that_use_a_port_again_are_reset_as_well() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn clients_that_reuse_a_port_are_also_reset() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let agents = agents().with_haproxy("restarts = 1000\nrestart_window = \"10s\"");
-    let mut stage = Stage::new(Spec::usual("haproxy-again"), Box::new(agents), Proxied::BySystem)?;
+    let mut stage = Stage::new(Spec::standard("haproxy-again"), Box::new(agents), Proxied::BySystem)?;
     let client = stage.client()?;
-    for death in 1..=3 {
-        stage.steady(LIMIT)?;
+    for crash in 1..=3 {
+        stage.wait_until_steady(TIMEOUT)?;
         let mut lines = Vec::new();
         for target in at_vips(proxy::PORT) {
             for port in PORTS {
-                let mut line = Line::open_from(&client, port, target)?;
-                line.ask()?;
+                let mut line = HttpSession::open_from(&client, port, target)?;
+                line.request()?;
                 lines.push(line);
             }
         }
-        kill(&mut stage).with_context(|| format!("death {death}"))?;
+        kill(&mut stage).with_context(|| format!("death {crash}"))?;
         for line in &mut lines {
-            let error = line.ask().err().context("a connection to a dead process goes on")?;
+            let error = line.request().err().context("a connection to a dead process goes on")?;
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
-            let silent = matches!(kind, None | Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut));
-            ensure!(!silent, "death {death}: nobody answers: {error:#}");
+            let timed_out = matches!(kind, None | Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut));
+            ensure!(!timed_out, "death {crash}: nobody answers: {error:#}");
         }
     }
     Ok(())

@@ -1,37 +1,39 @@
-//! Connections that are silent while the group moves work when somebody speaks on them at last.
+//! Tests that connections that are idle during a move still work afterward.
 
 use std::{thread, time::Duration};
 
 use anyhow::{Result, ensure};
 use baton_lab::{
     load::{
-        idle::Idle,
+        idle::IdleConnections,
         proxy,
         stage::{Stage, at_vips},
     },
     lock::Exclusive,
 };
 
-use super::{LIMIT, divert_to, drained, draining_on, with_haproxy};
+use super::{TIMEOUT, divert_to, draining_on, wait_until_drained, with_haproxy};
 
 const COUNT: usize = 100;
 
 #[test]
-fn upgraded_connections_outlive_a_move_in_silence() -> Result<()> {
-    let _one = Exclusive::take()?;
-    outlive_a_move(&mut with_haproxy("idle")?, proxy::PORT)
+fn idle_upgraded_connections_survive_a_move() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    assert_idle_connections_survive_move(&mut with_haproxy("idle")?, proxy::PORT)
 }
 
-/// Connections to this port of the VIPs say nothing for longer than a drain lasts at least, while the group moves.
-pub(super) fn outlive_a_move(stage: &mut Stage, port: u16) -> Result<()> {
-    let owner = stage.steady(LIMIT)?;
+/// Checks that connections to `port` survive a move while they are idle for longer than the minimum
+/// drain time.
+pub(super) fn assert_idle_connections_survive_move(stage: &mut Stage, port: u16) -> Result<()> {
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let client = stage.client()?;
     let mut idle = Vec::new();
     for target in at_vips(port) {
-        idle.push(Idle::open(&client, target, COUNT / 2)?);
+        idle.push(IdleConnections::open(&client, target, COUNT / 2)?);
     }
     divert_to(stage, 1 - owner)?;
-    // Long enough for neighbours to forget, and for a proxy that ends its idle connections to do so.
+    // Wait long enough for neighbor entries to expire, and for a proxy to close idle connections if
+    // it does that.
     thread::sleep(Duration::from_secs(5));
     ensure!(draining_on(stage)? == Some(owner), "the drain ended with {COUNT} connections open");
     for connections in &mut idle {
@@ -39,7 +41,7 @@ pub(super) fn outlive_a_move(stage: &mut Stage, port: u16) -> Result<()> {
         ensure!(failed.is_empty(), "idle connections broke: {failed:?}");
     }
     drop(idle);
-    drained(stage)?;
-    ensure!(stage.steady(LIMIT)? == 1 - owner);
+    wait_until_drained(stage)?;
+    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }

@@ -1,36 +1,37 @@
-//! Ctrl-C while `baton move` waits ends the waiting, and neither the move nor what drains.
+//! Tests that Ctrl-C in `baton move` cancels neither the move nor the drain.
 
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
-    load::{line::Line, server, stage::at_vips},
+    load::{server, session::HttpSession, stage::at_vips},
     lock::Exclusive,
     wait,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LIMIT, desk, drained, draining_on, without_haproxy};
+use super::{TIMEOUT, admin_host, draining_on, wait_until_drained, without_haproxy};
 
 #[test]
-fn who_stops_waiting_for_a_move_stops_nothing_else() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn interrupting_the_move_command_does_not_stop_the_move_or_drain() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stage = without_haproxy("interrupted", 300)?;
-    let old = stage.steady(LIMIT)?;
-    let mut line = Line::open(&stage.client()?, at_vips(server::PORT)[0])?;
-    ensure!(line.ask()?.by == old);
-    let order = ["move", GROUP, &stage.lab.nodes[1 - old].name];
-    let mut waiting = Baton::order(&stage.lab, desk(&stage)?, &order)?.stdout(Stdio::null()).spawn()?;
-    wait::until(LIMIT, "the connection to drain", || Ok(draining_on(&stage)? == Some(old)))?;
+    let old = stage.wait_until_steady(TIMEOUT)?;
+    let mut line = HttpSession::open(&stage.client()?, at_vips(server::PORT)[0])?;
+    ensure!(line.request()?.by == old);
+    let arguments = ["move", GROUP, &stage.lab.nodes[1 - old].name];
+    let mut waiting =
+        Baton::build_command(&stage.lab, admin_host(&stage)?, &arguments)?.stdout(Stdio::null()).spawn()?;
+    wait::until(TIMEOUT, "the connection to drain", || Ok(draining_on(&stage)? == Some(old)))?;
     ensure!(waiting.try_wait()?.is_none(), "`baton move` does not wait until the connection has ended");
     kill_process(Pid::from_child(&waiting), Signal::INT)?;
     ensure!(!waiting.wait()?.success());
 
-    ensure!(line.ask()?.by == old, "the connection went elsewhere");
+    ensure!(line.request()?.by == old, "the connection went elsewhere");
     ensure!(draining_on(&stage)? == Some(old), "the drain ended with the waiting");
     drop(line);
-    drained(&stage)?;
-    ensure!(stage.steady(LIMIT)? == 1 - old);
+    wait_until_drained(&stage)?;
+    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - old);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The usual load through HAProxy during moves to and fro: no request fails, no connection breaks, no SYN is sent
-//! twice.
+//! Moves a group back and forth under HTTP load through HAProxy. No request fails, no connection
+//! breaks, and no SYN is retransmitted.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -16,49 +16,50 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, move_to, with_haproxy};
+use super::{TIMEOUT, move_to, with_haproxy};
 
-/// Each takes some 10 s, until the old connections have ended; `cargo xtask bench move` has more.
+/// Each move takes about 10 s to drain. `cargo xtask bench move` runs more of them.
 const MOVES: usize = 5;
-/// New connections of so long a time are looked at.
-const RECENT: u64 = 200_000_000;
+/// The window, in nanoseconds, in which only the new owner may have responded.
+const RECENT_WINDOW: u64 = 200_000_000;
 
 fn moves(name: &str, target: SocketAddr) -> Result<()> {
-    let _one = Exclusive::take()?;
-    to_and_fro(&mut with_haproxy(name)?, target, MOVES)
+    let _lock = Exclusive::take()?;
+    move_back_and_forth(&mut with_haproxy(name)?, target, MOVES)
 }
 
-/// So many moves under the usual load, of which no client may notice one.
-pub(super) fn to_and_fro(stage: &mut Stage, target: SocketAddr, moves: usize) -> Result<()> {
-    let mut owner = stage.steady(LIMIT)?;
-    let spec = http::Spec::usual(target);
+/// Runs `moves` moves under the standard load, and checks that no client is affected.
+pub(super) fn move_back_and_forth(stage: &mut Stage, target: SocketAddr, moves: usize) -> Result<()> {
+    let mut owner = stage.wait_until_steady(TIMEOUT)?;
+    let spec = http::Spec::standard(target);
     let from = clock::now();
     let load = Load::start(&stage.client()?, spec.clone())?;
-    load.ready(&spec, LIMIT)?;
+    load.ready(&spec, TIMEOUT)?;
     for n in 1..=moves {
-        let (ordered, to, before) = (clock::now(), 1 - owner, stage.counted()?);
-        let said = move_to(stage, to).with_context(|| match load.report(from, clock::now()) {
+        let (requested_at, to, before) = (clock::now(), 1 - owner, stage.counters()?);
+        let output = move_to(stage, to).with_context(|| match load.report(from, clock::now()) {
             Ok(report) => format!("move {n}; so far the clients saw: {report}"),
             Err(error) => format!("move {n}; {error}"),
         })?;
-        // New connections, and those that HAProxy asked to open anew, are the new owner's alone.
-        wait::until(LIMIT, "all requests to be answered by the new owner", || {
+        // Only the new owner serves new connections, including those that HAProxy told clients to
+        // reopen.
+        wait::until(TIMEOUT, "all requests to be answered by the new owner", || {
             let now = clock::now();
             std::thread::sleep(Duration::from_millis(50));
-            let recent = load.report((now - RECENT).max(ordered), now)?;
-            let alone = BTreeSet::from([to]);
-            Ok(recent.nodes(Kind::Fresh) == alone && recent.nodes(Kind::Kept) == alone)
+            let recent = load.report((now - RECENT_WINDOW).max(requested_at), now)?;
+            let only_new_owner = BTreeSet::from([to]);
+            Ok(recent.nodes(Kind::New) == only_new_owner && recent.nodes(Kind::Persistent) == only_new_owner)
         })
-        .with_context(|| format!("move {n}: {said}"))?;
-        let seen = load.report(ordered, clock::now())?;
-        eprintln!("move {n}: {}; {seen}", said.trim_end().replace('\n', "; "));
-        stage.nothing_lost(&seen, &before).with_context(|| format!("move {n}: {said}"))?;
+        .with_context(|| format!("move {n}: {output}"))?;
+        let seen = load.report(requested_at, clock::now())?;
+        eprintln!("move {n}: {}; {seen}", output.trim_end().replace('\n', "; "));
+        stage.ensure_no_loss(&seen, &before).with_context(|| format!("move {n}: {output}"))?;
         owner = to;
     }
     let report = load.finish(from)?;
     eprintln!("{moves} moves: {report}");
-    report.nothing_lost()?;
-    // Every connection was handed over at every move, in order, and asked for it.
+    report.ensure_no_loss()?;
+    // In every move, HAProxy hands over the connections by telling the clients to reconnect.
     ensure!(report.reopened > 0, "HAProxy never asked anybody to open anew: {report}");
     Ok(())
 }

@@ -1,11 +1,12 @@
-//! Planned moves under load, on the real kernel, with the real HAProxy and real clients: what is promised is that nothing
-//! breaks, so the load itself is proven to lose nothing without a move, and to notice what a peer's move breaks.
+//! Tests planned moves under load, with the real kernel, HAProxy and clients. No connection may
+//! break. The `baseline` module shows that the load generator would detect a broken one.
 //!
-//! Nothing here judges speed (the bench does): conditions are waited for with generous limits.
+//! These tests do not measure speed; the benchmarks do. They wait for conditions with generous
+//! timeouts.
 
-mod calm;
-mod deaths;
-mod endings;
+mod baseline;
+mod crashes;
+mod drain_edge_cases;
 mod everywhere;
 mod flows;
 mod haproxy;
@@ -16,9 +17,9 @@ mod nat;
 mod pair;
 mod reloads;
 mod router;
-mod stale;
+mod stale_neighbor;
+mod systemd;
 mod transfers;
-mod unit;
 
 use std::time::Duration;
 
@@ -34,52 +35,52 @@ use baton_lab::{
     wait,
 };
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Agents with a lease that is long beside the stalls of a busy machine: who stands still for longer drops packets, as he must.
+/// Returns agents whose lease is much longer than the stalls of a busy machine. A node that stalls
+/// for longer than its lease has to drop packets.
 fn agents() -> Baton {
     Baton::new(Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500)), gates::INSPECT)
 }
 
-/// A cluster whose group has a HAProxy.
+/// Starts a cluster whose group runs HAProxy.
 fn with_haproxy(name: &str) -> Result<Stage> {
-    Stage::new(Spec::usual(name), Box::new(agents().with_haproxy("")), Proxied::BySystem)
+    Stage::new(Spec::standard(name), Box::new(agents().with_haproxy("")), Proxied::BySystem)
 }
 
-/// The usual load, over IPv4 and IPv6 in equal parts.
-fn both() -> [http::Spec; 2] {
-    at_vips(proxy::PORT).map(|target| http::Spec::usual(target).scaled(0.5))
+/// Returns the standard load, split equally between IPv4 and IPv6.
+fn dual_stack_load() -> [http::Spec; 2] {
+    at_vips(proxy::PORT).map(|target| http::Spec::standard(target).scaled(0.5))
 }
 
-/// A cluster that serves without a proxy: flows end in the servers' own sockets, and drain for so many seconds at most.
+/// Starts a cluster without a proxy, in which flows end at the servers' own sockets.
 fn without_haproxy(name: &str, drain_seconds: u32) -> Result<Stage> {
-    Stage::new(Spec::usual(name), Box::new(agents().draining_for(drain_seconds)), Proxied::No)
+    Stage::new(Spec::standard(name), Box::new(agents().with_drain_timeout(drain_seconds)), Proxied::No)
 }
 
-/// The machine that orders are given to: the arbiter, which outlives what happens to the nodes.
-fn desk(stage: &Stage) -> Result<&Machine> {
+/// Returns the machine that runs commands. This is the arbiter, which node failures do not affect.
+fn admin_host(stage: &Stage) -> Result<&Machine> {
     stage.lab.arbiter.as_ref().context("this lab has no arbiter")
 }
 
-/// Moves the group and waits until nothing drains any more. Returns what `baton move` said.
+/// Moves the group and waits for the drain. Returns the output of `baton move`.
 fn move_to(stage: &Stage, to: usize) -> Result<String> {
-    Baton::move_group(&stage.lab, desk(stage)?, &[GROUP, &stage.lab.nodes[to].name])
+    Baton::move_group(&stage.lab, admin_host(stage)?, &[GROUP, &stage.lab.nodes[to].name])
 }
 
-/// Moves the group and waits until the node owns it; flows may drain on.
+/// Moves the group without waiting for the drain.
 fn divert_to(stage: &Stage, to: usize) -> Result<String> {
-    Baton::move_group(&stage.lab, desk(stage)?, &["--no-drain", GROUP, &stage.lab.nodes[to].name])
+    Baton::move_group(&stage.lab, admin_host(stage)?, &["--no-drain", GROUP, &stage.lab.nodes[to].name])
 }
 
-/// The node that serves flows from before the last move, by the arbiter's status.
+/// Returns the node that is draining, according to the arbiter's status.
 fn draining_on(stage: &Stage) -> Result<Option<usize>> {
-    let status = Baton::status(&stage.lab, desk(stage)?)?.context("the arbiter's agent doesn't answer")?;
+    let status = Baton::status(&stage.lab, admin_host(stage)?)?.context("the arbiter's agent doesn't answer")?;
     let groups = status["groups"].as_array().context("a status without groups")?;
     let group = groups.iter().find(|g| g["name"] == GROUP).context("a status without the group")?;
     Ok(group["draining_on"].as_str().and_then(|name| stage.lab.node(name)))
 }
 
-/// Waits until no flow drains any more.
-fn drained(stage: &Stage) -> Result<()> {
-    wait::until(LIMIT, "the drain to end", || Ok(draining_on(stage)?.is_none()))
+fn wait_until_drained(stage: &Stage) -> Result<()> {
+    wait::until(TIMEOUT, "the drain to end", || Ok(draining_on(stage)?.is_none()))
 }

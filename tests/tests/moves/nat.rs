@@ -1,5 +1,5 @@
-//! A VIP whose flows end in another namespace behind DNAT, as with containers: no socket of the host knows them, and a move
-//! breaks none of them either.
+//! Tests a VIP whose flows are forwarded by DNAT to another network namespace, as with containers.
+//! These flows have no socket on the host, and must also survive a move.
 
 use std::{thread, time::Duration};
 
@@ -16,12 +16,13 @@ use baton_lab::{
     netns::NetNs,
 };
 
-use super::{LIMIT, divert_to, drained, idle::outlive_a_move, without_haproxy};
+use super::{TIMEOUT, divert_to, idle::assert_idle_connections_survive_move, wait_until_drained, without_haproxy};
 
-/// The port at the VIPs that is translated.
+/// The VIP port that is translated.
 const PORT: u16 = 8081;
 
-/// A container of a node: a namespace behind a cable, and the rules that lead into it. It answers as node + 10.
+/// A network namespace behind a veth pair and DNAT rules. Its server identifies itself as the
+/// node's index plus 10.
 struct Container {
     _server: Server,
     _ns: NetNs,
@@ -29,7 +30,7 @@ struct Container {
 
 fn container(stage: &Stage, node: usize) -> Result<Container> {
     let machine = &stage.lab.nodes[node];
-    let path = stage.lab.home().path().join(format!("{}-container.net", machine.name));
+    let path = stage.lab.dir().path().join(format!("{}-container.net", machine.name));
     let ns = NetNs::new(path.clone())?;
     machine.ns.ip(&format!(
         "link add name inner0 type veth peer name eth0 netns {}\nlink set inner0 up\naddress add 10.99.0.1/24 dev inner0\n\
@@ -48,47 +49,47 @@ fn container(stage: &Stage, node: usize) -> Result<Container> {
          {PORT} dnat ip to 10.99.0.2:{0}\n  ip6 daddr {six} tcp dport {PORT} dnat ip6 to [fd99::2]:{0}\n }}\n}}\n",
         server::PORT
     );
-    machine.ns.feed("nft", &["-f", "-"], &rules)?;
+    machine.ns.run_with_input("nft", &["-f", "-"], &rules)?;
     Ok(Container { _server: Server::start(&ns, 10 + u8::try_from(node)?)?, _ns: ns })
 }
 
 #[test]
-fn flows_into_containers_outlive_a_move() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn flows_into_containers_survive_a_move() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stage = without_haproxy("nat", 20)?;
     let containers = [container(&stage, 0)?, container(&stage, 1)?];
-    let owner = stage.steady(LIMIT)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let client = stage.client()?;
-    let specs = at_vips(PORT).map(|target| http::Spec::usual(target).scaled(0.1));
+    let specs = at_vips(PORT).map(|target| http::Spec::standard(target).scaled(0.1));
     let mut loads = Vec::new();
     let from = clock::now();
     for spec in &specs {
         loads.push(Load::start(&client, spec.clone())?);
     }
     for (load, spec) in loads.iter().zip(&specs) {
-        load.ready(spec, LIMIT)?;
+        load.ready(spec, TIMEOUT)?;
     }
     divert_to(&stage, 1 - owner)?;
     let moved = clock::now();
     thread::sleep(Duration::from_secs(4));
     for load in loads {
         let later = load.report(moved, clock::now())?;
-        ensure!(later.nodes(Kind::Fresh).into_iter().eq([11 - owner]), "new flows went astray: {later}");
-        ensure!(later.nodes(Kind::Kept).into_iter().eq([10 + owner]), "old flows went astray: {later}");
+        ensure!(later.nodes(Kind::New).into_iter().eq([11 - owner]), "new flows went astray: {later}");
+        ensure!(later.nodes(Kind::Persistent).into_iter().eq([10 + owner]), "old flows went astray: {later}");
         let report = load.finish(from)?;
         eprintln!("{report}");
-        report.nothing_lost()?;
+        report.ensure_no_loss()?;
     }
-    drained(&stage)?;
+    wait_until_drained(&stage)?;
     drop(containers);
     Ok(())
 }
 
-/// The kernel's table of connections tells that there are some.
+/// Only the conntrack table shows that these connections exist.
 #[test]
-fn idle_connections_into_a_container_outlive_a_move() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn idle_connections_into_a_container_survive_a_move() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stage = without_haproxy("nat-idle", 60)?;
     let _containers = [container(&stage, 0)?, container(&stage, 1)?];
-    outlive_a_move(&mut stage, PORT)
+    assert_idle_connections_survive_move(&mut stage, PORT)
 }

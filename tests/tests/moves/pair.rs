@@ -18,9 +18,9 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, agents};
+use super::{TIMEOUT, agents};
 
-/// The keys of the shipped example's HAProxy, but for its configuration, which is the lab's.
+/// Returns the HAProxy settings of the shipped example, without `config`, which the lab provides.
 fn shipped() -> Result<String> {
     let text = include_str!("../../../config/haproxy-two-machines.toml");
     let (_, keys) = text.split_once("\n[[group.haproxy]]\n").context("the example has a HAProxy")?;
@@ -28,29 +28,29 @@ fn shipped() -> Result<String> {
 }
 
 #[test]
-fn a_move_of_a_pair_loses_nothing_and_the_death_of_its_owner_ends() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn pair_moves_without_loss_and_recovers_from_an_owner_crash() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let baton = agents().with_haproxy(&shipped()?).two_nodes();
-    let spec = Spec { arbiter: false, ..Spec::usual("haproxy-pair") };
+    let spec = Spec { arbiter: false, ..Spec::standard("haproxy-pair") };
     let mut stage = Stage::new(spec, Box::new(baton), Proxied::BySystem)?;
-    let (first, spec) = (stage.steady(LIMIT)?, http::Spec::usual(at_vips(proxy::PORT)[0]).scaled(0.2));
+    let (first, spec) = (stage.wait_until_steady(TIMEOUT)?, http::Spec::standard(at_vips(proxy::PORT)[0]).scaled(0.2));
     let owner = 1 - first;
     let load = Load::start(&stage.client()?, spec.clone())?;
-    load.ready(&spec, LIMIT)?;
+    load.ready(&spec, TIMEOUT)?;
 
     let from = clock::now();
     Baton::move_group(&stage.lab, &stage.lab.nodes[first], &[GROUP, &stage.lab.nodes[owner].name])?;
-    ensure!(stage.steady(LIMIT)? == owner);
+    ensure!(stage.wait_until_steady(TIMEOUT)? == owner);
     let moved = load.report(from, clock::now())?;
     ensure!(moved.lost() == 0 && moved.failed == 0, "the move broke something: {moved}");
 
     stage.system.kill(owner)?;
-    wait::until(LIMIT, "the clients to be served without a failure", || {
+    wait::until(TIMEOUT, "the clients to be served without a failure", || {
         thread::sleep(Duration::from_secs(1));
         let now = clock::now();
         let recent = load.report(now - 1_000_000_000, now)?;
-        Ok(recent.failed == 0 && recent.nodes(Kind::Kept).into_iter().eq([first]))
+        Ok(recent.failed == 0 && recent.nodes(Kind::Persistent).into_iter().eq([first]))
     })?;
-    ensure!(power::cuts(&stage.lab)? == [stage.lab.nodes[owner].name.clone()]);
+    ensure!(power::fenced_nodes(&stage.lab)? == [stage.lab.nodes[owner].name.clone()]);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Daily work with HAProxy: adopting one that runs, applying a new file, and restarting it.
+//! Tests adopting a running HAProxy, reloading its configuration, and restarting it.
 
 use std::fs;
 
@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     load::{
-        line::Line,
         proxy,
+        session::HttpSession,
         stage::{Proxied, Stage, at_vips},
     },
     lock::Exclusive,
@@ -15,40 +15,40 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, agents, desk, with_haproxy};
+use super::{TIMEOUT, admin_host, agents, with_haproxy};
 
 fn warnings(stage: &Stage) -> Result<String> {
-    Ok(Baton::status(&stage.lab, desk(stage)?)?.context("the agent does not answer")?["warnings"].to_string())
+    Ok(Baton::status(&stage.lab, admin_host(stage)?)?.context("the agent does not answer")?["warnings"].to_string())
 }
 
 #[test]
 fn a_running_haproxy_is_adopted_without_an_interruption() -> Result<()> {
-    let _one = Exclusive::take()?;
-    let mut stage = Stage::new(Spec::usual("haproxy-adopted"), Box::new(agents()), Proxied::ByStage)?;
-    let owner = stage.steady(LIMIT)?;
+    let _lock = Exclusive::take()?;
+    let mut stage = Stage::new(Spec::standard("haproxy-adopted"), Box::new(agents()), Proxied::ByStage)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let workers = |stage: &Stage| stage.lab.nodes.iter().map(|node| proxy::worker(&stage.lab, node)).collect();
     let before: Result<Vec<_>> = workers(&stage);
-    let takeovers = stage.system.takeovers(&stage.lab)?;
+    let takeovers = stage.system.failover_count(&stage.lab)?;
 
     let files = stage.lab.nodes.iter().map(|node| format!("{} = {:?}", node.name, proxy::file(&stage.lab, node)));
     let section = format!("[[group.haproxy]]\nconfig = {{ {} }}\n", files.collect::<Vec<_>>().join(", "));
     Baton::edit(&stage.lab, |_, text| format!("{text}{section}"))?;
     for member in stage.lab.voters() {
-        wait::until(LIMIT, "the reload", || Ok(Baton::command(&stage.lab, member, &["restart"]).is_ok()))?;
+        wait::until(TIMEOUT, "the reload", || Ok(Baton::command(&stage.lab, member, &["restart"]).is_ok()))?;
     }
-    ensure!(stage.steady(LIMIT)? == owner && stage.system.takeovers(&stage.lab)? == takeovers);
+    ensure!(stage.wait_until_steady(TIMEOUT)? == owner && stage.system.failover_count(&stage.lab)? == takeovers);
     ensure!(workers(&stage)? == before?, "HAProxy was replaced");
-    ensure!(Line::open(&stage.client()?, at_vips(proxy::PORT)[0])?.ask()?.by == owner);
+    ensure!(HttpSession::open(&stage.client()?, at_vips(proxy::PORT)[0])?.request()?.by == owner);
     Ok(())
 }
 
 #[test]
 fn a_reload_applies_a_valid_file_and_a_restart_restarts() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut stage = with_haproxy("haproxy-reload")?;
-    let owner = stage.steady(LIMIT)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let (lab, client) = (&stage.lab, stage.client()?);
-    let order = |verb| Baton::command(lab, desk(&stage)?, &["resource", verb, GROUP, "haproxy"]);
+    let resource_command = |verb| Baton::command(lab, admin_host(&stage)?, &["resource", verb, GROUP, "haproxy"]);
     let workers = || lab.nodes.iter().map(|node| proxy::worker(lab, node)).collect::<Result<Vec<_>>>();
     let edit = |node: usize, from: &str, to: &str| -> Result<()> {
         let file = proxy::file(lab, &lab.nodes[node]);
@@ -60,19 +60,19 @@ fn a_reload_applies_a_valid_file_and_a_restart_restarts() -> Result<()> {
         edit(node, "  default_backend", &format!("  bind {new_port}\n  default_backend"))?;
     }
     edit(owner, "mode http", "mode htttp")?;
-    let refusal = order("reload").err().context("an invalid file was reloaded")?;
+    let refusal = resource_command("reload").err().context("an invalid file was reloaded")?;
     ensure!(format!("{refusal:#}").contains("htttp") && workers()? == first, "{refusal:#}");
-    wait::until(LIMIT, "the warning about the changed file", || Ok(warnings(&stage)?.contains("resource reload")))?;
+    wait::until(TIMEOUT, "the warning about the changed file", || Ok(warnings(&stage)?.contains("resource reload")))?;
 
     edit(owner, "mode htttp", "mode http")?;
-    order("reload")?;
+    resource_command("reload")?;
     let second = workers()?;
     ensure!(second.iter().all(|worker| !first.contains(worker)));
-    ensure!(Line::open(&client, new_port)?.ask()?.by == owner);
-    wait::until(LIMIT, "the warning to end", || Ok(!warnings(&stage)?.contains("resource reload")))?;
+    ensure!(HttpSession::open(&client, new_port)?.request()?.by == owner);
+    wait::until(TIMEOUT, "the warning to end", || Ok(!warnings(&stage)?.contains("resource reload")))?;
 
-    order("restart")?;
+    resource_command("restart")?;
     ensure!(workers()?[owner] != second[owner]);
-    ensure!(Line::open(&client, new_port)?.ask()?.by == owner);
+    ensure!(HttpSession::open(&client, new_port)?.request()?.by == owner);
     Ok(())
 }

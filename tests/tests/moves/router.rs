@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     load::{
-        line::Line,
         server::{self, Server},
+        session::HttpSession,
         stage::Stage,
     },
     lock::Exclusive,
@@ -21,7 +21,7 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, desk, move_to, without_haproxy};
+use super::{TIMEOUT, admin_host, move_to, without_haproxy};
 
 const RULES: &str = include_str!("../../../config/nat-router.rules");
 const CONNTRACKD: &str = include_str!("../../../config/nat-router.conf");
@@ -29,7 +29,7 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// Makes both nodes routers, and returns the host behind them.
 fn inside_host(stage: &mut Stage) -> Result<NetNs> {
-    let path = stage.lab.home().path().join("inside.net");
+    let path = stage.lab.dir().path().join("inside.net");
     let inside = NetNs::new(path.clone())?;
     inside.ip("link add name switch type bridge\nlink set switch up\naddress add 198.51.100.50/24 dev switch\n")?;
     inside.ip(&format!("route add default via {GATEWAY}\n"))?;
@@ -42,7 +42,7 @@ fn inside_host(stage: &mut Stage) -> Result<NetNs> {
         // Remapped ports cannot be guessed by a router that lacks the state.
         let rules =
             RULES.replace("\"wan\"", "\"front0\"").replace("snat to 192.0.2.10", "snat to 192.0.2.10 fully-random");
-        node.ns.feed("nft", &["-f", "-"], &rules.replace("192.0.2.10", &VIP4.to_string()))?;
+        node.ns.run_with_input("nft", &["-f", "-"], &rules.replace("192.0.2.10", &VIP4.to_string()))?;
         node.ns.sysctl("net/ipv4/ip_forward", "1")?;
         node.ns.sysctl("net/netfilter/nf_conntrack_tcp_be_liberal", "1")?;
     }
@@ -55,7 +55,7 @@ fn inside_host(stage: &mut Stage) -> Result<NetNs> {
 
 fn conntrackd(stage: &Stage, number: usize) -> Result<Proc> {
     let (node, peer) = (&stage.lab.nodes[number], &stage.lab.nodes[1 - number]);
-    let base = stage.lab.home().path().join(format!("conntrackd{number}"));
+    let base = stage.lab.dir().path().join(format!("conntrackd{number}"));
     let text = CONNTRACKD
         .replace("10.0.0.1\n", &format!("{}\n", node.backplane[0]))
         .replace("10.0.0.2\n", &format!("{}\n", peer.backplane[0]))
@@ -67,8 +67,8 @@ fn conntrackd(stage: &Stage, number: usize) -> Result<Proc> {
     fs::write(&base, text)?;
     let mut command = Command::new("conntrackd");
     command.arg("-C").arg(&base);
-    let mut process = Proc::spawn(stage.lab.home(), &node.ns, &format!("conntrackd-{number}"), command)?;
-    wait::until(LIMIT, "conntrackd to start", || {
+    let mut process = Proc::spawn(stage.lab.dir(), &node.ns, &format!("conntrackd-{number}"), command)?;
+    wait::until(TIMEOUT, "conntrackd to start", || {
         ensure!(process.is_running(), "{}", process.output());
         Ok(base.with_extension("ctl").exists())
     })?;
@@ -77,41 +77,44 @@ fn conntrackd(stage: &Stage, number: usize) -> Result<Proc> {
 
 #[test]
 fn a_router_moves_with_conntrackd_and_warns_without() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let mut stage = without_haproxy("router", 60)?;
-    stage.steady(LIMIT)?;
+    stage.wait_until_steady(TIMEOUT)?;
     let inside = inside_host(&mut stage)?;
     let _server = Server::start(&stage.client()?, 9)?;
-    let outside = SocketAddr::from((stage.lab.client()?.front.context("a client has a front")?.0, server::PORT));
-    wait::until(LIMIT, "both nodes to be ready", || stage.system.ready(&stage.lab))?;
-    let mut first = Line::open(&inside, outside)?;
-    let owner = wait::until_some(LIMIT, "an owner", || stage.system.owner(&stage.lab))?;
+    let outside =
+        SocketAddr::from((stage.lab.client()?.client_addresses.context("a client has a front")?.0, server::PORT));
+    wait::until(TIMEOUT, "both nodes to be ready", || stage.system.ready(&stage.lab))?;
+    let mut first = HttpSession::open(&inside, outside)?;
+    let owner = wait::until_some(TIMEOUT, "an owner", || stage.system.owner(&stage.lab))?;
     let (here, there) = (stage.lab.nodes[owner].name.clone(), stage.lab.nodes[1 - owner].name.clone());
-    let outlook = |words: &str| {
-        wait::until(LIMIT, words, || {
-            Ok(Baton::command(&stage.lab, desk(&stage)?, &["move", "--dry-run", GROUP, &there])?.contains(words))
+    let wait_for_preview = |expected: &str| {
+        wait::until(TIMEOUT, expected, || {
+            Ok(Baton::command(&stage.lab, admin_host(&stage)?, &["move", "--dry-run", GROUP, &there])?
+                .contains(expected))
         })
     };
 
-    outlook("would break")?;
-    for order in [&["move", GROUP, &there][..], &["standby", &here], &["ban", GROUP, &here]] {
-        let refusal = Baton::command(&stage.lab, desk(&stage)?, order).err().context("the order was accepted")?;
+    wait_for_preview("would break")?;
+    for arguments in [&["move", GROUP, &there][..], &["standby", &here], &["ban", GROUP, &here]] {
+        let refusal =
+            Baton::command(&stage.lab, admin_host(&stage)?, arguments).err().context("the order was accepted")?;
         ensure!(format!("{refusal:#}").contains("no conntrackd"), "{refusal:#}");
     }
-    first.ask()?;
+    first.request()?;
 
     let _daemons = [conntrackd(&stage, 0)?, conntrackd(&stage, 1)?];
-    outlook("conntrackd keeps the forwarded connections open")?;
-    let mut lines = (0..6).map(|_| Line::open(&inside, outside)).collect::<Result<Vec<_>>>()?;
+    wait_for_preview("conntrackd keeps the forwarded connections open")?;
+    let mut lines = (0..6).map(|_| HttpSession::open(&inside, outside)).collect::<Result<Vec<_>>>()?;
     for to in [1 - owner, owner] {
-        lines.iter_mut().try_for_each(|line| line.ask().map(drop))?;
-        wait::until(LIMIT, "the standby to have the state", || {
+        lines.iter_mut().try_for_each(|line| line.request().map(drop))?;
+        wait::until(TIMEOUT, "the standby to have the state", || {
             let listed =
                 stage.lab.nodes[to].ns.command("conntrack").args(["-L", "-p", "tcp", "--dport", "8080"]).output()?;
             Ok(String::from_utf8_lossy(&listed.stdout).matches("ESTABLISHED").count() >= lines.len())
         })?;
         move_to(&stage, to)?;
-        lines.iter_mut().try_for_each(|line| line.ask().map(drop))?;
+        lines.iter_mut().try_for_each(|line| line.request().map(drop))?;
     }
     Ok(())
 }

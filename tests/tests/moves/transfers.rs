@@ -1,10 +1,10 @@
-//! Uploads and downloads of 100 MiB that are on their way when the group moves arrive whole, every byte compared.
+//! Tests that 100 MiB uploads and downloads that span a move arrive intact, byte for byte.
 
 use anyhow::{Result, ensure};
 use baton_lab::{
     gates,
     load::{
-        bulk::{Spec, Transfer, USUAL_BYTES, Way},
+        bulk::{DEFAULT_BYTES, Direction, Spec, Transfer},
         proxy,
         stage::at_vips,
     },
@@ -12,30 +12,35 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, divert_to, drained, draining_on, with_haproxy};
+use super::{TIMEOUT, divert_to, draining_on, wait_until_drained, with_haproxy};
 
-/// Bytes a second of each transfer: it lasts for some ten seconds.
-const PACE: u64 = 5 << 20;
-/// Segments travel as one packet of up to 64 KiB where nothing on the way cuts them.
+/// The rate of each transfer, which makes it last well beyond the move.
+const BYTES_PER_SECOND: u64 = 5 << 20;
+/// With segmentation offload, TCP segments travel as one packet of up to 64 KiB.
 const PACKET_MAX: u64 = 64 << 10;
 
 #[test]
-fn transfers_on_their_way_arrive_whole() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn transfers_in_progress_complete_intact() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut stage = with_haproxy("transfers")?;
-    let owner = stage.steady(LIMIT)?;
+    let owner = stage.wait_until_steady(TIMEOUT)?;
     let client = stage.client()?;
     let mut transfers = Vec::new();
     for target in at_vips(proxy::PORT) {
-        for way in [Way::Upload, Way::Download] {
-            transfers.push(Transfer::start(&client, Spec { target, way, bytes: USUAL_BYTES, pace: Some(PACE) })?);
+        for way in [Direction::Upload, Direction::Download] {
+            transfers.push(Transfer::start(
+                &client,
+                Spec { target, direction: way, bytes: DEFAULT_BYTES, rate_limit: Some(BYTES_PER_SECOND) },
+            )?);
         }
     }
-    wait::until(LIMIT, "all transfers to be under way", || Ok(transfers.iter().all(|t| t.moved() > PACE / 4)))?;
+    wait::until(TIMEOUT, "all transfers to be under way", || {
+        Ok(transfers.iter().all(|t| t.moved() > BYTES_PER_SECOND / 4))
+    })?;
     let before = gates::counters(&stage.lab, 1 - owner)?;
     divert_to(&stage, 1 - owner)?;
     for transfer in &transfers {
-        ensure!(!transfer.is_over() && transfer.moved() < USUAL_BYTES / 2, "a transfer was over before the move");
+        ensure!(!transfer.is_finished() && transfer.moved() < DEFAULT_BYTES / 2, "a transfer was over before the move");
     }
     ensure!(draining_on(&stage)? == Some(owner), "nothing drains, with four transfers under way");
     let moved: Vec<u64> = transfers.iter().map(Transfer::moved).collect();
@@ -45,9 +50,9 @@ fn transfers_on_their_way_arrive_whole() -> Result<()> {
     }
     // The rest of both uploads went through the new owner.
     let steered = gates::counters(&stage.lab, 1 - owner)?.steered - before.steered;
-    let rest: u64 = [0, 2].iter().map(|n| USUAL_BYTES - moved[*n]).sum();
+    let rest: u64 = [0, 2].iter().map(|n| DEFAULT_BYTES - moved[*n]).sum();
     ensure!(steered >= rest / PACKET_MAX, "only {steered} packets were steered for {rest} bytes");
-    drained(&stage)?;
-    ensure!(stage.steady(LIMIT)? == 1 - owner);
+    wait_until_drained(&stage)?;
+    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
     Ok(())
 }

@@ -1,17 +1,18 @@
-//! The shipped examples as they stand in `config/`: the lab's own cluster, voters and VIPs take the place of the file's.
+//! Loads the shipped examples from `config/`, with the lab's cluster, members and VIPs instead of
+//! their own.
 
 use std::{fmt::Write as _, fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::baton::Baton;
 
-/// A file of `config/`.
+/// Reads a file from `config/`.
 pub fn shipped(name: &str) -> Result<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config").join(name);
     fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Agents for the only group of an example.
+/// Configures the agents with the only group of an example.
 pub fn agents(name: &str, agents: Baton) -> Result<Baton> {
     let text = shipped(name)?;
     let (_, group) = text.split_once("\n[[group]]\n").context("the example has no group")?;
@@ -25,5 +26,5 @@ pub fn agents(name: &str, agents: Baton) -> Result<Baton> {
             writeln!(resources, "[[{section}")?;
         }
     }
-    Ok(agents.placed_by(&placement).with_resources(&resources))
+    Ok(agents.with_group_settings(&placement).with_resources(&resources))
 }

@@ -1,5 +1,6 @@
-//! Real services through faults: every example of `config/` as an administrator installs it, on two machines with Debian's systemd, and
-//! a client that is served again by its VIP.
+//! Tests real services under faults. The examples in `config/` are installed as an administrator
+//! would, on machines with Debian's systemd, and a client checks that the service recovers on its
+//! VIP.
 
 mod example;
 mod mariadb;
@@ -12,5 +13,5 @@ mod web;
 
 use std::time::Duration;
 
-/// For whatever is waited for: services recover in their own time.
-const LIMIT: Duration = Duration::from_secs(60);
+/// The timeout of all waits, which allows for slow service recovery.
+const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,12 +1,12 @@
-//! `config/mariadb.toml`: MariaDB as Debian packages it, on a volume that both nodes reach.
+//! `config/mariadb.toml`: Debian's MariaDB on a shared volume.
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{disk::Disk, lock::Exclusive, topology::VIP4, wait};
 
-use super::{LIMIT, site::Site};
+use super::{TIMEOUT, site::Site};
 
 const DEVICE: &str = "/dev/disk/by-label/mariadb";
-/// What Debian's package makes of an empty folder when it is installed, and a user for the client.
+/// Initializes the data directory as Debian's package does, and creates a user for the client.
 const PREPARE: &str = "mariadb-install-db --user=mysql --datadir=/srv/mysql --skip-test-db --auth-root-authentication-method=socket >/dev/null
 mariadbd --user=mysql --datadir=/srv/mysql --bootstrap <<END
 FLUSH PRIVILEGES;
@@ -17,7 +17,7 @@ END";
 
 fn sql(site: &Site, statement: &str) -> Result<String> {
     let host = format!("--host={VIP4}");
-    let words = [
+    let arguments = [
         "mariadb",
         "--no-defaults",
         &host,
@@ -28,19 +28,19 @@ fn sql(site: &Site, statement: &str) -> Result<String> {
         statement,
         "shop",
     ];
-    site.ask(&words)?.with_context(|| format!("MariaDB refused: {statement}"))
+    site.run_on_client(&arguments)?.with_context(|| format!("MariaDB refused: {statement}"))
 }
 
 #[test]
-fn mariadb_keeps_its_rows_through_a_move_and_deaths() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn mariadb_keeps_its_rows_through_a_move_and_crashes() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let disk = Disk::new("xfs", 512 << 20)?;
-    disk.fill("/srv/mysql", PREPARE)?;
+    disk.populate("/srv/mysql", PREPARE)?;
     let mut site = Site::open("mariadb.toml", Some((&disk, DEVICE)), |machines| {
         machines.with_file("/etc/mysql/mariadb.conf.d/99-open.cnf", "[mariadbd]\nbind-address = *\n")
     })?;
     let owner = site.owner()?;
-    site.started_in_order(owner, &["volume", "mariadb", "vip"])?;
+    site.assert_start_order(owner, &["volume", "mariadb", "vip"])?;
     sql(&site, "CREATE TABLE orders (n int PRIMARY KEY)")?;
     sql(&site, "INSERT INTO orders VALUES (1)")?;
 
@@ -48,8 +48,8 @@ fn mariadb_keeps_its_rows_through_a_move_and_deaths() -> Result<()> {
     sql(&site, "INSERT INTO orders VALUES (2)")?;
 
     site.node(owner)?.run(&["systemctl", "kill", "--signal=KILL", "mariadb"])?;
-    // Whether the last attempt came through is not known when its connection breaks.
-    wait::until(LIMIT, "MariaDB to be back", || Ok(sql(&site, "INSERT IGNORE INTO orders VALUES (3)").is_ok()))?;
+    // The statement is idempotent, because an attempt whose connection broke may have succeeded.
+    wait::until(TIMEOUT, "MariaDB to be back", || Ok(sql(&site, "INSERT IGNORE INTO orders VALUES (3)").is_ok()))?;
     ensure!(site.owner()? == owner, "it moved for one death");
 
     site.kill_agent(owner)?;

@@ -21,12 +21,12 @@ use baton_lab::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const MILLISECOND: u64 = 1_000_000;
 const CHECK: &str = "[[group.resource]]\nname = \"patroni\"\nkind = \"check\"\nscope = \"primary\"\nhttp = \"http://127.0.0.1:8008/primary\"\n";
 
 fn address(machine: &Machine) -> Result<Ipv4Addr> {
-    Ok(machine.front.context("the machine has a front")?.0)
+    Ok(machine.client_addresses.context("the machine has a front")?.0)
 }
 
 fn patroni(lab: &Lab, node: &Machine, directory: &Path) -> Result<Proc> {
@@ -46,7 +46,7 @@ fn patroni(lab: &Lab, node: &Machine, directory: &Path) -> Result<Proc> {
     let mut command = Command::new("setpriv");
     command.args(["--reuid=postgres", "--regid=postgres", "--init-groups", "/usr/bin/patroni"]).arg(file);
     command.current_dir(directory).env("HOME", directory);
-    Proc::spawn(lab.home(), &node.ns, &format!("patroni-{name}"), command)
+    Proc::spawn(lab.dir(), &node.ns, &format!("patroni-{name}"), command)
 }
 
 /// Requests a path of a node's REST API, and returns whether that has succeeded.
@@ -57,54 +57,54 @@ fn request(node: &Machine, path: &str, arguments: &[&str]) -> Result<bool> {
 }
 
 /// Waits for the promotion of a node, and then until a client can write through the VIP.
-fn follows(scene: &Scene, node: usize) -> Result<()> {
-    wait::until(LIMIT, "the promotion", || request(&scene.lab.nodes[node], "primary", &[]))?;
+fn wait_for_vip_on_primary(scene: &Scene, node: usize) -> Result<()> {
+    wait::until(TIMEOUT, "the promotion", || request(&scene.lab.nodes[node], "primary", &[]))?;
     let promoted = Instant::now();
-    wait::until(LIMIT, "the VIP to follow", || {
+    wait::until(TIMEOUT, "the VIP to follow", || {
         Ok(scene.probe.steady_owner(5 * MILLISECOND).map(usize::from) == Some(node))
     })?;
     eprintln!("the VIP followed after {:?}", promoted.elapsed());
     let mut psql = scene.lab.client()?.ns.command("psql");
     psql.args(["-U", "postgres", "-h", &VIP4.to_string(), "-c", "create temporary table written ()"]);
-    wait::until(LIMIT, "a write through the VIP", || Ok(psql.output()?.status.success()))
+    wait::until(TIMEOUT, "a write through the VIP", || Ok(psql.output()?.status.success()))
 }
 
 #[test]
 fn the_vip_follows_a_switchover_and_a_crash() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let directory = tempfile::tempdir()?;
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777))?;
-    let lab = Lab::new(Spec::usual("patroni"))?;
+    let lab = Lab::new(Spec::standard("patroni"))?;
     let url = format!("http://{}:2379", address(lab.client()?)?);
     let mut etcd = Command::new("etcd");
     etcd.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--data-dir"])
         .arg(directory.path().join("etcd"));
-    let _etcd = Proc::spawn(lab.home(), &lab.client()?.ns, "etcd", etcd)?;
+    let _etcd = Proc::spawn(lab.dir(), &lab.client()?.ns, "etcd", etcd)?;
     let nodes = lab.nodes.clone();
     let _first = patroni(&lab, &nodes[0], directory.path())?;
-    wait::until(LIMIT, "the first primary", || request(&nodes[0], "primary", &[]))?;
+    wait::until(TIMEOUT, "the first primary", || request(&nodes[0], "primary", &[]))?;
     let mut second = patroni(&lab, &nodes[1], directory.path())?;
 
     let profile = Profile::custom(Duration::from_millis(20), Duration::from_secs(1));
     let mut scene =
-        Scene::around(lab, Box::new(Baton::new(profile, gates::INSPECT).with_resources(CHECK)), MILLISECOND)?;
-    follows(&scene, 0)?;
-    wait::until(LIMIT, "the replica", || request(&nodes[1], "replica", &[]))?;
+        Scene::in_lab(lab, Box::new(Baton::new(profile, gates::INSPECT).with_resources(CHECK)), MILLISECOND)?;
+    wait_for_vip_on_primary(&scene, 0)?;
+    wait::until(TIMEOUT, "the replica", || request(&nodes[1], "replica", &[]))?;
     let status = Baton::status(&scene.lab, &nodes[1])?.context("the agent answers")?;
     ensure!(!status["warnings"].to_string().contains("patroni"), "a replica is no failure: {}", status["warnings"]);
 
-    let order = format!(r#"{{"leader": "{}", "candidate": "{}"}}"#, nodes[0].name, nodes[1].name);
+    let body = format!(r#"{{"leader": "{}", "candidate": "{}"}}"#, nodes[0].name, nodes[1].name);
     std::thread::scope(|scope| {
-        scope.spawn(|| wait::until(LIMIT, "the switchover", || request(&nodes[0], "switchover", &["--data", &order])));
-        follows(&scene, 1)
+        scope.spawn(|| wait::until(TIMEOUT, "the switchover", || request(&nodes[0], "switchover", &["--data", &body])));
+        wait_for_vip_on_primary(&scene, 1)
     })?;
 
-    wait::until(LIMIT, "the former primary to follow", || request(&nodes[0], "replica", &[]))?;
+    wait::until(TIMEOUT, "the former primary to follow", || request(&nodes[0], "replica", &[]))?;
     let pid_file = fs::read_to_string(directory.path().join(&nodes[1].name).join("postmaster.pid"))?;
     let postmaster =
         pid_file.lines().next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)).context("a process id")?;
     second.kill()?;
     kill_process(postmaster, Signal::QUIT)?;
-    follows(&scene, 0)?;
+    wait_for_vip_on_primary(&scene, 0)?;
     scene.check_safety()
 }

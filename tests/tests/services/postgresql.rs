@@ -1,54 +1,55 @@
-//! `config/postgresql.toml`: PostgreSQL on a volume that both nodes reach, under load while everything fails that can.
+//! `config/postgresql.toml`: PostgreSQL on a shared volume, under load during a move and crashes of
+//! the server, the agent and the machine.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use baton_lab::{disk::Disk, lock::Exclusive, postgresql::Clients, wait};
 
-use super::{LIMIT, site::Site};
+use super::{TIMEOUT, site::Site};
 
-const FOLDER: &str = "/srv/postgresql";
+const MOUNT_POINT: &str = "/srv/postgresql";
 const DEVICE: &str = "/dev/disk/by-id/wwn-0x600a098038304437415d4b6a59684a52";
-/// As the example says it.
+/// Initializes the database as the example describes.
 const PREPARE: &str = "install -d -o postgres /srv/postgresql/main
 runuser -u postgres -- /usr/lib/postgresql/15/bin/initdb --data-checksums --no-sync /srv/postgresql/main
 echo \"listen_addresses = '*'\" >>/srv/postgresql/main/postgresql.conf
 echo 'host all all 192.0.2.0/24 trust' >>/srv/postgresql/main/pg_hba.conf";
-/// A connection that takes longer to be made is tried again.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// A connection attempt that takes longer is retried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[test]
 fn no_acknowledged_transaction_is_lost() -> Result<()> {
-    let _one = Exclusive::take()?;
+    let _lock = Exclusive::take()?;
     let disk = Disk::new("ext4", 1 << 30)?;
-    disk.fill(FOLDER, PREPARE)?;
+    disk.populate(MOUNT_POINT, PREPARE)?;
     let mut site = Site::open("postgresql.toml", Some((&disk, DEVICE)), |machines| machines)?;
     let owner = site.owner()?;
-    site.started_in_order(owner, &["volume", "postgres", "vip"])?;
-    let clients = Clients::start(&site.scene.lab.client()?.ns, PATIENCE, LIMIT)?;
+    site.assert_start_order(owner, &["volume", "postgres", "vip"])?;
+    let clients = Clients::start(&site.scene.lab.client()?.ns, CONNECT_TIMEOUT, TIMEOUT)?;
 
     let owner = site.move_from(owner)?;
-    clients.go_on()?;
+    clients.wait_for_progress()?;
     clients.audit()?;
 
-    // PostgreSQL dies, and is started again where it was.
+    // PostgreSQL crashes and is restarted in place.
     let first = |site: &Site| site.node(owner)?.run(&["pgrep", "--oldest", "--exact", "postgres"]);
     let before = first(&site)?;
     site.node(owner)?.run(&["kill", "-KILL", before.trim()])?;
-    wait::until(LIMIT, "another PostgreSQL", || Ok(first(&site).is_ok_and(|now| now != before)))?;
-    clients.go_on()?;
+    wait::until(TIMEOUT, "another PostgreSQL", || Ok(first(&site).is_ok_and(|now| now != before)))?;
+    clients.wait_for_progress()?;
     ensure!(site.owner()? == owner, "it moved for one death");
     clients.audit()?;
 
-    // The agent dies. PostgreSQL goes on, out of reach, and has the disk.
+    // The agent crashes. PostgreSQL keeps running with the disk mounted, but is unreachable.
     let owner = site.kill_agent(owner)?;
-    clients.go_on()?;
+    clients.wait_for_progress()?;
     clients.audit()?;
 
-    // The machine dies, with all that it had not yet written to the disk.
-    site.cut_power(owner, Some(FOLDER))?;
+    // The machine loses power, and with it all data that was not yet on the disk.
+    site.cut_power(owner, Some(MOUNT_POINT))?;
     site.confirm_off(owner)?;
-    clients.go_on()?;
-    clients.end()?;
+    clients.wait_for_progress()?;
+    clients.finish()?;
     Ok(())
 }

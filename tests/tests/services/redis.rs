@@ -1,5 +1,5 @@
-//! `config/redis.toml`: Pacemaker's agent for Redis on three nodes. What replicas have acknowledged outlives the node that is promoted,
-//! and all others follow the next one.
+//! `config/redis.toml`: the OCF agent for Redis on three nodes. Writes that the replicas
+//! acknowledged survive the loss of the primary, and all nodes replicate from the next primary.
 
 use std::fmt::Write as _;
 
@@ -10,27 +10,27 @@ use baton_lab::{
     wait,
 };
 
-use super::{LIMIT, site::Site};
+use super::{TIMEOUT, site::Site};
 
 const CONFIGURATION: &str = "bind 0.0.0.0\nprotected-mode no\ndir /var/lib/redis\nlogfile /var/log/redis/redis-server.log\n\
                              repl-diskless-sync-delay 0\n";
 
-/// What Redis says to a client of the VIP.
-fn redis(site: &Site, words: &[&str]) -> Result<Option<String>> {
+/// Runs `redis-cli` against the VIP.
+fn redis(site: &Site, arguments: &[&str]) -> Result<Option<String>> {
     let vip = VIP4.to_string();
-    site.ask(&[&["redis-cli", "-h", &vip], words].concat())
+    site.run_on_client(&[&["redis-cli", "-h", &vip], arguments].concat())
 }
 
-/// What the agents on all nodes have said, for whoever looks why a test failed.
+/// Returns the logs of all nodes, for a failure message.
 fn logs(site: &mut Site) -> String {
     let agents = (0..3).filter_map(|node| site.node(node).ok()?.run(&["cat", "/run/baton/web@redis.log"]).ok());
     agents.collect::<Vec<_>>().join("\n---\n") + &site.scene.system.logs()
 }
 
-/// Writes, and waits until so many replicas have it.
+/// Writes a key and waits until this number of replicas has acknowledged it.
 fn write(site: &mut Site, key: &str, replicas: usize) -> Result<()> {
     let replicas = replicas.to_string();
-    let written = wait::until(LIMIT, "a write that all replicas have", || {
+    let written = wait::until(TIMEOUT, "a write that all replicas have", || {
         let set = redis(site, &["SET", key, "kept"])?;
         Ok(set.as_deref() == Some("OK") && redis(site, &["WAIT", &replicas, "1000"])?.is_some_and(|n| n == replicas))
     });
@@ -38,33 +38,33 @@ fn write(site: &mut Site, key: &str, replicas: usize) -> Result<()> {
 }
 
 /// Waits until a node replicates from another.
-fn follows(site: &mut Site, node: usize, owner: usize) -> Result<()> {
+fn wait_for_replication(site: &mut Site, node: usize, owner: usize) -> Result<()> {
     let (machine, host) = (site.node(node)?, format!("master_host:{}", site.name(owner)));
     let mut last = String::new();
-    let followed = wait::until(LIMIT, "a replica to follow the promoted node", || {
+    let followed = wait::until(TIMEOUT, "a replica to follow the promoted node", || {
         last = machine.run(&["redis-cli", "-s", "/run/redis/redis.sock", "INFO", "replication"]).unwrap_or_default();
-        Ok(["role:slave", &host, "master_link_status:up"].iter().all(|words| last.contains(words)))
+        Ok(["role:slave", &host, "master_link_status:up"].iter().all(|arguments| last.contains(arguments)))
     });
     followed.with_context(|| format!("{last}\n{}", logs(site)))
 }
 
 #[test]
-fn redis_replicas_follow_whoever_is_promoted() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn redis_replicas_follow_the_promoted_node() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut hosts = "127.0.0.1 localhost\n".to_owned();
     for node in 1..=3 {
         writeln!(hosts, "10.77.0.{node} lb{node}")?;
     }
-    let spec = Spec { nodes: 3, arbiter: false, ..Spec::usual("redis") };
-    let mut site = Site::of(spec, "redis.toml", None, |machines| {
+    let spec = Spec { nodes: 3, arbiter: false, ..Spec::standard("redis") };
+    let mut site = Site::with_spec(spec, "redis.toml", None, |machines| {
         machines.with_file("/etc/hosts", &hosts).with_file("/etc/redis/redis.conf", CONFIGURATION)
     })?;
     let first = site.owner()?;
     write(&mut site, "one", 2)?;
 
-    // The owner is cut off and killed with all that it ran.
+    // Cut off the owner and kill its agent and Redis.
     site.crash(first, "redis-server")?;
-    let second = site.scene.served_by_another(first, 50_000_000, LIMIT)?;
+    let second = site.scene.wait_for_other_owner(first, 50_000_000, TIMEOUT)?;
     let third = 3 - first - second;
     let read = redis(&site, &["GET", "one"])?;
     baton_lab::ensure_safe!(
@@ -72,19 +72,19 @@ fn redis_replicas_follow_whoever_is_promoted() -> Result<()> {
         "an acknowledged write is lost: {read:?}\n{}",
         logs(&mut site)
     );
-    follows(&mut site, third, second)?;
+    wait_for_replication(&mut site, third, second)?;
     write(&mut site, "two", 1)?;
 
-    // It comes back as a replica, and has what was written meanwhile.
-    site.scene.lab.wires().heal()?;
-    follows(&mut site, first, second)?;
+    // The old owner returns as a replica and catches up.
+    site.scene.lab.network_faults().heal()?;
+    wait_for_replication(&mut site, first, second)?;
     write(&mut site, "three", 2)?;
     ensure!(site.owner()? == second, "it went back by itself");
 
-    // By order it is promoted again.
+    // A planned move promotes the old owner again.
     site.move_to(first)?;
-    follows(&mut site, second, first)?;
-    follows(&mut site, third, first)?;
+    wait_for_replication(&mut site, second, first)?;
+    wait_for_replication(&mut site, third, first)?;
     for key in ["one", "two", "three"] {
         baton_lab::ensure_safe!(redis(&site, &["GET", key])?.as_deref() == Some("kept"), "{key} is lost");
     }

@@ -1,4 +1,5 @@
-//! A site: two machines that run an example as an administrator installs it, a client, and what goes wrong there.
+//! The fixture of the service tests: machines that run a shipped example, a client, and fault
+//! injection.
 
 use std::time::Duration;
 
@@ -16,148 +17,157 @@ use baton_lab::{
 };
 use baton_telemetry::record::PhaseName;
 
-use super::{LIMIT, example};
+use super::{TIMEOUT, example};
 
-/// Between two probes of the VIP: the services have clients of their own.
-const PROBED_NS: u64 = 5_000_000;
-/// systemd starts a killed agent again after a second; here only once another node has its group.
-const LATER_FILE: &str = "/etc/systemd/system/baton.service.d/later.conf";
-const LATER: &str = "[Service]\nRestartSec=5s\n";
-/// How long a program on the client may take, s: one that waits for a dead server is asked again.
-const ASK_S: &str = "20";
+/// The VIP is probed less often than usual, because the services have their own clients.
+const PROBE_INTERVAL_NS: u64 = 5_000_000;
+/// Delays systemd's restart of a killed agent, normally one second, until its group has failed
+/// over.
+const RESTART_DELAY_FILE: &str = "/etc/systemd/system/baton.service.d/later.conf";
+const RESTART_DELAY: &str = "[Service]\nRestartSec=5s\n";
+/// The timeout of a client command, so that one that waits for a dead server can be retried.
+const CLIENT_TIMEOUT_SECONDS: &str = "20";
 
-/// The machines.
 pub struct Site {
     pub scene: Scene,
     _reservation: Option<Reservation>,
 }
 
 impl Site {
-    /// Runs an example on two nodes and an arbiter. `install` puts on each machine what the example presupposes; a disk is there for
-    /// all, at its path.
+    /// Runs an example on two nodes and an arbiter. `install` adds the example's prerequisites to
+    /// each machine, and `disk` is attached to all machines at the given path.
     pub fn open(file: &str, disk: Option<(&Disk, &str)>, install: impl FnOnce(Managed) -> Managed) -> Result<Self> {
-        Self::of(Spec::usual(file.trim_end_matches(".toml")), file, disk, install)
+        Self::with_spec(Spec::standard(file.trim_end_matches(".toml")), file, disk, install)
     }
 
-    /// The same on other machines.
-    pub fn of(
+    /// Like [`Self::open`], but with another topology.
+    pub fn with_spec(
         spec: Spec,
         file: &str,
         disk: Option<(&Disk, &str)>,
         install: impl FnOnce(Managed) -> Managed,
     ) -> Result<Self> {
-        // A lease that outlasts the stalls of a busy machine, and is over before a killed agent is back.
+        // The lease outlasts the stalls of a busy machine, and expires before a killed agent
+        // restarts.
         let profile = Profile::custom(Duration::from_millis(50), Duration::from_millis(1_500));
         let agents = Baton::new(profile, gates::INSPECT);
-        let plugged = disk.map(|(disk, path)| disk.plugged_as(path)).unwrap_or_default();
-        let agents = Managed::new(example::agents(file, agents)?).with_file(LATER_FILE, LATER);
+        let plugged = disk.map(|(disk, path)| disk.device_node_script(path)).unwrap_or_default();
+        let agents = Managed::new(example::agents(file, agents)?).with_file(RESTART_DELAY_FILE, RESTART_DELAY);
         let agents = install(agents.with_additions(&plugged));
-        let scene = Scene::new(spec, Box::new(agents), PROBED_NS)?;
+        let scene = Scene::new(spec, Box::new(agents), PROBE_INTERVAL_NS)?;
         let reservation = disk.map(|(disk, path)| disk.reserve(&scene.lab, path)).transpose()?;
         Ok(Self { scene, _reservation: reservation })
     }
 
-    /// The node that serves, once all is well.
+    /// Waits until the cluster is stable, and returns the owner.
     pub fn owner(&mut self) -> Result<usize> {
-        self.scene.steady(LIMIT)
+        self.scene.wait_until_steady(TIMEOUT)
     }
 
-    /// The way into a node.
+    /// Returns a handle for running commands on a node.
     pub fn node(&self, node: usize) -> Result<Booted> {
         Booted::of(&self.scene.lab, &self.scene.lab.nodes[node])
     }
 
-    /// The node's name, which is its host name too.
+    /// Returns a node's name, which is also its host name.
     pub fn name(&self, node: usize) -> &str {
         &self.scene.lab.nodes[node].name
     }
 
-    /// What a program on the client prints; nothing when it fails, or does not end.
-    pub fn ask(&self, words: &[&str]) -> Result<Option<String>> {
+    /// Runs a command on the client and returns its output, or `None` if it fails or times out.
+    pub fn run_on_client(&self, arguments: &[&str]) -> Result<Option<String>> {
         let mut command = self.scene.lab.client()?.ns.command("timeout");
-        let output = command.arg(ASK_S).args(words).output().with_context(|| format!("cannot run {words:?}"))?;
-        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        Ok(output.status.success().then_some(said))
+        let output = command
+            .arg(CLIENT_TIMEOUT_SECONDS)
+            .args(arguments)
+            .output()
+            .with_context(|| format!("cannot run {arguments:?}"))?;
+        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        Ok(output.status.success().then_some(stdout))
     }
 
-    /// Waits until a program on the client prints this.
-    pub fn answers(&mut self, words: &[&str], expected: &str) -> Result<()> {
+    /// Waits until a command on the client prints `expected`.
+    pub fn wait_for_output(&mut self, arguments: &[&str], expected: &str) -> Result<()> {
         let mut last = None;
-        let heard = wait::until(LIMIT, expected, || {
-            last = self.ask(words)?;
+        let result = wait::until(TIMEOUT, expected, || {
+            last = self.run_on_client(arguments)?;
             Ok(last.as_deref() == Some(expected))
         });
-        heard.with_context(|| format!("{words:?} said {last:?}\n{}", self.scene.system.logs()))
+        result.with_context(|| format!("{arguments:?} said {last:?}\n{}", self.scene.system.logs()))
     }
 
-    /// Waits until a program on the client prints the name of a node.
-    pub fn answers_from(&mut self, words: &[&str], node: usize) -> Result<()> {
+    /// Waits until a command on the client prints the name of `node`.
+    pub fn wait_for_node_name(&mut self, arguments: &[&str], node: usize) -> Result<()> {
         let name = self.name(node).to_owned();
-        self.answers(words, &name)
+        self.wait_for_output(arguments, &name)
     }
 
-    /// Where orders are given: on the arbiter, or on the first node where there is none.
-    fn desk(&self) -> Result<&Machine> {
+    /// Returns the machine that runs commands: the arbiter if there is one, otherwise the first
+    /// node.
+    fn admin_host(&self) -> Result<&Machine> {
         self.scene.lab.arbiter.as_ref().or(self.scene.lab.nodes.first()).context("the lab has machines")
     }
 
-    /// A planned move to the other node, until that one serves.
+    /// Moves the group to the other node and waits until it serves.
     pub fn move_from(&mut self, owner: usize) -> Result<usize> {
         self.move_to(1 - owner)?;
         Ok(1 - owner)
     }
 
-    /// A planned move to a node, until that one serves.
+    /// Moves the group to `target` and waits until it serves.
     pub fn move_to(&mut self, target: usize) -> Result<()> {
         let name = self.name(target).to_owned();
-        let moved = Baton::move_group(&self.scene.lab, self.desk()?, &[GROUP, &name]);
+        let moved = Baton::move_group(&self.scene.lab, self.admin_host()?, &[GROUP, &name]);
         moved.with_context(|| self.scene.system.logs())?;
         ensure!(self.owner()? == target, "the group went back by itself");
         Ok(())
     }
 
-    /// A node is cut off all networks, and its agent is killed together with a program; systemd starts the agent again.
+    /// Cuts a node off from all networks, and kills its agent and `program`. systemd restarts the
+    /// agent.
     pub fn crash(&mut self, node: usize, program: &str) -> Result<()> {
         let lab = &self.scene.lab;
-        lab.wires().cut_off(&lab.nodes[node].name, &lab.networks())?;
+        lab.network_faults().cut_off(&lab.nodes[node].name, &lab.networks())?;
         self.node(node)?.run(&["systemctl", "kill", "--signal=KILL", "baton"])?;
         self.node(node)?.run(&["pkill", "-KILL", "--exact", program]).map(drop)
     }
 
-    /// The owner's agent dies, and what it started lives, until systemd has started another agent, which stops it. Returns who serves
-    /// then.
+    /// Kills the owner's agent and returns the next owner. The resources keep running until systemd
+    /// starts a new agent, which stops them.
     pub fn kill_agent(&mut self, owner: usize) -> Result<usize> {
-        let epoch = self.scene.system.takeovers(&self.scene.lab)?;
+        let epoch = self.scene.system.failover_count(&self.scene.lab)?;
         self.scene.system.kill(owner)?;
         let Scene { system, lab, .. } = &mut self.scene;
-        wait::until(LIMIT, "a takeover", || Ok(system.takeovers(lab)? > epoch))?;
+        wait::until(TIMEOUT, "a takeover", || Ok(system.failover_count(lab)? > epoch))?;
         self.owner()
     }
 
-    /// The power of a node fails. Its storage takes no more writes from that instant, nothing of it runs, and nobody hears it.
+    /// Simulates a power failure: the node's storage accepts no more writes, its links are cut, and
+    /// all its processes are killed.
     pub fn cut_power(&mut self, node: usize, mounted: Option<&str>) -> Result<()> {
         let (lab, root) = (&self.scene.lab, self.node(node)?.root());
-        if let Some(folder) = mounted {
-            Disk::cut(&root.join(folder.trim_start_matches('/')))?;
+        if let Some(dir) = mounted {
+            Disk::cut_power(&root.join(dir.trim_start_matches('/')))?;
         }
-        lab.wires().cut_off(&lab.nodes[node].name, &lab.networks())?;
+        lab.network_faults().cut_off(&lab.nodes[node].name, &lab.networks())?;
         self.scene.system.process(node).context("the machine runs")?.kill()
     }
 
-    /// An operator says that a node is off, once the group waits for that. It is refused while the node is heard.
+    /// Confirms manually that a node is off. Retries, because the confirmation is refused while the
+    /// node is still reachable.
     pub fn confirm_off(&mut self, node: usize) -> Result<()> {
         let name = self.name(node).to_owned();
-        wait::until(LIMIT, "the word that a node is off to be taken", || {
-            let order = ["fence", "confirm", &name, "--group", GROUP];
-            Ok(Baton::command(&self.scene.lab, self.desk()?, &order).is_ok())
+        wait::until(TIMEOUT, "the word that a node is off to be taken", || {
+            let arguments = ["fence", "confirm", &name, "--group", GROUP];
+            Ok(Baton::command(&self.scene.lab, self.admin_host()?, &arguments).is_ok())
         })
     }
 
-    /// Asserts in which order the owner started the group, by its flight record.
-    pub fn started_in_order(&self, owner: usize, names: &[&str]) -> Result<()> {
+    /// Checks the order in which the owner started the resources, using its flight recorder.
+    pub fn assert_start_order(&self, owner: usize, names: &[&str]) -> Result<()> {
         let (lab, machine) = (&self.scene.lab, &self.scene.lab.nodes[owner]);
-        // A record is there once all of it has been told, the first packet of a client included.
-        let record = wait::until_some(LIMIT, "the record of the start", || {
+        // The record appears only when all phases are known, including the first client packet.
+        let record = wait::until_some(TIMEOUT, "the record of the start", || {
             Ok(records::of(lab, machine)?.into_iter().rfind(|r| r.at(PhaseName::Started).is_some()))
         })?;
         let started = record.phases.iter().filter(|p| p.phase == PhaseName::ResourceStarted);

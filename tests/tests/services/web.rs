@@ -5,9 +5,9 @@ use baton_lab::{lock::Exclusive, managed::Managed, topology::VIP4};
 
 use super::site::Site;
 
-/// nginx as it passes everything on.
+/// Configures nginx to proxy all requests to Apache.
 const PROXY: &str = "server { listen 80 default_server; listen [::]:80 default_server; location / { proxy_pass http://127.0.0.1:8080; } }\n";
-/// Apache answers with the name of its machine.
+/// Configures Apache to respond with the host name.
 const PAGES: &str = "ServerName localhost\n<VirtualHost 127.0.0.1:8080>\nDocumentRoot /srv/www\n<Directory /srv/www>\nRequire all granted\n\
                      </Directory>\n</VirtualHost>\n";
 
@@ -20,32 +20,32 @@ fn install(machines: Managed) -> Managed {
 }
 
 #[test]
-fn nginx_and_apache_serve_through_a_move_and_deaths() -> Result<()> {
-    let _one = Exclusive::take()?;
+fn nginx_and_apache_serve_through_a_move_and_crashes() -> Result<()> {
+    let _lock = Exclusive::take()?;
     let mut site = Site::open("web-servers.toml", None, install)?;
     let url = format!("http://{VIP4}/");
     let page = ["curl", "--silent", "--fail", "--max-time", "2", &url];
     let owner = site.owner()?;
-    site.started_in_order(owner, &["apache", "nginx", "page", "vip"])?;
-    site.answers_from(&page, owner)?;
+    site.assert_start_order(owner, &["apache", "nginx", "page", "vip"])?;
+    site.wait_for_node_name(&page, owner)?;
 
     let owner = site.move_from(owner)?;
-    site.answers_from(&page, owner)?;
+    site.wait_for_node_name(&page, owner)?;
 
-    // nginx is restarted in place; its death is not the machine's.
+    // A crashed nginx is restarted in place, without a failover.
     let before = site.node(owner)?.property("nginx", "MainPID")?;
     site.node(owner)?.run(&["systemctl", "kill", "--signal=KILL", "nginx"])?;
     ensure!(site.owner()? == owner, "it moved for one death");
-    site.answers_from(&page, owner)?;
+    site.wait_for_node_name(&page, owner)?;
     ensure!(site.node(owner)?.property("nginx", "MainPID")? != before, "it was not killed");
 
     let dead = owner;
     let owner = site.kill_agent(dead)?;
     ensure!(owner != dead, "nobody took over");
-    site.answers_from(&page, owner)?;
+    site.wait_for_node_name(&page, owner)?;
     ensure!(site.node(dead)?.property("nginx", "ActiveState")? == "inactive");
 
     site.cut_power(owner, None)?;
-    site.answers_from(&page, 1 - owner)?;
+    site.wait_for_node_name(&page, 1 - owner)?;
     Ok(())
 }

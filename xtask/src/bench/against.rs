@@ -1,4 +1,5 @@
-//! Two versions of the agent under one benchmark, in turns: what a busy or slow machine does to one it does to the other.
+//! Compares two versions of the agent. Their runs alternate, so that the load on the machine
+//! affects both equally.
 
 use std::{
     collections::BTreeMap,
@@ -9,72 +10,73 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::{run::release_folder, versions};
+use crate::{run::release_dir, versions};
 
-/// What a run measured, by the words that lead to it.
-type Figures = BTreeMap<String, f64>;
+/// The results of one run, keyed by their labels.
+type Measurements = BTreeMap<String, f64>;
 
-/// The programs of a comparison.
-pub struct Agents {
-    /// The one of an earlier revision.
+/// The binaries of a comparison.
+pub struct Binaries {
+    /// The agent of the earlier revision.
     pub earlier: PathBuf,
-    /// That of this tree.
-    pub now: PathBuf,
-    /// What measures them.
+    /// The agent of the working tree.
+    pub current: PathBuf,
+    /// The benchmark.
     pub bench: PathBuf,
 }
 
-/// Builds the agent of a revision, runs both, and prints the ratios.
+/// Builds the agent of a revision and compares it with the current one.
 pub fn run(revision: &str, rounds: u32, arguments: &[String]) -> Result<()> {
-    let earlier = versions::build_optimised(revision)?;
-    let folder = release_folder();
-    let agents = Agents { earlier, now: folder.join("baton"), bench: folder.join("baton-bench") };
-    run_in_turns(&agents, revision, rounds, arguments)
+    let earlier = versions::build_optimized(revision)?;
+    let dir = release_dir();
+    let binaries = Binaries { earlier, current: dir.join("baton"), bench: dir.join("baton-bench") };
+    run_alternating(&binaries, revision, rounds, arguments)
 }
 
-/// Runs both, and prints the ratios.
-fn run_in_turns(agents: &Agents, revision: &str, rounds: u32, arguments: &[String]) -> Result<()> {
-    let mut found: Vec<[Figures; 2]> = Vec::new();
+/// Runs the benchmark with both agents in each round, and prints the ratios.
+fn run_alternating(binaries: &Binaries, revision: &str, rounds: u32, arguments: &[String]) -> Result<()> {
+    let mut results: Vec<[Measurements; 2]> = Vec::new();
     for round in 1..=rounds {
-        // Who goes first changes, too.
-        let one = |agent: &Path, name: &str| {
+        // The agent that runs first also alternates.
+        let run_once = |agent: &Path, name: &str| {
             eprintln!("round {round} of {rounds}: {name}");
-            measure(&agents.bench, agent, arguments)
+            measure(&binaries.bench, agent, arguments)
         };
         let pair = if round % 2 == 1 {
-            let before = one(&agents.earlier, revision)?;
-            [before, one(&agents.now, "current")?]
+            let before = run_once(&binaries.earlier, revision)?;
+            [before, run_once(&binaries.current, "current")?]
         } else {
-            let after = one(&agents.now, "current")?;
-            [one(&agents.earlier, revision)?, after]
+            let after = run_once(&binaries.current, "current")?;
+            [run_once(&binaries.earlier, revision)?, after]
         };
-        found.push(pair);
+        results.push(pair);
     }
-    print!("{}", table(revision, &found));
+    print!("{}", table(revision, &results));
     Ok(())
 }
 
-/// One run of the benchmark with an agent.
-fn measure(bench: &Path, agent: &Path, arguments: &[String]) -> Result<Figures> {
+/// Runs the benchmark once with an agent.
+fn measure(bench: &Path, agent: &Path, arguments: &[String]) -> Result<Measurements> {
     let mut command = Command::new(bench);
     command.env("BATON_BIN", agent).args(arguments).arg("--json").stderr(Stdio::inherit());
     let output = command.output().context("cannot run the benchmark")?;
     ensure!(output.status.success(), "the benchmark failed ({})", output.status);
     let value = serde_json::from_slice(&output.stdout).context("the benchmark printed no JSON")?;
-    let mut figures = Figures::new();
-    flatten("", &value, &mut figures);
-    Ok(figures)
+    let mut measurements = Measurements::new();
+    flatten("", &value, &mut measurements);
+    Ok(measurements)
 }
 
-/// The numbers of a value, each with the words that stand beside it and above it.
-fn flatten(path: &str, value: &Value, into: &mut Figures) {
+/// Collects all numbers in a JSON value, each labeled with its keys and the strings of its
+/// enclosing objects.
+fn flatten(path: &str, value: &Value, into: &mut Measurements) {
     match value {
         Value::Number(number) => {
             into.extend(number.as_f64().map(|number| (path.to_owned(), number)));
         }
         Value::Array(values) => values.iter().for_each(|value| flatten(path, value, into)),
         Value::Object(fields) => {
-            // What a row is about: its words, and how many addresses it has.
+            // A row is identified by its string fields and its number of VIPs.
             let names = fields.iter().filter_map(|(key, value)| match value {
                 Value::String(text) => Some(text.clone()),
                 Value::Number(number) if key == "vips" => Some(format!("{number} VIPs")),
@@ -89,19 +91,20 @@ fn flatten(path: &str, value: &Value, into: &mut Figures) {
     }
 }
 
-/// Whether a key has a figure that is worth a ratio: no setting of the bench, and no second count of the same trials.
+/// Returns whether a key holds a measurement, as opposed to a setting or a second count of the same
+/// trials.
 fn is_measured(key: &str) -> bool {
     !["vips", "trials"].contains(&key) && !key.starts_with("calm") && !key.starts_with("target")
 }
 
-/// Medians of both, and the ratio of each round: its median, and from the least to the largest.
-fn table(revision: &str, found: &[[Figures; 2]]) -> String {
+/// Formats the median of each agent, and the median, minimum and maximum of the per-round ratios.
+fn table(revision: &str, results: &[[Measurements; 2]]) -> String {
     let mut text = format!("{revision:>12}  {:>12}  ratio (min to max)\n", "current");
-    let names = found.iter().flat_map(|[before, _]| before.keys());
+    let names = results.iter().flat_map(|[before, _]| before.keys());
     let names: std::collections::BTreeSet<&String> = names.collect();
     for name in names {
         let pairs: Vec<(f64, f64)> =
-            found.iter().filter_map(|[before, after]| Some((*before.get(name)?, *after.get(name)?))).collect();
+            results.iter().filter_map(|[before, after]| Some((*before.get(name)?, *after.get(name)?))).collect();
         let ratios: Vec<f64> = pairs.iter().filter(|(before, _)| *before > 0.0).map(|(b, a)| a / b).collect();
         let (Some(before), Some(after)) =
             (median(pairs.iter().map(|pair| pair.0)), median(pairs.iter().map(|pair| pair.1)))
@@ -129,16 +132,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_told_apart_by_their_words_and_compared_round_by_round() {
-        let figures = |ms: f64| {
+    fn rows_are_keyed_by_their_labels_and_compared_per_round() {
+        let measurements = |ms: f64| {
             let text = format!(r#"{{"profile":"quick","rows":[{{"fault":"move","vips":1,"ms":{{"median":{ms}}}}}]}}"#);
-            let mut figures = Figures::new();
-            flatten("", &serde_json::from_str(&text).expect("JSON"), &mut figures);
-            figures
+            let mut measurements = Measurements::new();
+            flatten("", &serde_json::from_str(&text).expect("JSON"), &mut measurements);
+            measurements
         };
-        let rounds = [(2.0, 1.0), (4.0, 4.0), (2.0, 3.0)].map(|(before, after)| [figures(before), figures(after)]);
-        let told = table("abc", &rounds);
-        assert!(told.contains("2.000         3.000   1.00 (0.50 to 1.50)"), "{told}");
-        assert!(told.contains("quick rows move 1 VIPs ms median"), "{told}");
+        let rounds =
+            [(2.0, 1.0), (4.0, 4.0), (2.0, 3.0)].map(|(before, after)| [measurements(before), measurements(after)]);
+        let output = table("abc", &rounds);
+        assert!(output.contains("2.000         3.000   1.00 (0.50 to 1.50)"), "{output}");
+        assert!(output.contains("quick rows move 1 VIPs ms median"), "{output}");
     }
 }

@@ -1,4 +1,4 @@
-//! `bench`: builds with optimizations and runs a benchmark; further arguments are the benchmark's own.
+//! `bench`: builds with optimizations and runs a benchmark, passing on further arguments.
 
 pub mod against;
 
@@ -7,7 +7,7 @@ use std::{num::NonZeroU32, process::Command};
 use anyhow::{Context, Result};
 
 use crate::{
-    run::{become_it, cargo, release_folder, run},
+    run::{cargo, exec, release_dir, run},
     setup,
 };
 
@@ -26,9 +26,10 @@ pub struct Arguments {
     arguments: Vec<String>,
 }
 
-/// Takes the options of this verb out of the benchmark's own, behind whose name they may stand too.
-fn sort_out(arguments: &Arguments) -> Result<(Option<String>, u32, Vec<String>)> {
-    let (mut against, mut rounds, mut own) = (arguments.against.clone(), arguments.rounds, Vec::new());
+/// Separates `--against` and `--rounds`, which may also follow the benchmark's name, from the
+/// benchmark's own arguments.
+fn split_arguments(arguments: &Arguments) -> Result<(Option<String>, u32, Vec<String>)> {
+    let (mut against, mut rounds, mut bench_arguments) = (arguments.against.clone(), arguments.rounds, Vec::new());
     let mut words = arguments.arguments.iter().cloned();
     while let Some(word) = words.next() {
         let (option, value) =
@@ -38,23 +39,22 @@ fn sort_out(arguments: &Arguments) -> Result<(Option<String>, u32, Vec<String>)>
         match option {
             "--against" => against = Some(value()?),
             "--rounds" => rounds = value()?.parse::<NonZeroU32>().context("--rounds needs a number above 0")?.get(),
-            _ => own.push(word.clone()),
+            _ => bench_arguments.push(word.clone()),
         }
     }
-    Ok((against, rounds, own))
+    Ok((against, rounds, bench_arguments))
 }
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
-    let (against, rounds, own) = sort_out(arguments)?;
-    setup::ensure_for_bench(own.first().map_or("", String::as_str))?;
+pub fn execute(arguments: &Arguments) -> Result<()> {
+    let (against, rounds, bench_arguments) = split_arguments(arguments)?;
+    setup::ensure_for_bench(bench_arguments.first().map_or("", String::as_str))?;
     run(cargo().args(["build", "--release", "--package", "baton", "--package", "baton-bench", "--bins"]))?;
     if let Some(revision) = &against {
-        return against::run(revision, rounds, &own);
+        return against::run(revision, rounds, &bench_arguments);
     }
-    let mut command = Command::new(release_folder().join("baton-bench"));
-    command.env("BATON_BIN", release_folder().join("baton")).args(&own);
-    become_it(&mut command)
+    let mut command = Command::new(release_dir().join("baton-bench"));
+    command.env("BATON_BIN", release_dir().join("baton")).args(&bench_arguments);
+    exec(&mut command)
 }
 
 #[cfg(test)]
@@ -63,11 +63,18 @@ mod tests {
 
     #[test]
     fn the_revision_may_follow_the_benchmarks_name() {
-        let sorted = |line: &str| {
-            sort_out(&Arguments { against: None, rounds: 3, arguments: line.split(' ').map(str::to_owned).collect() })
+        let split = |line: &str| {
+            split_arguments(&Arguments {
+                against: None,
+                rounds: 3,
+                arguments: line.split(' ').map(str::to_owned).collect(),
+            })
         };
-        let (against, rounds, own) = sorted("takeover --against abc --trials 2 --rounds=5").unwrap();
-        assert_eq!((against.as_deref(), rounds, own.join(" ").as_str()), (Some("abc"), 5, "takeover --trials 2"));
-        assert!(sorted("takeover --against").is_err() && sorted("takeover --rounds 0").is_err());
+        let (against, rounds, bench_arguments) = split("takeover --against abc --trials 2 --rounds=5").unwrap();
+        assert_eq!(
+            (against.as_deref(), rounds, bench_arguments.join(" ").as_str()),
+            (Some("abc"), 5, "takeover --trials 2")
+        );
+        assert!(split("takeover --against").is_err() && split("takeover --rounds 0").is_err());
     }
 }

@@ -13,7 +13,7 @@ pub use self::results::Results;
 use self::{deadline::Deadline, nextest::Verdict, suites::Selection};
 use crate::{
     bpf, lint,
-    run::{cargo, run, target_folder},
+    run::{cargo, run, target_dir},
     setup, versions,
 };
 
@@ -37,14 +37,13 @@ pub struct Arguments {
     prove: bool,
 }
 
-/// The number of simulation seeds in the slow suite. Each commit gets other seeds.
+/// The number of simulation seeds in the slow suite. Each commit gets different seeds.
 const SEEDS: u64 = 4_000;
 /// The tests that only their own command runs.
 const SEPARATE: &str = "`cargo xtask soak`, `cargo xtask package --test`, `cargo xtask vm`, and the largest models \
     (`cargo test --release -p baton-cluster --test change_model --test pair_model -- --ignored`)";
 
-/// The verb.
-pub fn verb(arguments: &Arguments) -> Result<()> {
+pub fn execute(arguments: &Arguments) -> Result<()> {
     let deadline = Deadline::after(arguments.deadline);
     setup::ensure_for_tests()?;
     let begin = Instant::now();
@@ -95,13 +94,13 @@ pub fn verb(arguments: &Arguments) -> Result<()> {
 }
 
 /// The agents of the released revisions.
-type Earlier = Vec<(&'static str, Result<PathBuf>)>;
+type ReleasedAgents = Vec<(&'static str, Result<PathBuf>)>;
 
 /// Runs the steps that only need CPU time, at low priority beside the tests.
-fn background(lints: bool, upgrades: bool) -> (Vec<Result<()>>, Earlier) {
+fn background(lints: bool, upgrades: bool) -> (Vec<Result<()>>, ReleasedAgents) {
     let checks = if lints { vec![lint::clippy(), bpf::check()] } else { Vec::new() };
     let released = versions::RELEASED.into_iter().filter(|_| upgrades);
-    let (present, missing): (Vec<_>, Vec<_>) = released.partition(|revision| versions::is_here(revision));
+    let (present, missing): (Vec<_>, Vec<_>) = released.partition(|revision| versions::has_revision(revision));
     for revision in missing {
         println!("NOT RUN: the upgrade from {revision}, because the history of this clone does not contain it");
     }
@@ -110,8 +109,8 @@ fn background(lints: bool, upgrades: bool) -> (Vec<Result<()>>, Earlier) {
 
 /// Shows that the tests cannot hide two owners.
 fn prove() -> Result<()> {
-    let agent = target_folder().join("debug/baton-without-gate");
-    bpf::without_gate(&target_folder().join("debug/baton"), &agent)?;
+    let agent = target_dir().join("debug/baton-without-gate");
+    bpf::without_gate(&target_dir().join("debug/baton"), &agent)?;
     let suites = [
         ("failover", "binary_id(=baton-lab::failover) & test(=agent_killed)"),
         ("move", "binary_id(=baton-lab::moves) & test(/^deaths::the_agent_of_the_new_owner/)"),

@@ -47,13 +47,10 @@ impl TestId {
 /// One run of one test.
 #[derive(Clone, Debug)]
 pub struct TestRun {
-    /// Which test ran.
     pub id: TestId,
-    /// How it ended.
     pub verdict: Verdict,
-    /// How long it took.
     pub seconds: f64,
-    /// Its output, unless it passed.
+    /// The output of the test, unless it passed.
     pub output: String,
 }
 

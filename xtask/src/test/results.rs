@@ -5,23 +5,23 @@ use std::{ffi::OsStr, fs, path::Path};
 use anyhow::{Context, Result, ensure};
 
 use super::nextest::{self, TestRun, Verdict};
-use crate::run::target_folder;
+use crate::run::target_dir;
 
 /// The only tests that are retried. Each asserts that clients notice nothing, or that nothing moves,
 /// which a stall of the whole test machine can make false.
 const TIMING_SENSITIVE: &[&str] = &[
     "failover::cpu_saturated",
-    "cluster::pair::the_standby_leaves_in_order_and_nobody_is_fenced",
-    "cluster::pair::the_standby_dies_and_no_client_notices",
-    "cluster::pair::the_link_between_them_breaks_and_only_the_standby_is_fenced",
-    "cluster::pair_fencing::a_stall_of_one_second_powers_nobody_off",
+    "cluster::pair::graceful_stop_of_either_node_causes_no_fence",
+    "cluster::pair::standby_crash_does_not_affect_clients",
+    "cluster::pair::backplane_failure_fences_only_the_standby",
+    "cluster::pair_fencing::one_second_stall_causes_no_fence",
 ];
 /// The test that upgrades a cluster.
 pub(super) const UPGRADE: &str = "binary_id(=baton-lab::cluster) & test(/^versions::/)";
 /// The number of slowest tests that the summary lists.
-const SLOWEST: usize = 15;
+const SLOWEST_COUNT: usize = 15;
 /// The number of characters of a failure's reason that the summary shows.
-const REASON: usize = 400;
+const REASON_LENGTH_MAX: usize = 400;
 
 /// The results so far.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ fn may_retry(run: &TestRun) -> bool {
 }
 
 impl Results {
-    /// Runs the tests that match a filterset. A failure stands unless its retry runs and passes.
+    /// Runs the tests that match a filterset. A test has failed unless its retry runs and passes.
     pub fn run(&mut self, filter: &str, environment: &[(&str, &OsStr)]) -> Result<()> {
         for first in nextest::run_tests(filter, environment)? {
             keep_log(&first, "")?;
@@ -75,7 +75,7 @@ impl Results {
     pub fn finish(mut self) -> Result<()> {
         self.runs.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         println!("\nSlowest tests:");
-        for run in self.runs.iter().take(SLOWEST) {
+        for run in self.runs.iter().take(SLOWEST_COUNT) {
             println!("{:6.1} s  {}", run.seconds, run.id.name());
         }
         for run in &self.flaky {
@@ -96,7 +96,7 @@ impl Results {
 }
 
 fn logs() -> std::path::PathBuf {
-    target_folder().join("test-logs")
+    target_dir().join("test-logs")
 }
 
 fn keep_log(run: &TestRun, suffix: &str) -> Result<()> {
@@ -112,7 +112,7 @@ fn keep_log(run: &TestRun, suffix: &str) -> Result<()> {
 /// The part of a test's output that explains its failure. It is for people, and decides nothing.
 fn reason(run: &TestRun) -> String {
     let start = ["SAFETY VIOLATION", "Error: ", "panicked at "].iter().find_map(|mark| run.output.find(mark));
-    run.output[start.unwrap_or(0)..].chars().take(REASON).map(|c| if c == '\n' { ' ' } else { c }).collect()
+    run.output[start.unwrap_or(0)..].chars().take(REASON_LENGTH_MAX).map(|c| if c == '\n' { ' ' } else { c }).collect()
 }
 
 #[cfg(test)]

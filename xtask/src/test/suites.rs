@@ -1,4 +1,4 @@
-//! Which tests run: always a fixed set, and the slow suites on request.
+//! Selects the tests to run: always a fixed set, and the slow suites on request.
 
 use std::process::Command;
 
@@ -9,9 +9,9 @@ use crate::run::{first_line, root};
 /// End-to-end tests that are too slow for the fixed set.
 #[derive(Clone, Copy)]
 struct Suite {
-    /// The prefix of their names: the test binary, then the module or test.
+    /// The prefix of the test names: the test binary, then the module or test.
     tests: &'static str,
-    /// The prefixes of the paths that they test.
+    /// The prefixes of the paths that the suite tests.
     paths: &'static [&'static str],
 }
 
@@ -101,7 +101,7 @@ fn slow() -> impl Iterator<Item = Suite> {
     SLOW.iter().copied().chain(GENERAL.iter().map(|tests| Suite { tests, paths: &["agent", "config", "tests/src"] }))
 }
 
-/// What the upgrades from the released versions test. Each needs an earlier agent to be built.
+/// The paths that the upgrade tests cover. These tests need a build of each released agent.
 const UPGRADES: &[&str] = &[
     "agent-ebpf",
     "agent/backplane",
@@ -118,7 +118,7 @@ const UPGRADES: &[&str] = &[
 /// The exhaustive models and the mutation searches.
 const MODEL_TESTS: &str = "binary_id(/^baton-cluster::(lease|change)_model$/) \
     | (package(baton-simulation) & test(/^rule_left_out::/))";
-/// What they and the long run of the simulation test.
+/// The paths that the models and the long simulation run cover.
 const MODELS: &[&str] = &["agent/cluster", "agent-ebpf", "tests/simulation"];
 
 impl Suite {
@@ -140,11 +140,11 @@ impl Suite {
 
 /// Which slow suites run in addition to the fixed set.
 pub enum Selection {
-    /// None.
+    /// No slow suites.
     Fixed,
-    /// Those that test one of these changed files.
+    /// The suites that test one of these changed files.
     Changed(Vec<String>),
-    /// All.
+    /// All slow suites.
     All,
 }
 

@@ -12,7 +12,7 @@ use super::send;
 use crate::{Backend, protocol::Response};
 
 /// Sends the events of all members, and names the members whose events are missing.
-pub(super) async fn of_cluster<B: Backend>(writer: &mut OwnedWriteHalf, backend: &B) -> io::Result<()> {
+pub(super) async fn send_cluster_events<B: Backend>(writer: &mut OwnedWriteHalf, backend: &B) -> io::Result<()> {
     let (remote, missing) = backend.remote_events().await;
     let local = backend.history().since(0).into_iter().map(|event| (*event).clone());
     for event in local.chain(remote) {
@@ -25,17 +25,17 @@ pub(super) async fn of_cluster<B: Backend>(writer: &mut OwnedWriteHalf, backend:
 }
 
 /// Sends this member's events. With `follow`, continues until the client disconnects.
-pub(super) async fn of_this_member<B: Backend>(
+pub(super) async fn send_local_events<B: Backend>(
     reader: &mut (impl AsyncRead + Unpin),
     writer: &mut OwnedWriteHalf,
     backend: &B,
     follow: bool,
     since: u64,
 ) -> io::Result<()> {
-    let mut news = backend.history().follow();
-    let mut seen = since;
+    let mut subscription = backend.history().subscribe();
+    let mut last_seq = since;
     for event in backend.history().since(since) {
-        seen = event.seq();
+        last_seq = event.seq();
         send(writer, &Response::Event { event: (*event).clone() }).await?;
     }
     if !follow {
@@ -44,10 +44,10 @@ pub(super) async fn of_this_member<B: Backend>(
     let mut byte = [0; 1];
     loop {
         tokio::select! {
-            // Whatever a follower says, it ends the stream: so does its end.
+            // Any input from the client ends the stream, and so does end of file.
             _ = reader.read(&mut byte) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            event = news.recv() => match event {
-                Ok(event) if event.seq() > seen => send(writer, &Response::Event { event: (*event).clone() }).await?,
+            event = subscription.recv() => match event {
+                Ok(event) if event.seq() > last_seq => send(writer, &Response::Event { event: (*event).clone() }).await?,
                 Ok(_) => (),
                 Err(RecvError::Lagged(records)) => send(writer, &Response::Skipped { records }).await?,
                 Err(RecvError::Closed) => return send(writer, &Response::End {}).await,

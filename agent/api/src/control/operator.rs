@@ -8,25 +8,25 @@ use crate::{Backend, protocol::Request};
 use baton_cluster::ids::GroupId;
 use baton_host::process::account::Account;
 use baton_telemetry::{
-    notice::{Happened, Notice},
+    notice::{Notice, NoticeKind},
     recorder::MoveRequest,
 };
 
 /// The timeout for looking up a user name. A directory service may be down together with the cluster.
-const LOOKUP_TIME: Duration = Duration::from_millis(200);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns the name of the connected user, for example "root", or "alice (as root)" after `sudo`.
 pub(super) async fn name(client: UCred) -> String {
     let uid = client.uid();
     let lookup = spawn_blocking(move || {
         let login = client.pid().and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/loginuid")).ok());
-        // Processes outside a login session have the largest value.
+        // The login UID of a process outside a login session is `u32::MAX`.
         match login.and_then(|login| login.trim().parse().ok()).filter(|login| ![uid, u32::MAX].contains(login)) {
             Some(login) => format!("{} (as {})", user_name(login), user_name(uid)),
             None => user_name(uid),
         }
     });
-    timeout(LOOKUP_TIME, lookup).await.ok().and_then(Result::ok).unwrap_or_else(|| format!("uid {uid}"))
+    timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(Result::ok).unwrap_or_else(|| format!("uid {uid}"))
 }
 
 fn user_name(uid: u32) -> String {
@@ -66,8 +66,10 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
             let resource = resource.as_ref().map_or_else(String::new, |resource| format!(" {resource}"));
             (Some(group), format!("group cleanup {group}{resource}"))
         }
-        Request::Off { group, node } => (Some(group), format!("fence confirm {node} --group {group}")),
-        Request::Vouch { node, forget } => (None, format!("fence confirm {node}{}", either(forget, " --forget", ""))),
+        Request::ConfirmOwnerOff { group, node } => (Some(group), format!("fence confirm {node} --group {group}")),
+        Request::ConfirmPeerOff { node, forget } => {
+            (None, format!("fence confirm {node}{}", either(forget, " --forget", "")))
+        }
         Request::AcceptLoss { group, node } => (Some(group), format!("group accept-loss {group} {node}")),
         Request::Restart { .. } => (None, "reload".to_owned()),
         Request::Status { .. }
@@ -76,19 +78,19 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
         | Request::Events { .. }
         | Request::ClusterEvents {}
         | Request::Move { dry_run: true, .. }
-        | Request::Lend { .. }
+        | Request::ScheduleReturn { .. }
         | Request::KeepOff { .. }
         | Request::Outdate { .. }
         | Request::OutdateReplica { .. }
         | Request::Peers {}
-        | Request::Remember { .. } => return None,
+        | Request::SetAttribute { .. } => return None,
     };
-    Some(Notice { group: group.cloned(), ..Notice::plain(Happened::Command, format!("baton {command}")) })
+    Some(Notice { group: group.cloned(), ..Notice::new(NoticeKind::Command, format!("baton {command}")) })
 }
 
-/// What a command may move, stop or start; `None` if it changes no owner.
+/// Returns what a command may move, stop or start, or `None` if it changes no owner.
 pub(super) fn move_request<B: Backend>(backend: &B, request: &Request, user: &str) -> Option<MoveRequest> {
-    let shared = backend.shared();
+    let shared = backend.cluster_config();
     let (group, standby) = match request {
         Request::Move { group, .. } | Request::Stopped { group, .. } => (Some(GroupId::new(group)), None),
         Request::Standby { node, on: true, .. } => (None, Some(shared.voter_named(node)?.id)),

@@ -1,6 +1,6 @@
 //! `baton resource reload`: validates on every node where the resource runs, then reloads the standbys, then the owner.
 
-use crate::{Backend, OrderError, resource_order::ResourceOrder, status::Life};
+use crate::{Backend, RequestError, resource_request::ResourceRequest, status::Liveness};
 use baton_cluster::ids::{GroupId, VoterId};
 use baton_config::HAPROXY;
 use baton_resources::ReloadStep;
@@ -10,24 +10,26 @@ pub(super) async fn on_all_nodes<B: Backend>(
     backend: &B,
     group: &GroupId,
     resource: &str,
-) -> Result<String, OrderError> {
-    let (shared, status) = (backend.shared(), backend.status().await);
+) -> Result<String, RequestError> {
+    let (shared, status) = (backend.cluster_config(), backend.status().await);
     let owner = status.group(&group.0).and_then(|group| shared.voter_named(group.owner.as_deref()?)).map(|v| v.id);
     let configured = shared.groups.get(group).ok_or_else(|| format!("unknown group {group}"))?;
     let everywhere = resource == HAPROXY || configured.resources.iter().any(|r| r.name == resource && r.replicates());
     let standbys = configured.nodes.iter().copied().filter(|node| everywhere && Some(*node) != owner);
-    let is_alive = |node: &VoterId| status.voters.iter().any(|voter| voter.id == *node && voter.life == Life::Alive);
+    let is_alive =
+        |node: &VoterId| status.voters.iter().any(|voter| voter.id == *node && voter.liveness == Liveness::Alive);
     let (nodes, down): (Vec<VoterId>, Vec<VoterId>) = standbys.chain(owner).partition(is_alive);
     if nodes.is_empty() {
         return Err(format!("{group}/{resource} is not running on any node; see `baton explain {group}`").into());
     }
-    let order = |node: &VoterId, step| {
-        let order = ResourceOrder::Reload { group: group.clone(), resource: resource.to_owned(), node: *node, step };
-        backend.resource_order(order)
+    let send_step = |node: &VoterId, step| {
+        let send_step =
+            ResourceRequest::Reload { group: group.clone(), resource: resource.to_owned(), node: *node, step };
+        backend.resource_request(send_step)
     };
     for node in &nodes {
-        let validated = order(node, ReloadStep::Validate).await;
-        validated.map_err(|error| OrderError { message: format!("nothing was reloaded: {error}"), ..error })?;
+        let validated = send_step(node, ReloadStep::Validate).await;
+        validated.map_err(|error| RequestError { message: format!("nothing was reloaded: {error}"), ..error })?;
     }
     let not_reloaded = |nodes: &[VoterId]| {
         let names: Vec<_> = nodes.iter().map(|node| shared.name_of(*node)).collect();
@@ -35,11 +37,11 @@ pub(super) async fn on_all_nodes<B: Backend>(
     };
     let mut lines = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
-        match order(node, ReloadStep::Apply).await {
+        match send_step(node, ReloadStep::Apply).await {
             Ok(done) => lines.push(done),
             Err(error) => {
                 lines.extend([error.message, not_reloaded(&[&nodes[at..], &down].concat())]);
-                return Err(OrderError { kind: error.kind, message: lines.join("\n") });
+                return Err(RequestError { kind: error.kind, message: lines.join("\n") });
             }
         }
     }

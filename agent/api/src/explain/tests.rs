@@ -1,42 +1,42 @@
-//! Each state of a group is explained with its reason and the next command.
+//! Tests that each state of a group is explained with its reason and the next command.
 
 use super::*;
 use crate::{
-    fixture::{group, healthy, shared},
+    fixture::{cluster_config, group, healthy},
     status::FenceStatus,
 };
 
-/// The place, the notes and the commands of `web`, in lines.
-fn told(configure: impl FnOnce(&mut Group), change: impl FnOnce(&mut StatusReport)) -> String {
+/// Returns the placement, the notes and the commands for `web`, one per line.
+fn explanation_text(configure: impl FnOnce(&mut Group), change: impl FnOnce(&mut StatusReport)) -> String {
     let (mut web, mut status) = (group("web"), healthy());
     configure(&mut web);
     change(&mut status);
-    let e = explain(&shared(vec![web]), &status, "web").unwrap();
+    let e = explain(&cluster_config(vec![web]), &status, "web").unwrap();
     let next = e.next.iter().map(Remedy::text);
-    let lines: Vec<String> = std::iter::once(e.place).chain(e.notes).chain(next).collect();
+    let lines: Vec<String> = std::iter::once(e.placement).chain(e.notes).chain(next).collect();
     lines.join("\n")
 }
 
 #[test]
-fn a_group_that_is_well_needs_nothing() {
-    assert_eq!(told(|_| (), |_| ()), "web is on v1");
+fn healthy_group_has_no_notes_or_remedies() {
+    assert_eq!(explanation_text(|_| (), |_| ()), "web is on v1");
     let status = healthy();
-    let e = explain(&shared(vec![group("web")]), &status, "web").unwrap();
-    let against: Vec<_> = e.nodes.iter().map(|n| (&*n.node, n.against.join(", "))).collect();
-    assert_eq!(against, [("v1", String::new()), ("v2", String::new()), ("v3", Unfit::Arbiter.to_string())]);
+    let e = explain(&cluster_config(vec![group("web")]), &status, "web").unwrap();
+    let against: Vec<_> = e.nodes.iter().map(|n| (&*n.node, n.obstacles.join(", "))).collect();
+    assert_eq!(against, [("v1", String::new()), ("v2", String::new()), ("v3", Ineligibility::Arbiter.to_string())]);
     assert_eq!(e.headline(), "web is on v1. State: serving.");
-    assert_eq!(explain(&shared(vec![group("web")]), &status, "no"), None);
+    assert_eq!(explain(&cluster_config(vec![group("web")]), &status, "no"), None);
 }
 
 #[test]
-fn a_group_that_is_nowhere_names_each_node_and_the_command_for_it() {
-    let nowhere = told(
+fn unowned_group_lists_a_remedy_per_node() {
+    let nowhere = explanation_text(
         |_| (),
         |s| {
             s.groups[0].owner = None;
             s.groups[0].candidates.clear();
             s.voters[1].standby = true;
-            s.groups[0].against.insert("v1".into(), vec![Unfit::Refuses]);
+            s.groups[0].obstacles.insert("v1".into(), vec![Ineligibility::Refuses]);
         },
     );
     let expected = "web has no owner because no node is eligible\n`baton group cleanup web`\n`baton online v2`";
@@ -44,7 +44,7 @@ fn a_group_that_is_nowhere_names_each_node_and_the_command_for_it() {
 }
 
 #[test]
-fn switches_fences_and_rounds_are_told() {
+fn admin_flags_fences_and_rounds_are_explained() {
     type Change = fn(&mut StatusReport);
     let cases: [(Change, &[&str]); 6] = [
         (
@@ -52,7 +52,7 @@ fn switches_fences_and_rounds_are_told() {
             &["web has no owner (", "web was stopped by an operator", "`baton group start web`"],
         ),
         (|s| s.maintenance = true, &["the cluster is in maintenance", "`baton maintenance off`"]),
-        (|s| s.voters[1].doubted = true, &["voting on whether v2 has failed"]),
+        (|s| s.voters[1].suspected = true, &["voting on whether v2 has failed"]),
         (|s| s.groups[0].moving_to = Some("v2".into()), &["will move to v2", "a move to v2 is in progress"]),
         (
             |s| s.groups[0].fence = Some(FenceStatus { node: "v2".into(), epoch: 1, waits_ns: None, why: None }),
@@ -61,19 +61,19 @@ fn switches_fences_and_rounds_are_told() {
         (
             |s| {
                 s.quorum = false;
-                s.voters.iter_mut().skip(1).for_each(|v| v.life = Life::Silent);
+                s.voters.iter_mut().skip(1).for_each(|v| v.liveness = Liveness::Unreachable);
             },
             &["cannot move without a quorum", "1 of 3 members online", "`systemctl status baton` on v3"],
         ),
     ];
-    for (change, words) in cases {
-        let text = told(|_| (), change);
-        words.iter().for_each(|w| assert!(text.contains(w), "no \"{w}\" in\n{text}"));
+    for (change, expected) in cases {
+        let text = explanation_text(|_| (), change);
+        expected.iter().for_each(|w| assert!(text.contains(w), "no \"{w}\" in\n{text}"));
     }
 }
 
 #[test]
-fn why_it_stays_on_the_worse_node_is_told() {
+fn staying_on_a_less_preferred_node_is_explained() {
     let prefer = |score: i32, failback: bool| {
         move |g: &mut Group| {
             g.prefer.insert(VoterId(2), score);
@@ -85,7 +85,7 @@ fn why_it_stays_on_the_worse_node_is_told() {
         (10, true, "which does not exceed the stickiness of 100"),
         (101, true, "so the group fails back after 5s"),
     ] {
-        let text = told(prefer(score, failback), |_| ());
+        let text = explanation_text(prefer(score, failback), |_| ());
         assert!(text.contains(why), "no \"{why}\" in\n{text}");
     }
 }

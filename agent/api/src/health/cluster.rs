@@ -1,7 +1,7 @@
 //! Problems of the cluster as a whole and of this member: quorum, lease and interfaces.
 
-use super::{GroupState, Kind, Problem, Subject};
-use crate::status::{GroupStatus, Life, StatusReport};
+use super::{GroupState, Problem, ProblemKind, Subject};
+use crate::status::{GroupStatus, Liveness, StatusReport};
 use baton_cluster::{ids::Role, timing::majority};
 
 impl StatusReport {
@@ -11,12 +11,12 @@ impl StatusReport {
     }
 
     /// The number of voting members that are online, including this one.
-    pub fn alive(&self) -> usize {
-        self.voters.iter().filter(|v| v.votes && v.life == Life::Alive).count()
+    pub fn online_count(&self) -> usize {
+        self.voters.iter().filter(|v| v.votes && v.liveness == Liveness::Alive).count()
     }
 
     /// The number of voting members.
-    pub fn voting(&self) -> usize {
+    pub fn voter_count(&self) -> usize {
         self.voters.iter().filter(|v| v.votes).count()
     }
 
@@ -28,13 +28,13 @@ impl StatusReport {
 
     /// Whether this member reaches fewer members than a majority. A two-node cluster does not need one.
     pub(super) fn lacks_majority(&self) -> bool {
-        self.pair.is_none() && self.alive() < majority(self.voting())
+        self.pair.is_none() && self.online_count() < majority(self.voter_count())
     }
 
     /// Whether a majority is online but has no leader, as during an election.
     #[must_use]
     pub fn is_electing(&self) -> bool {
-        !self.quorum && self.alive() >= majority(self.voting())
+        !self.quorum && self.online_count() >= majority(self.voter_count())
     }
 
     /// Whether a problem of the whole cluster already names the missing members and explains every outage.
@@ -48,21 +48,23 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
     found.extend(lease(status));
     let cluster = |kind, cause: &str| Problem::new(kind, Subject::Cluster, cause);
     if status.voters.iter().any(|v| v.me && v.keys.len() > 1) {
-        let problem = cluster(Kind::KeyRotation, "a key rotation is in progress, and two cluster keys are accepted");
+        let problem =
+            cluster(ProblemKind::KeyRotation, "a key rotation is in progress, and two cluster keys are accepted");
         found.push(problem.next("Run `baton key list` for the next step").info());
     }
     if status.stopped {
-        let problem = cluster(Kind::Operator, "an operator stopped all groups");
+        let problem = cluster(ProblemKind::Operator, "an operator stopped all groups");
         found.push(problem.next("Run `baton cluster start` to start them"));
     }
     if status.maintenance {
-        let problem = cluster(Kind::Operator, "the cluster is in maintenance, so nothing is restarted or failed over");
+        let problem =
+            cluster(ProblemKind::Operator, "the cluster is in maintenance, so nothing is restarted or failed over");
         found.push(problem.next("Run `baton maintenance off` when the work is done"));
     }
-    for front in status.fronts.iter().filter(|front| !front.up) {
-        let (device, node) = (&front.device, &status.node);
+    for interface in status.interfaces.iter().filter(|interface| !interface.up) {
+        let (device, node) = (&interface.device, &status.node);
         let cause = format!("interface {device} is down on {node}");
-        let problem = Problem::new(Kind::InterfaceDown, Subject::Member(node.clone()), cause);
+        let problem = Problem::new(ProblemKind::InterfaceDown, Subject::Member(node.clone()), cause);
         found.push(problem.next(format!("Check the cable, the switch port and `ip link show {device}`")));
     }
     found
@@ -71,7 +73,7 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
 fn quorum(status: &StatusReport) -> Vec<Problem> {
     let mut found = Vec::new();
     if let Some(pair) = &status.pair {
-        let outage = || status.groups.iter().any(|group| GroupState::of(status, group).is_outage());
+        let outage = || status.groups.iter().any(|group| GroupState::evaluate(status, group).is_outage());
         let critical = status.is_stalled() && outage();
         found.extend(pair.problems(&status.node).into_iter().map(|problem| problem.critical_if(critical)));
     } else if status.lacks_majority() {
@@ -80,20 +82,23 @@ fn quorum(status: &StatusReport) -> Vec<Problem> {
     if found.is_empty() && !status.quorum {
         let cause = "no leader is elected, so groups cannot move or fail over";
         let next = "If this persists, check that the members can connect to each other over TCP";
-        found.push(Problem::new(Kind::NoLeader, Subject::Cluster, cause).next(next));
+        found.push(Problem::new(ProblemKind::NoLeader, Subject::Cluster, cause).next(next));
     }
-    let all = status.voting();
+    let all = status.voter_count();
     if status.pair.is_none() && all.is_multiple_of(2) {
         let cause =
             format!("an even number of members ({all}) tolerates no more failures than {}", all.saturating_sub(1));
-        found.push(Problem::new(Kind::Membership, Subject::Cluster, cause).next("Add or remove an arbiter").info());
+        found.push(
+            Problem::new(ProblemKind::Membership, Subject::Cluster, cause).next("Add or remove an arbiter").info(),
+        );
     }
     found
 }
 
 fn no_quorum(status: &StatusReport) -> Problem {
-    let (all, alive, need, node) = (status.voting(), status.alive(), majority(status.voting()), &status.node);
-    let missing = status.voters.iter().filter(|v| v.votes && v.life != Life::Alive);
+    let (all, alive, required, node) =
+        (status.voter_count(), status.online_count(), majority(status.voter_count()), &status.node);
+    let missing = status.voters.iter().filter(|v| v.votes && v.liveness != Liveness::Alive);
     let missing = missing.map(|v| &*v.name).collect::<Vec<_>>().join(", ");
     // The kernel of a member keeps acknowledging heartbeats after its agent has exited.
     let effect = if status.lease.held && status.groups.iter().any(|g| g.serving_here) {
@@ -101,8 +106,10 @@ fn no_quorum(status: &StatusReport) -> Problem {
     } else {
         format!("{node} serves no groups, to prevent split brain")
     };
-    let cause = format!("no quorum: {alive} of {all} members online, {need} required (missing: {missing}); {effect}");
-    let start = format!("start {} of them (`systemctl start baton`); service then resumes automatically", need - alive);
+    let cause =
+        format!("no quorum: {alive} of {all} members online, {required} required (missing: {missing}); {effect}");
+    let start =
+        format!("start {} of them (`systemctl start baton`); service then resumes automatically", required - alive);
     // A member that reaches no other member is more often isolated than the only survivor.
     let next = if alive == 1 && all > 2 {
         format!(
@@ -112,12 +119,12 @@ fn no_quorum(status: &StatusReport) -> Problem {
     } else {
         format!("Check the missing members and {start}")
     };
-    Problem::new(Kind::NoQuorum, Subject::Cluster, cause).next(next).critical_if(true)
+    Problem::new(ProblemKind::NoQuorum, Subject::Cluster, cause).next(next).critical_if(true)
 }
 
 fn lease(status: &StatusReport) -> Vec<Problem> {
     let node = &status.node;
-    let problem = |cause: String| Problem::new(Kind::Lease, Subject::Member(node.clone()), cause);
+    let problem = |cause: String| Problem::new(ProblemKind::Lease, Subject::Member(node.clone()), cause);
     let mut found = Vec::new();
     if status.role == Role::Node && !status.lease.enforced {
         let cause = format!("the lease is not enforced in the kernel, so {node} keeps serving if its agent hangs");
@@ -125,7 +132,8 @@ fn lease(status: &StatusReport) -> Vec<Problem> {
     }
     if status.role == Role::Node && !status.lease.held {
         // The problem of a group that is down on this node already names the lease.
-        let down = |g: &GroupStatus| g.owner.as_ref() == Some(node) && GroupState::of(status, g) == GroupState::Down;
+        let down =
+            |g: &GroupStatus| g.owner.as_ref() == Some(node) && GroupState::evaluate(status, g) == GroupState::Down;
         let owns = status.groups.iter().any(down);
         let cause = format!("{node} holds no lease, so it drops all VIP traffic");
         let next = "If this persists, check its backplane";

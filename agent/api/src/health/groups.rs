@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Problem, Severity, Subject, problem::detail};
+use super::{Problem, ProblemKind, Severity, Subject, problem::detail};
 use crate::{
-    outlook::Outcome,
     pair::PairBlocker,
-    status::{CheckStatus, GroupStatus, Life, NodeRun, StatusReport, VipStatus, VoterStatus},
+    risks::Outcome,
+    status::{CheckStatus, GroupStatus, Liveness, NodeRun, StatusReport, VipStatus, VoterStatus},
 };
-use baton_cluster::placement::Unfit;
-use baton_telemetry::{run::RunState, wall};
+use baton_cluster::placement::Ineligibility;
+use baton_telemetry::{run::RunState, timestamp};
 
 /// Whether a group is served anywhere in the cluster, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub enum GroupState {
 
 impl GroupState {
     /// Evaluates one group of a report.
-    pub(crate) fn of(status: &StatusReport, group: &GroupStatus) -> Self {
+    pub(crate) fn evaluate(status: &StatusReport, group: &GroupStatus) -> Self {
         if group.stopped || status.stopped {
             let still_running = group.owner.is_some() || group.blocked().next().is_some();
             return if still_running { Self::Stopping } else { Self::Stopped };
@@ -63,8 +63,9 @@ impl GroupState {
             return Self::Down;
         }
         // Only the owner knows whether the interface that is down has a VIP of this group.
-        let doubtful = owner.life == Life::Wedged || group.has_obstacle(&owner.name, Unfit::FrontDown);
-        Self::of_resources(group).unwrap_or(if doubtful { Self::Unknown } else { Self::Serving })
+        let uncertain =
+            owner.liveness == Liveness::Wedged || group.has_obstacle(&owner.name, Ineligibility::InterfaceDown);
+        Self::from_resources(group).unwrap_or(if uncertain { Self::Unknown } else { Self::Serving })
     }
 
     fn on_this_node(status: &StatusReport, group: &GroupStatus) -> Self {
@@ -72,12 +73,12 @@ impl GroupState {
             return Self::Down;
         }
         let unreachable = group.vips.iter().any(|vip| vip.is_missing() || link_is_down(status, vip))
-            || group.seen.iter().any(|seen| !seen.wrong.is_empty());
-        Self::of_resources(group).unwrap_or(if unreachable { Self::Unreachable } else { Self::Serving })
+            || group.probe.iter().any(|probe| !probe.problems.is_empty());
+        Self::from_resources(group).unwrap_or(if unreachable { Self::Unreachable } else { Self::Serving })
     }
 
     /// The state if a required resource is not running on the owner.
-    fn of_resources(group: &GroupStatus) -> Option<Self> {
+    fn from_resources(group: &GroupStatus) -> Option<Self> {
         let run = &group.runs.iter().find(|run| Some(&run.node) == group.owner.as_ref())?.run;
         let any = |states: &[RunState]| run.resources.iter().any(|r| !r.optional && states.contains(&r.state));
         if any(&[RunState::Failed, RunState::Blocked]) {
@@ -114,12 +115,12 @@ fn may_be_running(status: &StatusReport, owner: &VoterStatus) -> bool {
     if let Some(pair) = &status.pair {
         return matches!(pair.blocked_by, Some(PairBlocker::VipAnswered | PairBlocker::CutOff));
     }
-    let mut others = status.voters.iter().filter(|v| !v.me && v.votes && v.life == Life::Alive);
+    let mut others = status.voters.iter().filter(|v| !v.me && v.votes && v.liveness == Liveness::Alive);
     status.lacks_majority() || others.any(|v| !v.cannot_reach.contains(&owner.name))
 }
 
 fn link_is_down(status: &StatusReport, vip: &VipStatus) -> bool {
-    status.fronts.iter().any(|front| !front.up && front.device == vip.device)
+    status.interfaces.iter().any(|front| !front.up && front.device == vip.device)
 }
 
 impl VipStatus {
@@ -148,17 +149,17 @@ impl GroupStatus {
         found
     }
 
-    pub(super) fn has_obstacle(&self, node: &str, obstacle: Unfit) -> bool {
-        self.against.get(node).is_some_and(|obstacles| obstacles.contains(&obstacle))
+    pub(super) fn has_obstacle(&self, node: &str, obstacle: Ineligibility) -> bool {
+        self.obstacles.get(node).is_some_and(|obstacles| obstacles.contains(&obstacle))
     }
 
-    fn problem(&self, kind: Kind, cause: String) -> Problem {
+    fn problem(&self, kind: ProblemKind, cause: String) -> Problem {
         Problem::new(kind, Subject::Group(self.name.clone()), cause)
     }
 }
 
 pub(super) fn problems(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
-    let state = GroupState::of(status, group);
+    let state = GroupState::evaluate(status, group);
     let stalled = status.is_stalled();
     let mut found = failures(group, state.is_outage() && !stalled);
     if group.serving_here {
@@ -179,7 +180,7 @@ fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Opt
     let cause = match state {
         GroupState::Unknown => {
             let cause = format!("{} cannot verify that {node} serves {name}", status.node);
-            return Some(group.problem(Kind::StateUnknown, cause).next(format!("Run `baton status` on {node}")));
+            return Some(group.problem(ProblemKind::StateUnknown, cause).next(format!("Run `baton status` on {node}")));
         }
         GroupState::Down if group.owner.is_none() => format!("{name} has no owner: {}", group.why),
         GroupState::Down if node == status.node => format!("{name} is not served: {}", group.why),
@@ -191,7 +192,7 @@ fn service(status: &StatusReport, group: &GroupStatus, state: GroupState) -> Opt
         GroupState::Failed => format!("{name} is not served: a required resource is not running on {node}"),
         _ => return None,
     };
-    Some(group.problem(Kind::NotServed, cause).next(format!("Run `baton explain {name}`")).critical_if(true))
+    Some(group.problem(ProblemKind::NotServed, cause).next(format!("Run `baton explain {name}`")).critical_if(true))
 }
 
 /// Failures that can cause an outage. They are critical if the group is down and they concern its owner, or any node
@@ -202,7 +203,7 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
     let cleanup = format!("Fix the cause, then run `baton group cleanup {name}`");
     let mut found = Vec::new();
     for (node, why) in group.blocked() {
-        let problem = group.problem(Kind::Blocked, format!("{name} is blocked on {node}: {why}"));
+        let problem = group.problem(ProblemKind::Blocked, format!("{name} is blocked on {node}: {why}"));
         found.push(problem.next(&cleanup).critical_if(critical(node)));
     }
     if let Some(fence) = &group.fence {
@@ -211,24 +212,26 @@ fn failures(group: &GroupStatus, outage: bool) -> Vec<Problem> {
         let next = format!(
             "Start the agent on {node}, or verify that the machine is off and run `baton fence confirm {node}`"
         );
-        found.push(group.problem(Kind::FencePending, cause).next(next).critical_if(outage));
+        found.push(group.problem(ProblemKind::FencePending, cause).next(next).critical_if(outage));
     }
     for NodeRun { node, run } in &group.runs {
         // A node refuses the group after a failure, although the resource is stopped by then.
-        let refuses = group.has_obstacle(node, Unfit::Refuses) && !group.has_obstacle(node, Unfit::CheckFailed);
+        let refuses =
+            group.has_obstacle(node, Ineligibility::Refuses) && !group.has_obstacle(node, Ineligibility::CheckFailed);
         let failed = |state, error: bool| state == RunState::Failed || (refuses && error && state == RunState::Stopped);
         for resource in run.resources.iter().filter(|r| failed(r.state, r.last_error.is_some())) {
             let cause = format!("{name}/{} failed on {node}{}", resource.name, detail(resource.last_error.as_ref()));
-            let problem = group.problem(Kind::ResourceFailed, cause).next(&cleanup);
+            let problem = group.problem(ProblemKind::ResourceFailed, cause).next(&cleanup);
             found.push(problem.critical_if(critical(node) && !resource.optional));
         }
     }
-    let fails =
-        |node: &&String| group.has_obstacle(node, Unfit::CheckFailed) && !group.has_obstacle(node, Unfit::Silent);
-    for node in group.against.keys().filter(fails) {
+    let fails = |node: &&String| {
+        group.has_obstacle(node, Ineligibility::CheckFailed) && !group.has_obstacle(node, Ineligibility::Unreachable)
+    };
+    for node in group.obstacles.keys().filter(fails) {
         let cause = format!("a health check of {name} fails on {node}{}", detail(group.unready.get(node)));
         let next = format!("Fix the checked service; {node} is eligible again when the check passes");
-        found.push(group.problem(Kind::CheckFailed, cause).next(next).critical_if(critical(node)));
+        found.push(group.problem(ProblemKind::CheckFailed, cause).next(next).critical_if(critical(node)));
     }
     found
 }
@@ -239,23 +242,24 @@ fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in &group.outdated {
         let cause = format!("{node} cannot run {name} until its storage replica is in sync");
-        found.push(group.problem(Kind::NotReady, cause).next("Check the replication link"));
+        found.push(group.problem(ProblemKind::NotReady, cause).next("Check the replication link"));
     }
     let online = |node: &str| status.voters.iter().any(|v| v.name == node && !v.is_unreachable());
-    for (node, why) in group.unready.iter().filter(|(node, _)| group.has_obstacle(node, Unfit::Unready) && online(node))
+    for (node, why) in
+        group.unready.iter().filter(|(node, _)| group.has_obstacle(node, Ineligibility::Unready) && online(node))
     {
-        let in_risk = status.risks.iter().any(|risk| risk.then == Outcome::Limps && risk.groups.contains(name));
-        let problem = group.problem(Kind::NotReady, format!("{name} is not ready on {node}: {why}"));
+        let in_risk = status.risks.iter().any(|risk| risk.outcome == Outcome::Degrades && risk.groups.contains(name));
+        let problem = group.problem(ProblemKind::NotReady, format!("{name} is not ready on {node}: {why}"));
         let redundant = in_risk && group.owner.as_ref() != Some(node);
         found.push(problem.next(format!("Run `baton group show {name}`")).redundant_if(redundant));
     }
     for CheckStatus { name: check, weight, why } in &group.checks {
         let cause = format!("weighted check {name}/{check} fails on {} (score -{weight}): {why}", status.node);
-        found.push(group.problem(Kind::CheckFailed, cause).next("Fix the checked service"));
+        found.push(group.problem(ProblemKind::CheckFailed, cause).next("Fix the checked service"));
     }
     for (node, checks) in &group.flapping {
         let cause = format!("checks of {name} are flapping on {node} ({checks}), so each move is delayed longer");
-        found.push(group.problem(Kind::CheckFailed, cause).next("Fix the checked service, or increase `fall`"));
+        found.push(group.problem(ProblemKind::CheckFailed, cause).next("Fix the checked service, or increase `fall`"));
     }
     found
 }
@@ -263,15 +267,15 @@ fn readiness(status: &StatusReport, group: &GroupStatus) -> Vec<Problem> {
 /// Problems of the VIPs of a group that this node serves.
 fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Problem> {
     let name = &group.name;
-    let problem = |cause: String| group.problem(Kind::Vip, cause);
+    let problem = |cause: String| group.problem(ProblemKind::Vip, cause);
     let mut found = Vec::new();
     if let Some(vip) = group.vips.iter().find(|vip| link_is_down(status, vip)) {
         let cause = format!("clients cannot reach {name} because {} is down", vip.device);
         found.push(problem(cause).next(format!("Run `baton explain {name}`")).critical_if(unreachable));
     }
-    if let Some(seen) = &group.seen {
-        for wrong in &seen.wrong {
-            let cause = format!("clients may not reach {name}: {} reports that {wrong}", seen.by);
+    if let Some(probe) = &group.probe {
+        for finding in &probe.problems {
+            let cause = format!("clients may not reach {name}: {} reports that {finding}", probe.by);
             let next = "Check the switch ports and VLANs of both machines";
             found.push(problem(cause).next(next).critical_if(unreachable));
         }
@@ -306,7 +310,7 @@ fn vips(status: &StatusReport, group: &GroupStatus, unreachable: bool) -> Vec<Pr
 
 fn operator_requests(group: &GroupStatus) -> Vec<Problem> {
     let name = &group.name;
-    let problem = |cause: String, next: String| group.problem(Kind::Operator, cause).next(next);
+    let problem = |cause: String, next: String| group.problem(ProblemKind::Operator, cause).next(next);
     let mut found = Vec::new();
     if group.stopped {
         let next = format!("Run `baton group start {name}` to start it");
@@ -317,13 +321,13 @@ fn operator_requests(group: &GroupStatus) -> Vec<Problem> {
         found.push(problem(format!("{name} is in maintenance, so it is not restarted or failed over"), next));
     }
     for (node, until) in &group.bans {
-        let until = until.map_or_else(String::new, |until| format!(" until {}", wall::minute(until)));
+        let until = until.map_or_else(String::new, |until| format!(" until {}", timestamp::format_minute(until)));
         let next = format!("Run `baton unban {name}` to lift the ban");
         found.push(problem(format!("{name} is banned from {node}{until}"), next).info());
     }
-    if let Some((home, until)) = &group.lent {
+    if let Some((home, until)) = &group.returns_to {
         let next = format!("Run `baton unban {name}` to cancel the return");
-        found.push(problem(format!("{name} returns to {home} at {}", wall::minute(*until)), next).info());
+        found.push(problem(format!("{name} returns to {home} at {}", timestamp::format_minute(*until)), next).info());
     }
     for resource in &group.unmanaged {
         let next = format!("Run `baton resource manage {name} {resource}` when the work is done");

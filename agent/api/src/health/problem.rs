@@ -42,13 +42,10 @@ impl Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", content = "name", rename_all = "snake_case")]
 pub enum Subject {
-    /// The cluster as a whole.
     Cluster,
-    /// A member.
     Member(String),
     /// A group, or one of its resources or VIPs.
     Group(String),
-    /// A fence device.
     FenceDevice(String),
 }
 
@@ -65,7 +62,7 @@ impl Subject {
 /// The type of a problem. Programs should match on this and not on the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum ProblemKind {
     /// This member reaches fewer members than a majority.
     NoQuorum,
     /// No Raft leader is known.
@@ -119,11 +116,9 @@ pub enum Kind {
 /// Something that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
-    /// The type.
-    pub kind: Kind,
+    pub kind: ProblemKind,
     /// The effect on the verdict.
     pub severity: Severity,
-    /// What the problem concerns.
     pub subject: Subject,
     /// What is wrong and why, without a final period.
     pub cause: String,
@@ -136,7 +131,7 @@ pub struct Problem {
 
 impl Problem {
     /// A problem with the severity `Warning` and no next step.
-    pub(crate) fn new(kind: Kind, subject: Subject, cause: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: ProblemKind, subject: Subject, cause: impl Into<String>) -> Self {
         Self { kind, severity: Severity::Warning, subject, cause: cause.into(), next: None, redundant: false }
     }
 

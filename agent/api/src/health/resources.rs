@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Level;
-use crate::status::{GroupStatus, Life, NodeRun, StatusReport, VoterStatus};
-use baton_cluster::{ids::Role, placement::Unfit};
+use crate::status::{GroupStatus, Liveness, NodeRun, StatusReport, VoterStatus};
+use baton_cluster::{ids::Role, placement::Ineligibility};
 use baton_config::HAPROXY;
 use baton_telemetry::run::{ResourceState, RunState};
 
@@ -26,7 +26,7 @@ pub struct ResourceHealth {
 
 impl ResourceHealth {
     /// The level and the state on a node, or a dash if the node has not reported one.
-    pub fn on(&self, node: &str) -> (Level, &'static str) {
+    pub fn state_on(&self, node: &str) -> (Level, &'static str) {
         self.states.get(node).copied().unwrap_or((Level::Ok, "-"))
     }
 
@@ -38,7 +38,6 @@ impl ResourceHealth {
 /// Resources as rows and nodes as columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceTable {
-    /// The nodes.
     pub nodes: Vec<String>,
     /// The resources, by group and in start order.
     pub rows: Vec<ResourceHealth>,
@@ -48,7 +47,7 @@ pub struct ResourceTable {
 
 impl ResourceTable {
     /// The resources of all groups. If there are more than `limit`, only those with a problem are included.
-    pub fn of(status: &StatusReport, limit: usize) -> Self {
+    pub fn for_cluster(status: &StatusReport, limit: usize) -> Self {
         let mut rows: Vec<_> = status.groups.iter().flat_map(|group| rows(status, group)).collect();
         let all = rows.len();
         if all > limit {
@@ -59,7 +58,7 @@ impl ResourceTable {
     }
 
     /// The resources of one group.
-    pub fn of_group(status: &StatusReport, group: &GroupStatus) -> Self {
+    pub fn for_group(status: &StatusReport, group: &GroupStatus) -> Self {
         Self { nodes: nodes(status), rows: rows(status, group), omitted: 0 }
     }
 }
@@ -82,7 +81,7 @@ fn rows(status: &StatusReport, group: &GroupStatus) -> Vec<ResourceHealth> {
         for resource in &run.run.resources {
             set(&resource.name, &resource.kind, &run.node, group.resource_state(&run.node, resource));
             if resource.kind == HAPROXY {
-                let unready = group.has_obstacle(&run.node, Unfit::Unready);
+                let unready = group.has_obstacle(&run.node, Ineligibility::Unready);
                 let state = if unready { (Level::Degraded, "not ready") } else { (Level::Ok, "ready") };
                 set(&resource.name, "backends", &run.node, state);
             }
@@ -101,7 +100,9 @@ impl StatusReport {
     /// Whether to query the other nodes for the resource states of every group. That takes one request per group, and
     /// each request waits for a node that sends heartbeats but does not respond.
     pub fn can_query_runs(&self) -> bool {
-        let stuck = |v: &VoterStatus| v.life == Life::Wedged || (v.life == Life::Alive && v.hindrance.is_some());
+        let stuck = |v: &VoterStatus| {
+            v.liveness == Liveness::Wedged || (v.liveness == Liveness::Alive && v.connect_error.is_some())
+        };
         self.groups.len() <= QUERIED_GROUPS_MAX && !self.voters.iter().any(stuck)
     }
 }
@@ -116,9 +117,12 @@ impl GroupStatus {
 
     /// The combined result of the checks that decide whether a node is eligible, unless one is known to fail.
     fn node_check_state(&self, node: &str) -> &'static str {
-        if self.has_obstacle(node, Unfit::NotPrimary) {
+        if self.has_obstacle(node, Ineligibility::NotPrimary) {
             "not primary"
-        } else if [Unfit::NotReady, Unfit::NoReport, Unfit::CheckFailed].iter().any(|o| self.has_obstacle(node, *o)) {
+        } else if [Ineligibility::NotReady, Ineligibility::NoReport, Ineligibility::CheckFailed]
+            .iter()
+            .any(|o| self.has_obstacle(node, *o))
+        {
             "unknown"
         } else {
             "passing"
@@ -130,19 +134,20 @@ impl GroupStatus {
         let owns = self.owner.as_deref() == Some(node);
         let failure = if !resource.optional && (owns || self.owner.is_none()) { Level::Down } else { Level::Degraded };
         // A check that decides eligibility keeps running while it fails. The node names it in its report.
-        let mut words = self.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
-        let named = words.any(|word| word == resource.name);
+        let mut tokens = self.unready.get(node).into_iter().flat_map(|why| why.split([' ', ':', ';', '/']));
+        let named = tokens.any(|word| word == resource.name);
         match (&*resource.kind, resource.state) {
             (_, RunState::Unmanaged) => (Level::Degraded, "unmanaged"),
             (CHECK, RunState::Failed) => (failure, "failing"),
-            (CHECK, _) if named && self.has_obstacle(node, Unfit::CheckFailed) => (failure, "failing"),
-            // Such a check also runs where the group is stopped. Its result is in the node's eligibility.
+            (CHECK, _) if named && self.has_obstacle(node, Ineligibility::CheckFailed) => (failure, "failing"),
+            // A check that decides eligibility also runs where the group is stopped. Its result is
+            // in the node's obstacles.
             (CHECK, RunState::Stopped) if self.node_checks.contains(&resource.name) => {
                 (Level::Ok, self.node_check_state(node))
             }
             (CHECK, RunState::Running | RunState::Replica) => (Level::Ok, "passing"),
             // HAProxy runs on every node. "Stopped" only means that the group is not started on this one.
-            (HAPROXY, RunState::Stopped) if !owns && self.has_obstacle(node, Unfit::Unready) => {
+            (HAPROXY, RunState::Stopped) if !owns && self.has_obstacle(node, Ineligibility::Unready) => {
                 (Level::Degraded, "not ready")
             }
             (HAPROXY, RunState::Stopped) if !owns => (Level::Ok, "running (standby)"),

@@ -1,28 +1,28 @@
-//! Each problem is reported when it is present, and none is reported for a healthy cluster.
+//! Tests that each problem is reported when it is present, and that a healthy cluster has none.
 
 use super::*;
 use crate::{
-    fixture::{group, healthy, run, shared, voter},
-    outlook,
+    fixture::{cluster_config, group, healthy, node_run, voter},
     pair::PairStatus,
-    status::{ClaimStatus, LeaseStatus, Life, SeenStatus, VoterStatus},
+    risks,
+    status::{AddressConflict, LeaseStatus, Liveness, ProbeStatus, VoterStatus},
 };
-use baton_cluster::{ids::Role, placement::Unfit};
+use baton_cluster::{ids::Role, placement::Ineligibility};
 use baton_telemetry::run::RunState;
 
 type Change = fn(&mut StatusReport);
 
-/// A report as the agent completes it.
+/// Returns a report with the warnings and risks that the agent adds.
 fn report(change: impl FnOnce(&mut StatusReport)) -> StatusReport {
     let mut report = healthy();
     change(&mut report);
-    report.find_warnings();
-    outlook::add(&shared(vec![group("web")]), &mut report);
+    report.add_warnings();
+    risks::add(&cluster_config(vec![group("web")]), &mut report);
     report
 }
 
 fn health(change: impl FnOnce(&mut StatusReport)) -> Health {
-    Health::of(&report(change))
+    Health::evaluate(&report(change))
 }
 
 fn causes(health: &Health) -> Vec<&str> {
@@ -30,11 +30,11 @@ fn causes(health: &Health) -> Vec<&str> {
 }
 
 fn isolate(report: &mut StatusReport) {
-    report.voters.iter_mut().skip(1).for_each(|v| v.life = Life::Silent);
+    report.voters.iter_mut().skip(1).for_each(|v| v.liveness = Liveness::Unreachable);
     report.quorum = false;
 }
 
-fn own_elsewhere(report: &mut StatusReport) {
+fn set_remote_owner(report: &mut StatusReport) {
     (report.groups[0].owner, report.groups[0].serving_here) = (Some("v2".into()), false);
 }
 
@@ -44,7 +44,7 @@ fn a_healthy_cluster_is_ok_on_the_owner_the_standby_and_the_arbiter() {
         (r.role, r.lease, r.node) = (Role::Arbiter, LeaseStatus::default(), "v3".into());
         r.groups[0].serving_here = false;
     };
-    for change in [(|_| ()) as Change, own_elsewhere, arbiter] {
+    for change in [(|_| ()) as Change, set_remote_owner, arbiter] {
         assert_eq!(report(change).warnings, [""; 0]);
         let health = health(change);
         assert_eq!((health.level(), health.groups[0].state), (Level::Ok, GroupState::Serving));
@@ -56,8 +56,8 @@ fn a_healthy_cluster_is_ok_on_the_owner_the_standby_and_the_arbiter() {
 fn each_problem_has_its_text_and_its_verdict() {
     use Level::{Degraded, Down, Ok};
     let cases: [(Change, &str, Level); 25] = [
-        (|r| r.voters[2].life = Life::Silent, "v3 is unreachable", Degraded),
-        (|r| r.voters[1].life = Life::Wedged, "the agent on v2 is hung", Degraded),
+        (|r| r.voters[2].liveness = Liveness::Unreachable, "v3 is unreachable", Degraded),
+        (|r| r.voters[1].liveness = Liveness::Wedged, "the agent on v2 is hung", Degraded),
         (isolate, "no quorum: 1 of 3 members online, 2 required", Down),
         (|r| r.quorum = false, "no leader is elected", Degraded),
         (
@@ -69,11 +69,11 @@ fn each_problem_has_its_text_and_its_verdict() {
         (|r| r.lease.held = false, "v1 holds no lease", Degraded),
         (|r| r.lease.disturbed = 2, "the lease expired 2 times", Ok),
         (|r| r.voters[1].same_configuration = Some(false), "configuration mismatch with v2", Degraded),
-        (|r| r.voters[1].front_up = Some(false), "an interface is down on v2", Degraded),
+        (|r| r.voters[1].interfaces_up = Some(false), "an interface is down on v2", Degraded),
         (|r| r.voters[1].links[0].up = false, "backplane links to v2 down: 1 of 2 (eth1)", Degraded),
         (|r| r.voters[1].links[1].fault = Some("loses 4.0%".into()), "backplane link eth2 to v2 loses 4.0%", Degraded),
         (|r| r.voters[2].disk_hangs = true, "the disk of v3 does not respond", Degraded),
-        (|r| r.voters[2].hindrance = Some("wrong key".into()), "but is not connected: wrong key", Degraded),
+        (|r| r.voters[2].connect_error = Some("wrong key".into()), "but is not connected: wrong key", Degraded),
         (|r| r.voters[1].standby = true, "Run `baton online v2`", Degraded),
         (|r| r.maintenance = true, "the cluster is in maintenance", Degraded),
         (|r| r.voters[1].maintenance = true, "`baton maintenance off --node v2`", Degraded),
@@ -82,26 +82,26 @@ fn each_problem_has_its_text_and_its_verdict() {
         (|r| r.groups[0].owner = None, "web has no owner: no node is eligible", Down),
         (|r| r.groups[0].serving_here = false, "web is not served: ", Down),
         (|r| r.groups[0].vips[0].present = false, "VIP 192.0.2.10/24 is missing from eth0", Down),
-        (|r| r.fronts[0].up = false, "interface eth0 is down on v1", Down),
+        (|r| r.interfaces[0].up = false, "interface eth0 is down on v1", Down),
         (|r| r.warnings.push("the disk is full".into()), "the disk is full", Degraded),
         (|r| r.add_advisories(["consider a longer lease".into()]), "consider a longer lease", Ok),
     ];
     for (change, text, level) in cases {
         let report = report(change);
         assert!(report.warnings.iter().any(|w| w.contains(text)), "no {text:?} in {:?}", report.warnings);
-        let health = Health::of(&report);
+        let health = Health::evaluate(&report);
         assert_eq!(health.level(), level, "{text}: {health:?}");
         let critical = health.problems.iter().any(|problem| problem.severity == Severity::Critical);
         assert_eq!(critical, level == Down, "{text}: {health:?}");
-        let untyped = health.problems.iter().filter(|problem| problem.kind == Kind::Other);
+        let untyped = health.problems.iter().filter(|problem| problem.kind == ProblemKind::Other);
         assert!(untyped.map(|problem| &problem.cause).all(|cause| cause == text), "{text}: {health:?}");
     }
 }
 
 #[test]
-fn finding_warnings_twice_adds_nothing() {
+fn adding_warnings_is_idempotent() {
     let mut report = report(|r| r.lease.disturbed = 1);
-    report.find_warnings();
+    report.add_warnings();
     assert_eq!(report.warnings.len(), 1);
 }
 
@@ -118,7 +118,7 @@ fn the_loss_of_quorum_is_one_problem_that_states_whether_clients_are_served() {
     assert!(causes(&health(isolate))[0].contains("v1 keeps serving"));
     let firewall = health(|r| {
         isolate(r);
-        r.voters[1].hindrance = Some("a firewall drops it".into());
+        r.voters[1].connect_error = Some("a firewall drops it".into());
     });
     assert_eq!(causes(&firewall)[1..], ["v2 is unreachable: a firewall drops it"]);
 }
@@ -127,23 +127,24 @@ fn the_loss_of_quorum_is_one_problem_that_states_whether_clients_are_served() {
 fn a_standby_does_not_report_the_group_of_a_failed_owner_as_served() {
     let state = |change: Change| {
         let health = health(|r| {
-            own_elsewhere(r);
+            set_remote_owner(r);
             change(r);
         });
         (health.groups[0].state, health.level())
     };
     assert_eq!(state(|r| r.voters[1].holds_lease = Some(false)), (GroupState::Down, Level::Down));
-    let dead: Change = |r| (r.voters[1].life, r.voters[2].cannot_reach) = (Life::Silent, vec!["v2".into()]);
+    let dead: Change =
+        |r| (r.voters[1].liveness, r.voters[2].cannot_reach) = (Liveness::Unreachable, vec!["v2".into()]);
     assert_eq!(state(dead), (GroupState::Down, Level::Down));
     // The arbiter still reaches the owner, which then keeps its lease.
-    assert_eq!(state(|r| r.voters[1].life = Life::Silent), (GroupState::Unknown, Level::Degraded));
+    assert_eq!(state(|r| r.voters[1].liveness = Liveness::Unreachable), (GroupState::Unknown, Level::Degraded));
     assert_eq!(state(isolate), (GroupState::Unknown, Level::Down));
-    let failed: Change = |r| r.groups[0].add_runs(vec![run("v2", &[("db", "process", RunState::Failed)])]);
+    let failed: Change = |r| r.groups[0].add_runs(vec![node_run("v2", &[("db", "process", RunState::Failed)])]);
     assert_eq!(state(failed), (GroupState::Failed, Level::Down));
     let pair: Change = |r| {
         r.voters.truncate(2);
-        r.voters[1].life = Life::Silent;
-        r.pair = Some(PairStatus { other: "v2".into(), missed_ns: Some(1), ..PairStatus::default() });
+        r.voters[1].liveness = Liveness::Unreachable;
+        r.pair = Some(PairStatus { other: "v2".into(), unreachable_ns: Some(1), ..PairStatus::default() });
     };
     assert_eq!(state(pair), (GroupState::Down, Level::Down));
 }
@@ -160,7 +161,7 @@ fn a_stopped_group_is_neither_ok_nor_an_outage() {
 fn a_group_is_served_when_all_required_resources_run() {
     let of = |state, optional| {
         health(|r| {
-            r.groups[0].runs = vec![run("v1", &[("db", "process", state)])];
+            r.groups[0].runs = vec![node_run("v1", &[("db", "process", state)])];
             r.groups[0].runs[0].run.resources[0].optional = optional;
         })
     };
@@ -175,22 +176,22 @@ fn a_group_is_served_when_all_required_resources_run() {
 #[test]
 fn a_blocked_group_names_the_node_and_the_reason() {
     let report = report(|r| {
-        r.groups[0].runs = vec![run("v1", &[("data", "script", RunState::Blocked)])];
+        r.groups[0].runs = vec![node_run("v1", &[("data", "script", RunState::Blocked)])];
         r.groups[0].runs[0].run.blocked = Some("data is busy".into());
     });
     assert_eq!(report.groups[0].remarks(), ["blocked on v1"]);
-    let health = Health::of(&report);
+    let health = Health::evaluate(&report);
     assert_eq!(health.groups[0].state, GroupState::Blocked);
     assert_eq!(causes(&health), ["web is blocked on v1: data is busy"]);
 }
 
 #[test]
 fn a_failed_probe_and_an_address_conflict_are_reported() {
-    let seen = |wrong: Vec<String>| Some(SeenStatus { by: "v2".into(), ago_ns: 1, wrong });
-    assert_eq!(health(|r| r.groups[0].seen = seen(Vec::new())).level(), Level::Ok);
+    let seen = |wrong: Vec<String>| Some(ProbeStatus { by: "v2".into(), ago_ns: 1, problems: wrong });
+    assert_eq!(health(|r| r.groups[0].probe = seen(Vec::new())).level(), Level::Ok);
     let health = health(|r| {
-        r.groups[0].seen = seen(vec!["192.0.2.10 does not respond".into()]);
-        r.groups[0].vips[0].claimed_by = Some(ClaimStatus { mac: "02:00:00:00:00:2a".into(), ago_ns: 1 });
+        r.groups[0].probe = seen(vec!["192.0.2.10 does not respond".into()]);
+        r.groups[0].vips[0].claimed_by = Some(AddressConflict { mac: "02:00:00:00:00:2a".into(), ago_ns: 1 });
     });
     assert_eq!(health.groups[0].state, GroupState::Unreachable);
     let expected = [
@@ -208,7 +209,7 @@ fn groups_that_are_down_come_first() {
     }
     status.groups[1].maintenance = true;
     status.groups[2].owner = None;
-    let groups = Health::of(&status).worst_first(&status);
+    let groups = Health::evaluate(&status).worst_first(&status);
     let order: Vec<_> = groups.iter().map(|(health, g)| (health.verdict, &*g.name)).collect();
     assert_eq!(order, [(Level::Down, "b"), (Level::Degraded, "a"), (Level::Ok, "web"), (Level::Ok, "c")]);
 }
@@ -232,27 +233,27 @@ fn frequently_dropped_traffic_is_reported_with_its_likely_cause() {
 }
 
 #[test]
-fn heartbeats_flooded_by_a_switch_are_no_problem_while_a_member_is_down() {
+fn flooded_heartbeats_are_ignored_while_a_member_is_down() {
     let is_reported = |life| {
-        let health = health(|r| (r.refused, r.voters[1].life) = ([("stray".to_owned(), 948)].into(), life));
-        health.problems.iter().any(|problem| problem.kind == Kind::DroppedTraffic)
+        let health = health(|r| (r.refused, r.voters[1].liveness) = ([("stray".to_owned(), 948)].into(), life));
+        health.problems.iter().any(|problem| problem.kind == ProblemKind::DroppedTraffic)
     };
-    assert!(is_reported(Life::Alive));
-    assert!(!is_reported(Life::Silent) && !is_reported(Life::NeverSeen));
+    assert!(is_reported(Liveness::Alive));
+    assert!(!is_reported(Liveness::Unreachable) && !is_reported(Liveness::NeverSeen));
 }
 
 #[test]
 fn a_replaced_member_that_is_still_in_the_file_causes_one_note() {
     let report = report(|r| {
-        let (life, same_configuration) = (Life::Silent, Some(false));
-        let removed = VoterStatus { votes: false, life, same_configuration, ..voter(4, Role::Node) };
+        let (life, same_configuration) = (Liveness::Unreachable, Some(false));
+        let removed = VoterStatus { votes: false, liveness: life, same_configuration, ..voter(4, Role::Node) };
         r.voters.push(VoterStatus { kept_off: true, ..removed });
         r.refused.insert("stray".into(), 500);
         r.add_advisories(["an even number of members (4) tolerates no more failures than 3 members".into()]);
     });
     assert_eq!(report.warnings.len(), 1, "{:?}", report.warnings);
     assert!(report.warnings[0].starts_with("v4 is in the configuration but is not a member"));
-    assert_eq!(Health::of(&report).level(), Level::Ok);
+    assert_eq!(Health::evaluate(&report).level(), Level::Ok);
 }
 
 #[test]
@@ -263,29 +264,29 @@ fn an_unreachable_member_is_not_shown_as_the_leader() {
 
 #[test]
 fn haproxy_on_a_standby_is_shown_as_running() {
-    let mut report = report(|r| r.groups[0].runs = vec![run("v2", &[("haproxy", "haproxy", RunState::Stopped)])]);
+    let mut report = report(|r| r.groups[0].runs = vec![node_run("v2", &[("haproxy", "haproxy", RunState::Stopped)])]);
     let states = |report: &StatusReport| -> Vec<_> {
-        ResourceTable::of(report, 9).rows.iter().map(|row| row.on("v2").1).collect()
+        ResourceTable::for_cluster(report, 9).rows.iter().map(|row| row.state_on("v2").1).collect()
     };
     assert_eq!(states(&report), ["running (standby)", "ready"]);
-    report.groups[0].against.insert("v2".into(), vec![Unfit::Unready]);
+    report.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::Unready]);
     assert_eq!(states(&report), ["not ready", "not ready"]);
 }
 
 #[test]
 fn a_check_that_runs_on_every_node_shows_its_result_on_a_standby() {
-    let state = |node_checks: &[&str], obstacles: Vec<Unfit>| {
+    let state = |node_checks: &[&str], obstacles: Vec<Ineligibility>| {
         let mut group = healthy().groups.remove(0);
         group.node_checks = node_checks.iter().map(ToString::to_string).collect();
-        group.against.insert("v2".into(), obstacles);
+        group.obstacles.insert("v2".into(), obstacles);
         group.unready.insert("v2".into(), "alive: connection refused".into());
-        group.resource_state("v2", &run("v2", &[("alive", "check", RunState::Stopped)]).run.resources[0]).1
+        group.resource_state("v2", &node_run("v2", &[("alive", "check", RunState::Stopped)]).run.resources[0]).1
     };
     assert_eq!(state(&[], vec![]), "stopped");
     assert_eq!(state(&["alive"], vec![]), "passing");
-    assert_eq!(state(&["alive"], vec![Unfit::CheckFailed]), "failing");
-    assert_eq!(state(&["alive"], vec![Unfit::NotPrimary]), "not primary");
-    assert_eq!(state(&["alive"], vec![Unfit::NotReady]), "unknown");
+    assert_eq!(state(&["alive"], vec![Ineligibility::CheckFailed]), "failing");
+    assert_eq!(state(&["alive"], vec![Ineligibility::NotPrimary]), "not primary");
+    assert_eq!(state(&["alive"], vec![Ineligibility::NotReady]), "unknown");
 }
 
 #[test]

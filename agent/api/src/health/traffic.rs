@@ -1,6 +1,6 @@
 //! Problems that follow from traffic that was dropped on the backplane.
 
-use super::{Kind, Problem, Severity, Subject};
+use super::{Problem, ProblemKind, Severity, Subject};
 use crate::status::{StatusReport, VoterStatus};
 
 /// Smaller counts within two minutes appear only in the metrics.
@@ -14,7 +14,7 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Problem> {
     let problem = |(reason, count): (&String, &u64)| {
         let (severity, what, next) = describe(reason)?;
         let cause = format!("dropped {count} {what} in the last 2 minutes");
-        Some(Problem::new(Kind::DroppedTraffic, Subject::Cluster, cause).next(next).severity(severity))
+        Some(Problem::new(ProblemKind::DroppedTraffic, Subject::Cluster, cause).next(next).severity(severity))
     };
     unexpected.filter_map(problem).collect()
 }

@@ -8,12 +8,12 @@ use serde_json::json;
 
 use super::tests::page;
 use crate::{
-    fixture::{self, run},
-    outlook,
-    status::{Life, StatusReport},
+    fixture::{self, node_run},
+    risks,
+    status::{Liveness, StatusReport},
 };
-use baton_cluster::{entry::Cause, placement::Unfit};
-use baton_telemetry::{event::Event, record::Record, run::RunState};
+use baton_cluster::{entry::Cause, placement::Ineligibility};
+use baton_telemetry::{event::Event, record::FailoverRecord, run::RunState};
 
 /// An HAProxy pair with an arbiter, as lb1 sees it.
 fn healthy() -> StatusReport {
@@ -30,19 +30,19 @@ fn healthy() -> StatusReport {
     web.node_checks = vec!["alive".into()];
     let states = |vip, check| [("haproxy", "haproxy", vip), ("alive", "check", check), ("vip", "vip", vip)];
     web.runs = vec![
-        run("lb1", &states(RunState::Running, RunState::Running)),
-        run("lb2", &states(RunState::Stopped, RunState::Stopped)),
+        node_run("lb1", &states(RunState::Running, RunState::Running)),
+        node_run("lb2", &states(RunState::Stopped, RunState::Stopped)),
     ];
     report
 }
 
 fn degraded() -> StatusReport {
     let mut report = healthy();
-    report.voters[2].life = Life::Silent;
+    report.voters[2].liveness = Liveness::Unreachable;
     report.voters[2].last_seen_ns = Some(42_000_000_000);
     report.voters[2].links.iter_mut().for_each(|link| link.up = false);
     report.voters[1].links[1].fault = Some("is losing 4.0% of heartbeats".into());
-    report.risks = outlook::risks(&fixture::shared(Vec::new()), &report);
+    report.risks = risks::risks(&fixture::cluster_config(Vec::new()), &report);
     report
 }
 
@@ -52,7 +52,7 @@ fn down() -> StatusReport {
     let web = &mut report.groups[0];
     (web.owner, web.serving_here, web.candidates) = (None, false, Vec::new());
     web.runs[0].run = web.runs[1].run.clone();
-    web.against.insert("lb1".into(), vec![Unfit::CheckFailed]);
+    web.obstacles.insert("lb1".into(), vec![Ineligibility::CheckFailed]);
     web.unready.insert("lb1".into(), "alive: connection to 127.0.0.1:80 refused".into());
     report
 }
@@ -69,7 +69,7 @@ fn failover() -> Event {
     let record = json!({"seq": 4, "recorded_by": "lb1", "group": "web", "epoch": 2, "cause": "silent", "from": "lb2",
         "to": "lb1", "wall_ns": 1_769_862_896_000_000_000_u64, "total_ns": 65_200_000, "downtime_ns": 65_200_000,
         "phases": phases});
-    serde_json::from_value::<Record>(record).unwrap().into()
+    serde_json::from_value::<FailoverRecord>(record).unwrap().into()
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn each_example_has_its_verdict_and_names_its_cause_once() {
         ("degraded", degraded(), "DEGRADED", "arb is unreachable"),
         ("down", down(), "DOWN", "connection to 127.0.0.1:80 refused"),
     ] {
-        report.find_warnings();
+        report.add_warnings();
         let html = page(report, vec![failover()]);
         if let Some(directory) = env::var_os("BATON_PAGE_DIR") {
             fs::create_dir_all(&directory).unwrap();
@@ -94,8 +94,8 @@ fn each_example_has_its_verdict_and_names_its_cause_once() {
 fn the_cause_of_an_outage_is_in_the_banner_and_histograms_come_last() {
     let html = page(down(), Vec::new());
     let order = ["class=\"banner", "80 refused", "class=\"concerns", ">Groups", "web/alive", ">Members", ">Heartbeats"];
-    let places: Vec<usize> = order.iter().map(|text| html.find(text).expect(text)).collect();
-    assert!(places.is_sorted(), "{html}");
+    let positions: Vec<usize> = order.iter().map(|text| html.find(text).expect(text)).collect();
+    assert!(positions.is_sorted(), "{html}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Where each millisecond of a failover went, as bars on one scale; and what else happened.
+//! Renders failover timelines as bars on a common scale, and the list of other events.
 
 use std::sync::Arc;
 
@@ -6,47 +6,47 @@ use super::html::Html;
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     event::Event,
-    record::{PhaseName, Record},
-    timeline::{Stage, Together, ticks, together},
-    wall,
+    record::{FailoverRecord, PhaseName},
+    timeline::{RecordBatch, Stage, batch_records, ticks},
+    timestamp,
 };
 
-/// Failovers that are shown.
-const FAILOVERS: usize = 6;
-/// Other events that are shown.
-const OTHERS: usize = 12;
-/// Phases of one failover: a group of many resources has more, and then the longest are shown.
-const PHASES: usize = 24;
+const FAILOVERS_MAX: usize = 6;
+const OTHER_EVENTS_MAX: usize = 12;
+/// The maximum number of phases shown per failover. If a group with many resources has more, the
+/// longest are shown.
+const PHASES_MAX: usize = 24;
 /// The style of time during which the group had failed.
-const FAILED: &str = "background:var(--down,#b01e17);";
+const FAILED_STYLE: &str = "background:var(--down,#b01e17);";
 
 pub(super) fn render(events: &[Arc<Event>]) -> Html {
     let mut out = Html::default();
     out.raw("<h2>Failovers and switchovers</h2>");
     let records = events.iter().filter_map(|event| event.failover());
-    let found = together(records);
+    let found = batch_records(records);
     if found.is_empty() {
         out.raw("<p class=\"key\">None recorded.</p>");
         return out;
     }
-    let scale = found.iter().take(FAILOVERS).map(|t| length(t.record)).max().unwrap_or(0);
-    found.iter().take(FAILOVERS).enumerate().for_each(|(number, t)| failover(&mut out, number, t, scale));
+    let scale = found.iter().take(FAILOVERS_MAX).map(|t| length(t.record)).max().unwrap_or(0);
+    found.iter().take(FAILOVERS_MAX).enumerate().for_each(|(number, t)| failover(&mut out, number, t, scale));
     out.raw("<p class=\"key\">");
-    let used = |stage: &Stage| found.iter().take(FAILOVERS).any(|t| t.record.stages().iter().any(|(s, _)| s == stage));
+    let used =
+        |stage: &Stage| found.iter().take(FAILOVERS_MAX).any(|t| t.record.stages().iter().any(|(s, _)| s == stage));
     for stage in Stage::ALL.iter().filter(|stage| used(stage)) {
-        out.raw("<i class=\"").raw(class(*stage)).raw("\"></i>").raw(stage.word()).raw(" ");
+        out.raw("<i class=\"").raw(class(*stage)).raw("\"></i>").raw(stage.label()).raw(" ");
     }
     out.raw("</p>");
     out
 }
 
 /// The length of a record's summary bar: the downtime, or the duration if an older agent wrote the record.
-fn length(record: &Record) -> Nanos {
+fn length(record: &FailoverRecord) -> Nanos {
     record.downtime_ns.unwrap_or(if record.from.is_some() && record.to.is_some() { record.total_ns } else { 0 })
 }
 
 /// Draws the downtime on the scale that all summaries share.
-fn summary_bar(out: &mut Html, record: &Record, scale: Nanos) {
+fn summary_bar(out: &mut Html, record: &FailoverRecord, scale: Nanos) {
     let (stages, length) = (record.stages(), length(record));
     if !record.is_failure() && (stages.is_empty() || length == 0) {
         return;
@@ -60,15 +60,15 @@ fn summary_bar(out: &mut Html, record: &Record, scale: Nanos) {
     }
     out.raw("<span class=\"stack\">");
     if rest > length / 100 || record.is_failure() {
-        out.raw("<i style=\"").raw(FAILED).raw("width:").share(rest, scale).raw("\"></i>");
+        out.raw("<i style=\"").raw(FAILED_STYLE).raw("width:").percent(rest, scale).raw("\"></i>");
     }
     for (stage, part) in segments.into_iter().rev() {
-        out.raw("<i class=\"").raw(class(stage)).raw("\" style=\"width:").share(part, scale).raw("\"></i>");
+        out.raw("<i class=\"").raw(class(stage)).raw("\" style=\"width:").percent(part, scale).raw("\"></i>");
     }
     out.raw("</span>");
 }
 
-fn failover(out: &mut Html, number: usize, Together { record, count }: &Together<'_>, scale: Nanos) {
+fn failover(out: &mut Html, number: usize, RecordBatch { record, count }: &RecordBatch<'_>, scale: Nanos) {
     out.raw("<details id=\"f").number(record.seq).raw(if number == 0 { "\" open>" } else { "\">" });
     out.raw("<summary>").raw("<b>");
     match &record.group {
@@ -86,7 +86,7 @@ fn failover(out: &mut Html, number: usize, Together { record, count }: &Together
     out.raw(if record.is_failure() { "</span> <strong style=\"color:var(--down)\">" } else { "</span> <strong>" });
     out.text(&record.outcome()).raw("</strong>");
     summary_bar(out, record, scale);
-    out.raw("<small>").text(wall::wall(record.wall_ns).get(..19).unwrap_or_default()).raw(" UTC");
+    out.raw("<small>").text(timestamp::format_millis(record.wall_ns).get(..19).unwrap_or_default()).raw(" UTC");
     if let Some(id) = record.id() {
         out.raw(", ").raw(record.kind()).raw(" ").text(&id).raw(", because ").text(&record.explanation());
     }
@@ -95,38 +95,38 @@ fn failover(out: &mut Html, number: usize, Together { record, count }: &Together
     out.raw("</details>");
 }
 
-fn phases(out: &mut Html, record: &Record) {
+fn phases(out: &mut Html, record: &FailoverRecord) {
     let bars = record.bars();
-    let whole = bars.last().map_or(0, |bar| bar.to_ns);
+    let total = bars.last().map_or(0, |bar| bar.to_ns);
     out.raw("<ol class=\"phases\"><li class=\"scale\"><span></span><span>");
-    for tick in ticks(whole) {
-        out.raw("<i style=\"left:").share(tick, whole).raw("\">").time(tick).raw("</i>");
+    for tick in ticks(total) {
+        out.raw("<i style=\"left:").percent(tick, total).raw("\">").duration(tick).raw("</i>");
     }
     out.raw("</span><span></span>");
     let mut lengths: Vec<Nanos> = bars.iter().map(|bar| bar.to_ns - bar.from_ns).collect();
     lengths.sort_unstable_by(|a, b| b.cmp(a));
-    let least = lengths.get(PHASES).copied().unwrap_or(0);
-    for bar in bars.iter().filter(|bar| bar.to_ns - bar.from_ns >= least).take(PHASES) {
-        out.raw("<li><span>").raw(bar.phase.sentence());
+    let least = lengths.get(PHASES_MAX).copied().unwrap_or(0);
+    for bar in bars.iter().filter(|bar| bar.to_ns - bar.from_ns >= least).take(PHASES_MAX) {
+        out.raw("<li><span>").raw(bar.phase.description());
         if !bar.detail.is_empty() {
             out.raw(" <em>").text(bar.detail).raw("</em>");
         }
         out.raw("</span><span><i class=\"")
             .raw(class(bar.phase.stage()))
             .raw("\" style=\"")
-            .raw(if bar.phase == PhaseName::StartFailed { FAILED } else { "" })
+            .raw(if bar.phase == PhaseName::StartFailed { FAILED_STYLE } else { "" })
             .raw("left:")
-            .share(bar.from_ns, whole);
-        out.raw(";width:").share(bar.to_ns - bar.from_ns, whole).raw("\"></i></span><span>");
+            .percent(bar.from_ns, total);
+        out.raw(";width:").percent(bar.to_ns - bar.from_ns, total).raw("\"></i></span><span>");
         if let Some(took) = bar.took() {
-            out.time(took);
+            out.duration(took);
         }
         out.raw("</span>");
     }
     out.raw("</ol>");
-    if bars.len() > PHASES {
+    if bars.len() > PHASES_MAX {
         out.raw("<p class=\"key\">and ")
-            .number(bars.len() - PHASES)
+            .number(bars.len() - PHASES_MAX)
             .raw(" shorter phases; see <code>baton events</code></p>");
     }
 }
@@ -143,8 +143,8 @@ const fn class(stage: Stage) -> &'static str {
     }
 }
 
-/// Everything that was no change of owner.
-pub(super) fn others(events: &[Arc<Event>]) -> Html {
+/// Renders the events that are not changes of owner.
+pub(super) fn render_other_events(events: &[Arc<Event>]) -> Html {
     let mut out = Html::default();
     out.raw("<h2>Other events</h2>");
     let mut notices = events.iter().rev().filter(|event| event.failover().is_none()).peekable();
@@ -153,7 +153,7 @@ pub(super) fn others(events: &[Arc<Event>]) -> Html {
         return out;
     }
     out.raw("<ul class=\"log\">");
-    notices.take(OTHERS).for_each(|event| {
+    notices.take(OTHER_EVENTS_MAX).for_each(|event| {
         out.raw("<li>").text(&event.render());
     });
     out.raw("</ul>");
@@ -179,6 +179,8 @@ mod tests {
         let page = page.as_str();
         assert!(page.contains("no downtime</strong><small>"), "{page}");
         assert!(page.contains("downtime 1 µs</strong><span class=\"stack\"><i class=\"s6\" style=\"width:25.0%"));
-        assert!(page.contains(&format!("start failed</strong><span class=\"stack\"><i style=\"{FAILED}width:100.0%")));
+        assert!(
+            page.contains(&format!("start failed</strong><span class=\"stack\"><i style=\"{FAILED_STYLE}width:100.0%"))
+        );
     }
 }

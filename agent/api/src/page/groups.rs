@@ -5,12 +5,12 @@ use crate::{
     health::{GroupHealth, GroupState, Health, Level, ResourceTable},
     status::{GroupStatus, StatusReport},
 };
-use baton_telemetry::record::cause_sentence;
+use baton_telemetry::record::describe_cause;
 
 /// The number of rows in each table.
-const ROWS: usize = 40;
+const ROWS_MAX: usize = 40;
 /// The number of VIPs that are shown for one group.
-const VIPS: usize = 4;
+const VIPS_MAX: usize = 4;
 
 type Group<'a> = (GroupHealth, &'a GroupStatus);
 
@@ -20,7 +20,7 @@ pub(super) fn render(report: &StatusReport, health: &Health) -> Html {
     let notable = |(health, group): &Group<'_>| health.state != GroupState::Serving || !group.remarks().is_empty();
     let (mut rows, mut rest) = (Vec::new(), Vec::new());
     for group in &groups {
-        let in_table = rows.len() < ROWS && (groups.len() <= ROWS || notable(group));
+        let in_table = rows.len() < ROWS_MAX && (groups.len() <= ROWS_MAX || notable(group));
         if in_table { rows.push(group) } else { rest.push(group) }
     }
     out.raw("<h2>Groups <span>").number(groups.len()).raw("</span></h2>");
@@ -43,16 +43,16 @@ fn row(out: &mut Html, health: &GroupHealth, g: &GroupStatus) {
     out.raw("<td>").text(g.owner.as_deref().unwrap_or("none"));
     let standby = if g.candidates.is_empty() { "none".to_owned() } else { g.candidates.join(", ") };
     out.raw("<td>").text(&standby).raw("<td>");
-    for (number, vip) in g.vips.iter().take(VIPS).enumerate() {
+    for (number, vip) in g.vips.iter().take(VIPS_MAX).enumerate() {
         out.raw(if number > 0 { "<br>" } else { "" }).text(&vip.address);
     }
-    if g.vips.len() > VIPS {
-        out.raw("<br>and ").number(g.vips.len() - VIPS).raw(" more");
+    if g.vips.len() > VIPS_MAX {
+        out.raw("<br>and ").number(g.vips.len() - VIPS_MAX).raw(" more");
     }
     out.raw("<td>");
     // The cause of an outage is in the banner.
     if let Some(cause) = g.cause.filter(|_| g.owner.is_some()) {
-        out.text(cause_sentence(cause, g.reason));
+        out.text(describe_cause(cause, g.reason));
     }
     out.raw("</tr>");
 }
@@ -79,7 +79,7 @@ fn by_owner(out: &mut Html, rest: &[&Group<'_>]) {
 /// The state of resources, health checks and HAProxy backends on each node.
 pub(super) fn resources(report: &StatusReport) -> Html {
     let mut out = Html::default();
-    let ResourceTable { nodes, rows, omitted } = ResourceTable::of(report, ROWS);
+    let ResourceTable { nodes, rows, omitted } = ResourceTable::for_cluster(report, ROWS_MAX);
     out.raw("<h2>Resources and health checks</h2>");
     if !rows.is_empty() {
         out.raw("<table><tr><th>Resource<th>Kind");
@@ -88,7 +88,7 @@ pub(super) fn resources(report: &StatusReport) -> Html {
         }
         for row in &rows {
             out.raw("<tr><th>").text(&row.path).raw("<td><em>").text(&row.kind).raw("</em>");
-            for (level, state) in nodes.iter().map(|node| row.on(node)) {
+            for (level, state) in nodes.iter().map(|node| row.state_on(node)) {
                 match (level, state) {
                     (Level::Ok, "-" | "stopped") => out.raw("<td><em>").raw(state).raw("</em>"),
                     _ => out.raw("<td><b class=\"").raw(class(level)).raw("\">").raw(state).raw("</b>"),

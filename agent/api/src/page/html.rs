@@ -1,26 +1,27 @@
-//! HTML that is put together so that text stays text: only the program's own markup, which is `'static`, goes in as it is.
+//! An HTML builder that escapes all text. Only `'static` markup is inserted unescaped.
 
 use std::fmt::{Display, Write as _};
 
 use baton_cluster::ids::Nanos;
 use baton_config::duration::brief;
-use baton_host::shown;
+use baton_host::sanitize;
 
-/// A piece of a page.
+/// An HTML fragment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Html(String);
 
 impl Html {
-    /// The program's own markup.
+    /// Appends trusted markup without escaping it.
     pub fn raw(&mut self, markup: &'static str) -> &mut Self {
         self.0.push_str(markup);
         self
     }
 
-    /// Text of anybody, in an element or in an attribute with quotes; without what programs said, since anybody may read the page.
+    /// Appends untrusted text, for an element or a quoted attribute. The output of external
+    /// commands is redacted, because the page is not authenticated.
     pub fn text(&mut self, text: &str) -> &mut Self {
         if text.contains('“') {
-            self.escape(&shown::without_quotes(text))
+            self.escape(&sanitize::strip_quoted_output(text))
         } else {
             self.escape(text)
         }
@@ -35,17 +36,17 @@ impl Html {
                 '>' => self.0.push_str("&gt;"),
                 '"' => self.0.push_str("&quot;"),
                 '\'' => self.0.push_str("&#39;"),
-                // A part of the page is one line in the event stream.
+                // Each part of the page must be a single line in the event stream.
                 '\n' | '\r' => self.0.push(' '),
                 c => self.0.push(c),
             }
         }
     }
 
-    /// Text in which commands stand between backticks, as in all warnings.
+    /// Appends text in which commands are enclosed in backticks, as in warnings.
     pub fn prose(&mut self, text: &str) -> &mut Self {
-        // First of all: a program may have said a backtick.
-        for (number, part) in shown::without_quotes(text).split('`').enumerate() {
+        // Redact first, because the output of a command may contain backticks.
+        for (number, part) in sanitize::strip_quoted_output(text).split('`').enumerate() {
             if number % 2 == 1 {
                 self.raw("<code>").escape(part);
                 self.raw("</code>");
@@ -56,45 +57,43 @@ impl Html {
         self
     }
 
-    /// A number, or anything else that can hold no markup.
     pub fn number(&mut self, number: impl Number) -> &mut Self {
         // Writing to a String cannot fail.
         _ = write!(self.0, "{number}");
         self
     }
 
-    /// A share of a whole as a percentage with one decimal, for a width or a place.
-    pub fn share(&mut self, part: u64, whole: u64) -> &mut Self {
-        let share = part as f64 * 100.0 / whole.max(1) as f64;
+    /// Appends `part / total` as a percentage with one decimal, for a width or a position.
+    pub fn percent(&mut self, part: u64, total: u64) -> &mut Self {
+        let share = part as f64 * 100.0 / total.max(1) as f64;
         _ = write!(self.0, "{:.1}%", share.clamp(0.0, 100.0));
         self
     }
 
-    /// A duration to three digits: nobody reads more off a page, and it changes less.
-    pub fn time(&mut self, nanos: Nanos) -> &mut Self {
+    /// Appends a duration with three significant digits, which is readable and rarely changes.
+    pub fn duration(&mut self, nanos: Nanos) -> &mut Self {
         self.0.push_str(&brief(nanos));
         self
     }
 
-    /// A duration to two digits: what is measured without end, and shall not make the page change without end.
-    pub fn about(&mut self, nanos: Nanos) -> &mut Self {
+    /// Appends a duration with two significant digits, so that continuous measurements do not
+    /// update the page constantly.
+    pub fn rounded_duration(&mut self, nanos: Nanos) -> &mut Self {
         let unit = 10u64.pow(nanos.max(10).ilog10() - 1);
-        self.time((nanos + unit / 2) / unit * unit)
+        self.duration((nanos + unit / 2) / unit * unit)
     }
 
-    /// Another piece.
-    pub fn add(&mut self, other: &Self) -> &mut Self {
+    pub fn append(&mut self, other: &Self) -> &mut Self {
         self.0.push_str(&other.0);
         self
     }
 
-    /// What there is of it.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// What is written without a look at its characters.
+/// A type whose `Display` output needs no escaping.
 pub(crate) trait Number: Display {}
 impl Number for u8 {}
 impl Number for u32 {}
@@ -106,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_text() {
+    fn text_is_escaped() {
         let mut html = Html::default();
         html.raw("<b title=\"").text("\"><script>alert('1')</script>\n&").raw("\">");
         let expected = "<b title=\"&quot;&gt;&lt;script&gt;alert(&#39;1&#39;)&lt;/script&gt; &amp;\">";
@@ -114,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_measured_without_end_has_two_digits() {
+    fn rounded_durations_have_two_digits() {
         let mut html = Html::default();
-        html.about(25_449).raw(" ").about(0).raw(" ").about(999);
+        html.rounded_duration(25_449).raw(" ").rounded_duration(0).raw(" ").rounded_duration(999);
         assert_eq!(html.as_str(), "25 µs 0 1 µs");
     }
 
     #[test]
-    fn commands_are_marked_and_what_programs_said_is_left_out() {
+    fn prose_marks_commands_and_redacts_output() {
         let mut html = Html::default();
         html.prose("run `baton <x>` now: “a `s3cret` word”");
         assert_eq!(html.as_str(), "run <code>baton &lt;x&gt;</code> now: (see the agent log on that node)");

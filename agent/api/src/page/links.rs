@@ -1,24 +1,26 @@
-//! Latency histograms: one small picture a link, all on one scale, with the interval of the heartbeats and the lease in them. What comes near
-//! the lease is what ends it.
+//! Renders one latency histogram per backplane link.
+//!
+//! All histograms share one scale and mark the heartbeat interval and the lease duration. Latencies
+//! near the lease duration can make the lease expire.
 
 use super::html::Html;
 use crate::status::StatusReport;
 use baton_cluster::ids::Nanos;
 use baton_telemetry::{
-    log2::{BUCKETS, Log2},
-    metrics::{LinkMetrics, Snapshot},
+    histogram::{BUCKETS, Log2Histogram},
+    metrics::{LinkMetrics, MetricsSnapshot},
 };
 
-/// The scale: from 2^10 ns, about a microsecond, in columns of a bucket each.
-const FIRST: usize = 10;
-const COLUMN: usize = 8;
-const WIDTH: usize = (BUCKETS - FIRST) * COLUMN;
+/// The scale starts at 2^10 ns (about 1 µs) and has one column per bucket.
+const FIRST_BUCKET: usize = 10;
+const COLUMN_WIDTH: usize = 8;
+const WIDTH: usize = (BUCKETS - FIRST_BUCKET) * COLUMN_WIDTH;
 const HEIGHT: usize = 30;
 
-pub(super) fn render(report: &StatusReport, numbers: &Snapshot) -> Html {
+pub(super) fn render(report: &StatusReport, metrics: &MetricsSnapshot) -> Html {
     let mut out = Html::default();
     out.raw("<h2>Heartbeats</h2><div class=\"plots\">");
-    for peer in &numbers.peers {
+    for peer in &metrics.peers {
         let devices = report.voters.iter().find(|v| v.name == peer.name).map_or(&[][..], |v| &v.links);
         for (number, link) in peer.links.iter().enumerate() {
             let device = devices.get(number).map_or("", |l| &*l.device);
@@ -27,8 +29,8 @@ pub(super) fn render(report: &StatusReport, numbers: &Snapshot) -> Html {
     }
     out.raw("</div><p class=\"key\"><i class=\"rtt\"></i>Round-trip time <i class=\"gap\"></i>");
     out.raw("Time between heartbeats. Counted since the agent started; both axes are logarithmic. ");
-    out.raw("Dashed lines: the heartbeat interval (").time(report.interval_ns).raw(") and the lease (");
-    out.time(report.lease_ns).raw("). The lease expires if no heartbeat is acknowledged for that long.</p>");
+    out.raw("Dashed lines: the heartbeat interval (").duration(report.interval_ns).raw(") and the lease (");
+    out.duration(report.lease_ns).raw("). The lease expires if no heartbeat is acknowledged for that long.</p>");
     out
 }
 
@@ -36,7 +38,7 @@ fn plot(out: &mut Html, report: &StatusReport, peer: &str, device: &str, link: &
     out.raw("<figure><figcaption><b>").text(peer).raw("</b> ").text(device).raw(" <span>");
     match (link.rtt.quantile(0.5), link.rtt.quantile(0.99)) {
         (Some(median), Some(high)) => {
-            out.about(median).raw(", p99 ").about(high);
+            out.rounded_duration(median).raw(", p99 ").rounded_duration(high);
         }
         _ => {
             out.raw("no data");
@@ -50,28 +52,28 @@ fn plot(out: &mut Html, report: &StatusReport, peer: &str, device: &str, link: &
         out.raw("\"/>");
     }
     for nanos in [report.interval_ns, report.lease_ns] {
-        out.raw("<path class=\"mark\" d=\"M").number(place(nanos)).raw(" 0V").number(HEIGHT).raw("\"/>");
+        out.raw("<path class=\"mark\" d=\"M").number(x_position(nanos)).raw(" 0V").number(HEIGHT).raw("\"/>");
     }
     out.raw("</svg><p><span>1 µs</span><span>1 ms</span><span>1 s</span></p></figure>");
 }
 
-/// Where a duration is on the scale.
-fn place(nanos: Nanos) -> usize {
-    let exact = (nanos.max(1) as f64).log2() - FIRST as f64;
-    (exact.max(0.0) * COLUMN as f64) as usize
+/// Returns the horizontal position of a duration on the scale.
+fn x_position(nanos: Nanos) -> usize {
+    let exact = (nanos.max(1) as f64).log2() - FIRST_BUCKET as f64;
+    (exact.max(0.0) * COLUMN_WIDTH as f64) as usize
 }
 
-/// The columns as one outline. By logarithms the few that are late can be seen beside the many that are not, and the picture changes only
-/// when a count has doubled or so.
-fn outline(out: &mut Html, histogram: &Log2) {
-    let most = histogram.buckets.iter().copied().max().unwrap_or(0);
-    let scale = (most as f64 + 1.0).log2().max(1.0);
+/// Draws the columns as one path. The logarithmic scale keeps rare outliers visible, and the
+/// picture changes only when a count has roughly doubled.
+fn outline(out: &mut Html, histogram: &Log2Histogram) {
+    let max_count = histogram.buckets.iter().copied().max().unwrap_or(0);
+    let scale = (max_count as f64 + 1.0).log2().max(1.0);
     out.raw("M0 ").number(HEIGHT);
     let mut before = HEIGHT;
-    for (column, count) in histogram.buckets.iter().skip(FIRST).enumerate() {
+    for (column, count) in histogram.buckets.iter().skip(FIRST_BUCKET).enumerate() {
         let y = HEIGHT - ((*count as f64 + 1.0).log2() / scale * HEIGHT as f64) as usize;
         if y != before {
-            out.raw("H").number(column * COLUMN).raw("V").number(y);
+            out.raw("H").number(column * COLUMN_WIDTH).raw("V").number(y);
             before = y;
         }
     }

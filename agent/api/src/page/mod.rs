@@ -1,6 +1,8 @@
-//! The status page: one HTML document that needs no script, and nothing from elsewhere. What is wrong comes first.
+//! The status page: one self-contained HTML document that works without scripts and shows problems
+//! first.
 //!
-//! It is made of parts that are rendered each for itself, so that an open page gets only those that have changed.
+//! The page consists of parts that are rendered separately, so that an open page receives only
+//! those that have changed.
 
 #[cfg(test)]
 mod examples;
@@ -8,7 +10,7 @@ mod failovers;
 mod groups;
 pub(crate) mod html;
 mod links;
-mod machines;
+mod members;
 mod verdict;
 
 use std::sync::Arc;
@@ -16,49 +18,48 @@ use std::sync::Arc;
 use self::html::Html;
 use super::{health::Health, status::StatusReport};
 use baton_host::clock;
-use baton_telemetry::{event::Event, metrics::Snapshot, wall};
+use baton_telemetry::{event::Event, metrics::MetricsSnapshot, timestamp};
 
 /// The script that keeps an open page up to date.
 pub(super) const SCRIPT: &str = include_str!("live.js");
 const STYLE: &str = include_str!("style.css");
 
-/// What the page is made of.
+/// The input for rendering the page.
 #[derive(Debug)]
-pub(super) struct Scene {
-    /// The state.
+pub(super) struct PageData {
     pub report: StatusReport,
-    /// The numbers of the same instant.
-    pub numbers: Snapshot,
-    /// What was recorded, oldest first.
+    /// The metrics of the same instant as the report.
+    pub metrics: MetricsSnapshot,
+    /// The event history, oldest first.
     pub events: Vec<Arc<Event>>,
 }
 
-/// How many parts there are.
-pub(super) const PARTS: usize = 8;
-/// The parts in their order on the page, by the `id` of their element.
-pub(super) type Parts = [(&'static str, Html); PARTS];
+pub(super) const PART_COUNT: usize = 8;
+/// The parts in page order, each with the `id` of its element.
+pub(super) type Parts = [(&'static str, Html); PART_COUNT];
 
 /// Renders all parts.
-pub(super) fn parts(scene: &Scene) -> Parts {
-    let Scene { report, numbers, events } = scene;
-    let health = Health::of(report);
+pub(super) fn parts(data: &PageData) -> Parts {
+    let PageData { report, metrics, events } = data;
+    let health = Health::evaluate(report);
     [
-        ("now", now(report)),
+        ("now", header_status(report)),
         ("verdict", verdict::render(&health)),
         ("groups", groups::render(report, &health)),
         ("resources", groups::resources(report)),
-        ("machines", machines::render(report)),
+        ("machines", members::render(report)),
         ("failovers", failovers::render(events)),
-        ("events", failovers::others(events)),
-        ("links", links::render(report, numbers)),
+        ("events", failovers::render_other_events(events)),
+        ("links", links::render(report, metrics)),
     ]
 }
 
-/// The whole document. It carries the number of its edition, so that the script asks for what comes after it.
-pub(super) fn document(edition: u64, report: &StatusReport, parts: &Parts) -> String {
+/// Renders the whole document. It contains its revision, so that the script can request later
+/// updates.
+pub(super) fn document(revision: u64, report: &StatusReport, parts: &Parts) -> String {
     let mut out = Html::default();
     out.raw("<!doctype html><html lang=\"en\" data-edition=\"")
-        .number(edition)
+        .number(revision)
         .raw("\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">");
     out.raw("<meta name=\"color-scheme\" content=\"light dark\"><title>").text(&report.cluster).raw(" on ");
     out.text(&report.node).raw("</title><noscript><meta http-equiv=\"refresh\" content=\"5\"></noscript><style>");
@@ -66,8 +67,8 @@ pub(super) fn document(edition: u64, report: &StatusReport, parts: &Parts) -> St
     out.raw("</h1><p>seen from ").text(&report.node).raw("</p><p id=\"now\">");
     for (number, (id, part)) in parts.iter().enumerate() {
         match number {
-            0 => out.add(part).raw("</p></header><main>"),
-            _ => out.raw("<section id=\"").raw(id).raw("\">").add(part).raw("</section>"),
+            0 => out.append(part).raw("</p></header><main>"),
+            _ => out.raw("<section id=\"").raw(id).raw("\">").append(part).raw("</section>"),
         };
     }
     out.raw("</main><footer><a href=\"status\">JSON</a> <a href=\"metrics\">Metrics</a> <span>Baton ");
@@ -75,9 +76,9 @@ pub(super) fn document(edition: u64, report: &StatusReport, parts: &Parts) -> St
     out.as_str().to_owned()
 }
 
-fn now(report: &StatusReport) -> Html {
+fn header_status(report: &StatusReport) -> Html {
     let mut out = Html::default();
-    let time = wall::wall(clock::today().saturating_mul(1_000_000_000));
+    let time = timestamp::format_millis(clock::unix_time().saturating_mul(1_000_000_000));
     let (date, time) = time.split_once(' ').unwrap_or_default();
     out.raw("<time title=\"").text(date).raw("\">").text(time.get(..8).unwrap_or_default()).raw(" UTC</time>");
     out.raw(" <span>Leader: ").text(report.live_leader().unwrap_or("none")).raw("</span>");

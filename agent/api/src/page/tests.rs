@@ -3,50 +3,50 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::{
     fixture::{healthy, voter},
-    outlook::{Outcome, Risk},
-    status::{GroupStatus, Life, StatusReport},
+    risks::{Outcome, Risk},
+    status::{GroupStatus, Liveness, StatusReport},
 };
 use baton_cluster::ids::{GroupId, Role};
 use baton_telemetry::{
-    log2::Log2,
+    histogram::Log2Histogram,
     metrics::{LinkMetrics, PeerMetrics},
-    notice::{Happened, Notice},
-    record::Record,
+    notice::{Notice, NoticeKind},
+    record::FailoverRecord,
 };
 
-fn record(group: &str, detail: &str) -> Record {
+fn record(group: &str, detail: &str) -> FailoverRecord {
     let line = r#"{"seq":4,"recorded_by":"v1","group":"G","epoch":8,"cause":"silent","from":"v1","to":"v2","wall_ns":1,"total_ns":70,
         "phases":[{"phase":"last_beat","at_ns":10,"took_ns":0},{"phase":"resource_started","at_ns":80,"took_ns":70,"detail":"D"}]}"#;
-    let mut record: Record = serde_json::from_str(line).unwrap();
+    let mut record: FailoverRecord = serde_json::from_str(line).unwrap();
     record.group = Some(group.into());
     record.phases[1].detail = detail.into();
     record
 }
 
-fn numbers(report: &StatusReport) -> Snapshot {
-    let mut rtt = Log2::default();
+fn metrics(report: &StatusReport) -> MetricsSnapshot {
+    let mut rtt = Log2Histogram::default();
     (0..100).for_each(|n| rtt.add(n * 3_000));
-    let mut interarrival = Log2::default();
+    let mut interarrival = Log2Histogram::default();
     (0..100).for_each(|n| interarrival.add(8_000_000 + n * 40_000));
     let link = LinkMetrics { rtt, interarrival, ..LinkMetrics::default() };
     let peers = report.voters.iter().filter(|v| !v.me);
     let peers =
         peers.map(|v| PeerMetrics { name: v.name.clone(), links: vec![link; v.links.len()], ..PeerMetrics::default() });
-    Snapshot { peers: peers.collect(), ..Snapshot::default() }
+    MetricsSnapshot { peers: peers.collect(), ..MetricsSnapshot::default() }
 }
 
 pub(super) fn page(report: StatusReport, events: Vec<Event>) -> String {
-    let numbers = numbers(&report);
-    let scene = Scene { report, numbers, events: events.into_iter().map(Arc::new).collect() };
-    let parts = parts(&scene);
+    let metrics = metrics(&report);
+    let data = PageData { report, metrics, events: events.into_iter().map(Arc::new).collect() };
+    let parts = parts(&data);
     for (id, part) in &parts {
         assert!(!part.as_str().contains('\n'), "{id} is no single line, as an event stream needs it");
     }
-    document(7, &scene.report, &parts)
+    document(7, &data.report, &parts)
 }
 
 #[test]
-fn whatever_users_wrote_and_programs_said_stays_text() {
+fn untrusted_text_is_escaped_everywhere() {
     const EVIL: &str = "x\"'><script>alert(1)</script><img src=x onerror=alert(1)>\n\ndata:now";
     let mut report = healthy();
     (report.cluster, report.node) = (EVIL.into(), EVIL.into());
@@ -65,13 +65,13 @@ fn whatever_users_wrote_and_programs_said_stays_text() {
     report.risks = vec![Risk {
         failure: evil(),
         groups: vec![evil()],
-        then: Outcome::Stops,
+        outcome: Outcome::Stops,
         why: evil(),
         next: format!("`{EVIL}`"),
     }];
     let mut failover = record(EVIL, EVIL);
     (failover.from, failover.to) = (Some(evil()), Some(evil()));
-    let notice = Notice::of(Happened::ResourceFailed, &GroupId::new(EVIL), EVIL);
+    let notice = Notice::for_group(NoticeKind::ResourceFailed, &GroupId::new(EVIL), EVIL);
     let page = page(report, vec![failover.into(), notice.into()]);
     assert!(page.matches("&lt;script&gt;").count() > 15, "{page}");
     assert_eq!(page.matches("<script").count(), 1, "the page's own alone:\n{page}");
@@ -79,40 +79,40 @@ fn whatever_users_wrote_and_programs_said_stays_text() {
 }
 
 #[test]
-fn what_is_wrong_comes_first_with_its_next_step() {
+fn problems_come_first_with_their_next_step() {
     let mut report = healthy();
-    let mut ill = report.groups[0].clone();
-    (ill.name, ill.owner, ill.serving_here, ill.candidates) = ("zoo".into(), None, false, Vec::new());
-    report.groups.push(ill);
-    report.voters[1].life = Life::Silent;
-    report.find_warnings();
+    let mut unowned = report.groups[0].clone();
+    (unowned.name, unowned.owner, unowned.serving_here, unowned.candidates) = ("zoo".into(), None, false, Vec::new());
+    report.groups.push(unowned);
+    report.voters[1].liveness = Liveness::Unreachable;
+    report.add_warnings();
     let page = page(report, Vec::new());
-    let place = |words: &str| page.find(words).unwrap_or_else(|| panic!("no {words} in\n{page}"));
-    assert!(place("<b>DOWN</b> zoo is not served. 1/2 groups serving") < place("zoo has no owner"));
-    assert!(place("zoo has no owner") < place("<code>baton explain zoo</code>"));
-    assert!(place("<code>baton explain zoo</code>") < place("v2 is unreachable"));
-    assert!(place("<tr class=\"down\"><th>zoo") < place("<th>web"));
+    let position = |text: &str| page.find(text).unwrap_or_else(|| panic!("no {text} in\n{page}"));
+    assert!(position("<b>DOWN</b> zoo is not served. 1/2 groups serving") < position("zoo has no owner"));
+    assert!(position("zoo has no owner") < position("<code>baton explain zoo</code>"));
+    assert!(position("<code>baton explain zoo</code>") < position("v2 is unreachable"));
+    assert!(position("<tr class=\"down\"><th>zoo") < position("<th>web"));
     assert!(page.contains("systemctl status baton"));
 }
 
 #[test]
-fn a_change_of_which_one_instant_is_known_has_no_empty_bar() {
+fn record_with_one_phase_has_no_bar() {
     let mut instant = record("web", "");
     instant.phases.truncate(1);
-    let page = |record: Record| page(healthy(), vec![record.into()]);
+    let page = |record: FailoverRecord| page(healthy(), vec![record.into()]);
     assert!(!page(instant).contains("\"stack\""));
     assert!(page(record("web", "")).contains("\"stack\""));
 }
 
 #[test]
-fn of_many_groups_that_one_failure_would_stop_only_those_with_more_to_say_have_a_line() {
+fn large_cluster_has_rows_only_for_groups_with_remarks() {
     let mut report = healthy();
     let group = report.groups.remove(0);
     report.groups = (0..50).map(|n| GroupStatus { name: format!("site-{n}"), ..group.clone() }).collect();
     report.groups[49].maintenance = true;
     let groups = report.groups.iter().map(|g| g.name.clone()).collect();
     let (failure, why, next) = ("v1".to_owned(), "nobody else can".to_owned(), String::new());
-    report.risks = vec![Risk { failure, groups, then: Outcome::Stops, why, next }];
+    report.risks = vec![Risk { failure, groups, outcome: Outcome::Stops, why, next }];
     let page = page(report, Vec::new());
     assert!(page.contains("One more failure would stop site-0, site-1, site-10 and 47 more."), "{page}");
     assert!(page.contains("<tr class=\"risk\"><th>site-49"), "{page}");
@@ -136,8 +136,8 @@ fn the_largest_cluster_fits_into_100_kb() {
             group
         })
         .collect();
-    report.voters[1].life = Life::Silent;
-    report.find_warnings();
+    report.voters[1].liveness = Liveness::Unreachable;
+    report.add_warnings();
     let failovers = (0..256).map(|n| {
         let mut record = record(&format!("customer-{n:03}"), "address");
         record.phases = vec![record.phases[1].clone(); 60];
@@ -150,16 +150,16 @@ fn the_largest_cluster_fits_into_100_kb() {
 }
 
 #[test]
-fn a_healthy_page_says_the_same_a_moment_later() {
+fn healthy_page_is_stable_between_renders() {
     let mut report = healthy();
-    let numbers = numbers(&report);
+    let metrics = metrics(&report);
     let events = Vec::new();
     report.lease.remaining_ns = 47_000_000;
-    let mut scene = Scene { report, numbers, events };
-    let before = parts(&scene);
-    scene.report.lease.remaining_ns = 49_000_000;
-    scene.report.voters[1].last_seen_ns = Some(9_000_000);
-    let after = parts(&scene);
+    let mut data = PageData { report, metrics, events };
+    let before = parts(&data);
+    data.report.lease.remaining_ns = 49_000_000;
+    data.report.voters[1].last_seen_ns = Some(9_000_000);
+    let after = parts(&data);
     let changed = before.iter().zip(&after).skip(1).filter(|(a, b)| a != b).map(|((id, _), _)| *id);
     assert_eq!(changed.collect::<Vec<_>>(), [""; 0], "only what means something is sent to open pages");
 }

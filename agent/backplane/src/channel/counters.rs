@@ -1,15 +1,15 @@
-//! What the channel counts; all of it is exposed as metrics.
+//! The counters of the channel. The field names are exported as metric labels.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
-        /// The counters; each only grows.
+        /// Monotonic counters.
         #[derive(Debug, Default)]
         pub struct Counters { $($(#[$doc])* pub $name: AtomicU64),* }
 
         impl Counters {
-            /// Every counter with its name, for the metrics.
+            /// Returns the name and value of every counter, for the metrics.
             pub fn all(&self) -> Vec<(&'static str, u64)> {
                 vec![$((stringify!($name), self.$name.load(Relaxed))),*]
             }
@@ -18,37 +18,37 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Connections that finished the handshake.
+    /// Connections that completed the handshake.
     connections,
-    /// Connections that ended.
+    /// Established connections that were closed.
     disconnections,
-    /// Connections refused: the source address is no peer's address on that link.
+    /// Connections rejected because the source address belongs to no peer on that link.
     strangers,
-    /// Connections refused: too many were in the handshake.
+    /// Connections rejected because too many handshakes were in progress.
     crowded,
-    /// Handshakes that failed: wrong key, random bytes, another cluster or version.
+    /// Handshakes that failed because of a wrong key, invalid data, or another cluster or version.
     bad_handshakes,
-    /// Connections refused: a later start of that voter is known.
+    /// Connections rejected because a newer incarnation of the peer is known.
     former_starts,
-    /// Handshakes that took too long.
+    /// Handshakes that timed out.
     slow_handshakes,
-    /// Frames that were no valid ciphertext, or messages that were truncated, oversized or unknown.
+    /// Frames that could not be decrypted, and messages that were truncated, oversized or of an
+    /// unknown kind.
     bad_frames,
-    /// Connections dropped because the other side took nothing for too long.
+    /// Connections dropped because the peer stopped reading.
     stuck,
-    /// Copies of messages that had come over another link already.
+    /// Messages that had already arrived on another link.
     duplicates,
-    /// One-way messages dropped because the receiver was behind.
+    /// One-way messages dropped because the receive queue was full.
     one_way_dropped,
-    /// Requests dropped because too many of that peer were being worked on.
+    /// Requests dropped because the peer had too many in progress.
     requests_dropped,
-    /// Replies to calls that were over already (the slower link, or a deadline).
+    /// Replies to calls that had already completed on a faster link, or had timed out.
     late_replies,
-    /// Requests sent again over a connection that came up while they waited.
+    /// Pending requests that were resent on a new connection.
     sent_again,
 }
 
-/// Adds one.
-pub(super) fn count(counter: &AtomicU64) {
+pub(super) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Relaxed);
 }

@@ -1,6 +1,8 @@
-//! The Noise handshake (NNpsk0): both sides prove that they hold the cluster key and say who they are.
+//! The Noise handshake (NNpsk0), in which both sides identify themselves and prove that they have
+//! the cluster key.
 //!
-//! A third, empty frame of the dialler proves that it is alive: a recorded first message cannot make a connection.
+//! The initiator then sends a third, empty frame, so that a replayed first message cannot establish
+//! a connection.
 
 use blake2::{
     Blake2sMac,
@@ -17,13 +19,12 @@ use baton_cluster::ids::{Incarnation, VoterId};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const PROLOGUE: &[u8] = b"baton rpc";
-/// Grows when two versions can no longer talk to each other.
+/// The protocol version. Increment it for incompatible changes.
 pub(super) const PROTOCOL: u16 = 1;
 const HELLO_BYTES: usize = 21;
-/// A Curve25519 key, the hello and its tag.
+/// The size of a handshake message: a Curve25519 key, the hello and its tag.
 const HANDSHAKE_BYTES: usize = 32 + HELLO_BYTES + TAG_BYTES;
 
-/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error("connection lost during the handshake")]
@@ -44,7 +45,7 @@ pub(super) enum HandshakeError {
     Voter { expected: VoterId, theirs: VoterId },
 }
 
-/// What each side says of itself.
+/// The identity that each side sends in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub cluster: u64,
@@ -67,44 +68,46 @@ impl Hello {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, HandshakeError> {
-        // The version comes first, so that it can be named even when the rest changes.
+        // The version comes first, so that a mismatch can be reported even if the rest of the
+        // layout changes.
         let version: [u8; 2] = bytes.get(..2).and_then(|b| b.try_into().ok()).ok_or(HandshakeError::Malformed)?;
         let theirs = u16::from_le_bytes(version);
         if theirs != PROTOCOL {
             return Err(HandshakeError::Protocol { theirs });
         }
         let bytes: [u8; HELLO_BYTES] = bytes.try_into().map_err(|_| HandshakeError::Malformed)?;
-        let word = |at: usize| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&bytes[at..at + 8]);
-            u64::from_le_bytes(word)
+        let field = |at: usize| {
+            let mut field = [0; 8];
+            field.copy_from_slice(&bytes[at..at + 8]);
+            u64::from_le_bytes(field)
         };
         Ok(Self {
-            cluster: word(2),
+            cluster: field(2),
             from: VoterId(bytes[10]),
             to: VoterId(bytes[11]),
             link: bytes[12],
-            incarnation: word(13),
+            incarnation: field(13),
         })
     }
 }
 
-/// What both sides derive from the configuration.
+/// The values that both sides derive from the cluster key and name.
 #[derive(Clone)]
 pub(super) struct Secret {
     psk: [u8; 32],
-    /// The cluster's name, hashed with the key.
+    /// A keyed hash of the cluster name.
     pub cluster: u64,
 }
 
 impl Secret {
-    /// Derives the pre-shared key from the cluster key; the domain keeps it apart from the heartbeats' key.
+    /// Derives the pre-shared key from the cluster key. The domain string separates it from the
+    /// heartbeat key.
     pub fn new(cluster_key: &[u8], cluster: &str) -> Self {
         let psk = derive(cluster_key, b"baton rpc psk 1", b"");
         let name = derive(cluster_key, b"baton rpc name 1", cluster.as_bytes());
-        let mut word = [0; 8];
-        word.copy_from_slice(&name[..8]);
-        Self { psk, cluster: u64::from_le_bytes(word) }
+        let mut field = [0; 8];
+        field.copy_from_slice(&name[..8]);
+        Self { psk, cluster: u64::from_le_bytes(field) }
     }
 
     fn builder(&self) -> Result<Builder<'_>, HandshakeError> {
@@ -113,7 +116,8 @@ impl Secret {
     }
 }
 
-/// BLAKE2s over domain and data, keyed by the digest of the cluster key (which may have any length).
+/// Computes BLAKE2s over `domain` and `data`, keyed with the digest of the cluster key, which may
+/// have any length.
 fn derive(cluster_key: &[u8], domain: &[u8], data: &[u8]) -> [u8; 32] {
     use blake2::{Blake2s256, Digest};
     let key = Blake2s256::digest(cluster_key);
@@ -124,7 +128,7 @@ fn derive(cluster_key: &[u8], domain: &[u8], data: &[u8]) -> [u8; 32] {
     mac.finalize_fixed().into()
 }
 
-/// The dialler's side.
+/// Performs the initiator's side of the handshake.
 pub(super) async fn initiate(
     stream: &mut TcpStream,
     secret: &Secret,
@@ -133,38 +137,39 @@ pub(super) async fn initiate(
     let mut noise = secret.builder()?.build_initiator()?;
     write(stream, &mut noise, &hello).await?;
     let theirs = read(stream, &mut noise).await?;
-    check(&theirs, &hello)?;
+    check_hello(&theirs, &hello)?;
     if theirs.from != hello.to {
         return Err(HandshakeError::Voter { expected: hello.to, theirs: theirs.from });
     }
     let transport = noise.into_stateless_transport_mode()?;
-    let mut alive = [0; TAG_BYTES];
-    transport.write_message(0, &[], &mut alive)?;
-    write_frame(stream, &alive).await?;
+    let mut confirmation = [0; TAG_BYTES];
+    transport.write_message(0, &[], &mut confirmation)?;
+    write_frame(stream, &confirmation).await?;
     Ok((transport, theirs))
 }
 
-/// The listener's side; `answer` makes its hello out of the dialler's and the secret that the dialler has.
+/// Performs the responder's side of the handshake. `make_hello` receives the initiator's hello and
+/// the secret that the initiator used.
 pub(super) async fn respond(
     stream: &mut TcpStream,
     secrets: &[Secret],
-    answer: impl FnOnce(&Hello, &Secret) -> Hello,
+    make_hello: impl FnOnce(&Hello, &Secret) -> Hello,
 ) -> Result<(StatelessTransportState, Hello), HandshakeError> {
     let mut message = [0; HANDSHAKE_BYTES];
     read_frame(stream, &mut message).await?;
-    let (mut noise, theirs, secret) = by_any(secrets, &message)?;
-    let hello = answer(&theirs, secret);
-    check(&theirs, &hello)?;
+    let (mut noise, theirs, secret) = open_with_any_secret(secrets, &message)?;
+    let hello = make_hello(&theirs, secret);
+    check_hello(&theirs, &hello)?;
     write(stream, &mut noise, &hello).await?;
     let transport = noise.into_stateless_transport_mode()?;
-    let mut alive = [0; TAG_BYTES];
-    read_frame(stream, &mut alive).await?;
-    transport.read_message(0, &alive, &mut [])?;
+    let mut confirmation = [0; TAG_BYTES];
+    read_frame(stream, &mut confirmation).await?;
+    transport.read_message(0, &confirmation, &mut [])?;
     Ok((transport, theirs))
 }
 
-/// Reads a dialler's first message by the first secret that opens it.
-fn by_any<'a>(
+/// Decrypts the initiator's first message with the first secret that fits.
+fn open_with_any_secret<'a>(
     secrets: &'a [Secret],
     message: &[u8; HANDSHAKE_BYTES],
 ) -> Result<(HandshakeState, Hello, &'a Secret), HandshakeError> {
@@ -173,7 +178,8 @@ fn by_any<'a>(
         let mut noise = secret.builder()?.build_responder()?;
         match open(message, &mut noise) {
             Ok(theirs) => return Ok((noise, theirs, secret)),
-            // Only another key is worth another try; what the next one says would hide why this one failed.
+            // Try the next secret only after a decryption failure. Otherwise its error would hide
+            // the real cause.
             Err(error @ HandshakeError::Noise(_)) => failed = error,
             Err(error) => return Err(error),
         }
@@ -181,7 +187,7 @@ fn by_any<'a>(
     Err(failed)
 }
 
-fn check(theirs: &Hello, mine: &Hello) -> Result<(), HandshakeError> {
+fn check_hello(theirs: &Hello, mine: &Hello) -> Result<(), HandshakeError> {
     if theirs.cluster != mine.cluster {
         return Err(HandshakeError::Cluster);
     }
@@ -218,7 +224,7 @@ async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> Result<(), Handsha
     Ok(())
 }
 
-/// Reads a frame of exactly the expected length: nothing in the handshake varies.
+/// Reads a frame of exactly the expected length. All handshake frames have a fixed size.
 async fn read_frame(stream: &mut TcpStream, frame: &mut [u8]) -> Result<(), HandshakeError> {
     if usize::from(stream.read_u16().await?) != frame.len() {
         return Err(HandshakeError::Malformed);
@@ -239,12 +245,12 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_survives_the_round_trip() {
+    fn hello_round_trips() {
         assert_eq!(Hello::decode(&hello().encode()).expect("valid"), hello());
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn version_mismatch_is_reported() {
         let mut bytes = hello().encode();
         bytes[0] = 200;
         assert!(matches!(Hello::decode(&bytes), Err(HandshakeError::Protocol { theirs: 200 })));
@@ -252,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_names_and_domains_are_kept_apart() {
+    fn secrets_depend_on_key_and_cluster_name() {
         let a = Secret::new(b"key", "one");
         let b = Secret::new(b"key", "two");
         let c = Secret::new(b"other", "one");

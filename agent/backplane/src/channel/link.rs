@@ -1,6 +1,7 @@
-//! One established connection: encryption, framing, and its two directions.
+//! Encryption, framing and I/O for one established connection.
 //!
-//! A sender encrypts and writes in its own context; only what the socket does not take at once waits for the writer task.
+//! A sender encrypts and writes on its own task. Only data that the socket does not accept
+//! immediately is queued for the writer.
 
 use std::{
     io,
@@ -17,9 +18,8 @@ use tokio::{net::TcpStream, sync::Notify, time::timeout};
 
 use super::limits::{CHUNK_BYTES_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, QUEUE_BYTES_MAX, STUCK_TIMEOUT, TAG_BYTES};
 
-/// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkEnd {
+pub(super) enum DisconnectReason {
     #[error("the peer closed the connection")]
     Closed,
     #[error("connection lost")]
@@ -38,45 +38,46 @@ pub(super) enum LinkEnd {
 pub(super) struct Link {
     stream: TcpStream,
     noise: StatelessTransportState,
-    out: Mutex<Out>,
-    more: Notify,
+    send_queue: Mutex<SendQueue>,
+    data_queued: Notify,
     closed: AtomicBool,
     closing: Notify,
 }
 
 #[derive(Default)]
-struct Out {
+struct SendQueue {
     nonce: u64,
-    waiting: BytesMut,
+    buffer: BytesMut,
     stuck: bool,
 }
 
 impl Link {
-    /// `sent` is the number of frames that the handshake sent in this direction under the transport keys.
+    /// `sent` is the number of frames that the handshake sent with the transport keys.
     pub fn new(stream: TcpStream, noise: StatelessTransportState, sent: u64) -> Self {
         Self {
             stream,
             noise,
-            out: Mutex::new(Out { nonce: sent, ..Out::default() }),
-            more: Notify::new(),
+            send_queue: Mutex::new(SendQueue { nonce: sent, ..SendQueue::default() }),
+            data_queued: Notify::new(),
             closed: AtomicBool::new(false),
             closing: Notify::new(),
         }
     }
 
-    /// Sends a message, or what the socket does not take goes to the queue. Returns whether the connection took it.
+    /// Sends a message, and queues whatever the socket does not accept. Returns `false` if the
+    /// connection is closed.
     pub fn send(&self, message: &[u8]) -> bool {
         if self.closed.load(Relaxed) {
             return false;
         }
-        let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
-        if out.stuck || out.waiting.len() + message.len() > QUEUE_BYTES_MAX {
+        let mut out = self.send_queue.lock().unwrap_or_else(PoisonError::into_inner);
+        if out.stuck || out.buffer.len() + message.len() > QUEUE_BYTES_MAX {
             out.stuck = true;
             self.close();
             return false;
         }
-        let empty = out.waiting.is_empty();
-        if !self.seal(&mut out, message) {
+        let empty = out.buffer.is_empty();
+        if !self.encrypt(&mut out, message) {
             self.close();
             return false;
         }
@@ -84,14 +85,14 @@ impl Link {
             self.close();
             return false;
         }
-        if !out.waiting.is_empty() {
-            self.more.notify_one();
+        if !out.buffer.is_empty() {
+            self.data_queued.notify_one();
         }
         true
     }
 
-    /// Encrypts a message into frames behind what waits already.
-    fn seal(&self, out: &mut Out, message: &[u8]) -> bool {
+    /// Encrypts a message and appends its frames to the queue.
+    fn encrypt(&self, out: &mut SendQueue, message: &[u8]) -> bool {
         let mut chunks = message.chunks(CHUNK_BYTES_MAX).peekable();
         let mut plain = Vec::with_capacity(message.len().min(CHUNK_BYTES_MAX) + 1);
         while let Some(chunk) = chunks.next() {
@@ -102,10 +103,10 @@ impl Link {
             let Ok(prefix) = u16::try_from(length) else {
                 return false;
             };
-            let at = out.waiting.len();
-            out.waiting.extend_from_slice(&prefix.to_be_bytes());
-            out.waiting.resize(at + 2 + length, 0);
-            if self.noise.write_message(out.nonce, &plain, &mut out.waiting[at + 2..]).is_err() {
+            let at = out.buffer.len();
+            out.buffer.extend_from_slice(&prefix.to_be_bytes());
+            out.buffer.resize(at + 2 + length, 0);
+            if self.noise.write_message(out.nonce, &plain, &mut out.buffer[at + 2..]).is_err() {
                 return false;
             }
             out.nonce += 1;
@@ -113,11 +114,11 @@ impl Link {
         true
     }
 
-    /// Writes what the socket takes now. An error means that the connection is over.
-    fn flush(&self, out: &mut Out) -> io::Result<()> {
-        while !out.waiting.is_empty() {
-            match self.stream.try_write(&out.waiting) {
-                Ok(written) => out.waiting.advance(written),
+    /// Writes as much as the socket accepts. An error means that the connection is broken.
+    fn flush(&self, out: &mut SendQueue) -> io::Result<()> {
+        while !out.buffer.is_empty() {
+            match self.stream.try_write(&out.buffer) {
+                Ok(written) => out.buffer.advance(written),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
@@ -125,106 +126,109 @@ impl Link {
         Ok(())
     }
 
-    /// Ends the connection; [`Link::run`] returns.
+    /// Closes the connection, which makes [`Link::run`] return.
     pub fn close(&self) {
         self.closed.store(true, Relaxed);
         self.closing.notify_one();
     }
 
-    /// Runs the connection until it ends; each received message goes to `receive`, which says whether it was valid.
-    /// `received` is the number of frames that the handshake received under the transport keys.
-    pub async fn run(&self, received: u64, receive: impl FnMut(Bytes) -> bool) -> LinkEnd {
+    /// Runs the connection until it closes, and passes each message to `receive`, which returns
+    /// whether it was valid. `received` is the number of frames that the handshake received with
+    /// the transport keys.
+    pub async fn run(&self, received: u64, receive: impl FnMut(Bytes) -> bool) -> DisconnectReason {
         let end = tokio::select! {
             end = self.read(received, receive) => end,
             end = self.write() => end,
             () = self.closing.notified() => {
-                if self.out.lock().unwrap_or_else(PoisonError::into_inner).stuck { LinkEnd::Stuck } else { LinkEnd::Replaced }
+                if self.send_queue.lock().unwrap_or_else(PoisonError::into_inner).stuck { DisconnectReason::Stuck } else { DisconnectReason::Replaced }
             }
         };
         self.close();
         end
     }
 
-    async fn write(&self) -> LinkEnd {
+    async fn write(&self) -> DisconnectReason {
         loop {
-            self.more.notified().await;
+            self.data_queued.notified().await;
             loop {
-                if self.out.lock().unwrap_or_else(PoisonError::into_inner).waiting.is_empty() {
+                if self.send_queue.lock().unwrap_or_else(PoisonError::into_inner).buffer.is_empty() {
                     break;
                 }
                 match timeout(STUCK_TIMEOUT, self.stream.writable()).await {
-                    // A broken socket counts as writable for ever: without this end the loop would never let go of the thread.
+                    // A broken socket is always writable. Without the return below, this loop would
+                    // never yield the thread.
                     Ok(Ok(())) => {
-                        let flushed = self.flush(&mut self.out.lock().unwrap_or_else(PoisonError::into_inner));
+                        let flushed = self.flush(&mut self.send_queue.lock().unwrap_or_else(PoisonError::into_inner));
                         if let Err(error) = flushed {
                             return error.into();
                         }
                     }
                     Ok(Err(error)) => return error.into(),
-                    Err(_) => return LinkEnd::Stuck,
+                    Err(_) => return DisconnectReason::Stuck,
                 }
             }
         }
     }
 
-    async fn read(&self, received: u64, mut receive: impl FnMut(Bytes) -> bool) -> LinkEnd {
-        let mut opener = Opener::new(received);
+    async fn read(&self, received: u64, mut receive: impl FnMut(Bytes) -> bool) -> DisconnectReason {
+        let mut decoder = FrameDecoder::new(received);
         loop {
             if let Err(error) = self.stream.readable().await {
                 return error.into();
             }
-            opener.input.reserve(1 << 14);
-            match self.stream.try_read_buf(&mut opener.input) {
-                Ok(0) => return LinkEnd::Closed,
+            decoder.input.reserve(1 << 14);
+            match self.stream.try_read_buf(&mut decoder.input) {
+                Ok(0) => return DisconnectReason::Closed,
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                 Err(error) => return error.into(),
             }
             loop {
-                match opener.open(&self.noise) {
+                match decoder.next_message(&self.noise) {
                     Ok(Some(message)) => {
                         if !receive(message) {
-                            return LinkEnd::Message;
+                            return DisconnectReason::Message;
                         }
                     }
                     Ok(None) => break,
                     Err(end) => return end,
                 }
             }
-            // A peer that always has more to say must not starve the others on this thread.
+            // A peer that sends continuously must not starve the other tasks on this thread.
             tokio::task::consume_budget().await;
         }
     }
 }
 
-/// Decrypts frames and puts messages together.
-struct Opener {
+/// Decrypts frames and reassembles messages.
+struct FrameDecoder {
     nonce: u64,
     input: BytesMut,
     message: BytesMut,
     plain: Vec<u8>,
 }
 
-impl Opener {
+impl FrameDecoder {
     fn new(nonce: u64) -> Self {
         Self { nonce, input: BytesMut::new(), message: BytesMut::new(), plain: vec![0; FRAME_BYTES_MAX] }
     }
 
-    /// The next whole message, or `None` when more bytes are needed.
-    fn open(&mut self, noise: &StatelessTransportState) -> Result<Option<Bytes>, LinkEnd> {
+    /// Returns the next complete message, or `None` if more input is needed.
+    fn next_message(&mut self, noise: &StatelessTransportState) -> Result<Option<Bytes>, DisconnectReason> {
         while let [high, low, rest @ ..] = &*self.input {
             let length = usize::from(u16::from_be_bytes([*high, *low]));
             let Some(frame) = rest.get(..length) else {
                 return Ok(None);
             };
-            let size = noise.read_message(self.nonce, frame, &mut self.plain).map_err(|_| LinkEnd::Ciphertext)?;
+            let size =
+                noise.read_message(self.nonce, frame, &mut self.plain).map_err(|_| DisconnectReason::Ciphertext)?;
             self.nonce += 1;
             self.input.advance(2 + length);
             let Some((last, chunk)) = self.plain[..size].split_first() else {
-                return Err(LinkEnd::Message);
+                return Err(DisconnectReason::Message);
             };
             if self.message.len() + chunk.len() > MESSAGE_BYTES_MAX {
-                return Err(LinkEnd::Message);
+                return Err(DisconnectReason::Message);
             }
             self.message.extend_from_slice(chunk);
             if *last != 0 {
@@ -235,11 +239,11 @@ impl Opener {
     }
 }
 
-/// The pause that a connection's end asks for before the next attempt.
-pub(super) fn pause(end: &LinkEnd, usual: Duration) -> Duration {
+/// Returns the delay before the next connection attempt.
+pub(super) fn reconnect_delay(end: &DisconnectReason, usual: Duration) -> Duration {
     match end {
-        // The machine answered a moment ago: try at once, its agent may have restarted.
-        LinkEnd::Closed | LinkEnd::Io(_) => usual / 5,
+        // The machine responded a moment ago and its agent may have restarted, so retry sooner.
+        DisconnectReason::Closed | DisconnectReason::Io(_) => usual / 5,
         _ => usual,
     }
 }
@@ -269,22 +273,23 @@ mod tests {
         [&u16::try_from(wire.len()).expect("short").to_be_bytes()[..], &wire].concat()
     }
 
-    fn open_all(noise: &StatelessTransportState, input: &[u8]) -> Result<Vec<Bytes>, LinkEnd> {
-        let mut opener = Opener::new(0);
+    fn decode_all(noise: &StatelessTransportState, input: &[u8]) -> Result<Vec<Bytes>, DisconnectReason> {
+        let mut decoder = FrameDecoder::new(0);
         let mut messages = Vec::new();
-        // Byte by byte: frames come in any pieces.
+        // Feed single bytes, because TCP may split frames anywhere.
         for byte in input {
-            opener.input.extend_from_slice(&[*byte]);
-            while let Some(message) = opener.open(noise)? {
+            decoder.input.extend_from_slice(&[*byte]);
+            while let Some(message) = decoder.next_message(noise)? {
                 messages.push(message);
             }
         }
         Ok(messages)
     }
 
-    /// A reset socket is "writable" for ever; the writer must end there, not turn on the spot and starve the whole thread.
+    /// A reset socket is always writable. The writer must exit instead of spinning and starving the
+    /// thread.
     #[test]
-    fn the_writer_of_a_reset_connection_ends() {
+    fn writer_exits_after_connection_reset() {
         let (done, ended) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -295,8 +300,8 @@ mod tests {
                 socket2::SockRef::from(&other).set_linger(Some(std::time::Duration::ZERO)).expect("set");
                 drop(other);
                 let link = Link::new(stream, transports().0, 0);
-                link.out.lock().expect("whole").waiting.extend_from_slice(b"waiting");
-                link.more.notify_one();
+                link.send_queue.lock().expect("whole").buffer.extend_from_slice(b"waiting");
+                link.data_queued.notify_one();
                 done.send(link.write().await.to_string()).expect("heard");
             });
         });
@@ -304,43 +309,43 @@ mod tests {
     }
 
     #[test]
-    fn frames_become_messages_whatever_pieces_they_come_in() {
+    fn fragmented_frames_are_reassembled() {
         let (one, two) = transports();
         let input = [frame(&one, 0, b"\0ab"), frame(&one, 1, b"\x01cd"), frame(&one, 2, b"\x01")].concat();
-        assert_eq!(open_all(&two, &input).expect("valid"), ["abcd", ""]);
+        assert_eq!(decode_all(&two, &input).expect("valid"), ["abcd", ""]);
     }
 
     #[test]
-    fn a_frame_that_is_forged_replayed_or_empty_ends_the_connection() {
+    fn forged_replayed_or_empty_frame_closes_the_connection() {
         let (one, two) = transports();
         let good = frame(&one, 0, b"\x01ab");
         for bit in 16..good.len() * 8 {
             let mut forged = good.clone();
             forged[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(open_all(&two, &forged), Err(LinkEnd::Ciphertext)), "bit {bit}");
+            assert!(matches!(decode_all(&two, &forged), Err(DisconnectReason::Ciphertext)), "bit {bit}");
         }
-        assert!(matches!(open_all(&two, &[&good[..], &good[..]].concat()), Err(LinkEnd::Ciphertext)));
-        assert!(matches!(open_all(&two, &frame(&one, 0, b"")), Err(LinkEnd::Message)));
+        assert!(matches!(decode_all(&two, &[&good[..], &good[..]].concat()), Err(DisconnectReason::Ciphertext)));
+        assert!(matches!(decode_all(&two, &frame(&one, 0, b"")), Err(DisconnectReason::Message)));
     }
 
     #[test]
-    fn a_message_without_end_is_refused_at_the_bound() {
+    fn oversized_message_is_rejected() {
         let (one, two) = transports();
-        let mut opener = Opener::new(0);
+        let mut decoder = FrameDecoder::new(0);
         let chunk = vec![0; CHUNK_BYTES_MAX + 1];
         let end = (0..1000).find_map(|nonce| {
-            opener.input.extend_from_slice(&frame(&one, nonce, &chunk));
-            opener.open(&two).err()
+            decoder.input.extend_from_slice(&frame(&one, nonce, &chunk));
+            decoder.next_message(&two).err()
         });
-        assert!(matches!(end, Some(LinkEnd::Message)));
-        assert!(opener.message.len() <= MESSAGE_BYTES_MAX);
+        assert!(matches!(end, Some(DisconnectReason::Message)));
+        assert!(decoder.message.len() <= MESSAGE_BYTES_MAX);
     }
 
     proptest! {
         #[test]
         fn random_bytes_are_never_a_message(input: Vec<u8>) {
             let (_, two) = transports();
-            let opened = open_all(&two, &input);
+            let opened = decode_all(&two, &input);
             prop_assert!(opened.is_err() || opened.is_ok_and(|messages| messages.is_empty()));
         }
     }

@@ -4,38 +4,38 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::limits::MESSAGE_BYTES_MAX;
 
-/// Bytes before the body.
 pub(super) const HEADER_BYTES: usize = 10;
 
-/// What a message is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
-    /// A request; its id names it to the receiver.
+pub(super) enum MessageKind {
+    /// A request, identified by its ID.
     Request = 1,
-    /// A request that may have come before over a connection that died: answer it again if it was answered.
-    Again = 2,
-    /// The reply to the request of that id.
+    /// A request that may already have arrived on a connection that failed. If it was answered, the
+    /// reply is sent again.
+    Retry = 2,
+    /// The reply to the request with this ID.
     Reply = 3,
-    /// The request of that id could not be answered; the body is the reason.
+    /// The request with this ID failed. The body is the reason.
     Failure = 4,
-    /// A message without reply.
+    /// A message that has no reply.
     OneWay = 5,
-    /// The sender knows a later start of the receiver, and closes the connection. The id is that start's incarnation.
-    Outlived = 6,
+    /// The sender knows a newer incarnation of the receiver and closes the connection. The ID is
+    /// that incarnation.
+    StaleIncarnation = 6,
 }
 
 /// A decoded message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Message {
-    pub kind: Kind,
+    pub kind: MessageKind,
     pub method: u8,
     pub id: u64,
     pub body: Bytes,
 }
 
 /// Encodes a message; `None` when it is larger than [`MESSAGE_BYTES_MAX`].
-pub(super) fn encode(kind: Kind, method: u8, id: u64, body: &[u8]) -> Option<Bytes> {
+pub(super) fn encode(kind: MessageKind, method: u8, id: u64, body: &[u8]) -> Option<Bytes> {
     if body.len() > MESSAGE_BYTES_MAX - HEADER_BYTES {
         return None;
     }
@@ -52,12 +52,12 @@ pub(super) fn decode(message: Bytes) -> Option<Message> {
     let header: [u8; HEADER_BYTES] = message.get(..HEADER_BYTES)?.try_into().ok()?;
     let [kind, method, id @ ..] = header;
     let kind = match kind {
-        1 => Kind::Request,
-        2 => Kind::Again,
-        3 => Kind::Reply,
-        4 => Kind::Failure,
-        5 => Kind::OneWay,
-        6 => Kind::Outlived,
+        1 => MessageKind::Request,
+        2 => MessageKind::Retry,
+        3 => MessageKind::Reply,
+        4 => MessageKind::Failure,
+        5 => MessageKind::OneWay,
+        6 => MessageKind::StaleIncarnation,
         _ => return None,
     };
     Some(Message { kind, method, id: u64::from_le_bytes(id), body: message.slice(HEADER_BYTES..) })
@@ -73,18 +73,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_survives_the_round_trip() {
-        let bytes = encode(Kind::Again, 7, u64::MAX - 1, b"body").expect("small enough");
+    fn message_round_trips() {
+        let bytes = encode(MessageKind::Retry, 7, u64::MAX - 1, b"body").expect("small enough");
         let message = decode(bytes).expect("valid");
         assert_eq!(
             message,
-            Message { kind: Kind::Again, method: 7, id: u64::MAX - 1, body: Bytes::from_static(b"body") }
+            Message { kind: MessageKind::Retry, method: 7, id: u64::MAX - 1, body: Bytes::from_static(b"body") }
         );
     }
 
     #[test]
     fn an_oversized_body_is_refused() {
-        assert_eq!(encode(Kind::Request, 0, 1, &vec![0; MESSAGE_BYTES_MAX]), None);
+        assert_eq!(encode(MessageKind::Request, 0, 1, &vec![0; MESSAGE_BYTES_MAX]), None);
     }
 
     proptest! {

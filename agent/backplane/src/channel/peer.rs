@@ -1,4 +1,4 @@
-//! What the channel knows of one peer: its connections, the calls that wait for it, and what it has sent already.
+//! The channel's state for one peer: connections, pending calls and duplicate detection.
 
 use std::{
     collections::BTreeMap,
@@ -14,108 +14,109 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     RpcError,
-    counters::{Counters, count},
-    hindrance::Hindrances,
+    connect_failures::ConnectFailures,
+    counters::{Counters, increment},
     limits::PENDING_MAX,
     link::Link,
-    message::{self, Kind},
-    window::{Replies, Window},
+    message::{self, MessageKind},
+    window::{DedupWindow, ReplyCache},
 };
 use baton_cluster::ids::{Incarnation, VoterId};
 
-/// A peer.
 pub(super) struct Peer {
     pub id: VoterId,
-    /// Its address on each link.
+    /// The peer's address on each link.
     pub addresses: Vec<SocketAddr>,
-    /// Its requests that are being worked on.
-    pub working: AtomicUsize,
-    /// The later start of this voter that the peer knows; 0: it knows none.
-    pub outlived: AtomicU64,
-    /// What keeps it from being connected.
-    pub hindrances: Hindrances,
-    /// Raised when the heartbeats come back on a link.
-    heard: Vec<Notify>,
-    state: Mutex<State>,
+    /// The number of the peer's requests that are being handled.
+    pub requests_in_flight: AtomicUsize,
+    /// A newer incarnation of this voter that the peer knows, or 0.
+    pub superseding_incarnation: AtomicU64,
+    pub connect_failures: ConnectFailures,
+    /// Notified when heartbeats resume, one per link.
+    link_up: Vec<Notify>,
+    state: Mutex<PeerState>,
 }
 
-struct State {
+struct PeerState {
     incarnation: Incarnation,
     links: Vec<Option<Arc<Link>>>,
-    next: u64,
-    pending: BTreeMap<u64, Pending>,
-    window: Window,
-    replies: Replies,
+    next_id: u64,
+    pending: BTreeMap<u64, PendingCall>,
+    window: DedupWindow,
+    replies: ReplyCache,
 }
 
-struct Pending {
+struct PendingCall {
     method: u8,
     body: Bytes,
     reply: oneshot::Sender<Result<Bytes, RpcError>>,
 }
 
-/// What to do with a request.
+/// The result of duplicate detection for a message.
 pub(super) enum Arrival {
     New,
-    Copy,
-    /// It was answered already, over a connection that may have died: answer again.
+    Duplicate,
+    /// The request was already answered, possibly on a connection that failed. The reply must be
+    /// sent again.
     Answered(Bytes),
 }
 
 impl Peer {
-    /// `next` is the id of the first message to it ([`super::window::first_id`]).
+    /// `next` is the ID of the first message to the peer ([`super::window::first_id`]).
     pub fn new(id: VoterId, addresses: Vec<SocketAddr>, next: u64) -> Self {
         let links = addresses.iter().map(|_| None).collect();
-        let heard = addresses.iter().map(|_| Notify::new()).collect();
+        let link_up = addresses.iter().map(|_| Notify::new()).collect();
         Self {
             id,
             addresses,
-            working: AtomicUsize::new(0),
-            outlived: AtomicU64::new(0),
-            hindrances: Hindrances::default(),
-            heard,
-            state: Mutex::new(State {
+            requests_in_flight: AtomicUsize::new(0),
+            superseding_incarnation: AtomicU64::new(0),
+            connect_failures: ConnectFailures::default(),
+            link_up,
+            state: Mutex::new(PeerState {
                 incarnation: 0,
                 links,
-                next,
+                next_id: next,
                 pending: BTreeMap::new(),
-                window: Window::default(),
-                replies: Replies::default(),
+                window: DedupWindow::default(),
+                replies: ReplyCache::default(),
             }),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PeerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// It was started in this incarnation, as others say: connections of earlier ones are closed, and refused from now on.
-    pub fn know(&self, incarnation: Incarnation) {
-        self.renew(&mut self.state(), incarnation);
+    /// Records an incarnation that was learned from others. Connections of older incarnations are
+    /// closed, and rejected from now on.
+    pub fn record_incarnation(&self, incarnation: Incarnation) {
+        self.advance_incarnation(&mut self.state(), incarnation);
     }
 
-    /// Forgets all that belongs to earlier incarnations.
-    fn renew(&self, state: &mut State, incarnation: Incarnation) {
+    /// Discards all state that belongs to older incarnations.
+    fn advance_incarnation(&self, state: &mut PeerState, incarnation: Incarnation) {
         if incarnation <= state.incarnation {
             return;
         }
         state.incarnation = incarnation;
-        state.window = Window::default();
-        state.replies = Replies::default();
+        state.window = DedupWindow::default();
+        state.replies = ReplyCache::default();
         for old in state.links.iter_mut().filter_map(Option::take) {
             old.close();
         }
-        // The old incarnation may have carried them out: only the caller can tell whether to ask again.
+        // The old incarnation may have executed these calls, so only the caller can decide whether
+        // to retry.
         for (_, call) in std::mem::take(&mut state.pending) {
             answer(call.reply, Err(RpcError::Restarted(self.id)));
         }
     }
 
-    /// Takes a new connection into use.
+    /// Registers a new connection, and resends the pending calls on it.
     ///
     /// # Errors
-    /// The incarnation that is known, when the connection belongs to an earlier one.
-    pub fn join(
+    /// Returns the known incarnation if the connection belongs to an older one.
+    pub fn add_connection(
         &self,
         index: usize,
         incarnation: Incarnation,
@@ -126,21 +127,21 @@ impl Peer {
         if incarnation < state.incarnation || index >= state.links.len() {
             return Err(state.incarnation);
         }
-        self.renew(&mut state, incarnation);
+        self.advance_incarnation(&mut state, incarnation);
         if let Some(old) = state.links[index].replace(Arc::clone(link)) {
             old.close();
         }
         for (id, call) in &state.pending {
-            if let Some(again) = message::encode(Kind::Again, call.method, *id, &call.body) {
+            if let Some(again) = message::encode(MessageKind::Retry, call.method, *id, &call.body) {
                 link.send(&again);
-                count(&counters.sent_again);
+                increment(&counters.sent_again);
             }
         }
         Ok(())
     }
 
-    /// Takes a connection out of use, unless another took its place already.
-    pub fn leave(&self, index: usize, link: &Arc<Link>) {
+    /// Unregisters a connection, unless it has already been replaced.
+    pub fn remove_connection(&self, index: usize, link: &Arc<Link>) {
         let mut state = self.state();
         if let Some(slot) = state.links.get_mut(index)
             && slot.as_ref().is_some_and(|now| Arc::ptr_eq(now, link))
@@ -149,12 +150,12 @@ impl Peer {
         }
     }
 
-    /// Which links are connected.
+    /// Returns whether each link is connected.
     pub fn connected(&self) -> Vec<bool> {
         self.state().links.iter().map(Option::is_some).collect()
     }
 
-    /// The incarnation that the newest handshake named; 0 before the first.
+    /// Returns the newest known incarnation, or 0 if none is known.
     pub fn incarnation(&self) -> Incarnation {
         self.state().incarnation
     }
@@ -166,35 +167,35 @@ impl Peer {
         }
     }
 
-    /// The heartbeats are back on a link.
-    pub fn hear(&self, index: usize) {
-        if let Some(heard) = self.heard.get(index) {
-            heard.notify_one();
+    /// Reports that heartbeats have resumed on a link.
+    pub fn notify_link_up(&self, index: usize) {
+        if let Some(link_up) = self.link_up.get(index) {
+            link_up.notify_one();
         }
     }
 
-    /// Waits until the heartbeats come back on a link; for ever on a link that there is not.
-    pub async fn heard(&self, index: usize) {
-        match self.heard.get(index) {
-            Some(heard) => heard.notified().await,
+    /// Waits until heartbeats resume on a link. Never completes for an unknown link.
+    pub async fn link_up(&self, index: usize) {
+        match self.link_up.get(index) {
+            Some(link_up) => link_up.notified().await,
             None => std::future::pending().await,
         }
     }
 
-    /// Closes the connection over one link, if there is one.
-    pub fn cut(&self, index: usize) {
+    /// Closes the connection on one link, if there is one.
+    pub fn disconnect(&self, index: usize) {
         if let Some(link) = self.state().links.get(index).and_then(Option::as_ref) {
             link.close();
         }
     }
 
-    /// Sends a message over all connected links; returns how many took it.
-    fn broadcast(state: &State, message: &[u8]) -> usize {
+    /// Sends a message on all connected links. Returns the number of links that accepted it.
+    fn broadcast(state: &PeerState, message: &[u8]) -> usize {
         state.links.iter().flatten().filter(|link| link.send(message)).count()
     }
 
-    /// Begins a call: the request is on its way over all connected links.
-    pub fn begin(
+    /// Sends a request on all connected links. Returns its ID and the receiver for the reply.
+    pub fn start_call(
         &self,
         method: u8,
         body: Bytes,
@@ -203,24 +204,24 @@ impl Peer {
         if state.pending.len() >= PENDING_MAX {
             return Err(RpcError::Busy(self.id));
         }
-        let id = state.next;
-        let request = message::encode(Kind::Request, method, id, &body).ok_or(RpcError::TooLarge(body.len()))?;
+        let id = state.next_id;
+        let request = message::encode(MessageKind::Request, method, id, &body).ok_or(RpcError::TooLarge(body.len()))?;
         if Self::broadcast(&state, &request) == 0 {
             return Err(RpcError::NotConnected(self.id));
         }
-        state.next += 1;
+        state.next_id += 1;
         let (reply, receiver) = oneshot::channel();
-        state.pending.insert(id, Pending { method, body, reply });
+        state.pending.insert(id, PendingCall { method, body, reply });
         Ok((id, receiver))
     }
 
-    /// Forgets a call whose caller no longer waits.
-    pub fn forget(&self, id: u64) {
+    /// Removes a call whose caller no longer waits.
+    pub fn cancel_call(&self, id: u64) {
         self.state().pending.remove(&id);
     }
 
-    /// A reply arrived; returns whether somebody waited for it.
-    pub fn finish(&self, id: u64, result: Result<Bytes, RpcError>) -> bool {
+    /// Delivers a reply. Returns whether a caller was waiting for it.
+    pub fn complete_call(&self, id: u64, result: Result<Bytes, RpcError>) -> bool {
         let call = self.state().pending.remove(&id);
         call.is_some_and(|call| answer(call.reply, result))
     }
@@ -228,53 +229,56 @@ impl Peer {
     /// Sends a one-way message over all connected links.
     pub fn send(&self, body: &[u8]) -> Result<(), RpcError> {
         let mut state = self.state();
-        let message = message::encode(Kind::OneWay, 0, state.next, body).ok_or(RpcError::TooLarge(body.len()))?;
-        state.next += 1;
+        let message =
+            message::encode(MessageKind::OneWay, 0, state.next_id, body).ok_or(RpcError::TooLarge(body.len()))?;
+        state.next_id += 1;
         if Self::broadcast(&state, &message) == 0 { Err(RpcError::NotConnected(self.id)) } else { Ok(()) }
     }
 
-    /// Sends the answer to a request over all connected links, and keeps it for a while.
+    /// Sends the reply to a request on all connected links, and caches it.
     pub fn reply(&self, incarnation: Incarnation, id: u64, answer: &Result<Bytes, String>) {
         let message = match answer {
-            Ok(body) => message::encode(Kind::Reply, 0, id, body),
-            Err(reason) => message::encode(Kind::Failure, 0, id, reason.as_bytes()),
+            Ok(body) => message::encode(MessageKind::Reply, 0, id, body),
+            Err(reason) => message::encode(MessageKind::Failure, 0, id, reason.as_bytes()),
         };
-        let Some(message) = message.or_else(|| message::encode(Kind::Failure, 0, id, b"the reply is too large")) else {
+        let Some(message) = message.or_else(|| message::encode(MessageKind::Failure, 0, id, b"the reply is too large"))
+        else {
             return;
         };
         let mut state = self.state();
         if state.incarnation == incarnation {
             Self::broadcast(&state, &message);
-            state.replies.keep(id, message);
+            state.replies.insert(id, message);
         }
     }
 
-    /// Notes that a message came; the id space of requests and one-way messages is one.
-    pub fn arrive(&self, incarnation: Incarnation, id: u64, again: bool) -> Arrival {
+    /// Records the arrival of a message and detects duplicates. Requests and one-way messages share
+    /// one ID space.
+    pub fn record_arrival(&self, incarnation: Incarnation, id: u64, again: bool) -> Arrival {
         let mut state = self.state();
         if state.incarnation != incarnation {
-            return Arrival::Copy;
+            return Arrival::Duplicate;
         }
-        if state.window.is_of_another_start(id) {
-            state.window = Window::default();
-            state.replies = Replies::default();
+        if state.window.is_from_another_start(id) {
+            state.window = DedupWindow::default();
+            state.replies = ReplyCache::default();
         }
-        if state.window.is_new(id) {
+        if state.window.insert(id) {
             return Arrival::New;
         }
-        match state.replies.find(id) {
+        match state.replies.get(id) {
             Some(reply) if again => Arrival::Answered(reply),
-            _ => Arrival::Copy,
+            _ => Arrival::Duplicate,
         }
     }
 
-    /// Takes a place among the requests that are worked on, up to `limit`.
-    pub fn take_place(self: &Arc<Self>, limit: usize) -> Option<Place> {
-        if self.working.fetch_add(1, Relaxed) >= limit {
-            self.working.fetch_sub(1, Relaxed);
+    /// Returns a permit to handle a request, unless `limit` requests are already in progress.
+    pub fn acquire_request_permit(self: &Arc<Self>, limit: usize) -> Option<RequestPermit> {
+        if self.requests_in_flight.fetch_add(1, Relaxed) >= limit {
+            self.requests_in_flight.fetch_sub(1, Relaxed);
             return None;
         }
-        Some(Place(Arc::clone(self)))
+        Some(RequestPermit(Arc::clone(self)))
     }
 }
 
@@ -282,11 +286,11 @@ fn answer(reply: oneshot::Sender<Result<Bytes, RpcError>>, result: Result<Bytes,
     reply.send(result).is_ok()
 }
 
-/// A request that is being worked on.
-pub(super) struct Place(Arc<Peer>);
+/// Counts as one request in progress until it is dropped.
+pub(super) struct RequestPermit(Arc<Peer>);
 
-impl Drop for Place {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
-        self.0.working.fetch_sub(1, Relaxed);
+        self.0.requests_in_flight.fetch_sub(1, Relaxed);
     }
 }

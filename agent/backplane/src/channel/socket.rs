@@ -1,4 +1,5 @@
-//! The TCP sockets: bound to the link's address, with the options that keep the latency low and dead connections short.
+//! Creates TCP sockets that are bound to a link's address and tuned for low latency and fast
+//! failure detection.
 
 use std::{io, net::SocketAddr};
 
@@ -10,7 +11,8 @@ use super::limits::{CONNECT_TIMEOUT, HANDSHAKES_MAX, STUCK_TIMEOUT};
 
 fn socket(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
-    // The link may be down, its address not there yet: bind all the same, and serve once it comes.
+    // The link may be down and its address missing. Bind anyway, so that the link is used once it
+    // is up.
     if address.is_ipv4() {
         socket.set_freebind_v4(true)?
     } else {
@@ -23,7 +25,7 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
 pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket(address)?;
     socket.set_reuse_address(true)?;
-    // The kernel answers a connection's first packet with the listener's priority.
+    // The kernel sends the SYN-ACK with the listener's priority.
     socket.set_priority(wire::PRIORITY)?;
     socket.bind(&address.into())?;
     socket.listen(HANDSHAKES_MAX as i32)?;
@@ -33,7 +35,7 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// Connects from one link's address to the peer's address on that link.
 pub(super) async fn connect(from: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket(from)?;
-    tune(&SockRef::from(&socket))?;
+    set_options(&SockRef::from(&socket))?;
     socket.bind(&SocketAddr::new(from.ip(), 0).into())?;
     let socket = TcpSocket::from_std_stream(socket.into());
     tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(to))
@@ -41,11 +43,11 @@ pub(super) async fn connect(from: SocketAddr, to: SocketAddr) -> io::Result<TcpS
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Sets the options of a connection, also of an accepted one.
-pub(super) fn tune(socket: &SockRef<'_>) -> io::Result<()> {
+/// Sets the options of an outgoing or accepted connection.
+pub(super) fn set_options(socket: &SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_priority(wire::PRIORITY)?;
-    // Bytes that nobody acknowledges end the connection soon; an idle one is probed.
+    // Unacknowledged data closes the connection quickly, and keepalives probe an idle one.
     socket.set_tcp_user_timeout(Some(STUCK_TIMEOUT))?;
     let second = std::time::Duration::from_secs(1);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(second).with_interval(second).with_retries(2))

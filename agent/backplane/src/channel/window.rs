@@ -1,79 +1,82 @@
-//! Which messages of a peer have come already, and the replies that were given: so that copies over other links do nothing.
+//! Detects duplicate messages from redundant links, and caches replies for resent requests.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::limits::{REPLIES_BYTES_MAX, REPLIES_MAX, WINDOW};
+use super::limits::{DEDUP_WINDOW, REPLIES_BYTES_MAX, REPLIES_MAX};
 
-const WORDS: usize = (WINDOW / 64) as usize;
+const WORDS: usize = (DEDUP_WINDOW / 64) as usize;
 
-/// Bits of an id that count one start's messages: enough for a million a second through twelve days, and what is lost when they
-/// overflow is that a few copies are not known as such. The bits above them are the start's own random number.
+/// The number of low bits of an ID that count the messages of one agent start. The high bits are a
+/// random number for that start.
 ///
-/// The incarnation alone does not tell starts apart: a machine that lost its disk counts from 1 again. Its questions would pass
-/// for copies of those that its former self asked, and be answered with what was true then.
-const COUNTED_BITS: u32 = 40;
+/// The counter lasts for twelve days at a million messages per second. An overflow only causes a
+/// few duplicates to go undetected.
+///
+/// The incarnation is not enough to distinguish starts, because a machine that lost its disk counts
+/// from 1 again. Its requests would be mistaken for duplicates and get stale replies.
+const COUNTER_BITS: u32 = 40;
 
-/// The first message id of a start, by a random number.
+/// Returns the first message ID of an agent start, given a random number.
 pub(super) const fn first_id(random: u64) -> u64 {
-    (random << COUNTED_BITS) + 1
+    (random << COUNTER_BITS) + 1
 }
 
-/// The newest [`WINDOW`] message ids of one incarnation of a peer. Anything older counts as seen.
+/// The newest [`DEDUP_WINDOW`] message IDs from one incarnation of a peer. Older IDs count as seen.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct DedupWindow {
     highest: u64,
     seen: [u64; WORDS],
 }
 
-impl Default for Window {
+impl Default for DedupWindow {
     fn default() -> Self {
         Self { highest: 0, seen: [0; WORDS] }
     }
 }
 
-impl Window {
-    /// Whether an id belongs to another start than those that came before.
-    pub fn is_of_another_start(&self, id: u64) -> bool {
-        id >> COUNTED_BITS != self.highest >> COUNTED_BITS
+impl DedupWindow {
+    /// Returns whether an ID belongs to a different agent start than the previous IDs.
+    pub fn is_from_another_start(&self, id: u64) -> bool {
+        id >> COUNTER_BITS != self.highest >> COUNTER_BITS
     }
 
-    /// Marks an id as seen; returns whether it was new.
-    pub fn is_new(&mut self, id: u64) -> bool {
+    /// Marks an ID as seen. Returns whether it was new.
+    pub fn insert(&mut self, id: u64) -> bool {
         if id > self.highest {
-            // Clear the bits of the ids in between: they belonged to ids one window older.
-            let skipped = (id - self.highest).min(WINDOW);
+            // Clear the bits of the skipped IDs, which still describe the previous window.
+            let skipped = (id - self.highest).min(DEDUP_WINDOW);
             for between in id - skipped + 1..=id {
-                let (word, bit) = Self::place(between);
+                let (word, bit) = Self::bit_position(between);
                 self.seen[word] &= !bit;
             }
             self.highest = id;
-        } else if self.highest - id >= WINDOW {
+        } else if self.highest - id >= DEDUP_WINDOW {
             return false;
         }
-        let (word, bit) = Self::place(id);
+        let (word, bit) = Self::bit_position(id);
         let new = self.seen[word] & bit == 0;
         self.seen[word] |= bit;
         new
     }
 
-    fn place(id: u64) -> (usize, u64) {
-        let position = id % WINDOW;
+    fn bit_position(id: u64) -> (usize, u64) {
+        let position = id % DEDUP_WINDOW;
         ((position / 64) as usize, 1 << (position % 64))
     }
 }
 
-/// The last replies that were given, encoded, by request id.
+/// The most recent encoded replies, by request ID.
 #[derive(Debug, Default)]
-pub(super) struct Replies {
+pub(super) struct ReplyCache {
     kept: VecDeque<(u64, Bytes)>,
     bytes: usize,
 }
 
-impl Replies {
-    /// Keeps a reply, within the bounds.
-    pub fn keep(&mut self, id: u64, reply: Bytes) {
+impl ReplyCache {
+    /// Caches a reply, and evicts the oldest ones to stay within the limits.
+    pub fn insert(&mut self, id: u64, reply: Bytes) {
         self.bytes += reply.len();
         self.kept.push_back((id, reply));
         while self.kept.len() > REPLIES_MAX || self.bytes > REPLIES_BYTES_MAX {
@@ -84,8 +87,7 @@ impl Replies {
         }
     }
 
-    /// The reply to a request, if it is still kept.
-    pub fn find(&self, id: u64) -> Option<Bytes> {
+    pub fn get(&self, id: u64) -> Option<Bytes> {
         self.kept.iter().rev().find(|(kept, _)| *kept == id).map(|(_, reply)| reply.clone())
     }
 }
@@ -100,47 +102,47 @@ mod tests {
 
     #[test]
     fn an_id_older_than_the_window_counts_as_seen() {
-        let mut window = Window::default();
-        assert!(window.is_new(1));
-        assert!(window.is_new(1 + WINDOW));
-        assert!(!window.is_new(1));
-        assert!(window.is_new(2));
-        assert!(!window.is_new(2));
+        let mut window = DedupWindow::default();
+        assert!(window.insert(1));
+        assert!(window.insert(1 + DEDUP_WINDOW));
+        assert!(!window.insert(1));
+        assert!(window.insert(2));
+        assert!(!window.insert(2));
     }
 
     #[test]
-    fn the_oldest_replies_go_first() {
-        let mut replies = Replies::default();
+    fn oldest_replies_are_evicted_first() {
+        let mut replies = ReplyCache::default();
         for id in 0..=REPLIES_MAX as u64 {
-            replies.keep(id, Bytes::from_static(b"x"));
+            replies.insert(id, Bytes::from_static(b"x"));
         }
-        assert_eq!(replies.find(0), None);
-        assert_eq!(replies.find(1), Some(Bytes::from_static(b"x")));
-        replies.keep(1000, Bytes::from(vec![0; REPLIES_BYTES_MAX + 1]));
-        assert_eq!(replies.find(1000), None);
+        assert_eq!(replies.get(0), None);
+        assert_eq!(replies.get(1), Some(Bytes::from_static(b"x")));
+        replies.insert(1000, Bytes::from(vec![0; REPLIES_BYTES_MAX + 1]));
+        assert_eq!(replies.get(1000), None);
         assert_eq!(replies.bytes, 0);
     }
 
     #[test]
-    fn ids_tell_starts_apart() {
-        let mut window = Window::default();
+    fn ids_distinguish_agent_starts() {
+        let mut window = DedupWindow::default();
         let (one, two) = (first_id(u64::MAX), first_id(3));
-        assert!(window.is_of_another_start(one));
-        assert!(window.is_new(one));
-        assert!(!window.is_of_another_start(one + WINDOW));
-        assert!(window.is_of_another_start(two));
+        assert!(window.is_from_another_start(one));
+        assert!(window.insert(one));
+        assert!(!window.is_from_another_start(one + DEDUP_WINDOW));
+        assert!(window.is_from_another_start(two));
     }
 
     proptest! {
         #[test]
-        fn the_window_agrees_with_a_set(ids in prop::collection::vec(1u64..3 * WINDOW, 0..400)) {
-            let mut window = Window::default();
+        fn the_window_agrees_with_a_set(ids in prop::collection::vec(1u64..3 * DEDUP_WINDOW, 0..400)) {
+            let mut window = DedupWindow::default();
             let mut seen = BTreeSet::new();
             let mut highest = 0;
             for id in ids {
                 highest = highest.max(id);
-                let expected = highest - id < WINDOW && !seen.contains(&id);
-                prop_assert_eq!(window.is_new(id), expected);
+                let expected = highest - id < DEDUP_WINDOW && !seen.contains(&id);
+                prop_assert_eq!(window.insert(id), expected);
                 seen.insert(id);
             }
         }

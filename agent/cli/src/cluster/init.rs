@@ -1,5 +1,7 @@
-//! `baton cluster init`: the first machine of a new cluster. It writes key and configuration where there are none, and lets the others
-//! fetch both by a token.
+//! `baton cluster init`: sets up the first member of a new cluster.
+//!
+//! The command creates the key and the configuration if they do not exist, and distributes both to
+//! the members that present the join token.
 
 use std::{
     io::{self, Write as _},
@@ -11,19 +13,19 @@ use std::{
 
 use super::{
     super::{
-        exit::{Exit, Failure},
+        exit::{CliError, Exit},
         fence,
-        restart::time,
+        reload::parse_duration,
     },
-    place::{self, Texts},
+    local_files::{self, ClusterFiles},
 };
 use baton_cluster::ids::Nanos;
-use baton_config::{self as config, ClusterKey, Config, duration, with_own};
+use baton_config::{self as config, ClusterKey, Config, duration, with_local_section};
 use baton_joining::{
     draft::{Draft, Fence, Machine, Vip},
-    files::{self, Undisturbed},
-    host::{self, Host, News},
+    files::{self, SignalGuard},
     invitees::Invitees,
+    server::{self, JoinEvent, JoinServer},
     token::{ADDRESSES_MAX, Token},
 };
 
@@ -55,7 +57,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PORT")]
     cluster_port: Option<u16>,
     #[command(flatten)]
-    own: place::Own,
+    own: local_files::LocalArgs,
     /// Invite only this member, because the others have already joined (repeatable)
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
@@ -66,19 +68,19 @@ pub(crate) struct Args {
     #[arg(long)]
     port: Option<u16>,
     /// How long the token is valid
-    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = time)]
+    #[arg(long, visible_alias = "within", value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
     timeout: Nanos,
 }
 
 impl Args {
-    /// Whether an option says what the configuration is to be.
-    fn describe(&self) -> bool {
-        let Self { nodes, arbiters, vips, fences, name, profile, cluster_port, own, .. } = self;
+    /// Returns whether any option that defines the configuration was given.
+    fn describes_cluster(&self) -> bool {
+        let Self { nodes, arbiters, vips, fences, name, profile, cluster_port, own: local_member, .. } = self;
         !(nodes.is_empty() && arbiters.is_empty() && vips.is_empty() && fences.is_empty())
             || name.is_some()
             || profile.is_some()
             || cluster_port.is_some()
-            || own.given()
+            || local_member.is_given()
     }
 
     fn draft(&self) -> Draft {
@@ -94,100 +96,103 @@ impl Args {
     }
 }
 
-/// What this machine invites to.
+/// The cluster that other machines are invited to join.
 struct Invitation {
     me: String,
     port: u16,
     key: ClusterKey,
     invitees: Invitees,
-    /// The configuration, unless other machines have still to say what belongs there.
+    /// The draft of a new configuration, which joining members complete with their interfaces.
+    /// `None` if an existing file is distributed.
     draft: Option<Draft>,
 }
 
-/// Invites, and waits until all machines have joined.
-pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, Failure> {
-    let mut invitation = if absent(file) { drafted(args, file)? } else { existing(args, file)? };
-    if let Some(unknown) = args.only.iter().find(|only| !invitation.invitees.waits_for().contains(only)) {
-        let free = invitation.invitees.waits_for().join(", ");
-        return Err(Failure::Wrong(format!(
-            "invalid `--only {unknown}`; the other members in the configuration are: {free}"
+/// Prints the join token and waits until all members have joined.
+pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
+    let mut invitation =
+        if is_missing(file) { invite_with_new_config(args, file)? } else { invite_with_existing_config(args, file)? };
+    if let Some(unknown) = args.only.iter().find(|only| !invitation.invitees.pending().contains(only)) {
+        let pending = invitation.invitees.pending().join(", ");
+        return Err(CliError::Usage(format!(
+            "invalid `--only {unknown}`; the other members in the configuration are: {pending}"
         )));
     }
     if !args.only.is_empty() {
-        invitation.invitees.keep(&args.only);
+        invitation.invitees.invite_only(&args.only);
     }
-    let until = Instant::now() + Duration::from_nanos(args.timeout);
-    let (host, news) = open(args, &invitation, until)?;
+    let deadline = Instant::now() + Duration::from_nanos(args.timeout);
+    let (host, events) = start_server(args, &invitation, deadline)?;
     let mut offered = false;
     loop {
-        if !offered && let Some(invitees) = host.complete() {
-            let texts = texts(&invitation, &invitees, &args.own.settings, file)?;
+        if !offered && let Some(invitees) = host.finalize_invitees() {
+            let texts = files_to_distribute(&invitation, &invitees, &args.own.settings, file)?;
             if invitation.draft.is_some() {
-                place::write(file, &texts, false)?;
+                local_files::write(file, &texts, false)?;
             }
             host.offer(texts.key, texts.configuration);
             offered = true;
             if invitation.draft.is_some() {
-                place::examine(file)?;
+                local_files::report_problems(file)?;
             }
         }
-        let waits = host.invitees().waits_for();
+        let waits = host.invitees().pending();
         if waits.is_empty() {
             break;
         }
-        let left = until.saturating_duration_since(Instant::now());
-        // However much there is to tell, the time ends.
-        if left.is_zero() {
-            return Err(late(args, offered, &waits));
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        // The deadline must also be enforced while events keep arriving.
+        if remaining.is_zero() {
+            return Err(timeout_error(args, offered, &waits));
         }
-        if let Ok(news) = news.recv_timeout(left) {
-            tell(&news)?;
+        if let Ok(events) = events.recv_timeout(remaining) {
+            print_event(&events)?;
         }
     }
-    news.try_iter().try_for_each(|news| tell(&news))?;
-    fence::try_those_of_others(file)?;
+    events.try_iter().try_for_each(|events| print_event(&events))?;
+    fence::test_peer_devices(file)?;
     writeln!(
         io::stdout().lock(),
         "All members have joined. Next, run this on every member, including this one: {}",
-        place::start(file)
+        local_files::start_command(file)
     )?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Whether there is no such file. One that cannot be looked at is there: reading it says why.
-fn absent(file: &Path) -> bool {
+/// Returns whether a file does not exist. Other errors return `false`, so that reading the file
+/// reports them.
+fn is_missing(file: &Path) -> bool {
     std::fs::symlink_metadata(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-/// The configuration is there: it is handed out as it stands.
-fn existing(args: &Args, file: &Path) -> Result<Invitation, Failure> {
+/// Prepares to distribute the existing configuration unchanged.
+fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, CliError> {
     let text = config::read(file)?;
-    // A file with mistakes gets no key.
+    // Validate first, so that no key is generated for an invalid file.
     let key = ClusterKey::random()?;
-    let trial = config::check_text(file, &text, None, &key)?.config;
-    if args.describe() && !wrote(args, &trial, &text) {
-        return Err(Failure::Wrong(format!(
+    let candidate = config::check_text(file, &text, None, &key)?.config;
+    if args.describes_cluster() && !matches_existing_config(args, &candidate, &text) {
+        return Err(CliError::Usage(format!(
             "{} already exists and was not changed. Run `baton cluster init` without the options that describe \
              the cluster to use this file, or move the file away",
             file.display()
         )));
     }
-    if let Some(key_file) = config::key_file_of(file, &text).filter(|key_file| absent(key_file)) {
+    if let Some(key_file) = config::key_file_of(file, &text).filter(|key_file| is_missing(key_file)) {
         if !args.only.is_empty() {
-            return Err(Failure::Wrong(format!(
+            return Err(CliError::Usage(format!(
                 "{} does not exist; copy it from a member that has already joined",
                 key_file.display()
             )));
         }
-        let undisturbed = Undisturbed::begin();
-        files::place(&key_file, key.to_text().as_bytes(), 0o600, false)?;
+        let undisturbed = SignalGuard::ignore_termination();
+        files::install(&key_file, key.to_text().as_bytes(), 0o600, false)?;
         drop(undisturbed);
         writeln!(io::stdout().lock(), "generated the cluster key {}", key_file.display())?;
     }
     let config = config::load(file, None)?.config;
-    place::examine(file)?;
-    let mut invitees = Invitees::of(&config.shared);
-    invitees.hold(&config.this.name);
+    local_files::report_problems(file)?;
+    let mut invitees = Invitees::from_config(&config.shared);
+    invitees.exclude(&config.this.name);
     Ok(Invitation {
         me: config.this.name.to_string(),
         port: config.shared.port,
@@ -197,36 +202,36 @@ fn existing(args: &Args, file: &Path) -> Result<Invitation, Failure> {
     })
 }
 
-/// Whether the same command wrote this file: then it goes on.
-fn wrote(args: &Args, config: &Config, text: &str) -> bool {
+/// Returns whether the same options produced the existing file. If so, the command resumes.
+fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
     let draft = args.draft();
     let me = args.own.machine.as_deref().unwrap_or(&config.this.name);
     let mut invitees = draft.invitees();
     for invitee in &mut invitees {
         if invitee.name == me && !args.own.front.is_empty() {
-            invitee.front.clone_from(&args.own.front);
-        } else if invitee.front.is_empty()
+            invitee.interfaces.clone_from(&args.own.front);
+        } else if invitee.interfaces.is_empty()
             && let Some(voter) = config.shared.voter_named(&invitee.name)
         {
-            invitee.front.clone_from(&voter.front);
+            invitee.interfaces.clone_from(&voter.interfaces);
         }
     }
-    with_own(&draft.text(me, &invitees), me, &args.own.settings) == text
+    with_local_section(&draft.text(me, &invitees), me, &args.own.settings) == text
 }
 
-/// There is none: the options say what it is to be.
-fn drafted(args: &Args, file: &Path) -> Result<Invitation, Failure> {
+/// Prepares to distribute a new configuration that is built from the options.
+fn invite_with_new_config(args: &Args, file: &Path) -> Result<Invitation, CliError> {
     let draft = args.draft();
     if draft.nodes.is_empty() {
-        return Err(Failure::Wrong(format!(
+        return Err(CliError::Usage(format!(
             "{} does not exist. Create it (see config/lb-pair.toml for an example), or describe the cluster \
              with options:\n  baton cluster init --node lb1=10.0.0.1 --node lb2=10.0.0.2 --arbiter \
              arb=10.0.0.3 --vip web=192.0.2.10/24",
             file.display()
         )));
     }
-    if draft.is_pair() && draft.fences.is_empty() {
-        return Err(Failure::Wrong(
+    if draft.is_two_node() && draft.fences.is_empty() {
+        return Err(CliError::Usage(
             "two nodes cannot distinguish a failed peer from a failed link. Either add an arbiter, which can \
              be any Linux machine, even a small cloud VM:\n  --arbiter arb=10.0.0.3\nor configure fencing for \
              both nodes (see docs/how-to/two-node-cluster.md):\n  --fence \
@@ -235,98 +240,109 @@ fn drafted(args: &Args, file: &Path) -> Result<Invitation, Failure> {
         ));
     }
     let key_file = file.with_file_name("cluster.key");
-    let key = if absent(&key_file) { ClusterKey::random()? } else { ClusterKey::read(&key_file)? };
+    let key = if is_missing(&key_file) { ClusterKey::random()? } else { ClusterKey::read(&key_file)? };
     let mut invitees =
-        Invitees::open(draft.invitees(), draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect());
-    // Mistakes first, before anybody is asked for anything: of the fronts only those that were given can be wrong.
+        Invitees::for_new_config(draft.invitees(), draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect());
+    // Validate before inviting other members. At this point, only the interfaces that were given as
+    // options can be checked.
     let first = draft.nodes.first().map_or("", |node| &node.name);
-    let trial = with_own(&draft.text(first, invitees.all()), first, &args.own.settings);
-    let config = config::check_text(file, &trial, None, &key)?.config;
-    let me = invitees.take(&args.own.hello(file)?).map_err(|refusal| Failure::Wrong(refusal.to_string()))?;
-    invitees.hold(&me);
+    let candidate = with_local_section(&draft.text(first, invitees.all()), first, &args.own.settings);
+    let config = config::check_text(file, &candidate, None, &key)?.config;
+    let me = invitees.claim(&args.own.hello(file)?).map_err(|refusal| CliError::Usage(refusal.to_string()))?;
+    invitees.exclude(&me);
     Ok(Invitation { me, port: config.shared.port, key, invitees, draft: Some(draft) })
 }
 
-/// Key and configuration as they are handed out: the other machines put their own part into it.
-fn texts(
+/// Returns the key and the configuration to distribute. Each joining member replaces the `[this]`
+/// section with its own.
+fn files_to_distribute(
     invitation: &Invitation,
     invitees: &Invitees,
     settings: &[(String, String)],
     file: &Path,
-) -> Result<Texts, Failure> {
+) -> Result<ClusterFiles, CliError> {
     let configuration = match &invitation.draft {
-        Some(draft) => with_own(&draft.text(&invitation.me, invitees.all()), &invitation.me, settings),
+        Some(draft) => with_local_section(&draft.text(&invitation.me, invitees.all()), &invitation.me, settings),
         None => config::read(file)?,
     };
-    place::checked(file, configuration, &invitation.me, &invitation.key.to_text())
+    local_files::validate(file, configuration, &invitation.me, &invitation.key.to_text())
 }
 
-/// Opens the door, and says what to type elsewhere.
-fn open(args: &Args, invitation: &Invitation, until: Instant) -> Result<(Arc<Host>, mpsc::Receiver<News>), Failure> {
-    let own = invitation.invitees.all().iter().find(|invitee| invitee.name == invitation.me);
-    let addresses =
-        if args.listen.is_empty() { own.map(|invitee| invitee.backplane.clone()) } else { Some(args.listen.clone()) };
+/// Starts listening for joining members and prints the command to run on them.
+fn start_server(
+    args: &Args,
+    invitation: &Invitation,
+    deadline: Instant,
+) -> Result<(Arc<JoinServer>, mpsc::Receiver<JoinEvent>), CliError> {
+    let local_member = invitation.invitees.all().iter().find(|invitee| invitee.name == invitation.me);
+    let addresses = if args.listen.is_empty() {
+        local_member.map(|invitee| invitee.backplane.clone())
+    } else {
+        Some(args.listen.clone())
+    };
     let mut addresses = addresses.unwrap_or_default();
     addresses.truncate(ADDRESSES_MAX);
     let port = args.port.unwrap_or_else(|| invitation.port.checked_add(1).unwrap_or(invitation.port - 1));
-    let (listeners, failed) = host::bind(&addresses, port);
+    let (listeners, failed) = server::bind(&addresses, port);
     for (address, error) in &failed {
         eprintln!("baton: cannot listen on {address}: {error}");
     }
     let bound: Vec<_> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
     let Some(first) = bound.first() else {
-        return Err(Failure::Undone(
+        return Err(CliError::Failed(
             "cannot listen for joining members on any address; bring up the backplane interface, or choose \
              another address with `--listen` or another port with `--port`"
                 .to_owned(),
         ));
     };
     let token =
-        Token::new(bound.iter().map(|address| address.ip()).collect(), first.port()).map_err(Failure::Undone)?;
-    let (sender, news) = mpsc::channel();
-    let host = Host::open(listeners, token.psk(), invitation.invitees.clone(), until, sender)?;
+        Token::new(bound.iter().map(|address| address.ip()).collect(), first.port()).map_err(CliError::Failed)?;
+    let (sender, events) = mpsc::channel();
+    let host = JoinServer::start(listeners, token.psk(), invitation.invitees.clone(), deadline, sender)?;
     writeln!(
         io::stdout().lock(),
         "This machine is {}. Run this command as root on the other members ({}) within {}:\n\n  baton cluster \
          join {token}\n",
         invitation.me,
-        invitation.invitees.waits_for().join(", "),
-        shown(args.timeout)
+        invitation.invitees.pending().join(", "),
+        format_timeout(args.timeout)
     )?;
-    Ok((host, news))
+    Ok((host, events))
 }
 
-fn tell(news: &News) -> io::Result<()> {
+fn print_event(events: &JoinEvent) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    match news {
-        News::Came(name, from) => writeln!(out, "{name} connected from {from}"),
-        News::Joined(name, from) => writeln!(out, "{name} has joined from {from}"),
-        // What another machine says may hold anything.
-        News::Failed(from, why) => writeln!(out, "{from} did not join: {}", why.replace(char::is_control, " ")),
-        News::Stranger(from, total) => {
+    match events {
+        JoinEvent::Connected(name, from) => writeln!(out, "{name} connected from {from}"),
+        JoinEvent::Joined(name, from) => writeln!(out, "{name} has joined from {from}"),
+        // The reason is untrusted text from another machine.
+        JoinEvent::Failed(from, reason) => {
+            writeln!(out, "{from} did not join: {}", reason.replace(char::is_control, " "))
+        }
+        JoinEvent::Unauthenticated(from, total) => {
             writeln!(out, "rejected a connection from {from} without a valid token ({total} so far)")
         }
     }
 }
 
-/// As people say it.
-fn shown(within: Nanos) -> String {
+/// Formats a timeout, in minutes where possible.
+fn format_timeout(timeout: Nanos) -> String {
     const MINUTE: Nanos = 60_000_000_000;
-    match within / MINUTE {
-        minutes if minutes > 1 && within.is_multiple_of(MINUTE) => format!("{minutes} minutes"),
-        _ => duration::show(within),
+    match timeout / MINUTE {
+        minutes if minutes > 1 && timeout.is_multiple_of(MINUTE) => format!("{minutes} minutes"),
+        _ => duration::show(timeout),
     }
 }
 
-fn late(args: &Args, offered: bool, waits: &[String]) -> Failure {
-    let (missing, within) = (waits.join(", "), shown(args.timeout));
+fn timeout_error(args: &Args, offered: bool, pending: &[String]) -> CliError {
+    let (missing, timeout) = (pending.join(", "), format_timeout(args.timeout));
     let next = if offered {
-        let only: Vec<String> = waits.iter().map(|name| format!(" --only {name}")).collect();
+        let only: Vec<String> = pending.iter().map(|name| format!(" --only {name}")).collect();
         format!("the other members remain joined. Run `baton cluster init{}` to create a new token", only.concat())
     } else {
         "nothing was written. Run the same command again, or specify the interfaces with `--node \
          NAME=ADDRESS,interface=INTERFACE`"
             .to_owned()
     };
-    Failure::Late(format!("{missing} did not join within {within}; {next}"))
+    CliError::Timeout(format!("{missing} did not join within {timeout}; {next}"))
 }

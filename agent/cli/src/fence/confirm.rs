@@ -1,11 +1,12 @@
-//! `baton fence confirm`: an operator's word that a machine does not write to the storage of the groups that it had.
+//! `baton fence confirm`: an operator confirms that a node no longer writes to the storage of its
+//! former groups.
 
 use std::io::{self, Write as _};
 
 use super::devices::unknown_node;
 use crate::{
-    client::{Client, LOGGED_WITHIN, NOT_APPLIED},
-    exit::{Exit, Failure},
+    client::{APPLY_TIMEOUT, Client, NOT_APPLIED},
+    exit::{CliError, Exit},
 };
 use baton_api::{protocol::Request, status::StatusReport};
 
@@ -22,22 +23,22 @@ pub(super) struct Args {
     forget: bool,
 }
 
-/// Gives the order for each group that waits, and waits until it is in the log.
-pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
+/// Confirms the fence for each waiting group, and waits until the confirmations are applied.
+pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let Args { node, group, forget } = args;
     let status = client.status()?;
     if status.pair.as_ref().is_some_and(|pair| pair.other == *node) {
-        return go_alone(node, *forget, client);
+        return continue_without_peer(node, *forget, client);
     }
     if *forget {
         eprintln!("baton: warning: --forget has no effect; it only applies to the peer in a two-node cluster");
     }
-    let waits = |s: &StatusReport, group: &str| {
+    let is_waiting = |s: &StatusReport, group: &str| {
         s.groups.iter().any(|g| g.name == group && g.fence.as_ref().is_some_and(|f| f.node == *node))
     };
     let groups: Vec<String> = match group {
         Some(group) => vec![group.clone()],
-        None => status.groups.iter().map(|g| g.name.clone()).filter(|name| waits(&status, name)).collect(),
+        None => status.groups.iter().map(|g| g.name.clone()).filter(|name| is_waiting(&status, name)).collect(),
     };
     let mut out = io::stdout().lock();
     if groups.is_empty() {
@@ -48,29 +49,30 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, Failure> {
         writeln!(out, "no group is waiting for {node} to be fenced; nothing to do")?;
     }
     if !groups.is_empty() && !status.fence_devices.is_empty() {
-        // An agent of an earlier version does not know this request, and must still take the confirmation.
-        if let Err(error) = client.order(&Request::KeepOff { node: node.clone() }) {
+        // Older agents do not support this request, and must still receive the confirmation.
+        if let Err(error) = client.execute(&Request::KeepOff { node: node.clone() }) {
             eprintln!("baton: warning: {node} may be powered on again automatically: {error}");
         }
     }
     for group in groups {
-        client.order(&Request::Off { group: group.clone(), node: node.clone() })?;
-        client.wait(LOGGED_WITHIN, NOT_APPLIED, |s| !waits(s, &group))?;
-        let state = if waits(&status, &group) { "is no longer" } else { "was not" };
+        client.execute(&Request::ConfirmOwnerOff { group: group.clone(), node: node.clone() })?;
+        client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| !is_waiting(s, &group))?;
+        let state = if is_waiting(&status, &group) { "is no longer" } else { "was not" };
         writeln!(out, "{group} {state} waiting for {node} to be fenced")?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Of two machines this one goes on alone for an operator's word.
-fn go_alone(node: &str, forget: bool, mut client: Client) -> Result<Exit, Failure> {
-    // The agent waits a few seconds for the last signs of life to end, and has its own timeouts.
-    client.be_patient()?;
-    client.order(&Request::Vouch { node: node.to_owned(), forget })?;
+/// Confirms that the peer in a two-node cluster is off, so that this node continues without it.
+fn continue_without_peer(node: &str, forget: bool, mut client: Client) -> Result<Exit, CliError> {
+    // The agent first waits a few seconds for the peer's last heartbeats to age, and has its own
+    // timeouts.
+    client.disable_read_timeout()?;
+    client.execute(&Request::ConfirmPeerOff { node: node.to_owned(), forget })?;
     let alone = |s: &StatusReport| {
         s.pair.as_ref().is_some_and(|pair| pair.alone.as_deref() == Some(&*s.node) && pair.blocked_by.is_none())
     };
-    let status = client.wait(LOGGED_WITHIN, "this node is still waiting for its peer", alone)?;
+    let status = client.wait(APPLY_TIMEOUT, "this node is still waiting for its peer", alone)?;
     writeln!(io::stdout().lock(), "{} continues without {node}", status.node)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -1,4 +1,4 @@
-//! `baton fence list`, `status` and `test`: they change nothing.
+//! The read-only commands `baton fence list`, `status` and `test`.
 
 use std::{
     future::Future,
@@ -12,19 +12,19 @@ use serde_json::json;
 
 use crate::{
     client::Client,
-    exit::{Exit, Failure, colour},
+    exit::{CliError, Exit, stderr_has_color},
     terminal,
 };
 use baton_api::status::FenceDeviceStatus;
 use baton_config::{self as config, CONFIG_FILE, Config, FenceDevice, Voter};
 use baton_resources::fencing::device::{Devices, Heartbeat, Heartbeats};
-use baton_telemetry::wall;
+use baton_telemetry::timestamp;
 
 const NO_DEVICES: &str = "no fence devices are configured (see [[fence_device]])";
 
 /// Arguments of `baton fence list`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Listed {
+pub(super) struct ListArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -32,7 +32,7 @@ pub(super) struct Listed {
 
 /// Arguments of `baton fence status`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Asked {
+pub(super) struct StatusArgs {
     /// Nodes to query [default: all nodes that have a fence device]
     nodes: Vec<String>,
     /// Print JSON
@@ -42,7 +42,7 @@ pub(super) struct Asked {
 
 /// Arguments of `baton fence test`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Tested {
+pub(super) struct TestArgs {
     /// Devices to test [default: all]
     devices: Vec<String>,
     /// Print JSON
@@ -50,20 +50,20 @@ pub(super) struct Tested {
     json: bool,
 }
 
-impl Tested {
-    /// These devices, told in words.
-    pub(super) const fn these(devices: Vec<String>) -> Self {
+impl TestArgs {
+    /// Returns the arguments that test these devices with text output.
+    pub(super) const fn for_devices(devices: Vec<String>) -> Self {
         Self { devices, json: false }
     }
 }
 
-/// The configuration of this machine; its warnings are the agent's business.
-pub(super) fn load(file: Option<&Path>) -> Result<Config, Failure> {
+/// Loads the configuration. Warnings are ignored, because the agent logs them.
+pub(super) fn load(file: Option<&Path>) -> Result<Config, CliError> {
     Ok(config::load(file.unwrap_or(Path::new(CONFIG_FILE)), None)?.config)
 }
 
-/// The node with a name.
-pub(super) fn node<'c>(config: &'c Config, name: &str) -> Result<&'c Voter, Failure> {
+/// Finds a member by name.
+pub(super) fn node<'c>(config: &'c Config, name: &str) -> Result<&'c Voter, CliError> {
     config.shared.voter_named(name).ok_or_else(|| {
         let names: Vec<&str> = config.shared.voters.values().map(|v| &*v.name).collect();
         unknown_node(name, &names)
@@ -71,81 +71,81 @@ pub(super) fn node<'c>(config: &'c Config, name: &str) -> Result<&'c Voter, Fail
 }
 
 /// The error for a name that is not one of `members`.
-pub(super) fn unknown_node(name: &str, members: &[&str]) -> Failure {
+pub(super) fn unknown_node(name: &str, members: &[&str]) -> CliError {
     let hint = config::did_you_mean(name, members.iter().copied());
-    Failure::Wrong(format!("unknown node \"{name}\"{hint}; the members are: {}", members.join(", ")))
+    CliError::Usage(format!("unknown node \"{name}\"{hint}; the members are: {}", members.join(", ")))
 }
 
-/// Waits for what the devices do.
-pub(super) fn wait<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
+/// Runs a device operation on a temporary runtime.
+pub(super) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, CliError> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work))
 }
 
-/// Shows the devices of the configuration, with what the agent knows of them, if one runs.
+/// Lists the configured devices, with the agent's last test results if an agent is running.
 pub(super) fn list(
-    args: &Listed,
+    args: &ListArgs,
     file: Option<&Path>,
-    connect: impl FnOnce() -> Result<Client, Failure>,
-) -> Result<Exit, Failure> {
+    connect: impl FnOnce() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
     let config = load(file)?;
     let known = connect().and_then(|mut client| Ok(client.status()?.fence_devices)).unwrap_or_default();
     let device = |device: &FenceDevice| {
-        let tried = known.iter().find(|known| known.name == device.name);
-        let (tried_at, error) = tried.map_or((None, None), |tried| (tried.tried_at, tried.error.clone()));
-        FenceDeviceStatus { tried_at, error, ..FenceDeviceStatus::untried(device, &config.shared) }
+        let tested = known.iter().find(|known| known.name == device.name);
+        let (tried_at, error) = tested.map_or((None, None), |tested| (tested.tried_at, tested.error.clone()));
+        FenceDeviceStatus { tried_at, error, ..FenceDeviceStatus::untested(device, &config.shared) }
     };
     let devices: Vec<FenceDeviceStatus> = config.shared.fence_devices.iter().map(device).collect();
     let mut out = io::stdout().lock();
     if args.json {
         writeln!(out, "{:#}", json!(devices))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     if devices.is_empty() {
         writeln!(out, "{NO_DEVICES}")?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let mut table: Table = terminal::table();
     table.set_header(["DEVICE", "AGENT", "LEVEL", "NODES", "LAST TESTED", "STATE"]);
     for device in devices {
-        let tried = device.tried_at.map_or_else(|| "not yet".to_owned(), wall::minute);
+        let tested = device.tried_at.map_or_else(|| "not yet".to_owned(), timestamp::format_minute);
         let state = device.error.unwrap_or_else(|| if device.tried_at.is_some() { "usable" } else { "" }.to_owned());
-        table.add_row([device.name, device.agent, device.level.to_string(), device.nodes.join(", "), tried, state]);
+        table.add_row([device.name, device.agent, device.level.to_string(), device.nodes.join(", "), tested, state]);
     }
     writeln!(out, "{}", table.trim_fmt())?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Asks whether nodes have power. The exit code is 1 if that cannot be told of all of them.
-pub(super) fn status(args: &Asked, file: Option<&Path>) -> Result<Exit, Failure> {
+/// Queries the power state of nodes. The exit code is 1 if any state is unknown.
+pub(super) fn status(args: &StatusArgs, file: Option<&Path>) -> Result<Exit, CliError> {
     let config = load(file)?;
     let devices = Devices::new(&config);
     let nodes: Vec<&Voter> = if args.nodes.is_empty() {
-        config.shared.voters.values().filter(|voter| devices.has(voter.id)).collect()
+        config.shared.voters.values().filter(|voter| devices.has_device_for(voter.id)).collect()
     } else {
         args.nodes.iter().map(|name| node(&config, name)).collect::<Result<_, _>>()?
     };
     if nodes.is_empty() {
         eprintln!("baton: {NO_DEVICES}");
     }
-    let answers = wait(async {
-        let mut answers = Vec::new();
+    let results = block_on(async {
+        let mut results = Vec::new();
         for node in nodes {
-            answers.push((node.name.to_string(), devices.status(node.id).await));
+            results.push((node.name.to_string(), devices.status(node.id).await));
         }
-        answers
+        results
     })?;
-    let is_known = answers.iter().all(|(_, answer)| answer.is_ok());
+    let is_known = results.iter().all(|(_, result)| result.is_ok());
     let mut out = io::stdout().lock();
-    let answers = answers.iter().map(|(node, answer)| match answer {
-        Ok(power) => (node, Some(power.word()), None),
+    let results = results.iter().map(|(node, result)| match result {
+        Ok(power) => (node, Some(power.as_str()), None),
         Err(error) => (node, None, Some(error.to_string())),
     });
     if args.json {
-        let answers: Vec<_> =
-            answers.map(|(node, power, error)| json!({ "node": node, "power": power, "error": error })).collect();
-        writeln!(out, "{:#}", json!(answers))?;
+        let results: Vec<_> =
+            results.map(|(node, power, error)| json!({ "node": node, "power": power, "error": error })).collect();
+        writeln!(out, "{:#}", json!(results))?;
     } else {
-        for (node, power, error) in answers {
+        for (node, power, error) in results {
             match (power, error) {
                 (Some(power), _) => writeln!(out, "{node} is {power}")?,
                 (None, error) => {
@@ -154,42 +154,42 @@ pub(super) fn status(args: &Asked, file: Option<&Path>) -> Result<Exit, Failure>
             }
         }
     }
-    Ok(if is_known { Exit::Done } else { Exit::Error })
+    Ok(if is_known { Exit::Success } else { Exit::Error })
 }
 
-/// Tries devices. The exit code is 1 if one cannot be used.
-pub(super) fn test(args: &Tested, file: Option<&Path>, agent: Option<Client>) -> Result<Exit, Failure> {
+/// Tests devices. The exit code is 1 if any of them is unusable.
+pub(super) fn test(args: &TestArgs, file: Option<&Path>, agent: Option<Client>) -> Result<Exit, CliError> {
     let config = load(file)?;
     let names: Vec<&str> = config.shared.fence_devices.iter().map(|device| device.name.as_str()).collect();
     if let Some(unknown) = args.devices.iter().find(|device| !names.contains(&device.as_str())) {
         let hint = config::did_you_mean(unknown, names.iter().copied());
-        let there_are = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        return Err(Failure::Wrong(format!("unknown fence device \"{unknown}\"{hint}; the devices are: {there_are}")));
+        let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        return Err(CliError::Usage(format!("unknown fence device \"{unknown}\"{hint}; the devices are: {available}")));
     }
     if names.is_empty() {
         eprintln!("baton: {NO_DEVICES}");
     }
     let devices = Devices::new(&config).checked_against(heartbeats(agent));
     let wanted = |name: &&str| args.devices.is_empty() || args.devices.iter().any(|device| device == name);
-    let (mut is_well, mut answers) = (true, Vec::new());
+    let (mut all_usable, mut results) = (true, Vec::new());
     for name in names.into_iter().filter(wanted) {
-        let answer = wait(devices.test(name))?;
-        is_well &= answer.is_ok();
-        match &answer {
+        let result = block_on(devices.test(name))?;
+        all_usable &= result.is_ok();
+        match &result {
             _ if args.json => {}
             Ok(nodes) => {
                 let nodes: Vec<String> =
-                    nodes.iter().map(|(node, power)| format!("{node} is {}", power.word())).collect();
+                    nodes.iter().map(|(node, power)| format!("{node} is {}", power.as_str())).collect();
                 writeln!(io::stdout().lock(), "{name} is usable: {}", nodes.join(", "))?;
             }
             Err(failure) => eprintln!("baton: {failure}"),
         }
-        answers.push(json!({ "device": name, "usable": answer.is_ok(), "error": answer.err().map(|e| e.to_string()) }));
+        results.push(json!({ "device": name, "usable": result.is_ok(), "error": result.err().map(|e| e.to_string()) }));
     }
     if args.json {
-        writeln!(io::stdout().lock(), "{:#}", json!(answers))?;
+        writeln!(io::stdout().lock(), "{:#}", json!(results))?;
     }
-    Ok(if is_well { Exit::Done } else { Exit::Error })
+    Ok(if all_usable { Exit::Success } else { Exit::Error })
 }
 
 /// Reads heartbeats from the status of the local agent, if one runs.
@@ -203,18 +203,18 @@ pub(super) fn heartbeats(agent: Option<Client>) -> Heartbeats {
     })
 }
 
-/// Whether somebody sits there who can be asked.
-pub(super) fn is_asked() -> bool {
+/// Returns whether the command runs in a terminal, so that it can prompt the operator.
+pub(super) fn is_interactive() -> bool {
     use std::io::IsTerminal as _;
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Asks a question, and whether the answer is yes.
-pub(super) fn confirms(question: &str) -> Result<bool, Failure> {
-    let (bold, end) = if colour() { ("\u{1b}[1m", "\u{1b}[0m") } else { ("", "") };
+/// Prompts the operator and returns whether the response is yes.
+pub(super) fn confirm(question: &str) -> Result<bool, CliError> {
+    let (bold, end) = if stderr_has_color() { ("\u{1b}[1m", "\u{1b}[0m") } else { ("", "") };
     eprint!("{bold}{question}{end} [y/N] ");
     io::stderr().flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+    let mut result = String::new();
+    io::stdin().read_line(&mut result)?;
+    Ok(matches!(result.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }

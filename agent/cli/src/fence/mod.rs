@@ -1,6 +1,7 @@
-//! `baton fence`: what switches nodes off, and an operator's word where nothing can.
+//! `baton fence`: operates fence devices and confirms manual fencing.
 //!
-//! The devices are called from here, and not by the agent: so they can be tried before it runs, and used while it hangs.
+//! The command calls the devices directly, so they can be tested before the agent runs and used
+//! while it is hung.
 
 mod confirm;
 mod devices;
@@ -11,40 +12,40 @@ use std::path::Path;
 use super::{
     client::Client,
     events,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
 };
 
 /// Arguments of `baton fence`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum Action {
     /// List the fence devices, their nodes and the result of the last local test
-    List(devices::Listed),
+    List(devices::ListArgs),
     /// Query the power state of nodes
     ///
     /// Does not change the power state. Exits with code 1 if a device cannot report it.
-    Status(devices::Asked),
+    Status(devices::StatusArgs),
     /// Test fence devices without changing any power state
     ///
     /// Runs the same test that the agent runs periodically. Exits with code 1 if a device is unusable.
-    Test(devices::Tested),
+    Test(devices::TestArgs),
     /// Power a node off and verify the result
     ///
     /// The node stays off until you power it on. Without `--force`, the command is refused (exit code 3) if the
     /// node owns groups, if it is this machine, or if the local agent is unreachable.
-    Off(power::Change),
+    Off(power::PowerArgs),
     /// Power a node on
-    On(power::Change),
+    On(power::PowerArgs),
     /// Power a node off and on again
     ///
     /// Without `--force`, the command is refused (exit code 3) if the node owns groups, if it is this machine, or
     /// if the local agent is unreachable.
-    Reboot(power::Change),
+    Reboot(power::PowerArgs),
     /// Show fencing operations and the failovers that waited for one
     History {
         /// Print one JSON object per line
@@ -60,32 +61,31 @@ enum Verb {
     Confirm(confirm::Args),
 }
 
-/// Carries the verb out.
 pub(super) fn run(
     args: &Args,
     file: Option<&Path>,
-    connect: impl FnOnce() -> Result<Client, Failure>,
-) -> Result<Exit, Failure> {
+    connect: impl FnOnce() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
     match &args.verb {
-        Verb::List(args) => devices::list(args, file, connect),
-        Verb::Status(args) => devices::status(args, file),
-        Verb::Test(args) => devices::test(args, file, connect().ok()),
-        Verb::Off(args) => power::run(args, power::Verb::Off, file, connect),
-        Verb::On(args) => power::run(args, power::Verb::On, file, connect),
-        Verb::Reboot(args) => power::run(args, power::Verb::Reboot, file, connect),
-        Verb::History { json } => events::run(&events::Args::of_fences(*json), connect()?),
-        Verb::Confirm(args) => confirm::run(args, connect()?),
+        Action::List(args) => devices::list(args, file, connect),
+        Action::Status(args) => devices::status(args, file),
+        Action::Test(args) => devices::test(args, file, connect().ok()),
+        Action::Off(args) => power::run(args, power::PowerAction::Off, file, connect),
+        Action::On(args) => power::run(args, power::PowerAction::On, file, connect),
+        Action::Reboot(args) => power::run(args, power::PowerAction::Reboot, file, connect),
+        Action::History { json } => events::run(&events::Args::fence_history(*json), connect()?),
+        Action::Confirm(args) => confirm::run(args, connect()?),
     }
 }
 
-/// Tries the devices that a new machine would switch others off by. Whoever sets a cluster up learns here, and not in its first failover,
-/// what is wrong with them.
-pub(super) fn try_those_of_others(file: &Path) -> Result<(), Failure> {
+/// Tests the devices with which a new member would fence other nodes, so that problems show up
+/// during setup instead of in the first failover.
+pub(super) fn test_peer_devices(file: &Path) -> Result<(), CliError> {
     let config = devices::load(Some(file))?;
     let me = config.this.id;
-    let of_others = config.shared.fence_devices.iter().filter(|device| device.nodes.keys().any(|node| *node != me));
-    let names: Vec<String> = of_others.map(|device| device.name.clone()).collect();
-    if !names.is_empty() && devices::test(&devices::Tested::these(names), Some(file), None)? != Exit::Done {
+    let peer_devices = config.shared.fence_devices.iter().filter(|device| device.nodes.keys().any(|node| *node != me));
+    let names: Vec<String> = peer_devices.map(|device| device.name.clone()).collect();
+    if !names.is_empty() && devices::test(&devices::TestArgs::for_devices(names), Some(file), None)? != Exit::Success {
         eprintln!(
             "baton: warning: failover from a node is not possible while it cannot be fenced; fix the device, \
              then run `baton fence test`"

@@ -1,23 +1,23 @@
-//! `baton fence off`, `on` and `reboot`: an operator switches a node by its devices.
+//! `baton fence off`, `on` and `reboot`: change a node's power state through its fence devices.
 
 use std::{
     io::{self, Write as _},
     path::Path,
 };
 
-use super::devices::{confirms, is_asked, load, node, wait};
+use super::devices::{block_on, confirm, is_interactive, load, node};
 use crate::{
     client::Client,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
 use baton_api::status::StatusReport;
 use baton_config::Config;
 use baton_resources::fencing::device::{DeviceError, Devices, KeptOff};
 
-/// Arguments of the three.
+/// Arguments of `baton fence off`, `on` and `reboot`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Change {
+pub(super) struct PowerArgs {
     /// Name of the node
     node: String,
     /// Do not ask for confirmation; required when not run in a terminal
@@ -28,78 +28,78 @@ pub(super) struct Change {
     force: bool,
 }
 
-/// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
+pub(super) enum PowerAction {
     Off,
     On,
     Reboot,
 }
 
-/// Switches the node, and says how long that took.
+/// Changes the power state, and prints how long the power-off took.
 pub(super) fn run(
-    args: &Change,
-    verb: Verb,
+    args: &PowerArgs,
+    action: PowerAction,
     file: Option<&Path>,
-    connect: impl FnOnce() -> Result<Client, Failure>,
-) -> Result<Exit, Failure> {
+    connect: impl FnOnce() -> Result<Client, CliError>,
+) -> Result<Exit, CliError> {
     let config = load(file)?;
     let target = node(&config, &args.node)?;
     let devices = Devices::new(&config);
-    if !devices.has(target.id) {
-        return Err(Failure::Wrong(DeviceError::Missing { node: args.node.clone() }.to_string()));
+    if !devices.has_device_for(target.id) {
+        return Err(CliError::Usage(DeviceError::Missing { node: args.node.clone() }.to_string()));
     }
     let mut agent = None;
-    if verb != Verb::On {
-        let answered = connect().ok().and_then(|mut client| Some((client.status().ok()?, client)));
+    if action != PowerAction::On {
+        let connected = connect().ok().and_then(|mut client| Some((client.status().ok()?, client)));
         let status;
-        (status, agent) = answered.unzip();
-        if let Some(why) = hindrance(&config, status.as_ref(), &args.node).filter(|_| !args.force) {
-            return Err(Failure::NotReady(format!("{why}; use --force to power it off anyway")));
+        (status, agent) = connected.unzip();
+        if let Some(reason) = refusal_reason(&config, status.as_ref(), &args.node).filter(|_| !args.force) {
+            return Err(CliError::NotReady(format!("{reason}; use --force to power it off anyway")));
         }
     }
-    let question = match verb {
-        Verb::Off => format!("Power off {} immediately, without a clean shutdown?", args.node),
-        Verb::On => format!("Power on {}?", args.node),
-        Verb::Reboot => format!("Power-cycle {} immediately, without a clean shutdown?", args.node),
+    let question = match action {
+        PowerAction::Off => format!("Power off {} immediately, without a clean shutdown?", args.node),
+        PowerAction::On => format!("Power on {}?", args.node),
+        PowerAction::Reboot => format!("Power-cycle {} immediately, without a clean shutdown?", args.node),
     };
     if !args.yes {
-        if !is_asked() {
-            return Err(Failure::Wrong("cannot ask for confirmation without a terminal; add --yes".to_owned()));
+        if !is_interactive() {
+            return Err(CliError::Usage("cannot ask for confirmation without a terminal; add --yes".to_owned()));
         }
-        if !confirms(&question)? {
-            return Err(Failure::Undone("canceled; nothing was changed".to_owned()));
+        if !confirm(&question)? {
+            return Err(CliError::Failed("canceled; nothing was changed".to_owned()));
         }
     }
-    let undone = |error: DeviceError| Failure::Undone(error.to_string());
+    let failed = |error: DeviceError| CliError::Failed(error.to_string());
     let kept_off = KeptOff::new(&config);
     let unrecorded = |error: io::Error| {
-        Failure::Undone(format!("cannot record the request in {}: {error}", config.this.data_dir.display()))
+        CliError::Failed(format!("cannot record the request in {}: {error}", config.this.data_dir.display()))
     };
     // The marker comes first, because another node may fence this one as soon as its heartbeats stop.
-    let _in_progress = (verb == Verb::Off).then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
-    if let Some(client) = agent.as_mut().filter(|_| verb == Verb::Off) {
-        if let Err(error) = client.order(&Request::KeepOff { node: args.node.clone() }) {
+    let _in_progress = (action == PowerAction::Off).then(|| kept_off.add(target.id)).transpose().map_err(unrecorded)?;
+    if let Some(client) = agent.as_mut().filter(|_| action == PowerAction::Off) {
+        if let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() }) {
             eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
         }
-    } else if verb != Verb::Off {
+    } else if action != PowerAction::Off {
         kept_off.remove(target.id).map_err(unrecorded)?;
     }
     let devices = devices.checked_against(super::devices::heartbeats(agent));
-    if verb != Verb::On {
-        let fenced = wait(devices.off(target.id))?.map_err(undone)?;
+    if action != PowerAction::On {
+        let fenced = block_on(devices.off(target.id))?.map_err(failed)?;
         let (by, seconds) = (fenced.devices.join(" and "), fenced.took.as_secs_f64());
         writeln!(io::stdout().lock(), "{} was powered off by {by} in {seconds:.1} s", args.node)?;
     }
-    if verb != Verb::Off {
-        wait(devices.on(target.id))?.map_err(undone)?;
+    if action != PowerAction::Off {
+        block_on(devices.on(target.id))?.map_err(failed)?;
         writeln!(io::stdout().lock(), "{} is powered on", args.node)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// Why a node should not be switched off: it serves, or gives this very order.
-fn hindrance(config: &Config, status: Option<&StatusReport>, node: &str) -> Option<String> {
+/// Returns why a node should not be powered off: it owns groups, that cannot be checked, or it is
+/// this machine.
+fn refusal_reason(config: &Config, status: Option<&StatusReport>, node: &str) -> Option<String> {
     if *config.this.name == *node {
         return Some(format!("{node} is this machine"));
     }

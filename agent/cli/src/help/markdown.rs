@@ -81,7 +81,7 @@ fn argument(arg: &Arg) -> String {
     format!("- {}\n", wrap(&item, WIDTH - 2).join("\n  "))
 }
 
-/// clap omits the final period.
+/// Adds the final period, which clap omits.
 fn sentence(text: &str) -> String {
     format!("{}.", text.trim_end_matches('.'))
 }

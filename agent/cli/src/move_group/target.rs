@@ -4,13 +4,13 @@ use std::{cmp::Reverse, path::Path};
 
 use crate::{
     client::{Client, ClientError},
-    exit::Failure,
-    group::named,
+    exit::CliError,
+    group::find,
 };
 use baton_api::{
+    plan_input::{ConfigSource, world},
     protocol::{ErrorKind, Request, Response},
     status::StatusReport,
-    world::{Origin, world},
 };
 use baton_cluster::{
     ids::{GroupId, Role},
@@ -28,10 +28,10 @@ struct Standby<'a> {
 }
 
 /// Returns the node that would take over the group in a failover.
-pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<String, Failure> {
+pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<String, CliError> {
     let status = crate::status::after_election(|| client.status())?;
-    let group = named(&status, name)?;
-    let refuse = |kind, cause: &str| -> Failure {
+    let group = find(&status, name)?;
+    let refuse = |kind, cause: &str| -> CliError {
         ClientError::Refused { kind, message: format!("cannot move {name}: {cause}") }.into()
     };
     if !status.quorum {
@@ -47,16 +47,16 @@ pub(super) fn choose(client: &mut Client, file: &Path, name: &str) -> Result<Str
     if let Some(node) = planned(&status, file, name, owner).filter(|node| group.candidates.contains(node)) {
         return Ok(node);
     }
-    client.ask(&Request::Explain { group: name.to_owned() })?;
-    let Response::Explanation { explanation } = client.hear()? else { return Err(ClientError::Unexpected.into()) };
+    client.send(&Request::Explain { group: name.to_owned() })?;
+    let Response::Explanation { explanation } = client.receive()? else { return Err(ClientError::Unexpected.into()) };
     let eligible = explanation.nodes.iter().filter(|c| group.candidates.contains(&c.node));
     let load = |node: &String| status.groups.iter().filter(|g| g.owner.as_ref() == Some(node)).count();
     if let Some(node) = best(eligible.map(|c| Standby { name: &c.node, score: c.score, load: load(&c.node) })) {
         return Ok(node.to_owned());
     }
     let is_node = |name: &String| status.voters.iter().any(|v| v.name == *name && v.role == Role::Node);
-    let others = explanation.nodes.iter().filter(|c| c.node != *owner && is_node(&c.node) && !c.against.is_empty());
-    let reasons: Vec<String> = others.map(|c| format!("\n  {}: {}", c.node, c.against.join(", "))).collect();
+    let others = explanation.nodes.iter().filter(|c| c.node != *owner && is_node(&c.node) && !c.obstacles.is_empty());
+    let reasons: Vec<String> = others.map(|c| format!("\n  {}: {}", c.node, c.obstacles.join(", "))).collect();
     let cause = format!("no other node is eligible; see `baton explain {name}`{}", reasons.concat());
     Err(refuse(ErrorKind::Refused, &cause))
 }
@@ -69,7 +69,7 @@ fn planned(status: &StatusReport, file: &Path, group: &str, owner: &str) -> Opti
     if shared.name != status.cluster {
         return None;
     }
-    let mut world = world(shared, Some(status), Origin::Running);
+    let mut world = world(shared, Some(status), ConfigSource::Running);
     world.lose(shared.voter_named(owner)?.id);
     let node = plan(&world).places.get(&GroupId::new(group))?.node?;
     Some(shared.name_of(node).to_string())

@@ -1,4 +1,4 @@
-//! The calls that agents make, word by word, against a cluster of two nodes.
+//! Runs the exact command lines that OCF agents use against a fake two-node cluster.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use super::*;
 use baton_cluster::ids::VoterId;
 use baton_resources::ocf::peers::Peer;
 
-/// Remembers as the log would, and each order.
-struct Fake {
+/// Stores attributes as the cluster would, and records each request.
+struct FakeCluster {
     peers: Peers,
-    orders: Vec<Request>,
+    requests: Vec<Request>,
 }
 
-impl Fake {
+impl FakeCluster {
     fn new() -> Self {
         let peer = |id, online, promoted| Peer {
             id: VoterId(id),
@@ -24,27 +24,27 @@ impl Fake {
         };
         let nodes = [("lb1".to_owned(), peer(1, true, true)), ("lb2".to_owned(), peer(2, true, false))];
         let peers = Peers { here: "lb1".into(), quorum: true, nodes: nodes.into(), cluster: BTreeMap::new() };
-        Self { peers, orders: Vec::new() }
+        Self { peers, requests: Vec::new() }
     }
 
     fn call(&mut self, line: &str) -> ToolResult {
-        let mut words = line.split_whitespace().map(str::to_owned);
-        let tool = words.next().unwrap();
-        run(&tool, &words.collect::<Vec<_>>(), self)
+        let mut arguments = line.split_whitespace().map(str::to_owned);
+        let tool = arguments.next().unwrap();
+        run(&tool, &arguments.collect::<Vec<_>>(), self)
     }
 
-    fn says(&mut self, line: &str, expected: &str) {
+    fn assert_output(&mut self, line: &str, expected: &str) {
         assert_eq!(self.call(line).as_deref(), Ok(expected), "{line}");
     }
 }
 
-impl Asked for Fake {
+impl ClusterAccess for FakeCluster {
     fn peers(&mut self) -> Result<Peers, (u8, String)> {
         Ok(self.peers.clone())
     }
 
-    fn order(&mut self, request: &Request) -> Result<(), (u8, String)> {
-        if let Request::Remember { node, name, value, reboot } = request.clone() {
+    fn execute(&mut self, request: &Request) -> Result<(), (u8, String)> {
+        if let Request::SetAttribute { node, name, value, reboot } = request.clone() {
             let all = match node {
                 None => &mut self.peers.cluster,
                 Some(node) => {
@@ -57,84 +57,84 @@ impl Asked for Fake {
                 None => drop(all.remove(&name)),
             }
         }
-        self.orders.push(request.clone());
+        self.requests.push(request.clone());
         Ok(())
     }
 }
 
 #[test]
-fn redis_keeps_its_score_and_the_last_primary() {
-    let mut fake = Fake::new();
+fn redis_agent_stores_its_score_and_the_last_primary() {
+    let mut fake = FakeCluster::new();
     let primary = "crm_attribute --type crm_config --name web@redis_REPL_INFO -s redis_replication";
-    assert_eq!(fake.call(&format!("{primary} --query -q")).unwrap_err().0, NO_SUCH);
-    fake.says(&format!("{primary} -v lb1 -q"), "");
-    fake.says(&format!("{primary} --query -q"), "lb1\n");
+    assert_eq!(fake.call(&format!("{primary} --query -q")).unwrap_err().0, EXIT_NO_SUCH);
+    fake.assert_output(&format!("{primary} -v lb1 -q"), "");
+    fake.assert_output(&format!("{primary} --query -q"), "lb1\n");
     assert_eq!(fake.peers.cluster["web@redis_REPL_INFO"], "lb1");
 
     let score = "crm_master -r web@redis -N lb2 -l reboot";
     assert!(fake.call(&format!("{score} -G --quiet")).is_err());
-    fake.says(&format!("{score} -v 101"), "");
-    fake.says(&format!("{score} -G --quiet"), "101\n");
+    fake.assert_output(&format!("{score} -v 101"), "");
+    fake.assert_output(&format!("{score} -G --quiet"), "101\n");
     assert_eq!(fake.peers.score("web@redis", "lb2"), Some(101));
-    fake.says(&format!("{score} -D"), "");
+    fake.assert_output(&format!("{score} -D"), "");
     assert_eq!(fake.peers.score("web@redis", "lb2"), None);
 }
 
 #[test]
-fn pgsql_writes_scores_below_zero_and_names_in_lower_case() {
-    let mut fake = Fake::new();
-    fake.says("crm_attribute -p=web@pg -v -INFINITY", "");
+fn pgsql_agent_can_use_negative_scores_and_any_case_in_node_names() {
+    let mut fake = FakeCluster::new();
+    fake.assert_output("crm_attribute -p=web@pg -v -INFINITY", "");
     assert_eq!(fake.peers.score("web@pg", "lb1"), Some(-1_000_000));
-    fake.says("crm_attribute -l reboot -N LB2 -n master-web@pg -v 100", "");
+    fake.assert_output("crm_attribute -l reboot -N LB2 -n master-web@pg -v 100", "");
     assert_eq!(fake.peers.score("web@pg", "lb2"), Some(100));
-    fake.says("crm_attribute -l forever -N lb2 -n web@pg-data-status -v STREAMING|SYNC", "");
-    fake.says("crm_attribute -l forever -N lb2 -n web@pg-data-status -G -q", "STREAMING|SYNC\n");
+    fake.assert_output("crm_attribute -l forever -N lb2 -n web@pg-data-status -v STREAMING|SYNC", "");
+    fake.assert_output("crm_attribute -l forever -N lb2 -n web@pg-data-status -G -q", "STREAMING|SYNC\n");
     assert!(fake.call("crm_attribute -l reboot -N lb2 -n web@pg-data-status -G -q").is_err(), "another lifetime");
-    fake.says("crm_resource -B -r web@pg -N lb2 -Q", "");
+    fake.assert_output("crm_resource -B -r web@pg -N lb2 -Q", "");
     let ban = Request::Ban { group: "web".into(), node: "lb2".into(), for_ns: None, force: true };
-    assert_eq!(fake.orders.last(), Some(&ban));
+    assert_eq!(fake.requests.last(), Some(&ban));
 }
 
-/// `ocf_promotion_score` of resource-agents 4.13 and later.
+/// Covers the calls of `ocf_promotion_score` in resource-agents 4.13 and later.
 #[test]
-fn a_score_is_set_with_the_instance_as_a_word_of_its_own() {
-    let mut fake = Fake::new();
-    fake.says("crm_attribute -p web@pg -v 100", "");
-    fake.says("crm_attribute -p web@pg -N lb2 -l reboot -v -INFINITY", "");
+fn promotion_option_accepts_the_instance_as_a_separate_argument() {
+    let mut fake = FakeCluster::new();
+    fake.assert_output("crm_attribute -p web@pg -v 100", "");
+    fake.assert_output("crm_attribute -p web@pg -N lb2 -l reboot -v -INFINITY", "");
     assert_eq!(["lb1", "lb2"].map(|node| fake.peers.score("web@pg", node)), [Some(100), Some(-1_000_000)]);
-    fake.says("crm_attribute --promotion web@pg -G -q", "100\n");
-    fake.says("crm_attribute -p web@pg -D", "");
+    fake.assert_output("crm_attribute --promotion web@pg -G -q", "100\n");
+    fake.assert_output("crm_attribute -p web@pg -D", "");
     assert_eq!(fake.peers.score("web@pg", "lb1"), None);
 }
 
 #[test]
-fn what_is_so_already_is_not_written_again() {
-    let mut fake = Fake::new();
+fn unchanged_attribute_is_not_written_again() {
+    let mut fake = FakeCluster::new();
     for _ in 0..3 {
-        fake.says("attrd_updater -n web@pg-receiver-status -v normal", "");
+        fake.assert_output("attrd_updater -n web@pg-receiver-status -v normal", "");
     }
-    assert_eq!(fake.orders.len(), 1);
-    fake.says(
+    assert_eq!(fake.requests.len(), 1);
+    fake.assert_output(
         "attrd_updater -p -N lb1 -n web@pg-receiver-status -Q",
         "name=\"web@pg-receiver-status\" host=\"lb1\" value=\"normal\"\n",
     );
-    fake.says("attrd_updater -n web@pg-receiver-status -D", "");
+    fake.assert_output("attrd_updater -n web@pg-receiver-status -D", "");
     assert!(fake.call("attrd_updater -n web@pg-receiver-status -Q").is_err());
 }
 
 #[test]
-fn nodes_and_instances_are_found_as_agents_look_for_them() {
-    let mut fake = Fake::new();
-    fake.says("crm_node -n", "lb1\n");
-    fake.says("crm_node -p", "lb1 lb2 \n");
-    fake.says("crm_node -q", "1\n");
-    fake.says("crm_node -l", "1 lb1 member\n2 lb2 member\n");
-    fake.says("pacemakerd -$", "Pacemaker 2.1.5\n");
-    fake.says("crm_resource --resource web@nothing --locate", "resource web@nothing is NOT running\n");
+fn node_and_instance_queries_match_the_pacemaker_output() {
+    let mut fake = FakeCluster::new();
+    fake.assert_output("crm_node -n", "lb1\n");
+    fake.assert_output("crm_node -p", "lb1 lb2 \n");
+    fake.assert_output("crm_node -q", "1\n");
+    fake.assert_output("crm_node -l", "1 lb1 member\n2 lb2 member\n");
+    fake.assert_output("pacemakerd -$", "Pacemaker 2.1.5\n");
+    fake.assert_output("crm_resource --resource web@nothing --locate", "resource web@nothing is NOT running\n");
     let found = fake.call("crm_resource --resource web@redis --locate").unwrap();
     assert!(found.starts_with("resource web@redis is running on: lb1 Promoted\n"), "{found}");
     let xml = fake.call("crm_mon -1 --output-as=xml").unwrap();
-    let line = |words: &[&str]| xml.lines().any(|line| words.iter().all(|word| line.contains(word)));
+    let line = |arguments: &[&str]| xml.lines().any(|line| arguments.iter().all(|word| line.contains(word)));
     assert!(line(&["<node name=\"lb2\" ", " online=\"true\""]));
     assert!(line(&[
         "<resource id=\"web@redis\" ",
@@ -145,8 +145,8 @@ fn nodes_and_instances_are_found_as_agents_look_for_them() {
 }
 
 #[test]
-fn wrong_calls_are_refused_and_change_nothing() {
-    let mut fake = Fake::new();
+fn invalid_calls_fail_and_send_no_request() {
+    let mut fake = FakeCluster::new();
     for line in [
         "crm_attribute -v 1",
         "crm_attribute -n x -l reboot -N nobody -v 1",
@@ -157,5 +157,5 @@ fn wrong_calls_are_refused_and_change_nothing() {
     ] {
         assert!(fake.call(line).is_err(), "{line}");
     }
-    assert_eq!(fake.orders, []);
+    assert_eq!(fake.requests, []);
 }

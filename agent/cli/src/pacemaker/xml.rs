@@ -1,4 +1,5 @@
-//! What `crm_mon` prints, in XML whatever is asked for: agents search its lines for the attributes of nodes and instances, in this order.
+//! The output of `crm_mon`, which is always XML. OCF agents search it line by line, so the order of
+//! the XML attributes must match Pacemaker's.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! `baton report`: all that somebody needs who helps from afar, in one file, and no secrets.
+//! `baton report`: creates a support bundle with the secrets redacted.
 
 mod parts;
 mod redact;
@@ -15,12 +15,12 @@ use flate2::{Compression, write::GzEncoder};
 use self::redact::Secrets;
 use super::{
     client::Client,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
 };
 use baton_config as config;
 use baton_doctor as doctor;
 use baton_host::clock;
-use baton_telemetry::wall;
+use baton_telemetry::timestamp;
 
 /// Arguments of `baton report`.
 #[derive(Debug, clap::Args)]
@@ -33,51 +33,54 @@ pub(super) struct Args {
     log: Option<PathBuf>,
 }
 
-/// What the first file of a report says.
+/// The contents of the bundle's README.txt.
 const README: &str = "Baton support bundle. Keys, passwords and environment values were replaced with \"[removed]\"\n\
                       in the configuration and wherever else they appeared. Review the files before you share them:\n\
                       Baton only recognizes secrets that a configuration file identifies as such.\n";
 
-/// Gathers everything, cleans it, and writes the archive. What cannot be had is left out, and says why.
-pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, Failure>) -> Result<Exit, Failure> {
+/// Collects and redacts all parts, and writes the archive. A part that is unavailable contains the
+/// error instead.
+pub(super) fn run(args: &Args, file: Option<&Path>, client: Result<Client, CliError>) -> Result<Exit, CliError> {
     let source = file.unwrap_or(Path::new(config::CONFIG_FILE));
-    let folder = source.parent().unwrap_or(Path::new("/"));
+    let dir = source.parent().unwrap_or(Path::new("/"));
     let mut secrets = Secrets::default();
     let configuration = match std::fs::read_to_string(source) {
-        Ok(text) => secrets.take_from(&text, folder).unwrap_or_else(|| {
+        Ok(text) => secrets.redact_config(&text, dir).unwrap_or_else(|| {
             format!("# {} was omitted: it is not valid TOML, so its secrets cannot be redacted\n", source.display())
         }),
         Err(error) => format!("# cannot read {}: {error}\n", source.display()),
     };
     let mut parts = vec![("README.txt".to_owned(), README.to_owned())];
-    parts.extend(parts::of_agent(client.map_err(|failure| failure.to_string())));
-    parts.push(("doctor.json".to_owned(), examined(source)));
-    parts.extend(parts::of_machine());
-    parts.extend(args.log.as_deref().map(parts::log));
-    let mut clean: Vec<parts::Part> = parts.into_iter().map(|(name, text)| (name, secrets.clean_text(&text))).collect();
-    // Its paths name the files that secrets are in, and are none.
-    clean.push(("configuration.toml".to_owned(), configuration));
+    parts.extend(parts::collect_from_agent(client.map_err(|failure| failure.to_string())));
+    parts.push(("doctor.json".to_owned(), doctor_findings(source)));
+    parts.extend(parts::collect_from_host());
+    parts.extend(args.log.as_deref().map(parts::log_tail));
+    let mut redacted: Vec<parts::Part> =
+        parts.into_iter().map(|(name, text)| (name, secrets.redact_text(&text))).collect();
+    // The configuration is already redacted. A second pass would also remove the paths of secret
+    // files, which are not secret.
+    redacted.push(("configuration.toml".to_owned(), configuration));
 
-    let date = wall::minute(clock::today()).replace([':', ' '], "-");
+    let date = timestamp::format_minute(clock::unix_time()).replace([':', ' '], "-");
     let target = args.file.clone().unwrap_or_else(|| format!("baton-report-{date}.tar.gz").into());
-    write(&target, &clean)?;
+    write(&target, &redacted)?;
     writeln!(
         io::stdout().lock(),
         "wrote {} ({} files). Known secrets are redacted; review the files before you share them",
         target.display(),
-        clean.len()
+        redacted.len()
     )?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-/// What `baton doctor` finds, without a measurement.
-fn examined(source: &Path) -> String {
+/// Returns the findings of `baton doctor` as JSON, without the latency measurement.
+fn doctor_findings(source: &Path) -> String {
     let config = config::load(source, None).ok().map(|loaded| loaded.config);
-    let findings = doctor::examine(config.as_ref());
+    let findings = doctor::run_checks(config.as_ref());
     serde_json::to_string_pretty(&findings).unwrap_or_else(|error| error.to_string())
 }
 
-/// Writes the archive, for its owner alone.
+/// Writes the archive with mode 0600.
 fn write(target: &Path, parts: &[parts::Part]) -> io::Result<()> {
     let name = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", target.display()));
     let file = File::options().write(true).create_new(true).mode(0o600).open(target).map_err(name)?;
@@ -86,7 +89,7 @@ fn write(target: &Path, parts: &[parts::Part]) -> io::Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
         header.set_mode(0o600);
-        header.set_mtime(clock::today());
+        header.set_mtime(clock::unix_time());
         archive.append_data(&mut header, Path::new("baton-report").join(path), text.as_bytes())?;
     }
     archive.into_inner()?.finish()?.sync_all()

@@ -1,4 +1,5 @@
-//! The parts of a report: what the agent says, and what the machine does. A part that cannot be had says why instead.
+//! Collects the files of a support bundle from the agent and the host. A file whose data is
+//! unavailable contains the error instead.
 
 use std::{
     fmt::Write as _,
@@ -15,12 +16,12 @@ use baton_api::{
 };
 use baton_netlink::{RequestSocket, address, link};
 
-/// How much of a log file's end is taken, in bytes.
+/// The number of bytes taken from the end of a log file.
 const LOG_BYTES: u64 = 4 << 20;
-/// How many lines of the journal.
+/// The number of lines taken from the journal.
 const LOG_LINES: &str = "5000";
-/// Programs that show what Baton's own netlink does not. Where one is missing, the report says so.
-const PROGRAMS: [(&str, &[&str]); 8] = [
+/// Commands whose output is included, by file name. A missing command is noted in its file.
+const COMMANDS: [(&str, &[&str]); 8] = [
     ("uname.txt", &["uname", "-a"]),
     ("addresses.txt", &["ip", "address"]),
     ("links.txt", &["ip", "-details", "-statistics", "link"]),
@@ -34,11 +35,11 @@ const PROGRAMS: [(&str, &[&str]); 8] = [
     ),
 ];
 
-/// A file of the report: its name and its text.
+/// The name and the contents of a file in the bundle.
 pub(super) type Part = (String, String);
 
-/// What the agent on this machine tells, if one answers.
-pub(super) fn of_agent(client: Result<Client, String>) -> Vec<Part> {
+/// Collects the status, events, metrics and explanations from the local agent, if it is reachable.
+pub(super) fn collect_from_agent(client: Result<Client, String>) -> Vec<Part> {
     let mut client = match client {
         Ok(client) => client,
         Err(why) => return vec![("status.txt".into(), format!("{why}\n"))],
@@ -66,11 +67,11 @@ fn pretty(value: &impl serde::Serialize) -> String {
 
 fn events(client: &mut Client) -> String {
     let mut text = String::new();
-    if let Err(error) = client.ask(&Request::Events { follow: false, since: 0 }) {
+    if let Err(error) = client.send(&Request::Events { follow: false, since: 0 }) {
         return format!("{error}\n");
     }
     loop {
-        match client.hear() {
+        match client.receive() {
             Ok(Response::Event { event }) => {
                 text += &serde_json::to_string(&event).unwrap_or_default();
                 text.push('\n');
@@ -83,22 +84,22 @@ fn events(client: &mut Client) -> String {
 }
 
 fn metrics(client: &mut Client) -> String {
-    let answer = client.ask(&Request::Metrics {}).and_then(|()| client.hear());
-    match answer {
+    let response = client.send(&Request::Metrics {}).and_then(|()| client.receive());
+    match response {
         Ok(Response::Metrics { text }) => text,
         Ok(_) => "unexpected response from the agent\n".to_owned(),
         Err(error) => format!("{error}\n"),
     }
 }
 
-/// Why groups are where they are, for those of which there is something to say.
+/// Explains the placement of each group that a warning mentions.
 fn explanations(client: &mut Client, status: &StatusReport) -> String {
     let is_separator = |c: char| c.is_whitespace() || "/:;,()`".contains(c);
     let words = || status.warnings.iter().flat_map(|warning| warning.split(is_separator));
-    let doubtful = |name: &String| words().any(|word| word == name || word.strip_suffix('.') == Some(name));
+    let has_warning = |name: &String| words().any(|word| word == name || word.strip_suffix('.') == Some(name));
     let mut text = String::new();
-    for group in status.groups.iter().map(|g| &g.name).filter(|name| doubtful(name)) {
-        match client.ask(&Request::Explain { group: group.clone() }).and_then(|()| client.hear()) {
+    for group in status.groups.iter().map(|g| &g.name).filter(|name| has_warning(name)) {
+        match client.send(&Request::Explain { group: group.clone() }).and_then(|()| client.receive()) {
             Ok(Response::Explanation { explanation }) => text += &table::explanation(&explanation),
             Ok(_) => {}
             Err(error) => text += &error.to_string(),
@@ -108,15 +109,16 @@ fn explanations(client: &mut Client, status: &StatusReport) -> String {
     text
 }
 
-/// Devices and addresses as the kernel names them, also where there is no iproute2; then what the programs say.
-pub(super) fn of_machine() -> Vec<Part> {
-    let mut parts = vec![("devices.txt".to_owned(), devices())];
-    for (name, line) in PROGRAMS {
+/// Collects the interfaces and addresses through netlink, which works without iproute2, and the
+/// output of [`COMMANDS`].
+pub(super) fn collect_from_host() -> Vec<Part> {
+    let mut parts = vec![("devices.txt".to_owned(), interfaces())];
+    for (name, line) in COMMANDS {
         let output = Command::new(line[0]).args(&line[1..]).output();
         let text = match output {
             Ok(output) => {
-                let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                format!("$ {}\n{}{}", line.join(" "), said(&output.stdout), said(&output.stderr))
+                let decode = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+                format!("$ {}\n{}{}", line.join(" "), decode(&output.stdout), decode(&output.stderr))
             }
             Err(error) => format!("cannot run {}: {error}\n", line[0]),
         };
@@ -125,13 +127,13 @@ pub(super) fn of_machine() -> Vec<Part> {
     parts
 }
 
-fn devices() -> String {
+fn interfaces() -> String {
     let mut text = String::new();
     let found = RequestSocket::open().and_then(|mut socket| {
         for link in link::list(&mut socket)? {
             let addresses = address::list(&mut socket, link.index)?;
             let addresses: Vec<String> = addresses.iter().map(|a| a.ip.to_string()).collect();
-            let state = link.complaint().unwrap_or("up");
+            let state = link.problem().unwrap_or("up");
             // Writing to a String cannot fail.
             _ = writeln!(text, "{} {}: {state}, MTU {}, {}", link.index, link.name, link.mtu, addresses.join(" "));
         }
@@ -143,8 +145,8 @@ fn devices() -> String {
     text
 }
 
-/// The end of a log file, from the beginning of a line on.
-pub(super) fn log(path: &Path) -> Part {
+/// Returns the end of a log file, starting at a line boundary.
+pub(super) fn log_tail(path: &Path) -> Part {
     let read = || -> std::io::Result<String> {
         let mut file = File::open(path)?;
         let start = file.metadata()?.len().saturating_sub(LOG_BYTES);
@@ -152,7 +154,7 @@ pub(super) fn log(path: &Path) -> Part {
         let mut bytes = Vec::new();
         file.take(LOG_BYTES).read_to_end(&mut bytes)?;
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        // Half a line could hide half a secret.
+        // A partial line could contain part of a secret, which would not be recognized.
         Ok(if start == 0 { text } else { text.split_once('\n').map_or_else(String::new, |(_, rest)| rest.to_owned()) })
     };
     ("log.txt".to_owned(), read().unwrap_or_else(|error| format!("cannot read {}: {error}\n", path.display())))

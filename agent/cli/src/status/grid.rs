@@ -20,7 +20,7 @@ impl Cell {
         Self(text.into(), None)
     }
 
-    pub fn rated((level, text): (Level, &str)) -> Self {
+    pub fn with_level((level, text): (Level, &str)) -> Self {
         Self(text.to_owned(), Some(level))
     }
 }
@@ -47,9 +47,9 @@ pub(super) fn render(titles: &[&str], rows: &[Vec<Cell>], terminal: Terminal) ->
     for row in std::iter::once(&header).chain(rows) {
         let (mut line, mut indent) = (String::new(), 0);
         for (Cell(text, level), width) in row.iter().zip(&widths) {
-            let folded = Terminal { width: *width, ..terminal }.fold(text, 0);
-            let folded = folded.replace('\n', &format!("\n{:indent$}", ""));
-            line += &paint(terminal, &folded, *level);
+            let wrapped = Terminal { width: *width, ..terminal }.wrap(text, 0);
+            let wrapped = wrapped.replace('\n', &format!("\n{:indent$}", ""));
+            line += &paint(terminal, &wrapped, *level);
             line += &" ".repeat((width + GAP).saturating_sub(length(text)));
             indent += width + GAP;
         }
@@ -57,7 +57,7 @@ pub(super) fn render(titles: &[&str], rows: &[Vec<Cell>], terminal: Terminal) ->
         let overflow = titles.iter().zip(row).skip(widths.len()).filter(|(_, cell)| !cell.0.is_empty());
         for (title, Cell(text, _)) in overflow {
             let narrower = Terminal { width: terminal.width.saturating_sub(GAP), ..terminal };
-            lines.extend(narrower.fold(&format!("{title}: {text}"), GAP).lines().map(|line| format!("  {line}")));
+            lines.extend(narrower.wrap(&format!("{title}: {text}"), GAP).lines().map(|line| format!("  {line}")));
         }
     }
     lines.join("\n")

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{render, text::short};
+use super::{render, text::format_rounded};
 use crate::terminal::Terminal;
-use baton_api::status::{Life, StatusReport, VipStatus};
+use baton_api::status::{Liveness, StatusReport, VipStatus};
 
 fn voter(id: u8, name: &str, role: &str) -> Value {
     let link = json!({"address": "10.0.0.1", "device": "eth1", "hook": "tcx", "up": true, "last_seen_ns": 1,
@@ -66,7 +66,7 @@ Cluster lab, seen from lb1. Baton 0.2.0 (1a2b3c4d5e), up 0s.";
 #[test]
 fn without_a_quorum_the_cause_comes_first_and_outdated_state_is_hidden() {
     let mut status = status(1);
-    status.voters.iter_mut().skip(1).for_each(|member| member.life = Life::Silent);
+    status.voters.iter_mut().skip(1).for_each(|member| member.liveness = Liveness::Unreachable);
     (status.quorum, status.lease.held, status.groups[0].serving_here) = (false, false, false);
     let text = render(&status, false, Terminal::PLAIN);
     let start = "Health: DOWN   Quorum: lost, 1/3   Leader: none   Lease: none (eBPF)\n\
@@ -83,7 +83,7 @@ fn long_names_many_ipv6_vips_and_warnings_fit_80_columns() {
         let name = |letter: &str| letter.repeat(name_length);
         status.voters.iter_mut().zip(["x", "y", "z"]).for_each(|(member, letter)| member.name = name(letter));
         (status.node, status.leader) = (name("x"), Some(name("z")));
-        status.voters[2].life = Life::Silent;
+        status.voters[2].liveness = Liveness::Unreachable;
         status.voters[1].links[0].address = "2001:db8:1111:2222:3333:4444:5555:6666".into();
         let group = &mut status.groups[0];
         (group.name, group.owner, group.candidates) = (name("g"), Some(name("x")), vec![name("y")]);
@@ -101,6 +101,6 @@ fn long_names_many_ipv6_vips_and_warnings_fit_80_columns() {
 
 #[test]
 fn short_durations_are_rounded() {
-    assert_eq!(short(1_234_567), "1.234ms");
-    assert_eq!(short(45_678_901), "45ms");
+    assert_eq!(format_rounded(1_234_567), "1.234ms");
+    assert_eq!(format_rounded(45_678_901), "45ms");
 }

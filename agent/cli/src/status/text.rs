@@ -11,20 +11,20 @@ use baton_api::{
 };
 use baton_cluster::ids::{Nanos, Role};
 use baton_config::duration::{self, brief};
-use baton_telemetry::record::cause_sentence;
+use baton_telemetry::record::describe_cause;
 
 /// The number of VIPs per group that are shown without `--verbose`.
-const VIPS: usize = 6;
+const VIPS_MAX: usize = 6;
 /// With more resources than this, only those with a problem are shown without `--verbose`.
-const RESOURCES: usize = 40;
+const RESOURCES_MAX: usize = 40;
 
 /// Renders the status so that it fits the terminal's width.
 pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -> String {
-    let health = Health::of(status);
+    let health = Health::evaluate(status);
     let view = View { status, verbose, terminal };
     let (causes, others): (Vec<_>, Vec<_>) = health.problems.iter().partition(|p| p.severity == Severity::Critical);
     let sections = [
-        view.head(&health),
+        view.header(&health),
         view.problems(&causes),
         view.groups(&health),
         view.resources(),
@@ -32,7 +32,7 @@ pub(crate) fn render(status: &StatusReport, verbose: bool, terminal: Terminal) -
         if verbose { view.links() } else { String::new() },
         if verbose { view.internals() } else { String::new() },
         view.problems(&others),
-        view.fold(&format!(
+        view.wrap(&format!(
             "Cluster {}, seen from {}. Baton {}, up {}.",
             status.cluster,
             status.node,
@@ -50,20 +50,20 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    fn fold(&self, text: &str) -> String {
-        self.terminal.fold(&text.replace(['\n', '\t'], " "), 2)
+    fn wrap(&self, text: &str) -> String {
+        self.terminal.wrap(&text.replace(['\n', '\t'], " "), 2)
     }
 
     fn table(&self, titles: &[&str], rows: &[Vec<Cell>]) -> String {
         if rows.is_empty() { String::new() } else { grid::render(titles, rows, self.terminal) }
     }
 
-    fn head(&self, health: &Health) -> String {
+    fn header(&self, health: &Health) -> String {
         let status = self.status;
         let lost = if status.quorum { "" } else { "lost, " };
         let mut fields = vec![
             format!("Health: {}", health.level().as_str()),
-            format!("Quorum: {lost}{}/{}", status.alive(), status.voting()),
+            format!("Quorum: {lost}{}/{}", status.online_count(), status.voter_count()),
             format!("Leader: {}", status.live_leader().unwrap_or("none")),
         ];
         // An arbiter serves no groups, so its lease does not matter.
@@ -79,7 +79,7 @@ impl View<'_> {
                 None => lines.push(field),
             }
         }
-        lines.push(self.terminal.fold(&health.summary, 0));
+        lines.push(self.terminal.wrap(&health.summary, 0));
         self.highlight(&lines.join("\n"), health.level().as_str(), health.level())
     }
 
@@ -91,7 +91,7 @@ impl View<'_> {
     fn problems(&self, problems: &[&Problem]) -> String {
         let render = |problem: &&Problem| {
             let label = problem.severity.label();
-            let text = self.fold(&format!("{label}: {problem}"));
+            let text = self.wrap(&format!("{label}: {problem}"));
             if problem.severity == Severity::Info {
                 text
             } else {
@@ -114,13 +114,16 @@ impl View<'_> {
             });
             let mut reason = group.remarks();
             let cause = group.cause.filter(|_| health.state == GroupState::Serving && reason.is_empty());
-            reason.extend(cause.map(|cause| cause_sentence(cause, group.reason).to_owned()));
+            reason.extend(cause.map(|cause| describe_cause(cause, group.reason).to_owned()));
             let mut row = vec![
                 Cell::plain(&group.name),
-                Cell::rated((level, health.state.as_str())),
+                Cell::with_level((level, health.state.as_str())),
                 Cell::plain(group.owner.as_deref().unwrap_or("none")),
                 Cell::plain(if group.candidates.is_empty() { "none".to_owned() } else { group.candidates.join(", ") }),
-                Cell::plain(health::list(&vips.collect::<Vec<_>>(), if self.verbose { usize::MAX } else { VIPS })),
+                Cell::plain(health::join_names(
+                    &vips.collect::<Vec<_>>(),
+                    if self.verbose { usize::MAX } else { VIPS_MAX },
+                )),
                 Cell::plain(reason.join(", ")),
             ];
             if self.verbose {
@@ -132,19 +135,19 @@ impl View<'_> {
     }
 
     fn resources(&self) -> String {
-        let limit = if self.verbose { usize::MAX } else { RESOURCES };
-        let ResourceTable { nodes, rows, omitted } = ResourceTable::of(self.status, limit);
+        let limit = if self.verbose { usize::MAX } else { RESOURCES_MAX };
+        let ResourceTable { nodes, rows, omitted } = ResourceTable::for_cluster(self.status, limit);
         let titles: Vec<&str> = ["RESOURCE", "KIND"].into_iter().chain(nodes.iter().map(String::as_str)).collect();
         let rows = rows.iter().map(|row| {
-            let states = nodes.iter().map(|node| match row.on(node) {
+            let states = nodes.iter().map(|node| match row.state_on(node) {
                 (Level::Ok, state @ ("-" | "stopped")) => Cell::plain(state),
-                state => Cell::rated(state),
+                state => Cell::with_level(state),
             });
             [Cell::plain(&row.path), Cell::plain(&row.kind)].into_iter().chain(states).collect()
         });
         let mut text = self.table(&titles, &rows.collect::<Vec<_>>());
         if omitted > 0 {
-            text = format!("{text}\n{}", self.fold(&format!("{omitted} resources not shown (use --verbose)")));
+            text = format!("{text}\n{}", self.wrap(&format!("{omitted} resources not shown (use --verbose)")));
         }
         text.trim_start().to_owned()
     }
@@ -158,9 +161,9 @@ impl View<'_> {
                 Some(false) if !member.is_unreachable() => "none",
                 _ => "unknown",
             };
-            let interfaces = match member.front_up.filter(|_| !member.is_unreachable()) {
+            let interfaces = match member.interfaces_up.filter(|_| !member.is_unreachable()) {
                 Some(true) => Cell::plain("up"),
-                Some(false) => Cell::rated((Level::Down, "down")),
+                Some(false) => Cell::with_level((Level::Down, "down")),
                 None => Cell::plain("-"),
             };
             let up = member.links.iter().filter(|link| link.up).count();
@@ -172,7 +175,7 @@ impl View<'_> {
             vec![
                 Cell::plain(if member.me { format!("{} (local)", member.name) } else { member.name.clone() }),
                 Cell::plain(role(member.role)),
-                Cell::rated(member.condition()),
+                Cell::with_level(member.condition()),
                 Cell::plain(lease),
                 interfaces,
                 Cell::plain(backplane),
@@ -185,14 +188,14 @@ impl View<'_> {
     fn links(&self) -> String {
         let row = |(member, link): (&VoterStatus, &LinkStatus)| {
             let round_trip = match (link.rtt_p50_ns, link.rtt_p99_ns) {
-                (Some(p50), Some(p99)) => format!("{}/{}", short(p50), short(p99)),
+                (Some(p50), Some(p99)) => format!("{}/{}", format_rounded(p50), format_rounded(p99)),
                 _ => "-".to_owned(),
             };
             vec![
                 Cell::plain(&member.name),
                 Cell::plain(&link.device),
                 Cell::plain(&link.address),
-                Cell::rated(if link.up { (Level::Ok, "up") } else { (Level::Down, "down") }),
+                Cell::with_level(if link.up { (Level::Ok, "up") } else { (Level::Down, "down") }),
                 Cell::plain(&link.hook),
                 Cell::plain(round_trip),
                 Cell::plain(format!("{} of {}", link.lost, link.lost.saturating_add(link.received))),
@@ -210,20 +213,20 @@ impl View<'_> {
             format!("Raft: term {term}, applied index {applied}, gate index {gate_index}"),
             format!(
                 "Lease: {} of {} remaining, heartbeat every {}",
-                short(lease.remaining_ns),
+                format_rounded(lease.remaining_ns),
                 duration::show(self.status.lease_ns),
                 duration::show(self.status.interval_ns)
             ),
         ];
-        lines.extend(self.status.fronts.iter().map(|front| {
+        lines.extend(self.status.interfaces.iter().map(|front| {
             format!("Interface: {} {} (gate: {})", front.device, if front.up { "up" } else { "down" }, front.gate)
         }));
-        lines.iter().map(|line| self.fold(line)).collect::<Vec<_>>().join("\n")
+        lines.iter().map(|line| self.wrap(line)).collect::<Vec<_>>().join("\n")
     }
 }
 
 /// A duration rounded down to microseconds, or to milliseconds above 10 ms.
-pub(super) fn short(nanos: Nanos) -> String {
+pub(super) fn format_rounded(nanos: Nanos) -> String {
     let grain = if nanos < 10_000_000 { 1_000 } else { 1_000_000 };
     duration::show(nanos / grain * grain)
 }

@@ -1,4 +1,4 @@
-//! Ordering a move: where to, then what that would do, then "y".
+//! The dialog that moves a group: select a target, preview the move, and confirm it with "y".
 
 use ratatui::{
     Frame,
@@ -9,104 +9,105 @@ use ratatui::{
     widgets::{Block, Clear, Padding, Paragraph, Wrap},
 };
 
-use super::agent::{Ask, Order};
+use super::poller::{MoveRequest, PollerCommand};
 use baton_api::status::{GroupStatus, StatusReport};
 use baton_cluster::ids::Role;
 
-/// How far it is. It stands over everything else, and has all keys.
+/// The state of the dialog. While it is open, it covers the screen and receives all keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Dialog {
-    /// Where to?
+    /// The user selects the target.
     Choose {
-        /// The group.
         group: String,
-        /// The other nodes, each with what stands against it.
+        /// The other nodes, each with the reasons why it is not eligible.
         nodes: Vec<(String, String)>,
-        /// The one that is chosen.
-        at: usize,
+        /// The index of the selected node.
+        selected: usize,
     },
-    /// The agent is asked what that would do.
-    Asked(Order),
-    /// Only a "y" orders it.
-    Confirm(Order, String),
-    /// It cannot be done, and why.
-    Refused(Order, String),
+    /// The dry run is in progress.
+    Previewing(MoveRequest),
+    /// The preview is shown, and only "y" starts the move.
+    Confirm(MoveRequest, String),
+    /// The move would be refused, for this reason.
+    Refused(MoveRequest, String),
 }
 
 impl Dialog {
-    /// The first question about a group.
-    pub fn of(group: &GroupStatus, status: &StatusReport) -> Self {
+    /// Opens the dialog for a group.
+    pub fn new(group: &GroupStatus, status: &StatusReport) -> Self {
         let others = status.voters.iter().filter(|v| v.role == Role::Node && Some(&v.name) != group.owner.as_ref());
-        let against = |node: &str| {
-            let why: Vec<String> = group.against.get(node).into_iter().flatten().map(ToString::to_string).collect();
-            why.join("; ")
+        let objections = |node: &str| {
+            let reason: Vec<String> =
+                group.obstacles.get(node).into_iter().flatten().map(ToString::to_string).collect();
+            reason.join("; ")
         };
-        let nodes: Vec<_> = others.map(|v| (v.name.clone(), against(&v.name))).collect();
-        // Whoever would take over anyway is the likeliest.
-        let at = nodes.iter().position(|(node, _)| group.candidates.first() == Some(node)).unwrap_or(0);
-        Self::Choose { group: group.name.clone(), nodes, at }
+        let nodes: Vec<_> = others.map(|v| (v.name.clone(), objections(&v.name))).collect();
+        // Preselect the node that would take over in a failover.
+        let selected = nodes.iter().position(|(node, _)| group.candidates.first() == Some(node)).unwrap_or(0);
+        Self::Choose { group: group.name.clone(), nodes, selected }
     }
 
-    /// Takes a key: how it goes on, and what the agent is asked.
-    pub fn press(self, key: KeyCode) -> (Option<Self>, Option<Ask>) {
+    /// Handles a key. Returns the next state, or `None` to close the dialog, and a command for the
+    /// poller.
+    pub fn press(self, key: KeyCode) -> (Option<Self>, Option<PollerCommand>) {
         match (self, key) {
-            (Self::Choose { group, nodes, at }, KeyCode::Enter) if at < nodes.len() => {
-                let order = Order { group, node: nodes[at].0.clone() };
-                (Some(Self::Asked(order.clone())), Some(Ask::Outlook(order)))
+            (Self::Choose { group, nodes, selected }, KeyCode::Enter) if selected < nodes.len() => {
+                let request = MoveRequest { group, node: nodes[selected].0.clone() };
+                (Some(Self::Previewing(request.clone())), Some(PollerCommand::PreviewMove(request)))
             }
-            (Self::Choose { group, nodes, at }, KeyCode::Down | KeyCode::Char('j')) => {
-                let at = (at + 1).min(nodes.len().saturating_sub(1));
-                (Some(Self::Choose { group, nodes, at }), None)
+            (Self::Choose { group, nodes, selected }, KeyCode::Down | KeyCode::Char('j')) => {
+                let selected = (selected + 1).min(nodes.len().saturating_sub(1));
+                (Some(Self::Choose { group, nodes, selected }), None)
             }
-            (Self::Choose { group, nodes, at }, KeyCode::Up | KeyCode::Char('k')) => {
-                (Some(Self::Choose { group, nodes, at: at.saturating_sub(1) }), None)
+            (Self::Choose { group, nodes, selected }, KeyCode::Up | KeyCode::Char('k')) => {
+                (Some(Self::Choose { group, nodes, selected: selected.saturating_sub(1) }), None)
             }
-            // Whoever types ahead has not read the answer yet, and is asked when it is there.
-            (asked @ Self::Asked(_), KeyCode::Enter | KeyCode::Char('y')) => (Some(asked), None),
-            (Self::Confirm(order, _), KeyCode::Char('y')) => (None, Some(Ask::Move(order))),
+            // Ignore keys that are typed ahead, because the user has not seen the preview yet.
+            (dialog @ Self::Previewing(_), KeyCode::Enter | KeyCode::Char('y')) => (Some(dialog), None),
+            (Self::Confirm(request, _), KeyCode::Char('y')) => (None, Some(PollerCommand::Move(request))),
             _ => (None, None),
         }
     }
 
-    /// Takes what the agent says of an order; that of one that was left meanwhile means nothing.
-    pub fn hear(&mut self, about: &Order, told: Result<String, String>) {
-        if !matches!(self, Self::Asked(order) if order == about) {
+    /// Shows the result of a dry run, unless it belongs to a move that was canceled.
+    pub fn set_preview(&mut self, previewed: &MoveRequest, result: Result<String, String>) {
+        if !matches!(self, Self::Previewing(request) if request == previewed) {
             return;
         }
-        *self = match told {
-            Ok(outlook) => Self::Confirm(about.clone(), outlook),
-            Err(why) => Self::Refused(about.clone(), why),
+        *self = match result {
+            Ok(preview) => Self::Confirm(previewed.clone(), preview),
+            Err(reason) => Self::Refused(previewed.clone(), reason),
         };
     }
 
-    /// Its title, its text, and what the keys do.
+    /// Returns the title, the text and the key hints.
     fn content(&self) -> (String, Text<'_>, &'static str) {
         match self {
             Self::Choose { group, nodes, .. } if nodes.is_empty() => {
                 (format!("Move {group}"), Text::raw("There is no other node."), "Any key: close")
             }
-            Self::Choose { group, nodes, at } => {
-                let line = |(number, (node, against)): (usize, &(String, String))| {
-                    let text = if against.is_empty() { node.clone() } else { format!("{node}  {against}") };
+            Self::Choose { group, nodes, selected } => {
+                let line = |(number, (node, objections)): (usize, &(String, String))| {
+                    let text = if objections.is_empty() { node.clone() } else { format!("{node}  {objections}") };
                     let line = Line::raw(format!(" {text} "));
-                    if number == *at { line.reversed() } else { line }
+                    if number == *selected { line.reversed() } else { line }
                 };
                 let lines: Vec<Line<'_>> = nodes.iter().enumerate().map(line).collect();
                 (format!("Move {group} to"), lines.into(), "Enter: preview, Esc: cancel")
             }
-            Self::Asked(Order { group, node }) => {
+            Self::Previewing(MoveRequest { group, node }) => {
                 (format!("Move {group} to {node}"), Text::raw("Checking the move …"), "Esc: cancel")
             }
-            Self::Confirm(Order { group, node }, outlook) => {
-                (format!("Move {group} to {node}?"), Text::raw(outlook), "y: move, any other key: cancel")
+            Self::Confirm(MoveRequest { group, node }, preview) => {
+                (format!("Move {group} to {node}?"), Text::raw(preview), "y: move, any other key: cancel")
             }
-            Self::Refused(Order { group, node }, why) => {
-                (format!("Cannot move {group} to {node}"), Text::raw(why), "Any key: close")
+            Self::Refused(MoveRequest { group, node }, reason) => {
+                (format!("Cannot move {group} to {node}"), Text::raw(reason), "Any key: close")
             }
         }
     }
 
-    /// Draws it into the middle.
+    /// Draws the dialog in the center of `area`.
     pub fn draw(&self, frame: &mut Frame<'_>, area: Rect) {
         let (title, text, keys) = self.content();
         let inner = area.width.saturating_sub(8).clamp(1, 70);
@@ -115,13 +116,13 @@ impl Dialog {
         };
         let lines = text.lines.iter().map(fits).sum::<usize>();
         let height = u16::try_from(lines).unwrap_or(u16::MAX).saturating_add(2);
-        let place = area.centered(Constraint::Length(inner + 4), Constraint::Length(height));
-        let frame_of_it = Block::bordered()
+        let popup = area.centered(Constraint::Length(inner + 4), Constraint::Length(height));
+        let border = Block::bordered()
             .title(format!(" {title} ").bold())
             .title_bottom(Line::raw(format!(" {keys} ")).right_aligned())
             .padding(Padding::horizontal(1));
-        frame.render_widget(Clear, place);
-        frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }).block(frame_of_it), place);
+        frame.render_widget(Clear, popup);
+        frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }).block(border), popup);
     }
 }
 
@@ -130,24 +131,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_yes_gives_an_order() {
-        let order = Order { group: "web".into(), node: "lb2".into() };
-        let asked = Dialog::Confirm(order.clone(), "it would move".into());
+    fn only_y_confirms_the_move() {
+        let request = MoveRequest { group: "web".into(), node: "lb2".into() };
+        let dialog = Dialog::Confirm(request.clone(), "it would move".into());
         for key in
             [KeyCode::Enter, KeyCode::Char('n'), KeyCode::Char('q'), KeyCode::Esc, KeyCode::Char('Y'), KeyCode::Tab]
         {
-            assert_eq!(asked.clone().press(key), (None, None));
+            assert_eq!(dialog.clone().press(key), (None, None));
         }
-        assert_eq!(asked.press(KeyCode::Char('y')), (None, Some(Ask::Move(order))));
+        assert_eq!(dialog.press(KeyCode::Char('y')), (None, Some(PollerCommand::Move(request))));
     }
 
     #[test]
-    fn an_answer_about_another_move_is_no_question() {
-        let order = |node: &str| Order { group: "web".into(), node: node.into() };
-        let mut dialog = Dialog::Asked(order("lb2"));
-        dialog.hear(&order("lb3"), Ok("it would move".into()));
-        assert_eq!(dialog, Dialog::Asked(order("lb2")));
-        dialog.hear(&order("lb2"), Err("it is on standby".into()));
+    fn preview_of_another_move_is_ignored() {
+        let request = |node: &str| MoveRequest { group: "web".into(), node: node.into() };
+        let mut dialog = Dialog::Previewing(request("lb2"));
+        dialog.set_preview(&request("lb3"), Ok("it would move".into()));
+        assert_eq!(dialog, Dialog::Previewing(request("lb2")));
+        dialog.set_preview(&request("lb2"), Err("it is on standby".into()));
         assert_eq!(dialog.press(KeyCode::Char('y')), (None, None), "what is refused is not ordered");
     }
 }

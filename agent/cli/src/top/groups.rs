@@ -1,4 +1,4 @@
-//! The groups on the screen of `baton top`, the gravest first.
+//! The group table of `baton top`, with the least healthy groups first.
 
 use ratatui::{
     Frame,
@@ -8,19 +8,19 @@ use ratatui::{
 };
 
 use super::{
-    draw::{headed, style},
+    draw::{header_row, style},
     state::State,
 };
 use baton_api::{
     health::{GroupState, Health, Level},
     status::GroupStatus,
 };
-use baton_telemetry::record::cause_sentence;
+use baton_telemetry::record::describe_cause;
 
-/// Terminals of fewer columns do without the addresses and who is next in line.
-const NARROW: u16 = 60;
+/// Narrower terminals omit the STANDBY and VIPS columns.
+const WIDE_LAYOUT_MIN: u16 = 60;
 
-/// Draws as many as fit around the chosen one.
+/// Draws the table, scrolled so that the selected group is visible.
 pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State, health: &Health) {
     let groups = state.groups_in(health);
     let (shown, all) = (groups.len(), state.status.groups.len());
@@ -29,9 +29,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State, health:
         ("", _) => format!("GROUP ({all})"),
         (filter, _) => format!("GROUP ({shown} of {all}: {filter})"),
     };
-    let widest = |text: &dyn Fn(&GroupStatus) -> String, title: &str, most: usize| {
+    let widest = |text: &dyn Fn(&GroupStatus) -> String, title: &str, width_max: usize| {
         let texts = groups.iter().map(|(_, g)| text(g).chars().count());
-        let width = texts.max().unwrap_or(0).max(title.chars().count()).min(most);
+        let width = texts.max().unwrap_or(0).max(title.chars().count()).min(width_max);
         Constraint::Length(u16::try_from(width).unwrap_or(0))
     };
     let name = |g: &GroupStatus| format!("! {}", g.name);
@@ -39,8 +39,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State, health:
     let states = Constraint::Length(u16::try_from(states).unwrap_or(0));
     let mut widths = vec![widest(&name, &title, 30), states, widest(&owner, "OWNER", 24)];
     let mut titles = vec![&*title, "STATE", "OWNER"];
-    if area.width >= NARROW {
-        widths.extend([widest(&next, "STANDBY", 20), widest(&addresses, "VIPS", 22)]);
+    if area.width >= WIDE_LAYOUT_MIN {
+        widths.extend([widest(&standbys, "STANDBY", 20), widest(&addresses, "VIPS", 22)]);
         titles.extend(["STANDBY", "VIPS"]);
     }
     widths.push(Constraint::Fill(1));
@@ -52,25 +52,25 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, state: &mut State, health:
         let mut cells =
             vec![Cell::from(format!("{mark}{}", g.name)), Cell::from(health.state.as_str()), Cell::from(owner(g))];
         if columns > 4 {
-            cells.extend([next(g), addresses(g)].map(Cell::from));
+            cells.extend([standbys(g), addresses(g)].map(Cell::from));
         }
         cells.push(Cell::from(remarks(health.state, g)));
         Row::new(cells).style(if *severity == Level::Ok { Style::new() } else { style(*severity) })
     });
     let table = Table::new(rows, widths)
-        .header(headed(&titles))
+        .header(header_row(&titles))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
-    let chosen = (shown > 0).then(|| state.place(&groups));
-    let mut sight = state.table.with_selected(chosen);
-    frame.render_stateful_widget(table, area, &mut sight);
-    state.table = sight;
+    let selected = (shown > 0).then(|| state.selected_index(&groups));
+    let mut viewport = state.table.with_selected(selected);
+    frame.render_stateful_widget(table, area, &mut viewport);
+    state.table = viewport;
 }
 
 fn owner(g: &GroupStatus) -> String {
     g.owner.as_deref().unwrap_or("none").to_owned()
 }
 
-fn next(g: &GroupStatus) -> String {
+fn standbys(g: &GroupStatus) -> String {
     if g.candidates.is_empty() { "none".to_owned() } else { g.candidates.join(", ") }
 }
 
@@ -83,7 +83,7 @@ fn addresses(g: &GroupStatus) -> String {
 fn remarks(state: GroupState, g: &GroupStatus) -> String {
     let remarks = g.remarks();
     match g.cause.filter(|_| state == GroupState::Serving && remarks.is_empty()) {
-        Some(cause) => cause_sentence(cause, g.reason).to_owned(),
+        Some(cause) => describe_cause(cause, g.reason).to_owned(),
         None => remarks.join(", "),
     }
 }

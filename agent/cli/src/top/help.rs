@@ -30,11 +30,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect) {
     let lines: Vec<Line<'_>> =
         KEYS.iter().map(|(key, action)| vec![format!("{key:<11}").bold(), (*action).into()].into()).collect();
     let size = |cells: usize| Constraint::Length(u16::try_from(cells).unwrap_or(u16::MAX));
-    let place = area.centered(size(lines.iter().map(Line::width).max().unwrap_or(0) + 4), size(lines.len() + 2));
+    let popup = area.centered(size(lines.iter().map(Line::width).max().unwrap_or(0) + 4), size(lines.len() + 2));
     let border = Block::bordered()
         .title(" Keys ".bold())
         .title_bottom(Line::raw(" Any key: close ").right_aligned())
         .padding(Padding::horizontal(1));
-    frame.render_widget(Clear, place);
-    frame.render_widget(Paragraph::new(lines).block(border), place);
+    frame.render_widget(Clear, popup);
+    frame.render_widget(Paragraph::new(lines).block(border), popup);
 }

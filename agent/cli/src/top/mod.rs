@@ -1,12 +1,13 @@
-//! `baton top`: the cluster as it changes, in the terminal. It only reads, until somebody confirms an order.
+//! `baton top`: an interactive view of the cluster. It changes nothing unless the user confirms a
+//! move.
 
-mod agent;
 mod dialog;
 mod draw;
 mod groups;
 mod help;
-mod machines;
+mod members;
 mod pane;
+mod poller;
 mod screen;
 mod state;
 
@@ -18,47 +19,55 @@ use std::{
 use ratatui::crossterm::event::{self, Event as Input, KeyCode, KeyEventKind, KeyModifiers};
 
 use self::{
-    agent::{Ask, News},
-    screen::{Ended, Screen},
-    state::{Press, State},
+    poller::{PollerCommand, Update},
+    screen::{ExitReason, Screen},
+    state::{KeyAction, State},
 };
 use super::{
     client::Client,
-    exit::{Exit, Failure},
+    exit::{CliError, Exit},
     terminal::{Terminal, is_dumb},
 };
 
 #[cfg(test)]
 mod tests;
 
-/// How long news may wait for the screen.
-const LOOK: Duration = Duration::from_millis(100);
+/// The longest time until an update from the poller is drawn.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shows the cluster until somebody has seen enough.
-pub(super) fn run(mut client: Client) -> Result<Exit, Failure> {
+/// Shows the cluster until the user quits or a signal arrives.
+pub(super) fn run(mut client: Client) -> Result<Exit, CliError> {
     let terminal = Terminal::of_stdout().filter(|_| !is_dumb());
-    let Some(Terminal { colour, .. }) = terminal else {
-        return Err(Failure::Wrong("`baton top` needs an interactive terminal; use `baton status` instead".to_owned()));
+    let Some(Terminal { color, .. }) = terminal else {
+        return Err(CliError::Usage(
+            "`baton top` needs an interactive terminal; use `baton status` instead".to_owned(),
+        ));
     };
-    // Where no agent answers at first, the command line says so as ever.
-    let mut state = State::new(client.status()?, colour);
-    let (asks, news) = agent::follow(client);
-    let mut screen = Screen::take()?;
-    let ended = show(&mut screen, &mut state, &asks, &news);
+    // Query before taking over the terminal, so that an unreachable agent is reported as usual.
+    let mut state = State::new(client.status()?, color);
+    let (commands, updates) = poller::spawn(client);
+    let mut screen = Screen::enter()?;
+    let exit_reason = event_loop(&mut screen, &mut state, &commands, &updates);
     drop(screen);
-    ended?.finish()?;
-    Ok(Exit::Done)
+    exit_reason?.finish()?;
+    Ok(Exit::Success)
 }
 
-fn show(screen: &mut Screen, state: &mut State, asks: &Sender<Ask>, news: &Receiver<News>) -> Result<Ended, Failure> {
+fn event_loop(
+    screen: &mut Screen,
+    state: &mut State,
+    commands: &Sender<PollerCommand>,
+    updates: &Receiver<Update>,
+) -> Result<ExitReason, CliError> {
     loop {
-        if let Some(ended) = screen.ended() {
-            return Ok(ended);
+        if let Some(exit_reason) = screen.pending_signal() {
+            return Ok(exit_reason);
         }
-        news.try_iter().for_each(|news| state.hear(news));
+        updates.try_iter().for_each(|updates| state.apply(updates));
         screen.draw(|frame| draw::draw(frame, state))?;
-        // What was typed meanwhile is taken as a whole, so that a key that is held down does not lag behind.
-        let mut wait = LOOK;
+        // Handle all pending keys before redrawing, so that the screen keeps up with a key that is
+        // held down.
+        let mut wait = REDRAW_INTERVAL;
         while event::poll(wait)? {
             wait = Duration::ZERO;
             let Input::Key(key) = event::read()? else { continue };
@@ -66,13 +75,13 @@ fn show(screen: &mut Screen, state: &mut State, asks: &Sender<Ask>, news: &Recei
                 continue;
             }
             match key.code {
-                KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Ok(Ended::ByKey),
+                KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Ok(ExitReason::Key),
                 KeyCode::Char('z') if key.modifiers.contains(KeyModifiers::CONTROL) => screen.suspend()?,
                 code => match state.press(code) {
-                    Press::Nothing => {}
-                    // It ends with this thread, so somebody listens.
-                    Press::Ask(ask) => drop(asks.send(ask)),
-                    Press::Quit => return Ok(Ended::ByKey),
+                    KeyAction::Nothing => {}
+                    // The poller runs as long as this loop does, so the send cannot fail.
+                    KeyAction::Send(command) => drop(commands.send(command)),
+                    KeyAction::Quit => return Ok(ExitReason::Key),
                 },
             }
         }

@@ -1,4 +1,4 @@
-//! The terminal while `baton top` has it: it is given back however that ends.
+//! Takes over the terminal for `baton top`, and restores it on exit, panic or signal.
 
 use std::{
     ffi::c_int,
@@ -17,35 +17,36 @@ use signal_hook::{
     low_level::emulate_default_handler,
 };
 
-/// The terminal, in its raw mode and on its second screen.
+/// The terminal, in raw mode and on the alternate screen.
 pub(super) struct Screen {
     terminal: DefaultTerminal,
-    /// The signal that asks for the end; 0: none.
+    /// The termination signal that was received, or 0.
     signal: Arc<AtomicUsize>,
 }
 
-/// Why it is over.
+/// The reason why `baton top` exits.
 #[derive(Debug)]
-pub(super) enum Ended {
-    /// Somebody pressed a key for it.
-    ByKey,
-    /// A signal came.
-    BySignal(c_int),
+pub(super) enum ExitReason {
+    /// The user pressed a key to quit.
+    Key,
+    /// A termination signal was received.
+    Signal(c_int),
 }
 
-impl Ended {
-    /// Ends the process as the signal would have, if it was one: whoever sent it sees that.
+impl ExitReason {
+    /// Runs the signal's default action, if there was a signal, so that the parent sees the usual
+    /// exit status.
     pub fn finish(self) -> io::Result<()> {
         match self {
-            Self::ByKey => Ok(()),
-            Self::BySignal(signal) => emulate_default_handler(signal),
+            Self::Key => Ok(()),
+            Self::Signal(signal) => emulate_default_handler(signal),
         }
     }
 }
 
 impl Screen {
-    /// Takes the terminal.
-    pub fn take() -> io::Result<Self> {
+    /// Installs the signal handlers and switches to raw mode and the alternate screen.
+    pub fn enter() -> io::Result<Self> {
         let signal = Arc::new(AtomicUsize::new(0));
         for number in [SIGHUP, SIGINT, SIGQUIT, SIGTERM] {
             flag::register_usize(number, Arc::clone(&signal), number as usize)?;
@@ -54,18 +55,18 @@ impl Screen {
         Ok(Self { terminal, signal })
     }
 
-    /// The signal that ends it, if one has come.
-    pub fn ended(&self) -> Option<Ended> {
+    /// Returns the termination signal, if one was received.
+    pub fn pending_signal(&self) -> Option<ExitReason> {
         let signal = c_int::try_from(self.signal.load(Relaxed)).ok()?;
-        (signal != 0).then_some(Ended::BySignal(signal))
+        (signal != 0).then_some(ExitReason::Signal(signal))
     }
 
-    /// Draws all of it; what has not changed is not written.
+    /// Draws a frame. Only the changed cells are written to the terminal.
     pub fn draw(&mut self, render: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
         self.terminal.draw(render).map(drop)
     }
 
-    /// Gives the terminal back until the shell continues this process.
+    /// Restores the terminal and stops the process until the shell resumes it.
     pub fn suspend(&mut self) -> io::Result<()> {
         ratatui::try_restore()?;
         emulate_default_handler(SIGTSTP)?;
@@ -76,7 +77,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // After a panic that was done before its message was written.
+        // The panic hook has already restored the terminal, before it printed the message.
         if !thread::panicking() {
             ratatui::restore();
         }

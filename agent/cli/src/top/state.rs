@@ -1,12 +1,13 @@
-//! What `baton top` shows, and what each key does. Only [`Ask::Move`] changes anything, and it takes a "y" to come to one.
+//! The state of `baton top` and its key bindings. Only [`PollerCommand::Move`] changes the cluster,
+//! and it requires a confirmation with "y".
 
 use std::time::Instant;
 
 use ratatui::{crossterm::event::KeyCode, widgets::TableState};
 
 use super::{
-    agent::{Ask, News},
     dialog::Dialog,
+    poller::{PollerCommand, Update},
 };
 use baton_api::{
     explain::Explanation,
@@ -15,130 +16,130 @@ use baton_api::{
 };
 use baton_telemetry::event::Event;
 
-/// Rows of a "page", whatever the terminal's height: what one has just seen stays in sight.
-const PAGE: isize = 10;
-/// Events that are kept: more than the agent has of each sort.
-const EVENTS: usize = 1_000;
+/// The number of rows that PgUp and PgDn move. It is small enough to keep the previous position
+/// visible.
+const PAGE_ROWS: isize = 10;
+/// The number of events that are kept. This is more than the agent keeps of each kind.
+const EVENTS_MAX: usize = 1_000;
 
-/// All that is on the screen.
+/// Everything that the screen shows.
 #[derive(Debug)]
 pub(super) struct State {
-    /// The newest status.
+    /// The latest status.
     pub status: StatusReport,
-    /// When it came.
-    pub heard: Instant,
-    /// Why there is no newer one.
-    pub silence: Option<String>,
-    /// What was recorded, oldest first.
+    /// The time at which `status` was received.
+    pub updated_at: Instant,
+    /// The error of the last poll, if it failed.
+    pub agent_error: Option<String>,
+    /// The recorded events, oldest first.
     pub events: Vec<Event>,
-    /// The group that is chosen, by name: it stays so when the order changes.
-    pub chosen: Option<String>,
-    /// What groups are looked for by.
+    /// The name of the selected group. Using the name keeps the selection when the rows are
+    /// reordered.
+    pub selected: Option<String>,
+    /// The text that a group's name, owner or VIP must contain.
     pub filter: String,
-    /// Whether keys go there.
-    pub typing: bool,
-    /// What the lower part shows.
+    /// Whether keys edit `filter`.
+    pub editing_filter: bool,
+    /// The contents of the lower pane.
     pub pane: Pane,
-    /// Whether the arrows move that, and not the choice of a group.
-    pub below: bool,
-    /// Lines of it that have gone above its edge.
-    pub scrolled: usize,
-    /// The rows of groups that are in sight.
+    /// Whether the arrow keys scroll the lower pane instead of selecting a group.
+    pub pane_focused: bool,
+    /// The number of lines by which the lower pane is scrolled.
+    pub scroll_offset: usize,
+    /// The scroll position of the group table.
     pub table: TableState,
-    /// A move that is about to be ordered.
+    /// The move dialog, if it is open.
     pub dialog: Option<Dialog>,
     /// Whether the help screen is open.
     pub help: bool,
-    /// What became of the last order, until the next key.
-    pub said: Option<Result<String, String>>,
-    /// Whether the terminal takes colours.
-    pub colour: bool,
+    /// The result of the last move, shown until the next key press.
+    pub move_result: Option<Result<String, String>>,
+    /// Whether colors are enabled.
+    pub color: bool,
 }
 
-/// The lower part.
+/// The views of the lower pane.
 #[derive(Debug, Default)]
 pub(super) enum Pane {
-    /// What needs a person, and the newest changes of owner in a line each.
+    /// The current problems, and one line for each recent failover.
     #[default]
     Overview,
-    /// Why the chosen group is where it is; `None`: the agent is still asked.
+    /// The explanation of the selected group, or `None` while it is loading.
     Explanation(Option<Result<Box<Explanation>, String>>),
     /// The resources and checks of the selected group.
     Resources,
-    /// Changes of owner, phase by phase.
+    /// The failovers and switchovers, phase by phase.
     Failovers,
-    /// Everything else that happened.
+    /// All other events.
     Events,
 }
 
-/// What a key comes to.
+/// The effect of a key press.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Press {
-    /// Something else is shown, or nothing happens.
+pub(super) enum KeyAction {
+    /// At most the display changes.
     Nothing,
-    /// The agent is asked.
-    Ask(Ask),
-    /// Enough seen.
+    /// A command must be sent to the poller.
+    Send(PollerCommand),
     Quit,
 }
 
 impl State {
-    /// At the begin.
-    pub fn new(status: StatusReport, colour: bool) -> Self {
+    pub fn new(status: StatusReport, color: bool) -> Self {
         Self {
             status,
-            heard: Instant::now(),
-            silence: None,
+            updated_at: Instant::now(),
+            agent_error: None,
             events: Vec::new(),
-            chosen: None,
+            selected: None,
             filter: String::new(),
-            typing: false,
+            editing_filter: false,
             pane: Pane::default(),
-            below: false,
-            scrolled: 0,
+            pane_focused: false,
+            scroll_offset: 0,
             table: TableState::default(),
             dialog: None,
             help: false,
-            said: None,
-            colour,
+            move_result: None,
+            color,
         }
     }
 
-    /// Takes what the agent said.
-    pub fn hear(&mut self, news: News) {
-        match news {
-            News::Status(status) => {
-                (self.status, self.heard, self.silence) = (*status, Instant::now(), None);
+    /// Applies an update from the poller.
+    pub fn apply(&mut self, update: Update) {
+        match update {
+            Update::Status(status) => {
+                (self.status, self.updated_at, self.agent_error) = (*status, Instant::now(), None);
             }
-            News::Silence(why) => self.silence = Some(why),
-            News::Events { anew, events } => {
-                if anew {
+            Update::Unreachable(error) => self.agent_error = Some(error),
+            Update::Events { reset, events } => {
+                if reset {
                     self.events.clear();
                 }
                 self.events.extend(events);
-                self.events.drain(..self.events.len().saturating_sub(EVENTS));
+                self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
             }
-            News::Explanation(told) => {
-                // It may be about the group that was chosen before.
-                let current = told.as_ref().map_or(true, |told| Some(&told.group) == self.chosen.as_ref());
+            Update::Explanation(result) => {
+                // The explanation may belong to a group that is no longer selected.
+                let current = result.as_ref().map_or(true, |result| Some(&result.group) == self.selected.as_ref());
                 if let Pane::Explanation(shown) = &mut self.pane
                     && current
                 {
-                    *shown = Some(told);
+                    *shown = Some(result);
                 }
             }
-            News::Outlook(order, told) => {
+            Update::MovePreview(request, result) => {
                 if let Some(dialog) = &mut self.dialog {
-                    dialog.hear(&order, told);
+                    dialog.set_preview(&request, result);
                 }
             }
-            News::Ordered(told) => self.said = Some(told),
+            Update::MoveResult(result) => self.move_result = Some(result),
         }
     }
 
-    /// The groups that are looked for, the gravest first.
+    /// Returns the groups that match the filter, the least healthy first.
     fn groups(&self) -> Vec<(GroupHealth, &GroupStatus)> {
-        self.groups_in(&Health::of(&self.status))
+        self.groups_in(&Health::evaluate(&self.status))
     }
 
     /// Like [`Self::groups`], for a caller that has already evaluated the status.
@@ -153,63 +154,63 @@ impl State {
         groups
     }
 
-    /// The place of the chosen group among them; the first, where it is not among them.
-    pub fn place(&self, groups: &[(GroupHealth, &GroupStatus)]) -> usize {
-        groups.iter().position(|(_, group)| Some(&group.name) == self.chosen.as_ref()).unwrap_or(0)
+    /// Returns the index of the selected group in `groups`, or 0 if it is not among them.
+    pub fn selected_index(&self, groups: &[(GroupHealth, &GroupStatus)]) -> usize {
+        groups.iter().position(|(_, group)| Some(&group.name) == self.selected.as_ref()).unwrap_or(0)
     }
 
-    /// Chooses the group that stands so many rows further down.
-    fn step(&mut self, rows: isize) -> Press {
+    /// Moves the selection down by `rows`.
+    fn move_selection(&mut self, rows: isize) -> KeyAction {
         let groups = self.groups();
-        let place = self.place(&groups).saturating_add_signed(rows).min(groups.len().saturating_sub(1));
-        self.chosen = groups.get(place).map(|(_, group)| group.name.clone());
+        let index = self.selected_index(&groups).saturating_add_signed(rows).min(groups.len().saturating_sub(1));
+        self.selected = groups.get(index).map(|(_, group)| group.name.clone());
         self.explain()
     }
 
-    /// Has the agent explain the chosen group for as long as the pane shows that.
-    fn explain(&mut self) -> Press {
-        let Pane::Explanation(shown) = &mut self.pane else { return Press::Nothing };
-        if !matches!(shown, Some(Ok(told)) if Some(&told.group) == self.chosen.as_ref()) {
-            (*shown, self.scrolled) = (None, 0);
+    /// Requests the explanation of the selected group, if the pane shows explanations.
+    fn explain(&mut self) -> KeyAction {
+        let Pane::Explanation(shown) = &mut self.pane else { return KeyAction::Nothing };
+        if !matches!(shown, Some(Ok(result)) if Some(&result.group) == self.selected.as_ref()) {
+            (*shown, self.scroll_offset) = (None, 0);
         }
-        Press::Ask(Ask::Explain(self.chosen.clone()))
+        KeyAction::Send(PollerCommand::Explain(self.selected.clone()))
     }
 
-    fn open(&mut self, pane: Pane) -> Press {
+    fn open(&mut self, pane: Pane) -> KeyAction {
         let explained = matches!(self.pane, Pane::Explanation(_));
-        (self.pane, self.scrolled, self.below) = (pane, 0, false);
+        (self.pane, self.scroll_offset, self.pane_focused) = (pane, 0, false);
         if matches!(self.pane, Pane::Explanation(_)) {
-            return self.step(0);
+            return self.move_selection(0);
         }
-        if explained { Press::Ask(Ask::Explain(None)) } else { Press::Nothing }
+        if explained { KeyAction::Send(PollerCommand::Explain(None)) } else { KeyAction::Nothing }
     }
 
-    /// Moves what the arrows are about.
-    fn go(&mut self, rows: isize) -> Press {
-        if !self.below {
-            return self.step(rows);
+    /// Scrolls the lower pane or moves the selection, depending on the focus.
+    fn navigate(&mut self, rows: isize) -> KeyAction {
+        if !self.pane_focused {
+            return self.move_selection(rows);
         }
-        // What lies behind the end is cut off when it is drawn.
-        self.scrolled = self.scrolled.saturating_add_signed(rows);
-        Press::Nothing
+        // The offset is clamped to the pane's length when it is drawn.
+        self.scroll_offset = self.scroll_offset.saturating_add_signed(rows);
+        KeyAction::Nothing
     }
 
-    /// Takes a key.
-    pub fn press(&mut self, key: KeyCode) -> Press {
-        self.said = None;
+    /// Handles a key press.
+    pub fn press(&mut self, key: KeyCode) -> KeyAction {
+        self.move_result = None;
         if std::mem::take(&mut self.help) {
-            return Press::Nothing;
+            return KeyAction::Nothing;
         }
         if let Some(dialog) = self.dialog.take() {
-            let (dialog, ask) = dialog.press(key);
+            let (dialog, command) = dialog.press(key);
             self.dialog = dialog;
-            return ask.map_or(Press::Nothing, Press::Ask);
+            return command.map_or(KeyAction::Nothing, KeyAction::Send);
         }
-        if self.typing {
-            return self.look_for(key);
+        if self.editing_filter {
+            return self.edit_filter(key);
         }
         match key {
-            KeyCode::Char('q') => return Press::Quit,
+            KeyCode::Char('q') => return KeyAction::Quit,
             KeyCode::Esc if !self.filter.is_empty() => self.filter.clear(),
             KeyCode::Esc | KeyCode::Char('o') => return self.open(Pane::Overview),
             KeyCode::Enter | KeyCode::Char('e') => return self.open(Pane::Explanation(None)),
@@ -217,39 +218,39 @@ impl State {
             KeyCode::Char('?') | KeyCode::F(1) => self.help = true,
             KeyCode::Char('f') => return self.open(Pane::Failovers),
             KeyCode::Char('l') => return self.open(Pane::Events),
-            KeyCode::Char('/') => self.typing = true,
+            KeyCode::Char('/') => self.editing_filter = true,
             KeyCode::Char('m') => {
                 let groups = self.groups();
-                let group = groups.get(self.place(&groups));
-                self.dialog = group.map(|(_, group)| Dialog::of(group, &self.status));
+                let group = groups.get(self.selected_index(&groups));
+                self.dialog = group.map(|(_, group)| Dialog::new(group, &self.status));
             }
-            KeyCode::Tab | KeyCode::BackTab => self.below = !self.below,
-            KeyCode::Down | KeyCode::Char('j') => return self.go(1),
-            KeyCode::Up | KeyCode::Char('k') => return self.go(-1),
-            KeyCode::PageDown | KeyCode::Char(' ') => return self.go(PAGE),
-            KeyCode::PageUp => return self.go(-PAGE),
-            KeyCode::Home | KeyCode::Char('g') => return self.go(isize::MIN),
-            KeyCode::End | KeyCode::Char('G') => return self.go(isize::MAX),
+            KeyCode::Tab | KeyCode::BackTab => self.pane_focused = !self.pane_focused,
+            KeyCode::Down | KeyCode::Char('j') => return self.navigate(1),
+            KeyCode::Up | KeyCode::Char('k') => return self.navigate(-1),
+            KeyCode::PageDown | KeyCode::Char(' ') => return self.navigate(PAGE_ROWS),
+            KeyCode::PageUp => return self.navigate(-PAGE_ROWS),
+            KeyCode::Home | KeyCode::Char('g') => return self.navigate(isize::MIN),
+            KeyCode::End | KeyCode::Char('G') => return self.navigate(isize::MAX),
             _ => {}
         }
-        Press::Nothing
+        KeyAction::Nothing
     }
 
-    /// A key while somebody types what to look for.
-    fn look_for(&mut self, key: KeyCode) -> Press {
+    /// Handles a key press while the filter is being edited.
+    fn edit_filter(&mut self, key: KeyCode) -> KeyAction {
         match key {
             KeyCode::Char(letter) => self.filter.push(letter),
             KeyCode::Backspace => drop(self.filter.pop()),
             KeyCode::Esc => {
                 self.filter.clear();
-                self.typing = false;
+                self.editing_filter = false;
             }
-            KeyCode::Enter | KeyCode::Tab => self.typing = false,
-            KeyCode::Down => return self.step(1),
-            KeyCode::Up => return self.step(-1),
-            _ => return Press::Nothing,
+            KeyCode::Enter | KeyCode::Tab => self.editing_filter = false,
+            KeyCode::Down => return self.move_selection(1),
+            KeyCode::Up => return self.move_selection(-1),
+            _ => return KeyAction::Nothing,
         }
-        // What is chosen is among those that are shown.
-        self.step(0)
+        // Keep the selection on a group that matches the filter.
+        self.move_selection(0)
     }
 }

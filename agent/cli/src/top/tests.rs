@@ -1,11 +1,11 @@
-//! The screen of `baton top` on a terminal in memory: what stands on it, and what keys come to.
+//! Tests the rendering and the key bindings of `baton top` on an in-memory terminal.
 
 use ratatui::{Terminal, backend::TestBackend, crossterm::event::KeyCode, style::Color};
 
 use super::{
-    agent::{Ask, News, Order},
     draw,
-    state::{Press, State},
+    poller::{MoveRequest, PollerCommand, Update},
+    state::{KeyAction, State},
 };
 use crate::status::tests::status;
 use baton_api::explain::Explanation;
@@ -14,19 +14,19 @@ fn state(groups: usize) -> State {
     State::new(status(groups), true)
 }
 
-/// What stands on a terminal of this size.
+/// Returns the contents of a terminal of this size.
 fn screen(state: &mut State, columns: u16, rows: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).expect("a terminal of its own");
     terminal.draw(|frame| draw::draw(frame, state)).expect("a screen");
     terminal.backend().to_string()
 }
 
-fn press(state: &mut State, keys: &str) -> Press {
+fn press(state: &mut State, keys: &str) -> KeyAction {
     keys.chars().map(|key| state.press(KeyCode::Char(key))).last().expect("a key")
 }
 
 #[test]
-fn of_many_groups_the_one_that_is_down_comes_first_and_each_can_be_reached() {
+fn failed_group_is_listed_first_and_every_group_can_be_selected() {
     let mut state = state(256);
     state.status.groups[200].owner = None;
     let text = screen(&mut state, 80, 24);
@@ -35,22 +35,22 @@ fn of_many_groups_the_one_that_is_down_comes_first_and_each_can_be_reached() {
     state.press(KeyCode::End);
     assert!(screen(&mut state, 80, 24).contains("  g255 "));
     state.press(KeyCode::Up);
-    assert_eq!(state.chosen.as_deref(), Some("g254"));
-    // It stays chosen when others come before it.
+    assert_eq!(state.selected.as_deref(), Some("g254"));
+    // The group stays selected when the rows are reordered.
     state.status.groups[7].owner = None;
     assert!(screen(&mut state, 80, 24).contains("  g254 "));
 
     press(&mut state, "/G17");
     let text = screen(&mut state, 80, 24);
     assert!(text.contains("(11 of 256: G17)") && text.contains("g179") && !text.contains("g254"), "{text}");
-    assert_eq!(state.chosen.as_deref(), Some("g17"), "what is chosen is in sight");
-    assert_eq!(press(&mut state, "q"), Press::Nothing, "it is a letter while somebody types");
+    assert_eq!(state.selected.as_deref(), Some("g17"), "what is chosen is in sight");
+    assert_eq!(press(&mut state, "q"), KeyAction::Nothing, "it is a letter while somebody types");
     state.press(KeyCode::Esc);
     assert!(screen(&mut state, 80, 24).contains("(256)"));
 }
 
 #[test]
-fn every_size_shows_something() {
+fn every_terminal_size_renders_content() {
     for keys in ["o", "r", "e", "f", "m", "?"] {
         let mut state = state(40);
         press(&mut state, keys);
@@ -65,12 +65,12 @@ fn every_size_shows_something() {
 }
 
 #[test]
-fn an_agent_that_is_gone_leaves_what_it_said_last_marked_as_old() {
+fn last_status_is_marked_stale_when_the_agent_is_unreachable() {
     let mut state = state(1);
-    state.hear(News::Silence("no agent answers".into()));
+    state.apply(Update::Unreachable("no agent answers".into()));
     let text = screen(&mut state, 80, 24);
     assert!(text.contains("Last update 0 s ago: no agent answers") && text.contains("g0"), "{text}");
-    state.hear(News::Status(Box::new(status(1))));
+    state.apply(Update::Status(Box::new(status(1))));
     assert!(screen(&mut state, 80, 24).contains("OK  1/1 groups serving"));
 }
 
@@ -80,7 +80,7 @@ fn the_help_lists_the_keys_and_any_key_only_closes_it() {
     assert!(screen(&mut state, 80, 24).contains("? help"));
     press(&mut state, "?");
     assert!(screen(&mut state, 80, 24).contains("Move the selected group (asks for confirmation)"));
-    assert_eq!(press(&mut state, "m"), Press::Nothing);
+    assert_eq!(press(&mut state, "m"), KeyAction::Nothing);
     assert!(!state.help && state.dialog.is_none());
 }
 
@@ -95,7 +95,7 @@ fn the_resource_view_follows_the_selected_group() {
 }
 
 #[test]
-fn text_of_others_stays_text() {
+fn control_characters_are_not_rendered() {
     let mut state = state(1);
     state.status.warnings.push("check: \u{1b}[2J\u{1b}]0;owned\u{7} <b>é\n第".into());
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("a terminal of its own");
@@ -106,7 +106,7 @@ fn text_of_others_stays_text() {
 }
 
 #[test]
-fn without_colours_nothing_has_one() {
+fn no_cell_is_colored_when_color_is_disabled() {
     let mut state = State::new(status(3), false);
     state.status.groups[1].owner = None;
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("a terminal of its own");
@@ -117,49 +117,49 @@ fn without_colours_nothing_has_one() {
 }
 
 #[test]
-fn a_move_is_ordered_only_after_its_outlook_and_a_yes() {
+fn move_is_sent_only_after_preview_and_confirmation() {
     let mut state = state(2);
-    let order = Order { group: "g0".into(), node: "lb2".into() };
-    assert_eq!(press(&mut state, "m"), Press::Nothing);
+    let request = MoveRequest { group: "g0".into(), node: "lb2".into() };
+    assert_eq!(press(&mut state, "m"), KeyAction::Nothing);
     assert!(screen(&mut state, 80, 24).contains("Move g0 to"));
-    assert_eq!(state.press(KeyCode::Enter), Press::Ask(Ask::Outlook(order.clone())));
-    assert_eq!(press(&mut state, "y"), Press::Nothing, "whoever types ahead has not read it");
-    state.hear(News::Outlook(order.clone(), Ok("g0 would move to lb2".into())));
+    assert_eq!(state.press(KeyCode::Enter), KeyAction::Send(PollerCommand::PreviewMove(request.clone())));
+    assert_eq!(press(&mut state, "y"), KeyAction::Nothing, "whoever types ahead has not read it");
+    state.apply(Update::MovePreview(request.clone(), Ok("g0 would move to lb2".into())));
     assert!(screen(&mut state, 80, 24).contains("g0 would move to lb2"));
-    assert_eq!(press(&mut state, "y"), Press::Ask(Ask::Move(order)));
-    state.hear(News::Ordered(Err("it is on standby".into())));
+    assert_eq!(press(&mut state, "y"), KeyAction::Send(PollerCommand::Move(request)));
+    state.apply(Update::MoveResult(Err("it is on standby".into())));
     assert!(screen(&mut state, 80, 24).contains("it is on standby"));
 }
 
 #[test]
-fn an_explanation_follows_the_choice_until_something_else_is_shown() {
+fn explanation_tracks_the_selection_until_the_pane_changes() {
     let mut state = state(2);
-    let explained = |group: &str| Ask::Explain(Some(group.to_owned()));
-    let told = |group: &str| {
+    let explained = |group: &str| PollerCommand::Explain(Some(group.to_owned()));
+    let explanation = |group: &str| {
         let place = format!("{group} is on lb1");
         let (nodes, notes, next) = (Vec::new(), Vec::new(), Vec::new());
-        News::Explanation(Ok(Box::new(Explanation {
+        Update::Explanation(Ok(Box::new(Explanation {
             group: group.into(),
             epoch: 1,
             owner: None,
             state: None,
-            place,
+            placement: place,
             nodes,
             notes,
             next,
         })))
     };
-    assert_eq!(press(&mut state, "e"), Press::Ask(explained("g0")));
-    assert_eq!(press(&mut state, "j"), Press::Ask(explained("g1")));
-    state.hear(told("g0"));
+    assert_eq!(press(&mut state, "e"), KeyAction::Send(explained("g0")));
+    assert_eq!(press(&mut state, "j"), KeyAction::Send(explained("g1")));
+    state.apply(explanation("g0"));
     assert!(!screen(&mut state, 80, 24).contains("g0 is on lb1"), "another one is chosen meanwhile");
-    state.hear(told("g1"));
+    state.apply(explanation("g1"));
     assert!(screen(&mut state, 80, 24).contains("g1 is on lb1"));
-    assert_eq!(press(&mut state, "f"), Press::Ask(Ask::Explain(None)));
+    assert_eq!(press(&mut state, "f"), KeyAction::Send(PollerCommand::Explain(None)));
 }
 
 #[test]
-fn what_lies_below_is_scrolled_to_its_end_and_no_further() {
+fn lower_pane_does_not_scroll_past_its_end() {
     let mut state = state(1);
     state.status.warnings = (0..60).map(|number| format!("warning {number}.")).collect();
     state.press(KeyCode::Tab);

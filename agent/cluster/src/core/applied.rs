@@ -1,30 +1,31 @@
-//! What the log says: each committed entry changes the state, and what it brings about is told.
+//! Applies committed entries to the state, and records their effects.
 
 use super::Core;
 use crate::{
-    command::{Command, Fact},
+    command::{ClusterEvent, Command},
     entry::{Entry, VotersEntry},
     ids::{Index, Nanos},
     state::{Effect, State},
 };
 
 impl Core {
-    /// Replaces the state by a snapshot, unless the snapshot is older.
+    /// Replaces the state with a snapshot, unless the snapshot is older.
     pub fn restore(&mut self, now: Nanos, state: State) {
         if state.applied < self.state.applied {
             return;
         }
         for (&id, voter) in &state.voters {
             if self.state.concluded(id).unwrap_or(0) != voter.concluded {
-                self.detector.concluded(now, id);
+                self.detector.record_conclusion(now, id);
             }
         }
         self.state = state;
-        self.note_barrier(now);
+        self.record_barrier(now);
         self.wake = Some(now);
     }
 
-    /// A committed entry; `None` for raft's own (blank and membership) entries. Entries come in order; older ones are left out.
+    /// Applies a committed entry. `entry` is `None` for Raft's blank and membership entries.
+    /// Entries must arrive in order, and those that are already applied are ignored.
     pub fn on_applied(&mut self, now: Nanos, index: Index, entry: Option<&Entry>) {
         self.wake = Some(now);
         if index <= self.state.applied {
@@ -34,39 +35,40 @@ impl Core {
             return self.state.skip(index);
         };
         let outcome = self.state.apply_with(index, entry, &self.settings.mutations);
-        self.note_answer(now, entry, &outcome);
+        self.resolve_storage_request(now, entry, &outcome);
         match outcome {
             Ok(effects) => {
-                self.proposals.settled(entry);
+                self.proposals.applied(entry);
                 self.leader_duties.applied(now, entry);
-                self.orders.applied(entry);
+                self.requests.applied(entry);
                 effects.into_iter().for_each(|e| self.on_effect(now, e));
             }
             Err(refusal) => {
                 self.proposals.refused(now, entry);
-                self.say(Command::Record(Fact::Refused(refusal.name())));
+                self.enqueue(Command::Record(ClusterEvent::EntryRejected(refusal.name())));
             }
         }
-        self.note_barrier(now);
+        self.record_barrier(now);
     }
 
     fn on_effect(&mut self, now: Nanos, effect: Effect) {
         match effect {
             Effect::Concluded { node, .. } => {
-                self.detector.concluded(now, node);
-                self.say(Command::Record(Fact::Concluded(node)));
+                self.detector.record_conclusion(now, node);
+                self.enqueue(Command::Record(ClusterEvent::Concluded(node)));
             }
-            // Before the own barrier the log is replayed: what it moved then is long known.
+            // Entries before this machine's barrier are being replayed, so their effects are not
+            // new events.
             Effect::Owner { .. } if !self.is_started() => {}
             Effect::Owner { group, epoch, from, to, cause } => {
                 let reason = self.state.groups.get(&group).map(|g| g.reason).unwrap_or_default();
-                self.leader_duties.moved(now, &group, reason);
-                self.say(Command::Record(Fact::OwnerChanged { group, epoch, from, to, cause }));
+                self.leader_duties.record_owner_change(now, &group, reason);
+                self.enqueue(Command::Record(ClusterEvent::OwnerChanged { group, epoch, from, to, cause }));
             }
             Effect::Moving(..) | Effect::Abandoned(..) | Effect::Drained(..) if !self.is_started() => {}
             Effect::Moving(group) => {
                 if let Some((epoch, m)) = self.state.groups.get(&group).and_then(|g| Some((g.epoch, g.movement?))) {
-                    self.say(Command::Record(Fact::Moving {
+                    self.enqueue(Command::Record(ClusterEvent::Moving {
                         group,
                         epoch,
                         to: m.to,
@@ -78,38 +80,40 @@ impl Core {
             }
             Effect::Abandoned(group, to, why) => {
                 let epoch = self.state.groups.get(&group).map_or(0, |g| g.epoch);
-                self.say(Command::Record(Fact::Abandoned { group, epoch, to, why }));
+                self.enqueue(Command::Record(ClusterEvent::Abandoned { group, epoch, to, why }));
             }
             Effect::Drained(group, node, summary) => {
                 let epoch = self.state.groups.get(&group).map_or(0, |g| g.epoch);
-                self.say(Command::Record(Fact::Drained { group, epoch, node, summary }));
+                self.enqueue(Command::Record(ClusterEvent::Drained { group, epoch, node, summary }));
             }
-            Effect::Switched(..) | Effect::Standby(..) | Effect::Fenced(..) | Effect::Outdated(..)
+            Effect::AdminFlagChanged(..) | Effect::Standby(..) | Effect::Fenced(..) | Effect::Outdated(..)
                 if !self.is_started() => {}
             Effect::Fenced(group, writer, by) => {
                 let epoch = self.state.groups.get(&group).map_or(0, |g| g.epoch);
-                self.say(Command::Record(Fact::Fenced { group, epoch, node: writer.node, by }));
+                self.enqueue(Command::Record(ClusterEvent::Fenced { group, epoch, node: writer.node, by }));
             }
-            Effect::Outdated(group, node, on) => self.say(Command::Record(Fact::Outdated(group, node, on))),
-            Effect::Switched(what, on) => self.say(Command::Record(Fact::Switched(what, on))),
-            Effect::Standing(_) if !self.is_started() => {}
-            Effect::Standing(what) => self.say(Command::Record(Fact::Standing(what))),
-            Effect::Standby(node, on) => self.say(Command::Record(Fact::Standby(node, on))),
+            Effect::Outdated(group, node, on) => self.enqueue(Command::Record(ClusterEvent::Outdated(group, node, on))),
+            Effect::AdminFlagChanged(what, on) => {
+                self.enqueue(Command::Record(ClusterEvent::AdminFlagChanged(what, on)))
+            }
+            Effect::Directive(_) if !self.is_started() => {}
+            Effect::Directive(what) => self.enqueue(Command::Record(ClusterEvent::Directive(what))),
+            Effect::Standby(node, on) => self.enqueue(Command::Record(ClusterEvent::Standby(node, on))),
             Effect::Voters(what) => {
                 if let VotersEntry::Lease(_) | VotersEntry::Vacate(_) = what {
-                    self.state.voters.keys().for_each(|v| self.detector.concluded(now, *v));
+                    self.state.voters.keys().for_each(|v| self.detector.record_conclusion(now, *v));
                 }
                 if self.is_started() {
-                    self.say(Command::Record(Fact::Voters(what)));
+                    self.enqueue(Command::Record(ClusterEvent::Voters(what)));
                 }
             }
-            Effect::Seat(_) if !self.is_started() => {}
-            Effect::Seat(what) => self.say(Command::Record(Fact::Seat(what))),
+            Effect::TieBreaker(_) if !self.is_started() => {}
+            Effect::TieBreaker(what) => self.enqueue(Command::Record(ClusterEvent::TieBreaker(what))),
             Effect::Formed | Effect::Created(_) | Effect::Removed(_) | Effect::Started(..) => {}
         }
     }
 
-    fn note_barrier(&mut self, now: Nanos) {
+    fn record_barrier(&mut self, now: Nanos) {
         let on_record = self.state.incarnation(self.settings.me);
         if on_record == Some(self.settings.incarnation) && self.detector.barrier_at.is_none() {
             self.detector.barrier_at = Some(now);

@@ -1,28 +1,28 @@
-//! What the shell reports of the other one of two machines (docs/internals/safety.md, rule 12).
+//! The driver's reports about the other node of a two-node cluster (docs/internals/safety.md, rule
+//! 12).
 
 use std::collections::BTreeSet;
 
 use super::Core;
 use crate::{
     ids::{Nanos, VoterId},
-    pair::{self, Attempt, FrontProbe, LoneStart, PairSettings, VouchRefused},
+    pair::{self, ClientProbe, ConfirmationRefused, FenceAttempt, LoneStart, PairSettings},
     voters,
 };
 
-/// How a machine of two stands with the other, for its status.
+/// The status of one node of a two-node cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PairStatus {
-    /// The other.
     pub other: VoterId,
-    /// Who is alone by the log, and whether the other left by itself.
+    /// The node that is alone according to the log, and whether the other node left with a clean
+    /// shutdown.
     pub alone: Option<(VoterId, bool)>,
-    /// Since when the other is missed.
-    pub missed_since: Option<Nanos>,
-    /// What is being done about it.
-    pub attempt: Attempt,
-    /// Why the last fence failed.
+    /// When contact with the other node was lost.
+    pub contact_lost_at: Option<Nanos>,
+    pub attempt: FenceAttempt,
     pub failed: Option<String>,
-    /// Whether this machine may fence: it was a part of the pair since its boot.
+    /// Whether this node has the permission to fence, which means that it has been part of the pair
+    /// since it booted.
     pub may_fence: bool,
     /// Whether this node may fence before its regular turn.
     pub may_fence_early: bool,
@@ -31,73 +31,78 @@ pub struct PairStatus {
     /// Whether maintenance mode prevents automatic fencing.
     pub maintenance: bool,
     /// The latest probe of the client network.
-    pub front: Option<FrontProbe>,
+    pub client_probe: Option<ClientProbe>,
     /// Whether and why a node that starts alone still waits.
     pub lone_start: LoneStart,
 }
 
 impl Core {
-    /// raft's members make this machine one of another pair than it was started in, or of none.
-    pub fn on_partner(&mut self, pair: Option<PairSettings>) {
+    /// Handles a change of the Raft membership that makes this machine part of another pair, or of
+    /// none.
+    pub fn on_pair_changed(&mut self, pair: Option<PairSettings>) {
         self.settings.pair = pair;
-        self.pairing.forget();
+        self.two_node.reset();
     }
 
-    /// The device has answered a [`crate::pair::PairCommand::Fence`]: the other's power is off, verified, or why not.
+    /// Handles the result of a [`crate::pair::PairCommand::Fence`]. `Ok` means that the device has
+    /// verified that the other node is off.
     pub fn on_power_off(&mut self, now: Nanos, number: u64, outcome: Result<(), String>) {
         self.wake = Some(now);
-        self.pairing.power_off(now, number, outcome);
+        self.two_node.on_power_off(now, number, outcome);
     }
 
-    /// The result of a [`crate::pair::PairCommand::ProbeFront`].
-    pub fn on_front_probe(&mut self, now: Nanos, number: u64, probe: FrontProbe) {
+    /// Handles the result of a [`crate::pair::PairCommand::ProbeClientNetwork`].
+    pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
         self.wake = Some(now);
-        self.pairing.front_probed(now, number, probe);
+        self.two_node.on_client_probe(now, number, probe);
     }
 
-    /// The result of a [`crate::pair::PairCommand::QueryPower`]. A failed query counts as "not off".
+    /// Handles the result of a [`crate::pair::PairCommand::QueryPower`]. A failed query counts as
+    /// "not off".
     pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
         self.wake = Some(now);
-        self.pairing.power_queried(now, number, off);
+        self.two_node.on_power_state(now, number, off);
     }
 
-    /// The seat could not be taken.
-    pub fn on_seat_refused(&mut self, now: Nanos, number: u64, why: String) {
+    /// Handles the failure of a [`crate::pair::PairCommand::TakeTieBreaker`].
+    pub fn on_tie_breaker_refused(&mut self, now: Nanos, number: u64, why: String) {
         self.wake = Some(now);
-        self.pairing.seat_refused(now, number, why);
+        self.two_node.on_tie_breaker_refused(now, number, why);
     }
 
-    /// An operator vouches for it that the other machine has no power, nor will have before this one goes on alone. `forced`: what the other may
-    /// have written alone is given up.
+    /// Handles an operator's confirmation that the other node is off, and will stay off until this
+    /// node continues alone. With `forced`, anything that the other node may have written while it
+    /// was alone is discarded.
     ///
     /// # Errors
-    /// Why this machine does not go on alone for it.
-    pub fn on_power_vouched(&mut self, now: Nanos, forced: bool) -> Result<(), VouchRefused> {
+    /// Returns the reason if the confirmation does not allow this node to continue alone.
+    pub fn on_power_off_confirmed(&mut self, now: Nanos, forced: bool) -> Result<(), ConfirmationRefused> {
         self.wake = Some(now);
-        let Self { settings, state, view, reports, detector, pairing, .. } = self;
-        pairing.vouched(&super::Situation { now, settings, state, view, reports, detector }, forced)
+        let Self { settings, state, view, reports, detector, two_node: pairing, .. } = self;
+        pairing.on_power_off_confirmed(&super::Context { now, settings, state, view, reports, detector }, forced)
     }
 
-    /// Who shall vote in raft, and whether the third seat of a pair still does.
+    /// Returns the machines that should vote in Raft, and whether the tie-breaker of a pair should
+    /// vote too.
     pub fn raft_members(&self) -> (BTreeSet<VoterId>, bool) {
-        voters::raft_members(&self.situation(self.now))
+        voters::raft_members(&self.context(self.now))
     }
 
-    /// How this machine stands with the other one; `None` in clusters of three and more.
+    /// Returns the status of the pair, or `None` in clusters of three or more members.
     pub fn pair_status(&self) -> Option<PairStatus> {
-        let pair = self.situation(self.now).pair()?;
+        let pair = self.context(self.now).pair()?;
         Some(PairStatus {
             other: pair.other,
             alone: self.state.alone.map(|alone| (alone.node, alone.left)),
-            missed_since: self.pairing.missed_since(),
-            attempt: self.pairing.attempt(),
-            failed: self.pairing.failed().map(str::to_owned),
-            may_fence: self.view.seat.may_fence,
-            fence_at: self.pairing.fence_at(),
-            may_fence_early: self.pairing.may_be_early(),
-            maintenance: pair::in_maintenance(&self.situation(self.now), pair.other),
-            front: self.pairing.front(),
-            lone_start: self.pairing.lone_start(),
+            contact_lost_at: self.two_node.contact_lost_at(),
+            attempt: self.two_node.attempt(),
+            failed: self.two_node.failed().map(str::to_owned),
+            may_fence: self.view.tie_breaker.may_fence,
+            fence_at: self.two_node.fence_at(),
+            may_fence_early: self.two_node.may_fence_early(),
+            maintenance: pair::in_maintenance(&self.context(self.now), pair.other),
+            client_probe: self.two_node.client_probe(),
+            lone_start: self.two_node.lone_start(),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! What the executor reports of this node's groups.
+//! The executor's reports about this node's groups.
 
 use super::Core;
 use crate::{
@@ -9,37 +9,39 @@ use crate::{
 };
 
 impl Core {
-    /// The executor has started all resources of the group.
+    /// Records that all resources of the group have started.
     pub fn on_started(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
         self.wake = Some(now);
         self.transitions.started(group, epoch);
     }
 
-    /// The executor has made the group's resources able to receive, for a planned move.
+    /// Records that the group's resources are ready to receive for a planned move.
     pub fn on_received(&mut self, now: Nanos, group: &GroupId, movement: Index) {
         self.wake = Some(now);
         self.transitions.received(group, movement);
     }
 
-    /// The group's resources cannot receive: this node refuses the planned move, for this reason.
+    /// Records that the group's resources cannot receive. This node then refuses the planned move.
     pub fn on_receive_failed(&mut self, now: Nanos, group: &GroupId, movement: Index, reason: String) {
         self.wake = Some(now);
         self.transitions.receive_failed(now, group, movement, reason);
     }
 
-    /// The flows that drained here have ended, or their time is over.
+    /// Records that the draining flows have ended, or that the drain has timed out.
     pub fn on_drained(&mut self, now: Nanos, group: &GroupId, epoch: Epoch, summary: DrainSummary) {
         self.wake = Some(now);
         self.transitions.drained(group, epoch, summary);
     }
 
-    /// Whether the group's resources could be taken over here; `Some` says why not.
+    /// Records whether the group's resources are ready for a takeover here. `Some` gives the reason
+    /// why they are not.
     pub fn on_readiness(&mut self, now: Nanos, group: &GroupId, unready: Option<String>) {
         self.wake = Some(now);
-        self.transitions.readiness(group, unready);
+        self.transitions.set_readiness(group, unready);
     }
 
-    /// A health check keeps the group from this node for a reason, or no longer does. An owner releases the group.
+    /// Sets or clears the veto with which a health check keeps the group off this node. An owner
+    /// releases a vetoed group.
     pub fn on_veto(&mut self, now: Nanos, group: &GroupId, check: &str, veto: Option<(Veto, String)>) {
         self.wake = Some(now);
         self.transitions.set_veto(group, check, veto);
@@ -52,14 +54,15 @@ impl Core {
         self.warnings.extend(text.map(|text| (subject.to_owned(), text)));
     }
 
-    /// What checks that weigh add to this node's score as the group's owner.
-    pub fn on_checks(&mut self, now: Nanos, group: &GroupId, weight: i64) {
+    /// Records what weighted checks add to this node's score for the group.
+    pub fn on_check_weight(&mut self, now: Nanos, group: &GroupId, weight: i64) {
         self.wake = Some(now);
-        self.transitions.weigh(group, weight);
+        self.transitions.set_check_weight(group, weight);
     }
 
-    /// The voters that say that they could not stop a group in time, as [`VoterId::bit`]s.
-    pub fn stuck(&self) -> u16 {
+    /// Returns the voters that report a group that they could not stop in time, as
+    /// [`VoterId::bit`]s.
+    pub fn cannot_stop_mask(&self) -> u16 {
         self.reports
             .iter()
             .filter(|(_, report)| !report.cannot_stop.is_empty())
@@ -69,32 +72,34 @@ impl Core {
     /// The nodes that other voters report as powered off by an operator, as [`VoterId::bit`]s. The
     /// last report of a dead voter counts only for that voter itself, because it is never updated.
     pub fn kept_off_elsewhere(&self) -> u16 {
-        let situation = self.situation(self.now);
+        let ctx = self.context(self.now);
         let reports = self.reports.iter().filter(|(voter, _)| **voter != self.settings.me);
         reports.fold(0, |mask, (voter, report)| {
-            mask | report.kept_off & if situation.heard(*voter) { u16::MAX } else { voter.bit() }
+            mask | report.kept_off & if ctx.is_reachable(*voter) { u16::MAX } else { voter.bit() }
         })
     }
 
-    /// Which of these checks come and go here, in words.
+    /// Records a description of the group's weighted checks that are flapping on this node.
     pub fn on_flapping(&mut self, now: Nanos, group: &GroupId, which: Option<String>) {
         self.wake = Some(now);
-        self.transitions.flap(group, which);
+        self.transitions.set_flapping(group, which);
     }
 
-    /// The executor has stopped all resources of the group; it goes on trying until it can say so.
+    /// Records that all resources of the group have stopped. The executor retries until it can
+    /// report this.
     pub fn on_stopped(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
         self.wake = Some(now);
         self.transitions.stopped(group, epoch);
     }
 
-    /// The group could not be started, or failed later beyond what a restart in place mends.
+    /// Records that the group failed to start, or failed later in a way that a local restart does
+    /// not fix.
     pub fn on_start_failed(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
         self.wake = Some(now);
         self.transitions.failed(now, group, epoch, self.refused_for(group), true);
     }
 
-    /// The group is given up to somebody else on the front, who claims its VIPs.
+    /// Releases the group because another machine on the client network claims its VIPs.
     pub fn on_yielded(&mut self, now: Nanos, group: &GroupId, epoch: Epoch) {
         self.wake = Some(now);
         self.transitions.failed(now, group, epoch, self.refused_for(group), false);

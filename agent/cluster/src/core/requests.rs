@@ -1,20 +1,22 @@
-//! What operators ask of one node alone, past the log.
+//! Operator requests that concern only one node, and do not go through the log.
 
 use super::Core;
 use crate::ids::{GroupId, Nanos, VoterId};
 
 impl Core {
-    /// Whether somebody promises about the voter, as far as this machine has heard: a round about it is under way.
-    pub fn is_doubted(&self, voter: VoterId) -> bool {
-        self.situation(self.now).promised_about(voter)
+    /// Whether any voter has reported a promise about this voter, which means that a round about it
+    /// is in progress.
+    pub fn is_under_round(&self, voter: VoterId) -> bool {
+        self.context(self.now).promised_about(voter)
     }
 
-    /// Whether the group's resources run here, at the epoch of the log.
-    pub fn runs(&self, group: &GroupId) -> bool {
+    /// Whether the group's resources are running here in the current epoch.
+    pub fn is_running(&self, group: &GroupId) -> bool {
         self.transitions.running().any(|id| id == group)
     }
 
-    /// An operator has mended the group here: this node refuses it no longer for what failed. Returns whether it did.
+    /// Clears this node's failures of the group at an operator's request. Returns whether the node
+    /// was refusing the group because of them.
     pub fn cleanup(&mut self, now: Nanos, group: &GroupId) -> bool {
         self.wake = Some(now);
         self.transitions.cleanup(now, group)

@@ -1,4 +1,5 @@
-//! What the shell tells the core about the storage of groups, and asks of it (docs/internals/safety.md, rule 11).
+//! The driver's reports and queries about the storage of groups (docs/internals/safety.md, rule
+//! 11).
 
 use super::Core;
 use crate::{
@@ -6,47 +7,55 @@ use crate::{
     ids::{GroupId, Index, Nanos, VoterId},
     refusal::Refusal,
     state::Effect,
-    storage_questions::Ask,
+    storage_requests::StorageRequest,
     storage_right::StorageRight,
-    transition::Awaited,
+    transition::PendingFence,
 };
 
 impl Core {
-    /// What this node may do with the storage of some groups, as far as it depends on the log.
+    /// Returns this node's right to the storage of some groups, as far as it depends on the log.
     pub fn storage_right<'g>(&self, groups: impl IntoIterator<Item = &'g GroupId>) -> StorageRight {
-        self.transitions.storage_right(&self.situation(self.now), groups)
+        self.transitions.storage_right(&self.context(self.now), groups)
     }
 
-    /// The fences of a group have verified that `writer` can write no more, and which they are; or why not.
+    /// Handles the result of a [`Command::Fence`](crate::command::Command::Fence). `Ok` names the
+    /// fences that have verified that `writer` can no longer write.
     pub fn on_fenced(&mut self, now: Nanos, group: &GroupId, writer: Writer, outcome: Result<String, String>) {
         self.wake = Some(now);
         self.transitions.fenced(now, group, writer, outcome);
     }
 
-    /// A storage resource here, or a helper of its driver, asks something of the log. The answer is a
-    /// [`Command::Answer`](crate::command::Command::Answer) with the number that is returned.
-    pub fn on_ask(&mut self, now: Nanos, group: GroupId, ask: Ask) -> u64 {
+    /// Submits a request of a local storage resource, or of a helper of its storage driver. Returns
+    /// the number that the [`Command::StorageResponse`](crate::command::Command::StorageResponse)
+    /// will carry.
+    pub fn on_storage_request(&mut self, now: Nanos, group: GroupId, request: StorageRequest) -> u64 {
         self.wake = Some(now);
-        self.asking.take(now, group, ask)
+        self.storage_requests.submit(now, group, request)
     }
 
-    /// The replica of a group's storage on `replica` has all writes again. `since` is the index by which the state calls it outdated;
-    /// the replica was looked at after that was known here.
+    /// Records that the replica on node `replica` has caught up. `since` is the index of the entry
+    /// that marked it as outdated. The replica must have been checked after that entry was applied
+    /// here.
     pub fn on_caught_up(&mut self, now: Nanos, group: &GroupId, replica: VoterId, since: Index) {
         self.wake = Some(now);
         self.transitions.caught_up(group, replica, since);
     }
 
-    /// Whom this node has fenced before it starts a group that it owns.
-    pub fn awaited(&self, group: &GroupId) -> Option<Awaited> {
-        self.transitions.awaited(group)
+    /// Returns the fence that this node is waiting for before it starts a group that it owns.
+    pub fn pending_fence(&self, group: &GroupId) -> Option<PendingFence> {
+        self.transitions.pending_fence(group)
     }
 
-    /// An entry may answer what was asked here.
-    pub(super) fn note_answer(&mut self, now: Nanos, entry: &Entry, outcome: &Result<Vec<Effect>, Refusal>) {
+    /// Resolves the local storage request that an applied or rejected entry answers, if any.
+    pub(super) fn resolve_storage_request(
+        &mut self,
+        now: Nanos,
+        entry: &Entry,
+        outcome: &Result<Vec<Effect>, Refusal>,
+    ) {
         if let Entry::Storage { what, .. } = entry {
             let me = (self.settings.me, self.settings.incarnation);
-            self.asking.applied(me, what, outcome.as_ref().map(drop));
+            self.storage_requests.applied(me, what, outcome.as_ref().map(drop));
             self.wake = Some(now);
         }
     }

@@ -1,14 +1,15 @@
-//! Scenarios: cores run by hand through starts, faults and orders. Time is the lab's own, so bounds on it are exact.
+//! Scenarios that run several cores through starts, faults and admin requests. Time is simulated,
+//! so bounds on it are exact.
 
+mod admin_flags;
 mod chaos;
 mod constraints;
+mod directives;
 mod flapping;
 mod lab;
-mod orders;
+mod requests;
 mod restarts;
-mod standing_orders;
 mod storage;
-mod switches;
 mod voters;
 
 use lab::{Lab, g, v};
@@ -20,7 +21,8 @@ use crate::{
     ids::{Index, MILLISECOND, Role},
 };
 
-/// A cluster that has started: node 1 serves, node 2 leads, 3 is the arbiter.
+/// Returns a running cluster in which node 1 serves, node 2 is the leader, and member 3 is the
+/// arbiter.
 fn serving() -> Lab {
     let mut lab = Lab::new();
     lab.until(3_000, "somebody serves", |l| l.server().is_some());
@@ -33,9 +35,9 @@ fn is_gate(c: &Command, open: bool) -> bool {
     matches!(c, Command::SetGate { role, .. } if matches!(role, GateRole::Owner { .. }) == open)
 }
 
-/// The positions of commands of host `id` since `from`.
-fn since(lab: &Lab, id: u8, from: Nanos) -> Vec<Command> {
-    lab.hosts[&v(id)].done.iter().filter(|(at, _)| *at >= from).map(|(_, c)| c.clone()).collect()
+/// Returns the commands of host `id` since `from`.
+fn commands_since(lab: &Lab, id: u8, from: Nanos) -> Vec<Command> {
+    lab.hosts[&v(id)].commands.iter().filter(|(at, _)| *at >= from).map(|(_, c)| c.clone()).collect()
 }
 
 fn position(commands: &[Command], wanted: impl Fn(&Command) -> bool) -> usize {
@@ -55,39 +57,40 @@ fn a_fresh_cluster_forms_and_serves() {
 }
 
 #[test]
-fn a_quiet_cluster_stays_quiet() {
+fn an_idle_cluster_issues_no_commands() {
     let mut lab = serving();
     let from = lab.now;
     let log = lab.log.len();
     lab.run_ms(5_000);
     assert_eq!(lab.log.len(), log, "{:?}", &lab.log[log..]);
     for id in 1..=3 {
-        assert_eq!(since(&lab, id, from + 1), []);
+        assert_eq!(commands_since(&lab, id, from + 1), []);
     }
 }
 
 #[test]
-fn a_silent_owner_is_replaced_within_hold_and_one_beat() {
+fn an_unreachable_owner_is_replaced_within_the_hold_and_one_heartbeat() {
     let mut lab = serving();
     lab.isolate(1, true);
     let (start, hold) = (lab.now, lab.core(1).settings().timing.hold_ns());
     lab.until(100, "node 2 serves", |l| l.server() == Some(v(2)));
-    // One beat was up to an interval old; everything after the hold happens in the same instant of the lab.
+    // The last heartbeat was up to one interval old. Everything after the hold takes no simulated
+    // time.
     assert!(lab.now - start <= hold + lab::TICK, "{} us", (lab.now - start) / 1000);
     let group = lab.state().groups[&g()].clone();
     assert_eq!((group.owner, group.epoch, group.cause), (Some(v(2)), 2, Cause::Silent));
-    // Gate, gate index, start: in this order, in one step.
-    let commands = since(&lab, 2, lab.now);
+    // One step must set the gate, publish the gate index and start the group, in this order.
+    let commands = commands_since(&lab, 2, lab.now);
     let gate = position(&commands, |c| is_gate(c, true));
     assert!(matches!(commands[gate + 1], Command::SetGateIndex(_)), "{commands:?}");
     assert!(matches!(commands[gate + 2], Command::Start { epoch: 2, cause: Cause::Silent, .. }), "{commands:?}");
-    // Nobody moved by two entries where one does.
+    // The conclusion names the new owner, so no assignment is needed.
     assert!(!lab.log.iter().any(|(_, e)| matches!(e, Some(Entry::Assign { epoch: 1.., .. }))));
     lab.run_ms(3_000);
     lab.isolate(1, false);
     lab.run_ms(3_000);
     assert_eq!(lab.server(), Some(v(2)), "no fail-back");
-    assert!(lab.recorded(2, &Fact::Returned(v(1))));
+    assert!(lab.recorded(2, &ClusterEvent::Reachable(v(1))));
     assert!(lab.last(2, |c| matches!(c, Command::Announce { .. })).is_some(), "the winner announces again");
     assert!(lab.last(1, |c| matches!(c, Command::Stop { epoch: 1, .. })).is_some());
     lab.assert_safe();
@@ -125,7 +128,7 @@ fn a_killed_agent_stops_serving_and_is_replaced() {
 }
 
 #[test]
-fn the_leaders_death_disturbs_no_owner() {
+fn a_leader_failure_does_not_affect_the_owner() {
     let mut lab = serving();
     lab.power_off(v(2));
     lab.until(200, "the arbiter leads", |l| l.leader() == Some(v(3)));
@@ -133,7 +136,7 @@ fn the_leaders_death_disturbs_no_owner() {
     assert_eq!(lab.state().groups[&g()].epoch, 1);
     assert_eq!(lab.server(), Some(v(1)));
     assert!(lab.last(1, |c| is_gate(c, false)).is_none());
-    // And back: the standby node leads again.
+    // When the standby node returns, it becomes the leader again.
     lab.boot(v(2));
     lab.until(4_000, "node 2 leads again", |l| l.leader() == Some(v(2)));
     lab.run_ms(3_000);
@@ -142,7 +145,7 @@ fn the_leaders_death_disturbs_no_owner() {
 }
 
 #[test]
-fn owner_and_leader_may_be_the_same_and_die() {
+fn an_owner_that_is_also_the_leader_is_replaced_when_it_fails() {
     let mut lab = serving();
     lab.power_off(v(2));
     lab.until(200, "the arbiter leads", |l| l.leader() == Some(v(3)));
@@ -155,7 +158,7 @@ fn owner_and_leader_may_be_the_same_and_die() {
     lab.run_ms(500);
     lab.isolate(1, true);
     lab.until(200, "node 2 serves although it leads", |l| l.server() == Some(v(2)));
-    // Before it can hand the leadership to the arbiter, it dies too.
+    // Node 2 fails too, before it can hand the leadership to the arbiter.
     lab.isolate(1, false);
     lab.run_ms(50);
     lab.power_off(v(2));
@@ -164,7 +167,7 @@ fn owner_and_leader_may_be_the_same_and_die() {
 }
 
 #[test]
-fn an_owner_that_hears_nobody_is_replaced() {
+fn an_owner_that_cannot_receive_is_replaced() {
     let mut lab = serving();
     lab.cut(2, 1, true);
     lab.cut(3, 1, true);
@@ -174,7 +177,7 @@ fn an_owner_that_hears_nobody_is_replaced() {
 }
 
 #[test]
-fn an_owner_that_nobody_hears_is_replaced() {
+fn an_owner_that_cannot_send_is_replaced() {
     let mut lab = serving();
     lab.cut(1, 2, true);
     lab.cut(1, 3, true);
@@ -184,14 +187,14 @@ fn an_owner_that_nobody_hears_is_replaced() {
 }
 
 #[test]
-fn a_wedged_owner_is_replaced_and_stops_when_it_wakes() {
+fn a_hung_owner_is_replaced_and_stops_when_it_wakes() {
     let mut lab = serving();
-    lab.host(v(1)).wedged = true;
+    lab.host(v(1)).hung = true;
     lab.until(1_000, "node 2 serves", |l| l.server() == Some(v(2)));
     assert_eq!(lab.state().groups[&g()].cause, Cause::Wedged);
     assert!(lab.hosts[&v(1)].gates.contains_key(&g()), "its gate stays open: only the lease stops it");
     lab.run_ms(500);
-    lab.host(v(1)).wedged = false;
+    lab.host(v(1)).hung = false;
     lab.run_ms(500);
     assert!(lab.hosts[&v(1)].gates.is_empty());
     assert_eq!(lab.server(), Some(v(2)));
@@ -199,9 +202,9 @@ fn a_wedged_owner_is_replaced_and_stops_when_it_wakes() {
 }
 
 #[test]
-fn a_wedged_leader_is_replaced() {
+fn a_hung_leader_is_replaced() {
     let mut lab = serving();
-    lab.host(v(2)).wedged = true;
+    lab.host(v(2)).hung = true;
     lab.until(1_000, "the arbiter leads", |l| l.leader() == Some(v(3)));
     lab.run_ms(500);
     assert_eq!(lab.server(), Some(v(1)));
@@ -209,7 +212,7 @@ fn a_wedged_leader_is_replaced() {
 }
 
 #[test]
-fn the_link_between_the_nodes_alone_moves_the_leadership_not_the_group() {
+fn a_partition_between_the_nodes_moves_only_the_leadership() {
     let mut lab = serving();
     lab.cut(1, 2, true);
     lab.cut(2, 1, true);
@@ -217,8 +220,8 @@ fn the_link_between_the_nodes_alone_moves_the_leadership_not_the_group() {
     lab.run_ms(3_000);
     assert_eq!((lab.leader(), lab.server()), (Some(v(3)), Some(v(1))));
     assert_eq!(lab.state().groups[&g()].epoch, 1);
-    // The owner is followed by the leader, so a release goes through.
-    lab.host(v(1)).front_up = false;
+    // The owner can reach the leader, so a release succeeds.
+    lab.host(v(1)).interfaces_up = false;
     lab.until(100, "node 2 serves", |l| l.server() == Some(v(2)));
     lab.assert_safe();
 }

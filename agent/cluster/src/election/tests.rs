@@ -1,4 +1,4 @@
-//! Who stands, and when. B leads in the bench; A owns the group.
+//! Tests which voter starts an election, and when. B is the leader, and A owns the group.
 
 use super::*;
 use crate::{
@@ -9,13 +9,14 @@ use crate::{
 
 const NEVER: [u64; 0] = [];
 
-/// The milliseconds, counted from now, in which the core stood for election.
-fn stands(bench: &mut Bench, ms: u64) -> Vec<u64> {
+/// Returns the times at which the core starts an election, in milliseconds from now.
+fn campaign_times(bench: &mut Bench, ms: u64) -> Vec<u64> {
     let stood = |commands: Vec<Command>| commands.contains(&Command::Elect);
     (0..ms).filter(|_| stood(bench.pass_ms(1))).map(|at| at + 1).collect()
 }
 
-/// The arbiter, whose log is the longest. Nobody leads, and the others know this term.
+/// Returns the arbiter, whose log is the longest. There is no leader, and the other voters know
+/// `term`.
 fn leaderless(term: u64) -> Bench {
     let mut bench = Bench::new(ARBITER);
     bench.view.raft.leader = None;
@@ -25,19 +26,19 @@ fn leaderless(term: u64) -> Bench {
     bench
 }
 
-/// B falls silent, for the other voter as well.
+/// Makes B unreachable for this core and for `witness`.
 fn leader_dies(bench: &mut Bench, witness: VoterId) {
     bench.beating.remove(&B);
-    bench.report(witness, |r| r.silent = B.bit());
+    bench.report(witness, |r| r.unreachable = B.bit());
 }
 
 #[test]
-fn the_arbiter_stands_at_once_and_the_owner_a_step_later() {
+fn the_arbiter_campaigns_immediately_and_the_owner_one_step_later() {
     let mut first = Bench::new(ARBITER);
     leader_dies(&mut first, A);
     let mut second = Bench::new(A);
     leader_dies(&mut second, ARBITER);
-    let (first, second) = (stands(&mut first, 40), stands(&mut second, 40));
+    let (first, second) = (campaign_times(&mut first, 40), campaign_times(&mut second, 40));
     assert_eq!(first, [22], "the hold is 21.3 ms");
     assert_eq!(second, [27]);
 }
@@ -47,17 +48,18 @@ fn a_longer_log_goes_first() {
     let mut bench = Bench::new(ARBITER);
     bench.peer(A).log_index = 6;
     leader_dies(&mut bench, A);
-    assert_eq!(stands(&mut bench, 40), [27]);
+    assert_eq!(campaign_times(&mut bench, 40), [27]);
 }
 
 #[test]
-fn attempts_grow_apart_and_never_stop() {
+fn campaigns_back_off_and_never_stop() {
     let mut bench = Bench::new(ARBITER);
     leader_dies(&mut bench, A);
     bench.view.raft.leader = None;
-    let at = stands(&mut bench, 10_000);
+    let at = campaign_times(&mut bench, 10_000);
     let gaps: Vec<u64> = at.windows(2).map(|w| w[1] - w[0]).collect();
-    // With jitter a pause may be shorter than the one before; the pauses still grow, up to one and a half times the longest.
+    // With jitter, a delay may be shorter than the one before. The delays still grow, up to 1.5
+    // times the maximum backoff.
     assert!(gaps[0] < 100 && gaps.iter().skip(5).all(|g| (500..1_600).contains(g)), "{gaps:?}");
     assert!(at.len() > 8, "{at:?}");
 }
@@ -67,98 +69,99 @@ fn the_back_off_ends_when_a_restarted_voter_is_connected_again() {
     let mut bench = Bench::new(ARBITER);
     leader_dies(&mut bench, A);
     bench.view.raft.leader = None;
-    stands(&mut bench, 3_000);
-    while stands(&mut bench, 1).is_empty() {}
+    campaign_times(&mut bench, 3_000);
+    while campaign_times(&mut bench, 1).is_empty() {}
     bench.report(A, |r| r.incarnation += 1);
-    assert!(!stands(&mut bench, 30).is_empty());
+    assert!(!campaign_times(&mut bench, 30).is_empty());
 }
 
 #[test]
-fn a_broken_link_to_the_leader_is_no_reason_to_stand() {
+fn a_broken_link_to_the_leader_starts_no_election() {
     let mut bench = Bench::new(ARBITER);
     bench.beating.remove(&B);
-    assert_eq!(stands(&mut bench, 500), NEVER);
+    assert_eq!(campaign_times(&mut bench, 500), NEVER);
 }
 
 #[test]
-fn nobody_stands_without_a_majority() {
+fn no_election_starts_without_a_reachable_majority() {
     let mut bench = Bench::new(ARBITER);
     leader_dies(&mut bench, A);
     bench.beating.clear();
     bench.pass_ms(15);
     bench.view.raft.leader = None;
-    assert_eq!(stands(&mut bench, 500).len(), 0);
+    assert_eq!(campaign_times(&mut bench, 500).len(), 0);
 }
 
 #[test]
 fn a_leader_without_a_lease_or_without_progress_is_replaced() {
     let mut bench = Bench::new(ARBITER);
     bench.peer(B).holds_lease = false;
-    assert!(!stands(&mut bench, 100).is_empty());
+    assert!(!campaign_times(&mut bench, 100).is_empty());
 
     let mut bench = Bench::new(ARBITER);
     let wedge = bench.core.settings().timing.wedge_ns / MILLISECOND;
-    bench.wedged.insert(B);
-    let at = stands(&mut bench, wedge + 25);
+    bench.hung.insert(B);
+    let at = campaign_times(&mut bench, wedge + 25);
     assert!(at.first().is_some_and(|at| *at >= wedge), "{at:?}");
 }
 
 #[test]
-fn a_leader_that_says_it_is_none_is_replaced_after_a_moment() {
+fn a_leader_that_denies_its_leadership_is_replaced_after_a_delay() {
     let mut bench = Bench::new(ARBITER);
     bench.peer(B).leader = None;
     bench.settle();
-    let at = stands(&mut bench, 30);
+    let at = campaign_times(&mut bench, 30);
     assert!(at.first().is_some_and(|at| (12..=14).contains(at)), "{at:?}");
-    // Unless another leads by now.
+    // There is no election if another voter has become the leader.
     let mut bench = Bench::new(ARBITER);
     bench.peer(B).leader = Some(A);
     *bench.peer(A) = crate::view::PeerView { leader: Some(A), term: 2, ..*bench.peer(A) };
-    assert_eq!(stands(&mut bench, 500), NEVER);
+    assert_eq!(campaign_times(&mut bench, 500), NEVER);
 }
 
 #[test]
-fn a_leader_that_is_heard_is_waited_for() {
+fn no_election_starts_while_a_reachable_peer_claims_leadership() {
     let mut bench = Bench::new(ARBITER);
     bench.view.raft.leader = None;
-    assert_eq!(stands(&mut bench, 200), NEVER, "its own beats say that it leads");
+    assert_eq!(campaign_times(&mut bench, 200), NEVER, "its own beats say that it leads");
 }
 
 #[test]
-fn a_new_leader_gets_a_hold_to_be_heard() {
+fn a_new_leader_has_a_grace_period_of_one_hold() {
     let mut bench = Bench::new(ARBITER);
     leader_dies(&mut bench, A);
     bench.pass_ms(100);
     bench.view.raft.term = 2;
     bench.settle();
-    let at = stands(&mut bench, 60);
+    let at = campaign_times(&mut bench, 60);
     assert_eq!(at.first(), Some(&22));
 }
 
-/// Found by the simulation (5 voters, seed 518): each attempt failed for its old term, and before the next one a candidate with a
-/// shorter log had raised the term again.
+/// Each attempt fails for its old term, and a candidate with a shorter log raises the term again
+/// before the next attempt.
 #[test]
-fn a_candidate_that_was_refused_for_its_term_stands_again_soon() {
-    let stands = |bench: &mut Bench, ms: u64| bench.pass_ms(ms).iter().filter(|c| **c == Command::Elect).count();
+fn a_candidate_rejected_for_its_term_retries_soon() {
+    let campaign_times =
+        |bench: &mut Bench, ms: u64| bench.pass_ms(ms).iter().filter(|c| **c == Command::Elect).count();
     let mut bench = Bench::new(B);
     bench.view.raft.leader = None;
     bench.peer(ARBITER).leader = None;
-    // Many attempts in vain: the pause is long by now.
-    assert!(stands(&mut bench, 5_000) > 4);
+    // After many failed attempts, the backoff is long.
+    assert!(campaign_times(&mut bench, 5_000) > 4);
     bench.view.raft.term += 1;
-    while stands(&mut bench, 1) == 0 {}
+    while campaign_times(&mut bench, 1) == 0 {}
     bench.view.raft.term += 1;
     bench.settle();
-    assert_eq!(stands(&mut bench, 100), 0, "its own candidacy");
+    assert_eq!(campaign_times(&mut bench, 100), 0, "its own candidacy");
     bench.view.raft.term += 5;
     bench.settle();
-    let waited = (1..2_000).find(|_| stands(&mut bench, 1) > 0);
+    let waited = (1..2_000).find(|_| campaign_times(&mut bench, 1) > 0);
     assert!(waited.is_some_and(|ms| ms < 30), "{waited:?}");
-    assert_eq!(stands(&mut bench, 100), 0);
+    assert_eq!(campaign_times(&mut bench, 100), 0);
 }
 
 #[test]
-fn a_voter_that_was_removed_stands_after_the_others_since_its_log_may_be_the_longest() {
+fn a_removed_voter_campaigns_last() {
     let mut bench = Bench::new(ARBITER);
     let fourth = VotersEntry::Admit { voter: VoterId(4), role: Role::Node };
     for what in [fourth, VotersEntry::Both, VotersEntry::Settled, VotersEntry::Remove(ARBITER), VotersEntry::Settled] {
@@ -167,55 +170,56 @@ fn a_voter_that_was_removed_stands_after_the_others_since_its_log_may_be_the_lon
     }
     assert!(!bench.core.state().voters.contains_key(&ARBITER));
     leader_dies(&mut bench, A);
-    assert_eq!(stands(&mut bench, 40), [27], "a step after the owner's turn");
+    assert_eq!(campaign_times(&mut bench, 40), [27], "a step after the owner's turn");
 }
 
-/// Found by the simulation (4 voters, seed 683): two candidates with short logs stood in turns, each before the others' wait was over.
+/// Two candidates with short logs campaign in turns, each before the wait of the others has ended.
 #[test]
-fn rivals_that_cannot_win_do_not_shut_a_third_out() {
+fn candidates_that_cannot_win_do_not_starve_a_third() {
     let mut bench = Bench::new(ARBITER);
     bench.view.raft.leader = None;
     bench.peer(B).leader = None;
-    // Many attempts in vain: the pause is long by now.
-    assert!(stands(&mut bench, 5_000).len() > 4);
-    while stands(&mut bench, 1).is_empty() {}
+    // After many failed attempts, the backoff is long.
+    assert!(campaign_times(&mut bench, 5_000).len() > 4);
+    while campaign_times(&mut bench, 1).is_empty() {}
     bench.view.raft.term += 1;
     bench.settle();
     let stood = (0..6).any(|_| {
         bench.view.raft.term += 1;
-        !bench.settle().is_empty() || !stands(&mut bench, 14).is_empty()
+        !bench.settle().is_empty() || !campaign_times(&mut bench, 14).is_empty()
     });
     assert!(stood, "within six terms of others");
 }
 
-/// Found by the simulation (3 voters and one to be admitted, seed 7418): whoever refuses a vote for the candidate's log does not take its term,
-/// so that two short logs were terms ahead of the long ones, which stood in vain, and seldom.
+/// A voter that rejects a candidate for its log does not adopt the candidate's term. Two voters
+/// with short logs can therefore be several terms ahead of those that could win.
 #[test]
-fn a_candidate_whose_raft_is_terms_behind_stands_twice() {
+fn a_candidate_that_is_several_terms_behind_campaigns_twice() {
     let mut bench = leaderless(9);
-    let first = bench.settle().contains(&Command::Elect) || !stands(&mut bench, 40).is_empty();
+    let first = bench.settle().contains(&Command::Elect) || !campaign_times(&mut bench, 40).is_empty();
     assert!(first && bench.view.raft.term < 8);
-    // The answers.
+    // The responses teach Raft the newest term.
     bench.view.raft.term = 9;
     assert!(bench.settle().contains(&Command::Elect), "the candidacy that counts");
     bench.view.raft.term = 10;
     assert!(!bench.settle().contains(&Command::Elect), "a rival gets the time to win");
 }
 
-/// A machine that asks before it stands (`Quorum::elect`) spends no term where its log is too short: others stay ahead of it.
+/// A candidate whose pre-vote (`Quorum::elect`) fails for its short log does not increase its term,
+/// so others stay ahead of it.
 #[test]
-fn attempts_grow_apart_also_where_raft_does_not_stand() {
+fn campaigns_back_off_even_if_the_term_does_not_increase() {
     let mut bench = leaderless(9);
-    let at = stands(&mut bench, 10_000);
+    let at = campaign_times(&mut bench, 10_000);
     assert!((8..30).contains(&at.len()), "{at:?}");
 }
 
 #[test]
-fn a_candidate_does_not_stand_at_once_against_one_it_has_voted_for() {
+fn a_candidate_waits_after_voting_for_a_rival() {
     let next = Bench::new(ARBITER).view.raft.term + 1;
     let mut bench = leaderless(next);
-    assert!(bench.settle().contains(&Command::Elect) || !stands(&mut bench, 40).is_empty());
-    // Its own term, and then that of a rival that got its vote.
+    assert!(bench.settle().contains(&Command::Elect) || !campaign_times(&mut bench, 40).is_empty());
+    // Raft moves to this candidate's term, and then to that of a rival for which it has voted.
     bench.view.raft.term = next;
     bench.settle();
     bench.view.raft.term = next + 1;

@@ -1,29 +1,30 @@
-//! What OCF agents have the cluster remember about its nodes, as Pacemaker does for them (docs/reference/resources/ocf.md).
+//! The attributes that OCF agents store in the cluster state, as they do with Pacemaker
+//! (docs/reference/resources/ocf.md).
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::VoterId;
 
-/// What is remembered, or forgotten.
+/// A change to the attributes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Attribute {
-    /// An attribute has another value now.
+    /// Sets or deletes an attribute.
     Set {
-        /// Whose it is; `None`: the cluster's own.
+        /// The node that the attribute belongs to, or `None` for a cluster attribute.
         node: Option<VoterId>,
-        /// Its name.
         name: String,
-        /// The value; `None`: it is forgotten.
+        /// The new value, or `None` to delete the attribute.
         value: Option<String>,
-        /// Whether it lasts until the node boots again only. The cluster's own last for ever.
+        /// Whether the attribute lasts only until the node reboots. Cluster attributes are always
+        /// permanent.
         reboot: bool,
     },
-    /// The node is in this boot: what lasted until the next one is over, if it is another than before.
+    /// Records a node's boot ID. If the ID has changed, the node's transient attributes are
+    /// deleted.
     Booted {
-        /// The node.
         node: VoterId,
-        /// The kernel's name of the boot.
+        /// The kernel's boot ID.
         boot: String,
     },
 }

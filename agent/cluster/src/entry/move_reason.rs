@@ -1,33 +1,35 @@
-//! Why a planned move was begun.
+//! The reason for a planned move.
 
 use serde::{Deserialize, Serialize};
 
-/// Why the leader began a planned move. It changes nothing but what people are told, so a version that does not know a word reads
-/// [`Self::Unsaid`], and one that does not know the key leaves it out.
+/// Why the leader began a planned move. The reason is only displayed, so an unknown value is read
+/// as [`Self::Unspecified`], and a version that does not know the field ignores it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveReason {
-    /// An operator ordered it.
-    Order,
+    /// An operator requested the move.
+    #[serde(rename = "order")]
+    Requested,
     /// The group prefers the target.
     Failback,
-    /// Checks that weigh spoke against the owner.
+    /// Weighted checks favored the target over the owner.
     Checks,
-    /// What binds the group to others, or to the room of a node.
+    /// A constraint between groups or a node's capacity required the move.
     Constraints,
-    /// It had been moved for a time, which was over.
-    TimeOver,
-    /// The log does not say: an earlier version wrote it, or a later one.
+    /// A temporary move expired.
+    #[serde(rename = "time_over")]
+    Expired,
+    /// An earlier version wrote no reason, or a later version wrote one that is unknown here.
     #[default]
     #[serde(other)]
-    Unsaid,
+    #[serde(rename = "unsaid")]
+    Unspecified,
 }
 
 impl MoveReason {
-    /// Whether the log does not say.
     #[must_use]
     pub fn is_unsaid(&self) -> bool {
-        *self == Self::Unsaid
+        *self == Self::Unspecified
     }
 }
 
@@ -38,17 +40,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_of_earlier_versions_and_words_of_later_ones_are_read() {
+    fn missing_and_unknown_reasons_deserialize_as_unspecified() {
         for (key, reason) in [
-            ("", MoveReason::Unsaid),
+            ("", MoveReason::Unspecified),
             (r#","reason":"failback""#, MoveReason::Failback),
-            (r#","reason":"a later word""#, MoveReason::Unsaid),
+            (r#","reason":"a later word""#, MoveReason::Unspecified),
         ] {
             let text = format!(r#"{{"Prepare":{{"group":"web","epoch":3,"to":2,"to_incarnation":7{key}}}}}"#);
             let entry =
                 Entry::Prepare { group: web(), epoch: 3, to: crate::ids::VoterId(2), to_incarnation: 7, reason };
             assert_eq!(serde_json::from_str::<Entry>(&text).expect("readable"), entry);
-            // What says nothing is written as ever.
+            // An unspecified reason is omitted, as in earlier versions.
             if key.is_empty() {
                 assert_eq!(serde_json::to_string(&entry).expect("writable"), text);
             }

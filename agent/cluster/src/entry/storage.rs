@@ -1,109 +1,103 @@
-//! The entries about the storage of a group: who may write to it, and whose replica lacks writes (docs/internals/safety.md, rule 11).
+//! The entries about a group's storage: who may write to it, and which replicas are outdated
+//! (docs/internals/safety.md, rule 11).
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Incarnation, Index, VoterId};
 
-/// What is said of a group's storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StorageEntry {
-    /// Whether the group has storage that must be fenced, as the configuration says. Comes only once every voter's program knows
-    /// what follows from it.
+    /// Sets whether the group has storage that must be fenced, according to the configuration. The
+    /// leader proposes this only once all voters support it.
     #[serde(rename = "held")]
     NeedsFence {
-        /// The group's epoch: in a later one somebody may have lost it who has not stopped it.
+        /// The group's epoch. In a later epoch, a node may have lost the group without having
+        /// stopped it.
         epoch: Epoch,
-        /// Whether it has.
         on: bool,
     },
-    /// The owner gives the group up, and cannot stop it: its configuration does not say any more how.
+    /// The owner releases the group without having stopped it, and becomes unfenced.
     Disown(Tenure),
-    /// What a node began before it lost the group can write no more.
+    /// Nothing that a node started before it lost the group can still write.
     Fenced {
-        /// Who had lost it.
+        /// The node that had lost the group.
         writer: Writer,
-        /// Who vouches for it.
-        by: Voucher,
+        by: FenceProof,
     },
-    /// The owner tells what a client of the storage is known by, before that client writes.
+    /// The owner records the name of a storage client before that client writes.
     Claim {
-        /// The owner.
         by: Tenure,
-        /// The resource whose client it is.
+        /// The resource that the client belongs to.
         resource: String,
-        /// What the storage knows the client by; only the fence reads it.
+        /// The name by which the storage knows the client. Only the fence reads it.
         client: String,
-        /// The owner's number of the request.
+        /// The number of the owner's request.
         number: u64,
     },
-    /// The owner is about to write what this node's replica does not get: the node gets the group by no entry.
+    /// The owner is about to write data that a replica will not receive. No entry gives the group
+    /// to that replica's node afterward.
     Outdate {
-        /// The owner.
         by: Tenure,
-        /// Whose replica it is.
+        /// The node of the replica.
         replica: VoterId,
-        /// The owner's number of the request.
+        /// The number of the owner's request.
         number: u64,
     },
-    /// The replica has all writes again.
+    /// The replica has caught up.
     UpToDate {
-        /// The owner.
         by: Tenure,
-        /// Whose replica it is.
+        /// The node of the replica.
         replica: VoterId,
-        /// The index of the `Outdate` that this ends.
+        /// The index of the `Outdate` entry that this one ends.
         since: Index,
     },
-    /// An operator gives up the writes that the replica lacks: whoever had them is lost for good.
+    /// An operator discards the writes that the replica is missing, because the node that had them
+    /// is permanently lost.
     Accept {
-        /// Whose replica it is.
+        /// The node of the replica.
         replica: VoterId,
-        /// The index of the `Outdate` that this ends.
+        /// The index of the `Outdate` entry that this one ends.
         since: Index,
     },
 }
 
-/// An owner in its time.
+/// Identifies an owner by its node, its incarnation and the group's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
-    /// The owner.
     pub node: VoterId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The group's epoch.
     pub epoch: Epoch,
 }
 
-/// A node that may write to a group's storage, and the epoch in which it began.
+/// A node that may still write to a group's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writer {
-    /// The node.
     pub node: VoterId,
-    /// The epoch in which it owned the group.
+    /// The epoch in which the node owned the group.
     pub epoch: Epoch,
 }
 
-/// Who vouches that a node writes no more.
+/// The evidence that a node no longer writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Voucher {
-    /// The present owner: its fences have verified it.
+pub enum FenceProof {
+    /// The current owner's fences have verified it.
     Owner {
-        /// The owner.
         by: Tenure,
-        /// The fences, by their words in the configuration.
+        /// The names of the fences in the configuration.
         fences: String,
     },
-    /// The node itself, in this incarnation: it has stopped all that was there.
+    /// The node itself, in this incarnation, has stopped everything of the group.
     Itself(Incarnation),
-    /// An operator: the machine does not run, nor will it in the incarnation that this names.
+    /// An operator confirms that the machine is not running, and will not run again in this
+    /// incarnation.
     Operator(Incarnation),
 }
 
 impl StorageEntry {
-    /// The owner's number of the request that it answers, if it answers one.
-    pub const fn number(&self) -> Option<(Tenure, u64)> {
+    /// Returns the owner and the number of the storage request that this entry answers, if any.
+    pub const fn request_id(&self) -> Option<(Tenure, u64)> {
         match self {
             Self::Claim { by, number, .. } | Self::Outdate { by, number, .. } => Some((*by, *number)),
             Self::NeedsFence { .. }

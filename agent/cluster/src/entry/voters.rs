@@ -1,30 +1,34 @@
-//! The entries that change who votes on leases, and how long a lease lasts (docs/internals/safety.md, rule 9).
+//! The entries that change the membership and the lease duration (docs/internals/safety.md, rule
+//! 9).
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Nanos, Role, VoterId};
 
-/// One step of a change. [`Self::Admit`], [`Self::Remove`], [`Self::Vacate`] and [`Self::Lease`] begin one, and are refused while another is open.
+/// One step of a change. [`Self::Admit`], [`Self::Remove`], [`Self::Vacate`] and [`Self::Lease`]
+/// each begin a change, and are rejected while another one is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VotersEntry {
-    /// One voter more. It acknowledges from its barrier on, and does not count yet.
+    /// Adds a voter. It acknowledges heartbeats after its barrier, but does not count toward a
+    /// majority yet.
     Admit {
-        /// Its number: a new one, or that of a voter which was removed and has kept its data folder.
+        /// A new ID, or that of a removed voter that has kept its data directory.
         voter: VoterId,
-        /// Node or arbiter.
         role: Role,
     },
-    /// From now on majorities of the voters with and without the one that was admitted are needed.
+    /// From now on, a majority is needed both with and without the admitted voter.
     Both,
-    /// One voter less; majorities with and without it are needed. Refused while it owns anything or may still write to anybody's
-    /// storage. Of one that was admitted and does not count yet, the end of its admission.
+    /// Begins to remove a voter, which needs a majority both with and without it. The entry is
+    /// rejected while the voter owns anything or may still write to a group's storage. For a voter
+    /// that does not count yet, this cancels the admission.
     Remove(VoterId),
-    /// Another lease, ns.
+    /// Changes the lease duration.
     Lease(Nanos),
-    /// Every owner counts by the last step now: what was before it is over.
+    /// Ends the change, once every owner's lease is based on its last step.
     Settled,
-    /// One of three voters leaves its vote to the seat, and the other two are a pair (rule 12). An entry of its own, since a
-    /// [`Self::Remove`] of the third voter that stands in a log was refused, and has to stay so.
+    /// One of three voters leaves its vote to the tie-breaker, and the other two become a pair
+    /// (rule 12). This is a separate entry because existing logs may contain a rejected
+    /// [`Self::Remove`] of the third voter, which must stay rejected.
     Vacate(VoterId),
 }

@@ -1,121 +1,121 @@
-//! The plan carried out: groups without an owner get one, and others move to where they belong.
+//! Executes the placement plan by assigning and moving groups.
 
 use std::collections::BTreeMap;
 
-use super::{CHECKED_AFTER, LeaderDuties, OwnMoves, moves, prepare};
+use super::{AutomaticMoves, CHECK_MOVE_DELAY, LeaderDuties, moves, propose_prepare};
 use crate::{
+    context::Context,
     entry::{Entry, MoveReason},
     ids::{GroupId, Nanos, VoterId},
     placement::{
-        self, Why,
-        world::{Failback, Halt},
+        self, PlacementReason,
+        input::{Failback, PinReason},
     },
-    rounds::SETTLE,
-    settings::{GroupSettings, MIGRATIONS_AT_ONCE},
-    situation::Situation,
+    rounds::STARTUP_GRACE,
+    settings::{GroupSettings, MIGRATIONS_PER_NODE_MAX},
     state::GroupState,
-    step_output::Out,
+    step_output::StepOutput,
 };
 
 impl LeaderDuties {
-    /// Carries out what the plan has ready: groups without an owner get one, and those that have to leave their node, or may go
-    /// back to a better one, begin to move.
-    pub(super) fn place(&mut self, situation: &Situation<'_>, rounds_open: bool, out: &mut Out<'_>) {
-        let after = |own_moves: &OwnMoves, id: &GroupId| {
-            let failback = situation.settings.group(id).filter(|group| group.failback);
-            own_moves.wait(situation.now, id, failback.map_or(CHECKED_AFTER, |group| group.failback_after))
+    /// Proposes the steps of the plan that wait for nothing. Groups without an owner are assigned.
+    /// Groups that must leave their node, or may fail back, begin to move.
+    pub(super) fn place(&mut self, ctx: &Context<'_>, rounds_open: bool, out: &mut StepOutput<'_>) {
+        let after = |automatic_moves: &AutomaticMoves, id: &GroupId| {
+            let failback = ctx.settings.group(id).filter(|group| group.failback);
+            automatic_moves.delay(ctx.now, id, failback.map_or(CHECK_MOVE_DELAY, |group| group.failback_after))
         };
-        let is_ripe = |id: &GroupId, since: Nanos| situation.now >= since.saturating_add(after(&self.own_moves, id));
-        let ripe = |id: &GroupId| self.better.get(id).filter(|(_, since)| is_ripe(id, *since));
-        let failback = |group: &GroupSettings| Failback::Ripe(ripe(&group.id).map(|(node, _)| *node));
-        let world =
-            placement::gather(situation, None, |id, group| self.halt(situation, rounds_open, id, group, out), failback);
-        let plan = placement::plan(&world);
-        let mut load = self.load(situation);
-        let mut leaving = leaving_as_they_run(situation);
+        let is_due = |id: &GroupId, since: Nanos| ctx.now >= since.saturating_add(after(&self.automatic_moves, id));
+        let due = |id: &GroupId| self.better.get(id).filter(|(_, since)| is_due(id, *since));
+        let failback = |group: &GroupSettings| Failback::Due(due(&group.id).map(|(node, _)| *node));
+        let input =
+            placement::plan_input(ctx, None, |id, group| self.pin_reason(ctx, rounds_open, id, group, out), failback);
+        let plan = placement::plan(&input);
+        let mut load = self.load(ctx);
+        let mut leaving = migrations_by_source(ctx);
         for step in &plan.steps {
-            let Some(group) = situation.state.groups.get(&step.group).filter(|_| step.waits.is_empty()) else {
+            let Some(group) = ctx.state.groups.get(&step.group).filter(|_| step.waits.is_empty()) else {
                 continue;
             };
             match (step.from, step.to) {
-                (None, Some(to)) => assign(situation, &step.group, group, to, &mut load, out),
+                (None, Some(to)) => propose_assign(ctx, &step.group, group, to, &mut load, out),
                 (Some(from), Some(to)) => {
-                    let along = goes_along(situation, &step.group);
+                    let migrates = migrates_live(ctx, &step.group);
                     let before = leaving.entry(from).or_default();
-                    if !along || *before < MIGRATIONS_AT_ONCE {
-                        *before += usize::from(along);
+                    if !migrates || *before < MIGRATIONS_PER_NODE_MAX {
+                        *before += usize::from(migrates);
                         let reason =
-                            plan.places.get(&step.group).map_or(MoveReason::Unsaid, |place| reason(&place.why));
-                        prepare(situation, &step.group, group, to, reason, out);
+                            plan.places.get(&step.group).map_or(MoveReason::Unspecified, |place| reason(&place.why));
+                        propose_prepare(ctx, &step.group, group, to, reason, out);
                     }
                 }
-                // Its owner gives it up by itself.
+                // The owner releases the group by itself.
                 (_, None) => {}
             }
         }
-        self.better.retain(|id, _| plan.better.contains_key(id) || moves(situation, id));
+        self.better.retain(|id, _| plan.better.contains_key(id) || moves(ctx, id));
         for (id, node) in plan.better {
-            let after = after(&self.own_moves, &id);
-            let (known, since) = self.better.entry(id).or_insert((node, situation.now));
+            let after = after(&self.automatic_moves, &id);
+            let (known, since) = self.better.entry(id).or_insert((node, ctx.now));
             if *known != node {
-                (*known, *since) = (node, situation.now);
+                (*known, *since) = (node, ctx.now);
             }
             out.wake_at(since.saturating_add(after));
         }
     }
 
-    /// Why an owned group is not moved of one's own accord now.
-    fn halt(
+    /// Returns why a group that has an owner is not moved automatically now.
+    fn pin_reason(
         &self,
-        situation: &Situation<'_>,
+        ctx: &Context<'_>,
         rounds_open: bool,
         id: &GroupId,
         group: &GroupState,
-        out: &mut Out<'_>,
-    ) -> Option<Halt> {
+        out: &mut StepOutput<'_>,
+    ) -> Option<PinReason> {
         let owner = group.owner.filter(|_| group.movement.is_none())?;
         if rounds_open {
-            return Some(Halt::Round);
+            return Some(PinReason::Round);
         }
-        if let Some(until) = self.paused_until(situation, id) {
+        if let Some(until) = self.paused_until(ctx, id) {
             out.wake_at(until);
-            return Some(Halt::Paused);
+            return Some(PinReason::Paused);
         }
-        if !situation.heard(owner) {
-            return Some(Halt::Unheard);
+        if !ctx.is_reachable(owner) {
+            return Some(PinReason::OwnerUnreachable);
         }
-        // It waits until the last move has drained.
-        group.drain.map(Halt::Draining)
+        // The group waits until its last move has drained.
+        group.drain.map(PinReason::Draining)
     }
 }
 
-fn goes_along(situation: &Situation<'_>, id: &GroupId) -> bool {
-    situation.settings.group(id).is_some_and(|group| group.goes_along)
+fn migrates_live(ctx: &Context<'_>, id: &GroupId) -> bool {
+    ctx.settings.group(id).is_some_and(|group| group.migrates_live)
 }
 
-/// How many groups are on their way from each node with what runs of them.
-fn leaving_as_they_run(situation: &Situation<'_>) -> BTreeMap<VoterId, usize> {
+/// Returns the number of live migrations in progress from each node.
+fn migrations_by_source(ctx: &Context<'_>) -> BTreeMap<VoterId, usize> {
     let mut leaving = BTreeMap::new();
-    let groups = situation.state.groups.iter().filter(|(id, _)| goes_along(situation, id));
+    let groups = ctx.state.groups.iter().filter(|(id, _)| migrates_live(ctx, id));
     for movement in groups.filter_map(|(_, group)| group.movement) {
         *leaving.entry(movement.from).or_default() += 1;
     }
     leaving
 }
 
-fn assign(
-    situation: &Situation<'_>,
+fn propose_assign(
+    ctx: &Context<'_>,
     id: &GroupId,
     group: &GroupState,
     to: VoterId,
     load: &mut BTreeMap<VoterId, usize>,
-    out: &mut Out<'_>,
+    out: &mut StepOutput<'_>,
 ) {
-    let Some(settings) = situation.settings.group(id) else {
+    let Some(settings) = ctx.settings.group(id) else {
         return;
     };
-    let settled = situation.detector.start + SETTLE;
-    if situation.now < settled && placement::awaits_better(situation, settings, to, load) {
+    let settled = ctx.detector.start + STARTUP_GRACE;
+    if ctx.now < settled && placement::awaits_better(ctx, settings, to, load) {
         out.wake_at(settled);
         return;
     }
@@ -123,12 +123,12 @@ fn assign(
     out.propose(Entry::Assign { group: id.clone(), epoch: group.epoch, to, cause: group.cause });
 }
 
-/// Why a group moves that the plan puts elsewhere.
-fn reason(why: &Why) -> MoveReason {
+/// Returns the reason to record for a move that the plan contains.
+fn reason(why: &PlacementReason) -> MoveReason {
     match why {
-        Why::Back { .. } => MoveReason::Failback,
-        Why::Checks { .. } => MoveReason::Checks,
-        Why::Ordered => MoveReason::Order,
+        PlacementReason::Failback { .. } => MoveReason::Failback,
+        PlacementReason::Checks { .. } => MoveReason::Checks,
+        PlacementReason::Requested => MoveReason::Requested,
         _ => MoveReason::Constraints,
     }
 }

@@ -1,9 +1,9 @@
-//! The next owner in a release: when the leader names it, and when an assignment must follow. B leads.
+//! Tests how the leader names successors and supervises planned moves. B is the leader.
 
 use super::*;
 use crate::{
     core::Settings,
-    entry::{Cause, Scope, Switch},
+    entry::{AdminFlag, Cause, Scope},
     mutations::Mutations,
     protocol::Protocol,
     settings::GroupSettings,
@@ -21,22 +21,23 @@ fn named(epoch: Epoch, node: VoterId, to: VoterId) -> Entry {
 #[test]
 fn the_leader_names_the_next_owner_in_a_release_and_assigns_nothing_after_it() {
     let mut bench = Bench::new(B);
-    let entry = bench.core.complete(bench.now, release(1, A));
+    let entry = bench.core.add_successor(bench.now, release(1, A));
     assert_eq!(entry, named(1, A, B));
-    assert!(entry.comes_of(&release(1, A)) && !entry.comes_of(&release(2, A)));
+    assert!(entry.results_from(&release(1, A)) && !entry.results_from(&release(2, A)));
     bench.apply(&entry);
     let group = bench.core.state().groups[&web()].clone();
     assert_eq!((group.owner, group.epoch, group.cause), (Some(B), 2, Cause::Resource));
     assert_eq!(proposals(&bench.settle()), []);
-    // Its own are named when it proposes them.
+    // The leader's own releases get their successor when they are proposed.
     bench.core.on_start_failed(bench.now, &web(), 2);
     assert_eq!(proposals(&bench.settle()), [named(2, B, A)]);
 }
 
 #[test]
-fn a_release_stays_as_it_is_where_nobody_can_be_named() {
+fn a_release_is_unchanged_if_no_successor_can_be_named() {
     let mut bench = Bench::new(B);
-    let unchanged = |bench: &mut Bench, entry: Entry| assert_eq!(bench.core.complete(bench.now, entry.clone()), entry);
+    let unchanged =
+        |bench: &mut Bench, entry: Entry| assert_eq!(bench.core.add_successor(bench.now, entry.clone()), entry);
     unchanged(&mut bench, release(2, A));
     unchanged(&mut bench, release(1, ARBITER));
     unchanged(&mut bench, Entry::Standby { node: A, on: true });
@@ -44,15 +45,15 @@ fn a_release_stays_as_it_is_where_nobody_can_be_named() {
     bench.report(ARBITER, |r| r.protocol = Protocol::default());
     unchanged(&mut bench, release(1, A));
     bench.report(ARBITER, |_| {});
-    assert_eq!(bench.core.complete(bench.now, release(1, A)), named(1, A, B));
-    // Nobody else is fit: an assignment follows, to whoever is by then.
-    bench.view.front_up = false;
+    assert_eq!(bench.core.add_successor(bench.now, release(1, A)), named(1, A, B));
+    // No other node is eligible. An assignment follows, to a node that is eligible by then.
+    bench.view.interfaces_up = false;
     bench.settle();
     unchanged(&mut bench, release(1, A));
     bench.apply(&release(1, A));
     let assigned = |e: &Entry| matches!(e, Entry::Assign { epoch: 1, to: A, .. });
     assert!(proposals(&bench.settle()).iter().any(assigned));
-    // Who does not lead names nobody.
+    // A follower names no successor.
     let mut bench = Bench::new(A);
     unchanged(&mut bench, release(1, A));
     bench.core.on_start_failed(bench.now, &web(), 1);
@@ -60,25 +61,30 @@ fn a_release_stays_as_it_is_where_nobody_can_be_named() {
 }
 
 #[test]
-fn a_target_may_take_its_time_to_prepare() {
+fn a_move_is_aborted_only_after_the_prepare_timeout() {
     let mut bench = Bench::new(B);
-    let movement =
-        bench.apply(&Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Unsaid });
+    let movement = bench.apply(&Entry::Prepare {
+        group: web(),
+        epoch: 1,
+        to: B,
+        to_incarnation: 1,
+        reason: MoveReason::Unspecified,
+    });
     let given_up = |commands: &[Command]| proposals(commands).iter().any(|e| matches!(e, Entry::Abandon { .. }));
     assert!(!given_up(&bench.pass_ms(9_000)), "the owner serves meanwhile");
-    let late = Entry::Abandon { group: web(), epoch: 1, movement, why: Hindrance::Late };
+    let late = Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::TimedOut };
     assert!(proposals(&bench.pass_ms(2_000)).contains(&late));
 }
 
 #[test]
 fn a_move_that_the_log_would_refuse_is_not_proposed_again() {
     let mut bench = Bench::new(B);
-    let order = Order::Move { group: web(), to: B, force: false };
-    bench.core.on_order(bench.now, order).unwrap();
-    let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Order };
+    let order = AdminRequest::Move { group: web(), to: B, force: false };
+    bench.core.on_request(bench.now, order).unwrap();
+    let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Requested };
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&prepare));
-    // It reaches the log too late.
-    let maintenance = |on| Entry::Switch { what: Switch::Maintenance(Scope::Node(B)), on };
+    // The entry reaches the log after the target has entered maintenance.
+    let maintenance = |on| Entry::AdminFlag { what: AdminFlag::Maintenance(Scope::Node(B)), on };
     bench.apply(&maintenance(true));
     bench.apply(&prepare);
     assert_eq!(proposals(&bench.pass_ms(1_000)), []);
@@ -86,7 +92,7 @@ fn a_move_that_the_log_would_refuse_is_not_proposed_again() {
     assert_eq!(proposals(&bench.settle()), [prepare]);
 }
 
-/// The groups that are told to move.
+/// Returns the groups for which a move is proposed.
 fn moved(commands: &[Command]) -> Vec<String> {
     let prepared = |e: &Entry| match e {
         Entry::Prepare { group, .. } => Some(group.to_string()),
@@ -95,7 +101,7 @@ fn moved(commands: &[Command]) -> Vec<String> {
     proposals(commands).iter().filter_map(prepared).collect()
 }
 
-/// B leads, and A owns these groups.
+/// Returns the leader B of a cluster in which A owns these groups.
 fn owned(groups: Vec<GroupSettings>) -> Bench {
     let settings = Bench::unstarted(B, Mutations::default()).core.settings().clone();
     let names: Vec<GroupId> = groups.iter().map(|g| g.id.clone()).collect();
@@ -118,8 +124,8 @@ fn owned(groups: Vec<GroupSettings>) -> Bench {
 }
 
 #[test]
-fn guests_leave_a_node_in_turns_and_others_do_not_wait_for_them() {
-    let guest = |name| GroupSettings { goes_along: true, ..GroupSettings::anywhere(name) };
+fn live_migrations_are_limited_per_node_and_do_not_delay_other_moves() {
+    let guest = |name| GroupSettings { migrates_live: true, ..GroupSettings::anywhere(name) };
     let mut bench = owned(vec![guest("a"), guest("b"), guest("c"), GroupSettings::anywhere("web")]);
     bench.apply(&Entry::Standby { node: A, on: true });
     assert_eq!(moved(&bench.settle()), ["a", "b", "web"]);
@@ -128,26 +134,26 @@ fn guests_leave_a_node_in_turns_and_others_do_not_wait_for_them() {
         epoch: 1,
         to: B,
         to_incarnation: 1,
-        reason: MoveReason::Unsaid,
+        reason: MoveReason::Unspecified,
     };
     let movement = bench.apply(&prepare("a"));
     bench.apply(&prepare("b"));
     assert!(moved(&bench.settle()).is_empty(), "two are on their way");
     let group = GroupId::new("a");
-    bench.apply(&Entry::Abandon { group, epoch: 1, movement, why: Hindrance::Late });
+    bench.apply(&Entry::Abandon { group, epoch: 1, movement, why: AbortReason::TimedOut });
     assert_eq!(moved(&bench.settle()), ["c"], "the next one goes at once");
 }
 
 #[test]
-fn a_group_that_cannot_move_is_asked_to_less_and_less_often() {
+fn aborted_moves_are_retried_with_backoff() {
     let mut bench = owned(vec![GroupSettings::anywhere("web")]);
     bench.apply(&Entry::Standby { node: A, on: true });
-    let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Unsaid };
+    let prepare = Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason: MoveReason::Unspecified };
     let mut waits = Vec::new();
     assert_eq!(moved(&bench.settle()), ["web"]);
     for _ in 0..7 {
         let movement = bench.apply(&prepare);
-        bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: Hindrance::Unfit });
+        bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::Ineligible });
         let began = bench.now;
         while moved(&bench.pass_ms(1)).is_empty() {
             assert!(bench.now - began < 60_000 * MILLISECOND, "it is never asked again");
@@ -155,9 +161,9 @@ fn a_group_that_cannot_move_is_asked_to_less_and_less_often() {
         waits.push((bench.now - began) / (1_000 * MILLISECOND));
     }
     assert_eq!(waits, [1, 2, 4, 8, 16, 16, 16]);
-    // An operator's order does not wait.
+    // An operator's request does not wait for the backoff.
     let movement = bench.apply(&prepare);
-    bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: Hindrance::Unfit });
-    bench.core.on_order(bench.now, Order::Move { group: web(), to: B, force: false }).unwrap();
+    bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::Ineligible });
+    bench.core.on_request(bench.now, AdminRequest::Move { group: web(), to: B, force: false }).unwrap();
     assert_eq!(moved(&bench.settle()), ["web"]);
 }

@@ -20,11 +20,11 @@ pub enum LoneStart {
 }
 
 impl LoneStart {
-    /// The state after the latest observations.
-    pub(super) fn next(self, seen: &Observations) -> Self {
-        match seen.front {
+    /// Returns the state after the latest observations.
+    pub(super) fn next(self, observations: &Observations) -> Self {
+        match observations.client_probe {
             Some(probe) if probe.vip_answered == Some(true) => Self::Contested,
-            Some(_) if seen.other_is_off => Self::Clear,
+            Some(_) if observations.other_is_off => Self::Clear,
             _ if self == Self::Contested => self,
             None => Self::Probing,
             Some(probe) if probe.client_side == ClientSide::Unreachable => Self::CutOff,

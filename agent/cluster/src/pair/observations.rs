@@ -2,7 +2,7 @@
 //! and whether the other node has power.
 
 use super::{PairCommand, PairSettings};
-use crate::{command::Command, ids::Nanos, step_output::Out};
+use crate::{command::Command, ids::Nanos, step_output::StepOutput};
 
 /// The number of consecutive failed probes after which a node no longer expects to prove its
 /// position. One is not enough: it may have run into the very fault that breaks the backplane.
@@ -15,7 +15,8 @@ pub enum ClientSide {
     Proven,
     /// There are probe targets, and none responded.
     Unreachable,
-    /// There are no probe targets, but frames arrive. They may come from a neighbour that is cut off too.
+    /// There are no probe targets, but frames arrive. They may come from a neighbor that is cut off
+    /// too.
     Traffic,
     /// There are no probe targets, and nothing arrives.
     Quiet,
@@ -23,7 +24,7 @@ pub enum ClientSide {
 
 /// The result of one probe of the client network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FrontProbe {
+pub struct ClientProbe {
     /// Whether another machine answers for a VIP. `None` if there was no VIP to probe.
     pub vip_answered: Option<bool>,
     /// Whether this node reaches the clients' side.
@@ -40,7 +41,7 @@ struct Query {
 }
 
 impl Query {
-    fn repeat(&mut self, pause: Nanos, command: fn(u64) -> PairCommand, out: &mut Out<'_>) {
+    fn repeat(&mut self, pause: Nanos, command: fn(u64) -> PairCommand, out: &mut StepOutput<'_>) {
         if self.running {
             return;
         }
@@ -68,11 +69,11 @@ impl Query {
 /// The latest observations, all made since contact with the other node was last lost or regained.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
-    front_query: Query,
+    probe_query: Query,
     power_query: Query,
     in_contact: bool,
     /// The latest probe of the client network.
-    pub front: Option<FrontProbe>,
+    pub client_probe: Option<ClientProbe>,
     /// Whether the fence devices report the other node as off.
     pub other_is_off: bool,
     /// When another machine last answered for a VIP, as far as the probes show.
@@ -91,8 +92,8 @@ impl Observations {
 
     /// Discards the observations and the queries in progress.
     pub fn discard(&mut self) {
-        (self.front, self.other_is_off, self.answered_at) = (None, false, None);
-        self.front_query.cancel();
+        (self.client_probe, self.other_is_off, self.answered_at) = (None, false, None);
+        self.probe_query.cancel();
         self.power_query.cancel();
     }
 
@@ -104,29 +105,30 @@ impl Observations {
     }
 
     /// Probes the client network: continuously without contact, and rarely otherwise.
-    pub fn probe_front(&mut self, pair: PairSettings, out: &mut Out<'_>) {
-        let has_targets = |probe: FrontProbe| matches!(probe.client_side, ClientSide::Proven | ClientSide::Unreachable);
+    pub fn probe_client_network(&mut self, pair: PairSettings, out: &mut StepOutput<'_>) {
+        let has_targets =
+            |probe: ClientProbe| matches!(probe.client_side, ClientSide::Proven | ClientSide::Unreachable);
         let pause = if !self.in_contact {
             pair.early_ns / 8
-        } else if self.confidence == 0 && self.front.is_some_and(has_targets) {
+        } else if self.confidence == 0 && self.client_probe.is_some_and(has_targets) {
             pair.early_ns
         } else {
             pair.fence_ns / 2
         };
-        self.front_query.repeat(pause, PairCommand::ProbeFront, out);
+        self.probe_query.repeat(pause, PairCommand::ProbeClientNetwork, out);
     }
 
     /// Queries the other node's power state.
-    pub fn query_power(&mut self, pair: PairSettings, out: &mut Out<'_>) {
+    pub fn query_power(&mut self, pair: PairSettings, out: &mut StepOutput<'_>) {
         self.power_query.repeat(pair.fence_ns / 4, PairCommand::QueryPower, out);
     }
 
     /// Records the result of a [`PairCommand::ProbeFront`].
-    pub fn front_probed(&mut self, now: Nanos, number: u64, probe: FrontProbe) {
-        if !self.front_query.finish(now, number) {
+    pub fn on_client_probe(&mut self, now: Nanos, number: u64, probe: ClientProbe) {
+        if !self.probe_query.finish(now, number) {
             return;
         }
-        self.front = Some(probe);
+        self.client_probe = Some(probe);
         if probe.vip_answered == Some(true) {
             self.answered_at = Some(now);
         }
@@ -137,7 +139,7 @@ impl Observations {
     }
 
     /// Records the result of a [`PairCommand::QueryPower`].
-    pub fn power_queried(&mut self, now: Nanos, number: u64, off: bool) {
+    pub fn on_power_state(&mut self, now: Nanos, number: u64, off: bool) {
         if self.power_query.finish(now, number) {
             self.other_is_off = off;
         }

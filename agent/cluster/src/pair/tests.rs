@@ -2,11 +2,11 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::{
-    command::Fact,
+    command::ClusterEvent,
     entry::{Cause, StorageEntry},
     ids::{GroupId, Role},
     settings::{GroupSettings, Settings},
-    storage_questions::Ask,
+    storage_requests::StorageRequest,
     test_bench::{A, B, Bench, proposals},
     timing::Timing,
     view::RaftView,
@@ -14,13 +14,14 @@ use crate::{
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
 const FENCE: Nanos = 10 * SECOND;
-const PATIENCE: Nanos = 2 * SECOND;
+const TIMEOUT: Nanos = 2 * SECOND;
 const EARLY: Nanos = 1_250 * MILLISECOND;
-const SERVED: FrontProbe = FrontProbe { vip_answered: Some(true), client_side: ClientSide::Proven };
-const UNSERVED: FrontProbe = FrontProbe { vip_answered: Some(false), client_side: ClientSide::Proven };
-const NOTHING_TO_ASK: FrontProbe = FrontProbe { vip_answered: None, client_side: ClientSide::Traffic };
+const SERVED: ClientProbe = ClientProbe { vip_answered: Some(true), client_side: ClientSide::Proven };
+const UNSERVED: ClientProbe = ClientProbe { vip_answered: Some(false), client_side: ClientSide::Proven };
+const NO_PROBE_TARGETS: ClientProbe = ClientProbe { vip_answered: None, client_side: ClientSide::Traffic };
 
-/// One of two machines, of which A owns the group and B leads, with the permission to fence.
+/// Returns a node of a pair that has the permission to fence. A owns the group, and B is the
+/// leader.
 fn bench(me: VoterId) -> Bench {
     let other = if me == A { B } else { A };
     let voters = vec![(A, Role::Node), (B, Role::Node)];
@@ -29,12 +30,12 @@ fn bench(me: VoterId) -> Bench {
         role: Role::Node,
         voters: voters.clone(),
         groups: vec![GroupSettings::anywhere("web")],
-        rooms: BTreeMap::new(),
+        capacities: BTreeMap::new(),
         timing: Timing::QUICK,
         incarnation: 1,
         adopted: BTreeMap::new(),
         keys: Vec::new(),
-        pair: Some(PairSettings { other, early_ns: EARLY, fence_ns: FENCE, patience_ns: PATIENCE }),
+        pair: Some(PairSettings { other, early_ns: EARLY, fence_ns: FENCE, first_turn_ns: TIMEOUT }),
         pairs_with: other.bit(),
         mutations: Default::default(),
     });
@@ -46,7 +47,7 @@ fn bench(me: VoterId) -> Bench {
         Entry::Assign { group: web, epoch: 0, to: A, cause: Cause::Initial },
     ]);
     bench.view.raft.log_index = 4;
-    bench.view.seat = SeatView { other_start: 1, may_fence: true, ..SeatView::default() };
+    bench.view.tie_breaker = TieBreakerView { other_incarnation: 1, may_fence: true, ..TieBreakerView::default() };
     bench.pass_ms(100);
     bench.report(other, |report| report.never_fences_early = true);
     bench.settle();
@@ -59,22 +60,22 @@ fn bench(me: VoterId) -> Bench {
     bench
 }
 
-fn asked(commands: &[Command]) -> Vec<PairCommand> {
+fn pair_commands(commands: &[Command]) -> Vec<PairCommand> {
     let pair = |c: &Command| if let Command::Pair(command) = c { Some(*command) } else { None };
     commands.iter().filter_map(pair).collect()
 }
 
 fn after(bench: &mut Bench, nanos: Nanos) -> Vec<PairCommand> {
-    observing(bench, nanos, NOTHING_TO_ASK, false)
+    observing(bench, nanos, NO_PROBE_TARGETS, false)
 }
 
 /// Lets time pass while every probe and power query has this result. Returns the other commands.
-fn observing(bench: &mut Bench, nanos: Nanos, front: FrontProbe, off: bool) -> Vec<PairCommand> {
+fn observing(bench: &mut Bench, nanos: Nanos, probe: ClientProbe, off: bool) -> Vec<PairCommand> {
     let mut others = Vec::new();
     for _ in 0..nanos / MILLISECOND {
-        for command in asked(&bench.pass_ms(1)) {
+        for command in pair_commands(&bench.pass_ms(1)) {
             match command {
-                PairCommand::ProbeFront(number) => bench.core.on_front_probe(bench.now, number, front),
+                PairCommand::ProbeClientNetwork(number) => bench.core.on_client_probe(bench.now, number, probe),
                 PairCommand::QueryPower(number) => bench.core.on_power_state(bench.now, number, off),
                 other => others.push(other),
             }
@@ -84,60 +85,61 @@ fn observing(bench: &mut Bench, nanos: Nanos, front: FrontProbe, off: bool) -> V
 }
 
 /// The standby, after a probe with this result while both nodes were healthy.
-fn standby_after(probe: FrontProbe) -> Bench {
+fn standby_after(probe: ClientProbe) -> Bench {
     let mut bench = bench(B);
-    bench.core.on_front_probe(bench.now, 1, probe);
+    bench.core.on_client_probe(bench.now, 1, probe);
     bench.settle();
     bench
 }
 
 #[test]
-fn an_owner_whose_replicated_disk_is_frozen_waits_for_no_agent() {
+fn an_owner_with_a_frozen_replicated_disk_fences_early() {
     let mut bench = bench(A);
     let group = GroupId::new("web");
     bench.apply(&Entry::Storage { group: group.clone(), what: StorageEntry::NeedsFence { epoch: 1, on: true } });
     bench.settle();
     bench.beating.clear();
-    bench.core.on_ask(bench.now, group, Ask::Outdate { replica: B });
+    bench.core.on_storage_request(bench.now, group, StorageRequest::Outdate { replica: B });
     assert_eq!(after(&mut bench, SECOND), [], "a stall is tolerated");
     assert_eq!(after(&mut bench, 300 * MILLISECOND), [PairCommand::Fence(1)]);
 }
 
 #[test]
-fn who_is_not_elected_with_the_seat_switches_the_other_on_and_may_fence_it_again() {
+fn a_node_not_elected_with_the_tie_breaker_powers_its_peer_on_and_may_fence_again() {
     let mut bench = bench(A);
     bench.beating.clear();
-    assert_eq!(after(&mut bench, PATIENCE + SECOND), [PairCommand::Fence(1)]);
+    assert_eq!(after(&mut bench, TIMEOUT + SECOND), [PairCommand::Fence(1)]);
     bench.core.on_power_off(bench.now, 1, Ok(()));
     bench.settle();
-    let before = bench.view.seat;
-    bench.view.seat = SeatView { mine: true, third: ThirdVote::Both, ..before };
-    assert_eq!(after(&mut bench, SWITCH_ON + SECOND), [PairCommand::SwitchOn]);
-    bench.view.seat = before;
+    let before = bench.view.tie_breaker;
+    bench.view.tie_breaker = TieBreakerView { mine: true, third: ThirdVote::Joint, ..before };
+    assert_eq!(after(&mut bench, POWER_ON_INTERVAL + SECOND), [PairCommand::PowerOn]);
+    bench.view.tie_breaker = before;
     assert_eq!(after(&mut bench, SECOND), [PairCommand::Fence(2)]);
 }
 
 #[test]
-fn an_owner_that_misses_the_other_fences_it_and_takes_the_seat() {
+fn an_owner_that_loses_contact_fences_its_peer_and_takes_the_tie_breaker() {
     let mut bench = bench(A);
     bench.beating.clear();
-    assert_eq!(after(&mut bench, PATIENCE - 100 * MILLISECOND), [], "an agent that starts again is back by then");
+    assert_eq!(after(&mut bench, TIMEOUT - 100 * MILLISECOND), [], "an agent that starts again is back by then");
     assert_eq!(after(&mut bench, 300 * MILLISECOND), [PairCommand::Fence(1)]);
 
-    // The answer to another request says nothing.
+    // The result of another request is ignored.
     bench.core.on_power_off(bench.now, 7, Ok(()));
-    assert_eq!(asked(&bench.settle()), []);
+    assert_eq!(pair_commands(&bench.settle()), []);
     bench.core.on_power_off(bench.now, 1, Ok(()));
-    assert_eq!(asked(&bench.settle()), [PairCommand::TakeSeat(1, 1, false)]);
+    assert_eq!(pair_commands(&bench.settle()), [PairCommand::TakeTieBreaker(1, 1, false)]);
 
-    bench.view.seat.mine = true;
+    bench.view.tie_breaker.mine = true;
     bench.view.raft = RaftView { leader: Some(A), term: 2, log_index: 5 };
-    let alone = Entry::Seat(SeatEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false });
+    let alone =
+        Entry::TieBreaker(TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false });
     assert_eq!(proposals(&bench.settle()), std::slice::from_ref(&alone), "first of all");
     bench.apply(&alone);
     let commands = bench.settle();
-    assert_eq!(asked(&commands), [PairCommand::SwitchOn]);
-    assert!(commands.contains(&Command::Record(Fact::Seat(SeatEntry::Alone {
+    assert_eq!(pair_commands(&commands), [PairCommand::PowerOn]);
+    assert!(commands.contains(&Command::Record(ClusterEvent::TieBreaker(TieBreakerEntry::Alone {
         node: A,
         other: B,
         incarnation: 1,
@@ -150,15 +152,15 @@ fn an_owner_that_misses_the_other_fences_it_and_takes_the_seat() {
 fn a_fence_that_fails_is_tried_again_after_a_pause() {
     let mut bench = bench(A);
     bench.beating.clear();
-    assert_eq!(after(&mut bench, PATIENCE + SECOND), [PairCommand::Fence(1)]);
+    assert_eq!(after(&mut bench, TIMEOUT + SECOND), [PairCommand::Fence(1)]);
     bench.core.on_power_off(bench.now, 1, Err("no answer".to_owned()));
     assert_eq!(bench.core.pair_status().and_then(|pair| pair.failed).as_deref(), Some("no answer"));
     assert_eq!(after(&mut bench, SECOND / 2), []);
     assert_eq!(after(&mut bench, SECOND), [PairCommand::Fence(2)]);
-    // An operator knows better than the device.
+    // An operator's confirmation replaces the device's response.
     bench.core.on_power_off(bench.now, 2, Err("no answer".to_owned()));
-    assert_eq!(bench.core.on_power_vouched(bench.now, false), Ok(()));
-    assert_eq!(asked(&bench.settle()), [PairCommand::TakeSeat(3, 1, false)]);
+    assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Ok(()));
+    assert_eq!(pair_commands(&bench.settle()), [PairCommand::TakeTieBreaker(3, 1, false)]);
 }
 
 #[test]
@@ -166,7 +168,7 @@ fn a_standby_never_fences_an_owner_that_serves() {
     let mut bench = standby_after(SERVED);
     bench.beating.clear();
     assert_eq!(observing(&mut bench, 5 * FENCE, SERVED, false), []);
-    assert_eq!(bench.core.on_power_vouched(bench.now, false), Err(VouchRefused::Serving));
+    assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Err(ConfirmationRefused::Serving));
     assert_eq!(observing(&mut bench, 2 * SECOND, UNSERVED, false), [PairCommand::Fence(1)]);
 }
 
@@ -180,27 +182,27 @@ fn a_standby_with_proof_fences_right_after_the_tolerated_stall() {
 
 #[test]
 fn a_standby_without_proof_waits_for_its_turn_unless_the_owner_has_no_power() {
-    let traffic = FrontProbe { client_side: ClientSide::Traffic, ..UNSERVED };
-    let mut bench = standby_after(FrontProbe { vip_answered: Some(true), ..traffic });
+    let traffic = ClientProbe { client_side: ClientSide::Traffic, ..UNSERVED };
+    let mut bench = standby_after(ClientProbe { vip_answered: Some(true), ..traffic });
     bench.beating.clear();
-    assert_eq!(observing(&mut bench, PATIENCE + FENCE - SECOND, traffic, false), []);
+    assert_eq!(observing(&mut bench, TIMEOUT + FENCE - SECOND, traffic, false), []);
     let left = bench.core.pair_status().and_then(|pair| pair.fence_at).map(|at| at - bench.now);
     assert!(left.is_some_and(|left| left <= SECOND + 10 * MILLISECOND), "{left:?}");
     assert_eq!(observing(&mut bench, 2 * SECOND, traffic, false), [PairCommand::Fence(1)]);
 
-    let mut bench = standby_after(NOTHING_TO_ASK);
+    let mut bench = standby_after(NO_PROBE_TARGETS);
     bench.beating.clear();
-    assert_eq!(observing(&mut bench, SECOND / 2, NOTHING_TO_ASK, true), [PairCommand::Fence(1)]);
+    assert_eq!(observing(&mut bench, SECOND / 2, NO_PROBE_TARGETS, true), [PairCommand::Fence(1)]);
 }
 
 #[test]
 fn maintenance_prevents_fencing() {
     for scope in [Scope::Cluster, Scope::Node(A), Scope::Node(B)] {
         let mut bench = bench(A);
-        bench.apply(&Entry::Switch { what: Switch::Maintenance(scope), on: true });
+        bench.apply(&Entry::AdminFlag { what: AdminFlag::Maintenance(scope), on: true });
         bench.beating.clear();
-        assert_eq!(observing(&mut bench, 4 * FENCE, NOTHING_TO_ASK, true), []);
-        assert_eq!(bench.core.on_power_vouched(bench.now, false), Ok(()), "the way out");
+        assert_eq!(observing(&mut bench, 4 * FENCE, NO_PROBE_TARGETS, true), []);
+        assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Ok(()), "the way out");
     }
 }
 
@@ -209,32 +211,45 @@ fn a_node_that_an_operator_confirmed_as_off_is_not_powered_on() {
     let mut bench = bench(A);
     bench.beating.clear();
     after(&mut bench, SECOND);
-    assert_eq!(bench.core.on_power_vouched(bench.now, false), Ok(()));
+    assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Ok(()));
     bench.settle();
-    bench.view.seat.mine = true;
-    bench.apply(&Entry::Seat(SeatEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false }));
-    assert_eq!(after(&mut bench, 2 * SWITCH_ON), []);
+    bench.view.tie_breaker.mine = true;
+    bench.apply(&Entry::TieBreaker(TieBreakerEntry::Alone {
+        node: A,
+        other: B,
+        incarnation: 1,
+        left: false,
+        forced: false,
+    }));
+    assert_eq!(after(&mut bench, 2 * POWER_ON_INTERVAL), []);
 }
 
 #[test]
 fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
     let boot = || {
         let mut bench = bench(A);
-        bench.apply(&Entry::Seat(SeatEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: false }));
+        bench.apply(&Entry::TieBreaker(TieBreakerEntry::Alone {
+            node: A,
+            other: B,
+            incarnation: 1,
+            left: false,
+            forced: false,
+        }));
         let (settings, state) =
             (Settings { incarnation: 2, ..bench.core.settings().clone() }, bench.core.state().clone());
         bench.beating.clear();
         bench.pass_ms(1_000);
         bench.core = crate::core::Core::new(settings, bench.now);
         bench.core.restore(bench.now, state);
-        bench.view.seat = SeatView { mine: true, alone: Some(A), other_start: 1, ..SeatView::default() };
+        bench.view.tie_breaker =
+            TieBreakerView { mine: true, alone: Some(A), other_incarnation: 1, ..TieBreakerView::default() };
         bench
     };
     let starts =
         |bench: &mut Bench| proposals(&bench.pass_ms(500)).contains(&Entry::Barrier { voter: A, incarnation: 2 });
     let mut bench = boot();
     assert!(!starts(&mut bench), "before the first probe");
-    bench.core.on_front_probe(bench.now, 1, UNSERVED);
+    bench.core.on_client_probe(bench.now, 1, UNSERVED);
     assert!(starts(&mut bench));
 
     let mut bench = boot();
@@ -246,29 +261,30 @@ fn a_node_that_boots_alone_does_not_start_after_another_machine_has_answered() {
 }
 
 #[test]
-fn without_the_permission_nobody_is_fenced_and_the_other_is_switched_on() {
+fn a_node_without_permission_powers_its_peer_on_instead_of_fencing() {
     let mut bench = bench(B);
     bench.beating.clear();
-    bench.view.seat.may_fence = false;
-    let asked = after(&mut bench, 40 * SECOND);
-    assert!(asked.contains(&PairCommand::SwitchOn), "{asked:?}");
-    assert!(!asked.iter().any(|c| matches!(c, PairCommand::Fence(_))), "{asked:?}");
-    // An operator has to say that what the other may have written alone is given up.
-    assert_eq!(bench.core.on_power_vouched(bench.now, false), Err(VouchRefused::Behind));
-    assert_eq!(bench.core.on_power_vouched(bench.now, true), Ok(()));
-    assert_eq!(self::asked(&bench.settle()), [PairCommand::TakeSeat(1, 1, true)]);
+    bench.view.tie_breaker.may_fence = false;
+    let pair_commands = after(&mut bench, 40 * SECOND);
+    assert!(pair_commands.contains(&PairCommand::PowerOn), "{pair_commands:?}");
+    assert!(!pair_commands.iter().any(|c| matches!(c, PairCommand::Fence(_))), "{pair_commands:?}");
+    // The operator must agree to discard what the other node may have written alone.
+    assert_eq!(bench.core.on_power_off_confirmed(bench.now, false), Err(ConfirmationRefused::Behind));
+    assert_eq!(bench.core.on_power_off_confirmed(bench.now, true), Ok(()));
+    assert_eq!(self::pair_commands(&bench.settle()), [PairCommand::TakeTieBreaker(1, 1, true)]);
 }
 
 #[test]
-fn who_leaves_gives_its_permission_back_first_and_says_so_through_the_other() {
+fn a_stopping_node_drops_its_permission_before_its_peer_appends_alone() {
     let mut bench = bench(B);
     bench.core.begin_shutdown(bench.now);
     bench.view.raft.leader = Some(B);
     let commands = bench.settle();
-    assert!(asked(&commands).contains(&PairCommand::Permit(false)), "{commands:?}");
-    let left = Entry::Seat(SeatEntry::Alone { node: A, other: B, incarnation: 1, left: true, forced: false });
+    assert!(pair_commands(&commands).contains(&PairCommand::Permit(false)), "{commands:?}");
+    let left =
+        Entry::TieBreaker(TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: true, forced: false });
     assert!(!proposals(&commands).contains(&left));
-    bench.view.seat.may_fence = false;
+    bench.view.tie_breaker.may_fence = false;
     assert!(!proposals(&bench.settle()).contains(&left), "it leads itself");
     bench.view.raft = RaftView { leader: Some(A), term: 2, log_index: 4 };
     assert!(proposals(&bench.settle()).contains(&left));
@@ -290,17 +306,23 @@ fn a_standby_tolerates_a_stall_of_the_owner_while_the_backplane_is_down() {
 fn a_committed_entry_restarts_the_wait() {
     let mut bench = bench(A);
     bench.beating.clear();
-    assert_eq!(after(&mut bench, PATIENCE - SECOND / 2), []);
+    assert_eq!(after(&mut bench, TIMEOUT - SECOND / 2), []);
     bench.apply(&Entry::Barrier { voter: B, incarnation: 2 });
-    assert_eq!(after(&mut bench, PATIENCE - SECOND / 2), []);
+    assert_eq!(after(&mut bench, TIMEOUT - SECOND / 2), []);
     assert_eq!(after(&mut bench, SECOND), [PairCommand::Fence(1)]);
 }
 
 #[test]
-fn a_fenced_node_that_still_counts_as_heard_is_not_eligible() {
+fn a_fenced_node_that_still_appears_reachable_is_not_eligible() {
     let mut bench = bench(B);
-    bench.view.seat.mine = true;
-    bench.apply(&Entry::Seat(SeatEntry::Alone { node: B, other: A, incarnation: 1, left: false, forced: false }));
+    bench.view.tie_breaker.mine = true;
+    bench.apply(&Entry::TieBreaker(TieBreakerEntry::Alone {
+        node: B,
+        other: A,
+        incarnation: 1,
+        left: false,
+        forced: false,
+    }));
     let web = GroupId::new("web");
     assert_eq!(proposals(&bench.settle()), [Entry::Assign { group: web, epoch: 2, to: B, cause: Cause::Silent }]);
 }

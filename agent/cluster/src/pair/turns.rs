@@ -5,7 +5,7 @@
 //! They cannot communicate, so each derives its turn from its role and from what it observes.
 //! Safety does not depend on the turns.
 
-use super::{ClientSide, FrontProbe, PairSettings};
+use super::{ClientProbe, ClientSide, PairSettings};
 use crate::ids::Nanos;
 
 /// What a node knows when it decides how long to wait.
@@ -16,7 +16,7 @@ pub(super) struct Evidence {
     /// Whether the secondary node announced, before the fault, that it may fence early.
     pub secondary_may_be_early: bool,
     /// The latest probe of the client network.
-    pub front: Option<FrontProbe>,
+    pub client_probe: Option<ClientProbe>,
     /// Whether the fence devices report the other node as off.
     pub other_is_off: bool,
     /// Whether the other node's heartbeats arrive although its agent is hung.
@@ -27,15 +27,15 @@ pub(super) struct Evidence {
     pub frozen: bool,
 }
 
-/// How long after the last heartbeat this node fences, or `None` if it must not. `hold` is the time
-/// that it takes to notice the loss.
+/// Returns how long after the last heartbeat this node fences, or `None` if it must not. `hold` is
+/// the time that it takes to notice the loss.
 pub(super) fn delay(pair: PairSettings, hold: Nanos, evidence: Evidence) -> Option<Nanos> {
-    let turn = |number: u64| pair.patience_ns.max(hold).saturating_add(pair.fence_ns.saturating_mul(number));
+    let turn = |number: u64| pair.first_turn_ns.max(hold).saturating_add(pair.fence_ns.saturating_mul(number));
     if evidence.other_is_hung {
         // A hung agent does not fence, so there is no race.
         return Some(turn(0));
     }
-    let Some(FrontProbe { vip_answered, client_side }) = evidence.front else { return Some(turn(3)) };
+    let Some(ClientProbe { vip_answered, client_side }) = evidence.client_probe else { return Some(turn(3)) };
     if vip_answered == Some(true) && (!evidence.primary || evidence.other_is_off) {
         // The other node serves its clients, whatever a fence device reports.
         return None;
@@ -65,7 +65,7 @@ mod tests {
     use crate::ids::VoterId;
 
     const PAIR: PairSettings =
-        PairSettings { other: VoterId(2), early_ns: 1_250, patience_ns: 2_000, fence_ns: 12_000 };
+        PairSettings { other: VoterId(2), early_ns: 1_250, first_turn_ns: 2_000, fence_ns: 12_000 };
     const SIDES: [ClientSide; 4] =
         [ClientSide::Proven, ClientSide::Unreachable, ClientSide::Traffic, ClientSide::Quiet];
 
@@ -73,7 +73,7 @@ mod tests {
         Evidence {
             primary,
             secondary_may_be_early: early,
-            front: Some(FrontProbe { vip_answered, client_side }),
+            client_probe: Some(ClientProbe { vip_answered, client_side }),
             other_is_off: false,
             other_is_hung: false,
             settled: true,

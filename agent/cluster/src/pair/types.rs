@@ -1,88 +1,94 @@
-//! The settings, view and commands that the core of a pair exchanges with its shell.
+//! The settings, view and commands that the core of a two-node cluster exchanges with its driver.
 
 use crate::ids::{Incarnation, Nanos, VoterId};
 
 /// The configuration of one node of a pair. All times count from the other node's last heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PairSettings {
-    /// The other machine.
     pub other: VoterId,
     /// The earliest that a node with power is fenced. A shorter stall is tolerated.
     pub early_ns: Nanos,
     /// The first regular turn to fence. A crashed agent has been restarted by then.
-    pub patience_ns: Nanos,
+    pub first_turn_ns: Nanos,
     /// The time between two turns, which must exceed the time that a device takes to cut the power.
     pub fence_ns: Nanos,
 }
 
-/// Who has raft's third vote, by the newest list of its members in the log here.
+/// Who has Raft's third vote, according to the newest membership in the local log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ThirdVote {
-    /// The seat.
     #[default]
-    Seat,
-    /// It is on its way to a third machine: a majority with the seat and one with that machine are needed.
-    Both,
-    /// A machine. There is no seat.
+    TieBreaker,
+    /// The vote is passing between the tie-breaker and a third machine. An entry needs a majority
+    /// with each of them.
+    Joint,
+    /// A third machine. There is no tie-breaker.
     Machine,
 }
 
-/// The seat, as the shell sees it.
+/// The driver's view of the tie-breaker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SeatView {
-    /// Who has the third vote.
+pub struct TieBreakerView {
     pub third: ThirdVote,
-    /// Whether this machine answers for the seat.
+    /// Whether this node casts the tie-breaker vote.
     pub mine: bool,
-    /// Who is alone by the end of the log here, committed or not.
+    /// The node that is alone according to the whole local log, including uncommitted entries.
     pub alone: Option<VoterId>,
-    /// The other's last start by the end of the log here.
-    pub other_start: Incarnation,
-    /// Whether this machine may fence: it was a part of the pair since its boot.
+    /// The other node's last incarnation in the whole local log.
+    pub other_incarnation: Incarnation,
+    /// Whether this node has the permission to fence, which means that it has been part of the pair
+    /// since it booted.
     pub may_fence: bool,
 }
 
-/// What the core of a pair asks the shell to do.
+/// A command that concerns the other node of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PairCommand {
-    /// Write the permission to fence down where the next boot does not find it, or take it back.
+    /// Stores (`true`) or removes the permission to fence. The permission must not survive a
+    /// reboot.
     Permit(bool),
-    /// Probe the client network. The result goes to [`crate::core::Core::on_front_probe`].
-    ProbeFront(u64),
-    /// Query the other node's power state. The result goes to [`crate::core::Core::on_power_state`].
+    /// Probes the client network. The result goes to [`crate::core::Core::on_client_probe`].
+    ProbeClientNetwork(u64),
+    /// Queries the other node's power state. The result goes to
+    /// [`crate::core::Core::on_power_state`].
     QueryPower(u64),
-    /// Switch the other's power off, and verify it. The report is [`crate::core::Core::on_power_off`].
+    /// Powers the other node off, and verifies that. The result goes to
+    /// [`crate::core::Core::on_power_off`].
     Fence(u64),
-    /// Answer for the seat from now on, unless the log has a later start of the other. The report is [`crate::core::Core::on_seat_refused`],
-    /// or the next view. The last word: an operator gives up what the other may have written alone.
-    TakeSeat(u64, Incarnation, bool),
-    /// Power the other node on, unless an operator keeps it off. The shell retries after a failure.
-    SwitchOn,
+    /// Takes the tie-breaker vote, unless the log has a later incarnation of the other node than
+    /// the given one. The flag is set if an operator has agreed to discard what the other node may
+    /// have written alone. Success shows in the next view, and failure goes to
+    /// [`crate::core::Core::on_tie_breaker_refused`].
+    TakeTieBreaker(u64, Incarnation, bool),
+    /// Powers the other node on, unless an operator keeps it off. The driver retries after a
+    /// failure.
+    PowerOn,
 }
 
-/// Why an operator's word does not have this machine go on alone.
+/// Why an operator's confirmation does not let this node continue alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VouchRefused {
-    /// The other is heard.
+pub enum ConfirmationRefused {
+    /// The other node is reachable.
     Alive,
-    /// Another machine answers for a VIP.
+    /// Another machine responds for a VIP.
     Serving,
-    /// It goes on alone already.
+    /// This node is already alone.
     Alone,
-    /// The other may have gone on alone since this machine was a part of the pair, and know more.
+    /// The other node may have run alone since this node was last part of the pair, and may have
+    /// newer entries.
     Behind,
 }
 
-/// What is being done about the other machine.
+/// The progress of fencing the other node. The variants carry the number of the attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Attempt {
-    /// Nothing.
+pub enum FenceAttempt {
     #[default]
     None,
-    /// It is being fenced.
+    /// The other node, in this incarnation, is being fenced.
     Fencing(u64, Incarnation),
-    /// It is off, and the seat has to be taken; whether by an operator's word against what the log says.
+    /// The other node is off, and the tie-breaker must be taken. The flag is set if an operator has
+    /// overridden the log.
     Fenced(u64, Incarnation, bool),
-    /// The seat is being taken.
-    Taking(u64, bool),
+    /// The tie-breaker is being taken. The flag is as in `Fenced`.
+    TakingTieBreaker(u64, bool),
 }

@@ -1,87 +1,88 @@
-//! Which node shall own a group: who is fit, who scores highest, what binds groups to one another, and why the others are not
-//! taken. [`plan()`] decides, for the leader and for `baton plan` alike.
+//! Chooses the owner of each group from eligibility, scores and constraints, and explains the
+//! choice. The leader and `baton plan` both use [`plan()`].
 
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
 use super::{
+    context::Context,
     entry::Cause,
     ids::{Epoch, GroupId, Index, Role, VoterId},
     message::Veto,
     settings::GroupSettings,
-    situation::Situation,
     state::Movement,
 };
 
-mod from_situation;
+mod from_context;
+pub mod input;
 mod plan;
 mod relations;
 pub mod size;
-mod suppose;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod what_if;
 mod working_plan;
-pub mod world;
 
-pub(super) use self::from_situation::{belong_nowhere, gather, undecided};
+pub(super) use self::from_context::{needs_plan, plan_input, unplaceable_groups};
 pub use self::{
-    plan::{Obstacle, Place, Plan, Step, Wait, Why, against_order, plan},
-    world::{Amount, Constraints, Room, World},
+    input::{Amount, Constraints, NodeCapacity, PlanInput},
+    plan::{Obstacle, Placement, PlacementReason, Plan, Step, Wait, obstacles_to_move, plan},
 };
 
 /// Why a node cannot own a group now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Unfit {
-    /// It is an arbiter.
+pub enum Ineligibility {
     Arbiter,
-    /// The configuration does not let the group run there.
+    /// The configuration does not allow the group on the node.
     NotAllowed,
-    /// An operator put it on standby.
+    /// An operator has put the node into standby mode.
     Standby,
-    /// An operator banned the group from it.
+    /// An operator has banned the group from the node.
     Banned,
-    /// An operator put it into maintenance.
+    /// An operator has put the node into maintenance.
     Maintenance,
-    /// Its heartbeats do not arrive.
-    Silent,
-    /// Its heartbeats arrive, but its agent makes no progress.
+    /// The node's heartbeats do not arrive.
+    #[serde(rename = "silent")]
+    Unreachable,
+    /// The node's heartbeats arrive, but its agent makes no progress.
     Wedged,
-    /// Its Raft log is blocked on its disk, so it would not learn that it owns the group.
+    /// The node's Raft log is blocked on its disk, so it would not learn that it owns the group.
     DiskHangs,
-    /// It has restarted and has not yet caught up with the log.
+    /// The node has restarted, and has not caught up with the log yet.
     Restarting,
-    /// It has not said how it is.
+    /// The node's reports do not arrive.
     NoReport,
-    /// It is starting or stopping.
+    /// The node's agent is starting or stopping.
     NotReady,
-    /// A front link is down.
-    FrontDown,
-    /// Its configuration differs from the cluster's.
+    /// An interface that the group needs is down.
+    #[serde(rename = "front_down")]
+    InterfaceDown,
+    /// The node's configuration differs from the cluster's.
     OtherConfiguration,
-    /// It refuses the group: a resource failed there, or is still being stopped.
+    /// The node refuses the group, because a resource has failed there or is still stopping.
     Refuses,
-    /// A health check of the group fails there.
+    /// A health check of the group is failing on the node.
     CheckFailed,
     /// The group follows a primary, and the node is a replica.
     NotPrimary,
-    /// A resource of the group is not ready to be taken over there.
+    /// A resource of the group is not ready for a takeover on the node.
     Unready,
-    /// Its replica of the group's storage lacks writes.
+    /// The node's replica of the group's storage is outdated.
     Outdated,
-    /// It holds no lease.
+    /// The node holds no lease.
     NoLease,
-    /// It has not the room that the group needs.
+    /// The node does not have the capacity that the group needs.
     NoRoom,
-    /// A group from which it must keep apart is there.
+    /// The node runs a group that this group must be kept apart from.
     Apart,
-    /// A group that it must be with is not there.
+    /// The node does not run a group that this group must be colocated with.
     Without,
 }
 
-impl fmt::Display for Unfit {
+impl fmt::Display for Ineligibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Arbiter => "arbiters cannot run groups",
@@ -89,13 +90,13 @@ impl fmt::Display for Unfit {
             Self::Standby => "the node is in standby mode",
             Self::Banned => "the group is banned from the node",
             Self::Maintenance => "the node is in maintenance",
-            Self::Silent => "the node is unreachable",
+            Self::Unreachable => "the node is unreachable",
             Self::Wedged => "the agent is hung",
             Self::DiskHangs => "the disk that holds the Raft log is not responding",
             Self::Restarting => "the agent restarted and has not caught up yet",
             Self::NoReport => "the agent is not sending status reports",
             Self::NotReady => "the agent is starting or stopping",
-            Self::FrontDown => "a VIP interface is down",
+            Self::InterfaceDown => "a VIP interface is down",
             Self::OtherConfiguration => "the node's configuration differs from the cluster's",
             Self::Refuses => "a resource failed on the node or is still stopping (see `baton group show`)",
             Self::CheckFailed => "a health check is failing",
@@ -110,38 +111,34 @@ impl fmt::Display for Unfit {
     }
 }
 
-/// Why a group is where it is, or why it is nowhere.
+/// Why a group is on its node, or has no owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// The group.
     pub group: GroupId,
-    /// Its epoch.
     pub epoch: Epoch,
-    /// Its owner.
     pub owner: Option<VoterId>,
-    /// Why it has, or lost, its owner.
+    /// Why the owner last changed.
     pub cause: Cause,
-    /// The entry that last changed the owner.
+    /// The index of the entry that last changed the owner.
     pub since: Index,
-    /// The planned move under way.
+    /// The planned move in progress.
     pub movement: Option<Movement>,
-    /// Whether it goes back to a better node on its own.
+    /// Whether the group returns to a better node automatically.
     pub failback: bool,
-    /// By how much a better node must exceed the owner.
+    /// By how much a better node's score must exceed the owner's.
     pub stickiness: i32,
-    /// Every voter with its score and all that stands against it, as this machine sees it.
+    /// All voters, as this machine sees them.
     pub candidates: Vec<Candidate>,
 }
 
-/// One voter's chance to own a group.
+/// One voter as a possible owner of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The voter.
     pub node: VoterId,
-    /// Its score by the configuration, and by checks that weigh.
+    /// The configured score plus the weight of the checks.
     pub score: i64,
-    /// All that stands against it; empty if it is fit.
-    pub against: Vec<Unfit>,
+    /// All reasons why the voter is not eligible. The list is empty if it is eligible.
+    pub ineligible: Vec<Ineligibility>,
 }
 
 impl fmt::Display for Explanation {
@@ -157,14 +154,14 @@ impl fmt::Display for Explanation {
         }
         for c in &self.candidates {
             write!(f, "\n  {}, score {}: ", c.node.name(), c.score)?;
-            if c.against.is_empty() {
+            if c.ineligible.is_empty() {
                 f.write_str(if self.owner == Some(c.node) { "eligible (current owner)" } else { "eligible" })?;
             }
-            for (i, reason) in c.against.iter().enumerate() {
+            for (i, reason) in c.ineligible.iter().enumerate() {
                 write!(f, "{}{reason}", if i == 0 { "" } else { ", " })?;
             }
         }
-        let best = self.candidates.iter().filter(|c| c.against.is_empty()).max_by_key(|c| c.score);
+        let best = self.candidates.iter().filter(|c| c.ineligible.is_empty()).max_by_key(|c| c.score);
         if let (Some(owner), Some(best)) = (self.owner, best)
             && best.node != owner
             && self.candidates.iter().any(|c| c.node == owner && c.score < best.score)
@@ -185,105 +182,108 @@ impl fmt::Display for Explanation {
     }
 }
 
-/// All that stands against `node` as the owner of the group.
-pub(super) fn against(situation: &Situation<'_>, group: &GroupSettings, node: VoterId) -> Vec<Unfit> {
+/// Returns all reasons why `node` is not eligible for the group.
+pub(super) fn against(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> Vec<Ineligibility> {
     let mut reasons = Vec::new();
-    let Some(voter) = situation.state.voters.get(&node) else {
-        return vec![Unfit::NotAllowed];
+    let Some(voter) = ctx.state.voters.get(&node) else {
+        return vec![Ineligibility::NotAllowed];
     };
     let mut note = |is: bool, why| {
         if is {
             reasons.push(why);
         }
     };
-    note(voter.role == Role::Arbiter, Unfit::Arbiter);
-    note(!group.allows(node), Unfit::NotAllowed);
-    note(voter.standby, Unfit::Standby);
-    note(situation.state.banned(&group.id, node), Unfit::Banned);
-    note(situation.state.in_maintenance(node), Unfit::Maintenance);
-    note(situation.state.outdated(&group.id, node), Unfit::Outdated);
-    let heard = situation.heard(node);
-    note(!heard, Unfit::Silent);
-    if heard {
-        note(situation.wedged(node), Unfit::Wedged);
-        let restarting =
-            situation.peer(node).is_some_and(|p| node != situation.me() && p.incarnation != voter.incarnation);
-        // A node that was just fenced may still count as heard.
-        note(restarting || situation.state.alone_but(node).is_some(), Unfit::Restarting);
-        note(!situation.holds_lease(node), Unfit::NoLease);
+    note(voter.role == Role::Arbiter, Ineligibility::Arbiter);
+    note(!group.allows(node), Ineligibility::NotAllowed);
+    note(voter.standby, Ineligibility::Standby);
+    note(ctx.state.banned(&group.id, node), Ineligibility::Banned);
+    note(ctx.state.in_maintenance(node), Ineligibility::Maintenance);
+    note(ctx.state.outdated(&group.id, node), Ineligibility::Outdated);
+    let reachable = ctx.is_reachable(node);
+    note(!reachable, Ineligibility::Unreachable);
+    if reachable {
+        note(ctx.is_hung(node), Ineligibility::Wedged);
+        let restarting = ctx.peer(node).is_some_and(|p| node != ctx.me() && p.incarnation != voter.incarnation);
+        // A node that was just fenced may still appear reachable.
+        note(restarting || ctx.state.peer_running_alone(node).is_some(), Ineligibility::Restarting);
+        note(!ctx.holds_lease(node), Ineligibility::NoLease);
     }
-    match situation.report(node) {
-        None => note(heard, Unfit::NoReport),
+    match ctx.report(node) {
+        None => note(reachable, Ineligibility::NoReport),
         Some(report) => {
             let veto = report.vetoes.iter().find(|(id, _)| *id == group.id).map(|(_, veto)| *veto);
-            note(!report.ready || situation.state.passes(node) || veto == Some(Veto::Pending), Unfit::NotReady);
-            note(report.disk_hangs, Unfit::DiskHangs);
-            note(report.lacks_front(&group.id), Unfit::FrontDown);
+            note(
+                !report.ready || ctx.state.is_joining_or_leaving(node) || veto == Some(Veto::Pending),
+                Ineligibility::NotReady,
+            );
+            note(report.disk_hangs, Ineligibility::DiskHangs);
+            note(report.has_interface_down(&group.id), Ineligibility::InterfaceDown);
             let refuses = report.refuses(&group.id);
             // Unless it withholds the disputed VIPs, it might serve one that another node serves in a different group.
             let harmless = report.withholds_disputed_vips && !refuses;
-            note(!report.same_configuration && !harmless, Unfit::OtherConfiguration);
-            note(situation.disconnected(node), Unfit::NoReport);
-            // Where it never runs, none of its resources has failed.
+            note(!report.same_configuration && !harmless, Ineligibility::OtherConfiguration);
+            note(ctx.disconnected(node), Ineligibility::NoReport);
+            // If the group is not allowed on the node, the refusal does not mean that a resource
+            // has failed.
             let failed = veto == Some(Veto::Failed);
-            note(group.allows(node) && refuses && !failed, Unfit::Refuses);
-            note(failed, Unfit::CheckFailed);
-            note(veto == Some(Veto::NotPrimary), Unfit::NotPrimary);
-            note(report.unready.iter().any(|(id, _)| *id == group.id) && !failed, Unfit::Unready);
+            note(group.allows(node) && refuses && !failed, Ineligibility::Refuses);
+            note(failed, Ineligibility::CheckFailed);
+            note(veto == Some(Veto::NotPrimary), Ineligibility::NotPrimary);
+            note(report.unready.iter().any(|(id, _)| *id == group.id) && !failed, Ineligibility::Unready);
         }
     }
     reasons
 }
 
-/// Whether `node` may take the group when its owner is gone. One whose resources are not ready may: a service that limps is better
-/// than none, and what ails it may ail all nodes.
-pub(super) fn fit(situation: &Situation<'_>, group: &GroupSettings, node: VoterId) -> bool {
-    takes(&against(situation, group, node))
+/// Whether `node` may take the group when its owner is gone. Resources that are not ready do not
+/// prevent this. A degraded service is better than none, and the problem may affect all nodes.
+pub(super) fn is_eligible(ctx: &Context<'_>, group: &GroupSettings, node: VoterId) -> bool {
+    permits_failover(&against(ctx, group, node))
 }
 
-/// Why the group's resources are not ready on `node`, by its own report.
-pub(super) fn unready<'a>(situation: &Situation<'a>, group: &GroupId, node: VoterId) -> Option<&'a str> {
-    let report = situation.report(node)?;
+/// Returns the reason that `node` reports for the group's resources not being ready.
+pub(super) fn unready_reason<'a>(ctx: &Context<'a>, group: &GroupId, node: VoterId) -> Option<&'a str> {
+    let report = ctx.report(node)?;
     report.unready.iter().find(|(id, _)| id == group).map(|(_, why)| why.as_str())
 }
 
-/// Whether a node may take a group although this stands against it: as [`fit`].
-fn takes(against: &[Unfit]) -> bool {
-    against.iter().all(|why| *why == Unfit::Unready)
+/// Whether a node may take a group despite these reasons. See [`is_eligible`].
+fn permits_failover(against: &[Ineligibility]) -> bool {
+    against.iter().all(|why| *why == Ineligibility::Unready)
 }
 
-/// How many groups each voter owns.
-pub(super) fn load(situation: &Situation<'_>) -> BTreeMap<VoterId, usize> {
-    situation.state.voters.keys().map(|v| (*v, situation.state.owned(*v))).collect()
+/// Returns how many groups each voter owns.
+pub(super) fn load(ctx: &Context<'_>) -> BTreeMap<VoterId, usize> {
+    ctx.state.voters.keys().map(|v| (*v, ctx.state.owned(*v))).collect()
 }
 
-/// Whether a node that is not fit (yet) would be preferred to `chosen`, by its score or because it would spread the groups:
-/// after a start of the whole cluster it is waited for.
+/// Whether a node that is not eligible yet would be preferred to `chosen`, for its score or to
+/// spread the groups. After a start of the whole cluster, the leader waits for such a node.
 pub(super) fn awaits_better(
-    situation: &Situation<'_>,
+    ctx: &Context<'_>,
     group: &GroupSettings,
     chosen: VoterId,
     load: &BTreeMap<VoterId, usize>,
 ) -> bool {
-    let nodes = situation.state.voters.iter().filter(|(n, v)| v.role == Role::Node && !v.standby && group.allows(**n));
-    let score = |n: VoterId| group.score(n) + situation.checks(&group.id, n);
+    let nodes = ctx.state.voters.iter().filter(|(n, v)| v.role == Role::Node && !v.standby && group.allows(**n));
+    let score = |n: VoterId| group.score(n) + ctx.check_weight(&group.id, n);
     let cost = |n: VoterId| (-score(n), load.get(&n).copied().unwrap_or(0));
     let mut better = nodes.map(|(n, _)| *n).filter(|n| cost(*n) < cost(chosen));
     // A node that was fenced is not about to arrive.
-    better.any(|n| !fit(situation, group, n) && situation.state.alone_but(n).is_none())
+    better.any(|n| !is_eligible(ctx, group, n) && ctx.state.peer_running_alone(n).is_none())
 }
 
-/// Explains a group's place as this machine sees it; `None` for an unknown group.
-pub(super) fn explain(situation: &Situation<'_>, id: &GroupId) -> Option<Explanation> {
-    let state = situation.state.groups.get(id)?;
+/// Explains a group's placement from this machine's view. Returns `None` for an unknown group.
+pub(super) fn explain(ctx: &Context<'_>, id: &GroupId) -> Option<Explanation> {
+    let state = ctx.state.groups.get(id)?;
     let unconfigured = GroupSettings { nodes: vec![VoterId(0)], ..GroupSettings::anywhere(&id.0) };
-    let group = situation.settings.group(id).unwrap_or(&unconfigured);
+    let group = ctx.settings.group(id).unwrap_or(&unconfigured);
     let candidate = |node: &VoterId| {
-        let mut against = against(situation, group, *node);
+        let mut against = against(ctx, group, *node);
         if state.owner != Some(*node) {
-            against.extend(from_situation::bound(situation, group, *node));
+            against.extend(from_context::violated_constraints(ctx, group, *node));
         }
-        Candidate { node: *node, score: group.score(*node) + situation.checks(id, *node), against }
+        Candidate { node: *node, score: group.score(*node) + ctx.check_weight(id, *node), ineligible: against }
     };
     Some(Explanation {
         group: id.clone(),
@@ -294,6 +294,6 @@ pub(super) fn explain(situation: &Situation<'_>, id: &GroupId) -> Option<Explana
         movement: state.movement,
         failback: group.failback,
         stickiness: group.stickiness,
-        candidates: situation.state.voters.keys().map(candidate).collect(),
+        candidates: ctx.state.voters.keys().map(candidate).collect(),
     })
 }

@@ -1,79 +1,84 @@
-//! The plan: where each group shall be and why, and the steps to there in the order in which they may be taken (docs/concepts/placement.md).
+//! The placement plan: where each group should run and why, and the ordered steps to get there
+//! (docs/concepts/placement.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::{
-    Unfit,
+    Ineligibility,
+    input::{Amount, NodeCapacity, PinReason, PlanInput},
     relations::Relations,
     working_plan::WorkingPlan,
-    world::{Amount, Halt, Room, World},
 };
 use crate::ids::{GroupId, VoterId};
 
-/// After so many circles a plan is made with those that are left: the leader waits for it.
-const CLOSED_MAX: usize = 64;
+/// The maximum number of cycles that the planner breaks. It then returns a plan with the remaining
+/// cycles, because the leader is waiting.
+const BLOCKED_MOVES_MAX: usize = 64;
 
-/// Where everything shall be.
+/// The target placement of all groups, and the steps to reach it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Plan {
-    /// Every group.
-    pub places: BTreeMap<GroupId, Place>,
-    /// What is to be done for it. Each step may be taken as soon as nothing is left that it waits for.
+    pub places: BTreeMap<GroupId, Placement>,
+    /// Each step may be taken as soon as it waits for nothing.
     pub steps: Vec<Step>,
-    /// Groups that would go back by themselves, and to where, once that node has been better for long enough.
+    /// The groups that will fail back, each with its target, once that node has been better for
+    /// long enough.
     #[serde(skip)]
     pub better: BTreeMap<GroupId, VoterId>,
 }
 
-/// Where one group shall be.
+/// The target placement of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Place {
-    /// The node; `None`: nowhere.
+pub struct Placement {
+    /// `None` if the group should not run.
     pub node: Option<VoterId>,
-    /// Why.
-    pub why: Why,
+    pub why: PlacementReason,
 }
 
-/// Why a group shall be where it shall be.
+/// Why a group has its target placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
-    /// It is there, and nothing asks it to leave.
+pub enum PlacementReason {
+    /// The group is on the node, and nothing requires it to leave.
     Kept,
-    /// It is being moved there.
+    /// The group is being moved to the node.
     Moving,
-    /// It was asked for there.
-    Ordered,
-    /// Of all nodes that can take it this one is the best.
+    /// The node was requested for the group.
+    #[serde(rename = "ordered")]
+    Requested,
+    /// The node is the best of the eligible ones.
     Chosen {
-        /// The scores of it and of those that follow it.
+        /// The total score of the group and of the groups colocated with it.
         score: i64,
     },
-    /// It goes back to the node that it prefers.
-    Back {
-        /// The scores of it and of those that follow it.
+    /// The group fails back to its preferred node.
+    #[serde(rename = "back")]
+    Failback {
+        /// The total score of the group and of the groups colocated with it.
         score: i64,
     },
-    /// Checks speak against the node that it leaves.
+    /// Weighted checks favor the node over the current owner.
     Checks {
-        /// By so much more than against this one.
+        /// The difference between the weights on the two nodes.
         lead: i64,
     },
-    /// It is where this group is.
+    /// The group is colocated with the given group.
     Follows(GroupId),
-    /// It is left alone.
-    Halted(Halt),
-    /// It ought to leave, and no other node can take it.
+    /// The group is left unchanged.
+    #[serde(rename = "halted")]
+    Pinned(PinReason),
+    /// The group should leave its node, but no other node can take it.
     NowhereElse(BTreeMap<VoterId, Vec<Obstacle>>),
-    /// No node can take it.
+    /// No node can take the group.
     Nowhere(BTreeMap<VoterId, Vec<Obstacle>>),
-    /// It has to leave its node to this group, and no other node can take it.
-    Ousted(GroupId),
-    /// It cannot be where this group is.
+    /// The group must leave its node to the given group, and no other node can take it.
+    #[serde(rename = "ousted")]
+    Evicted(GroupId),
+    /// The group cannot be colocated with the given group.
     NotWith(GroupId, Vec<Obstacle>),
-    /// This group does not run, and has no node where it could.
+    /// The group depends on the given group, which is not running and has no node.
     After(GroupId),
 }
 
@@ -81,43 +86,46 @@ pub enum Why {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    /// The node is not fit for it.
-    Unfit(Unfit),
-    /// A group from which it must keep away is there.
+    /// The node is not eligible.
+    #[serde(rename = "unfit")]
+    Ineligible(Ineligibility),
+    /// The node runs the given group, which this group must be kept apart from.
     Apart(GroupId),
-    /// A group that it must be with is not.
+    /// The node does not run the given group, which this group must be colocated with.
     Without(GroupId),
-    /// The node has not enough room.
-    Room {
+    /// The node does not have enough capacity.
+    #[serde(rename = "room")]
+    NoCapacity {
         /// What the group needs.
         needs: Amount,
-        /// What is in use already.
+        /// What is already in use.
         used: Amount,
-        /// What there is in all.
-        room: Room,
+        /// The node's total capacity.
+        room: NodeCapacity,
     },
-    /// It is started only while this group runs.
+    /// The group starts only while the given group is running.
     After(GroupId),
-    /// It is left alone.
-    Halted(Halt),
-    /// It has to be stopped before it can be anywhere.
+    /// The group is left unchanged.
+    #[serde(rename = "halted")]
+    Pinned(PinReason),
+    /// The group must be stopped before it can be placed.
     Stopping,
-    /// The groups that make way for it there wait for its leaving.
-    Circle,
-    /// This group, which follows it, cannot come along.
-    Left(GroupId, Vec<Obstacle>),
+    /// The groups that must leave the node are waiting for this group to move first.
+    #[serde(rename = "circle")]
+    Cycle,
+    /// The given group, which is colocated with this one, cannot move with it.
+    #[serde(rename = "left")]
+    DependentBlocked(GroupId, Vec<Obstacle>),
 }
 
-/// One step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// The group.
     pub group: GroupId,
-    /// Where it is; `None`: nowhere.
+    /// The current node, or `None` for a start.
     pub from: Option<VoterId>,
-    /// Where it goes; `None`: it is stopped.
+    /// The target node, or `None` for a stop.
     pub to: Option<VoterId>,
-    /// What must be true before.
+    /// The conditions that must hold first.
     pub waits: Vec<Wait>,
 }
 
@@ -125,90 +133,105 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wait {
-    /// This group runs.
+    /// The given group is running.
     Runs(GroupId),
-    /// This group is on the same node.
+    /// The given group is on the target node.
     Partner(GroupId),
-    /// This group has left the node.
+    /// The given group has left the target node.
     Leaves(GroupId),
-    /// The node has room.
-    Room,
+    /// The target node has enough capacity.
+    #[serde(rename = "room")]
+    Capacity,
 }
 
-/// Makes a plan. The same world gives the same plan; the world after it an empty one, unless a group was stopped or went back.
-pub fn plan(world: &World) -> Plan {
-    let net = Relations::of(world);
-    let mut closed = BTreeSet::new();
+/// Computes a plan. The result is deterministic. Planning again after all steps yields no further
+/// steps, unless a group was stopped or failed back.
+pub fn plan(input: &PlanInput) -> Plan {
+    let relations = Relations::of(input);
+    let mut blocked = BTreeSet::new();
     let (at, why, better, order) = loop {
-        let mut working_plan = WorkingPlan::new(world, &net, &closed);
+        let mut working_plan = WorkingPlan::new(input, &relations, &blocked);
         working_plan.settle();
         let WorkingPlan { at, why, better, .. } = working_plan;
-        let (order, stuck) = possible_order(world, &net, &at);
-        // One goes elsewhere or stays: before all others whoever moves only for a better score, then whoever is free to choose a node.
-        let for_score = |m: usize| matches!(why[m], Why::Back { .. } | Why::Checks { .. });
-        let movers = stuck.iter().rev().filter(|m| net.groups[**m].owner.is_some());
-        let yields = movers.min_by_key(|m| (!for_score(**m), !net.with[**m].is_empty()));
+        let (order, stuck) = feasible_order(input, &relations, &at);
+        // Break the cycle by blocking one move. Prefer a group that moves only for a better score,
+        // and then one that is not bound by colocation.
+        let for_score = |m: usize| matches!(why[m], PlacementReason::Failback { .. } | PlacementReason::Checks { .. });
+        let movers = stuck.iter().rev().filter(|m| relations.groups[**m].owner.is_some());
+        let yields = movers.min_by_key(|m| (!for_score(**m), !relations.with[**m].is_empty()));
         match yields.and_then(|m| Some((*m, at[*m]?))) {
-            Some(way) if closed.len() < CLOSED_MAX && closed.insert(way) => {}
+            Some(blocked_move) if blocked.len() < BLOCKED_MOVES_MAX && blocked.insert(blocked_move) => {}
             _ => break (at, why, better, order),
         }
     };
-    let steps = steps(world, &net, &at, order);
-    let places = net.ids.iter().zip(at).zip(why);
-    let places = places.map(|((id, node), why)| ((*id).clone(), Place { node, why })).collect();
+    let steps = steps(input, &relations, &at, order);
+    let places = relations.ids.iter().zip(at).zip(why);
+    let places = places.map(|((id, node), why)| ((*id).clone(), Placement { node, why })).collect();
     Plan { places, steps, better }
 }
 
-/// What stands against moving a group to a node by order, beside how the node itself is.
-pub fn against_order(world: &World, group: &GroupId, to: VoterId) -> Vec<Obstacle> {
-    let net = Relations::of(world);
-    match net.ids.binary_search(&group) {
-        Ok(group) => WorkingPlan::new(world, &net, &BTreeSet::new()).against_order(group, to),
+/// Returns the constraints that prevent a requested move. The node's own eligibility is not
+/// checked.
+pub fn obstacles_to_move(input: &PlanInput, group: &GroupId, to: VoterId) -> Vec<Obstacle> {
+    let relations = Relations::of(input);
+    match relations.ids.binary_search(&group) {
+        Ok(group) => WorkingPlan::new(input, &relations, &BTreeSet::new()).obstacles_to_move(group, to),
         Err(_) => Vec::new(),
     }
 }
 
-/// The way from where the groups are to where they shall be.
-fn steps(world: &World, net: &Relations<'_>, at: &[Option<VoterId>], order: Vec<Next>) -> Vec<Step> {
+/// Returns the steps from the current placement to the target placement.
+fn steps(input: &PlanInput, relations: &Relations<'_>, at: &[Option<VoterId>], order: Vec<NextMove>) -> Vec<Step> {
     let mut there: Vec<BTreeSet<VoterId>> =
-        net.groups.iter().map(|g| g.owner.into_iter().chain(g.target).collect()).collect();
+        relations.groups.iter().map(|g| g.owner.into_iter().chain(g.target).collect()).collect();
     let mut used: BTreeMap<VoterId, Amount> = BTreeMap::new();
-    for (group, nodes) in net.groups.iter().zip(&there) {
+    for (group, nodes) in relations.groups.iter().zip(&there) {
         for node in nodes {
             let used = used.entry(*node).or_default();
             *used = used.plus(group.constraints.needs);
         }
     }
-    let stops = changing(net, at).filter(|m| at[*m].is_none());
-    let stop = |m: usize| Step { group: net.ids[m].clone(), from: net.groups[m].owner, to: None, waits: Vec::new() };
+    let stops = changing(relations, at).filter(|m| at[*m].is_none());
+    let stop = |m: usize| Step {
+        group: relations.ids[m].clone(),
+        from: relations.groups[m].owner,
+        to: None,
+        waits: Vec::new(),
+    };
     let mut steps: Vec<Step> = stops.map(stop).collect();
-    // Whoever came last goes first.
+    // Groups stop in reverse order.
     steps.reverse();
-    // The groups that run, or will without anybody making way for them. Only for such a start waits of its own accord.
-    let is_left_alone = |m: &usize| matches!(net.groups[*m].halt, Some(Halt::Maintenance | Halt::Blocked));
-    let staying = (0..at.len()).filter(|m| at[*m].is_some() && net.groups[*m].owner == at[*m] && !is_left_alone(m));
-    let mut coming: BTreeSet<&GroupId> = staying.map(|m| net.ids[m]).collect();
-    for Next { group: m, hasty } in order {
-        let (group, Some(to)) = (net.groups[m], at[m]) else {
+    // These groups are running, or will run without another group making way. A `prefer_after`
+    // waits only for such a group.
+    let is_left_alone =
+        |m: &usize| matches!(relations.groups[*m].pin, Some(PinReason::Maintenance | PinReason::Blocked));
+    let staying =
+        (0..at.len()).filter(|m| at[*m].is_some() && relations.groups[*m].owner == at[*m] && !is_left_alone(m));
+    let mut coming: BTreeSet<&GroupId> = staying.map(|m| relations.ids[m]).collect();
+    for NextMove { group: m, before_dependencies_move } in order {
+        let (group, Some(to)) = (relations.groups[m], at[m]) else {
             continue;
         };
         let needs = group.constraints.needs;
-        let name = |g: &usize| net.ids[*g].clone();
-        let stays = |a: usize| net.groups[a].target.is_none() && (hasty || net.groups[a].owner == at[a]);
-        let first = net.after[m].iter().filter(|a| !net.groups[**a].running || !stays(**a));
+        let name = |g: &usize| relations.ids[*g].clone();
+        let stays = |a: usize| {
+            relations.groups[a].target.is_none() && (before_dependencies_move || relations.groups[a].owner == at[a])
+        };
+        let first = relations.after[m].iter().filter(|a| !relations.groups[**a].running || !stays(**a));
         let mut waits: Vec<Wait> = first.map(|a| Wait::Runs(name(a))).collect();
         let starts_too =
-            |a: &&usize| group.owner.is_none() && !net.groups[**a].running && coming.contains(net.ids[**a]);
-        waits.extend(net.prefer_after[m].iter().filter(starts_too).map(|a| Wait::Runs(name(a))));
-        let partners = net.with[m].iter().filter(|p| net.leads(**p, m) && net.groups[**p].owner != Some(to));
+            |a: &&usize| group.owner.is_none() && !relations.groups[**a].running && coming.contains(relations.ids[**a]);
+        waits.extend(relations.prefer_after[m].iter().filter(starts_too).map(|a| Wait::Runs(name(a))));
+        let partners =
+            relations.with[m].iter().filter(|p| relations.leads(**p, m) && relations.groups[**p].owner != Some(to));
         waits.extend(partners.map(|p| Wait::Partner(name(p))));
-        waits.extend(net.apart[m].iter().filter(|o| there[**o].contains(&to)).map(|o| Wait::Leaves(name(o))));
-        let room = world.nodes.get(&to).map(|n| n.room).unwrap_or_default();
-        if !room.holds(used.get(&to).copied().unwrap_or_default(), needs) {
-            waits.push(Wait::Room);
+        waits.extend(relations.apart[m].iter().filter(|o| there[**o].contains(&to)).map(|o| Wait::Leaves(name(o))));
+        let capacity = input.nodes.get(&to).map(|n| n.capacity).unwrap_or_default();
+        if !capacity.fits(used.get(&to).copied().unwrap_or_default(), needs) {
+            waits.push(Wait::Capacity);
         }
         if waits.iter().all(|wait| matches!(wait, Wait::Runs(other) | Wait::Partner(other) if coming.contains(other))) {
-            coming.insert(net.ids[m]);
+            coming.insert(relations.ids[m]);
         }
         if waits.is_empty() {
             there[m].insert(to);
@@ -220,49 +243,52 @@ fn steps(world: &World, net: &Relations<'_>, at: &[Option<VoterId>], order: Vec<
     steps
 }
 
-/// The groups that are to start, move or stop, in the order of placement.
-fn changing<'a>(net: &'a Relations<'_>, at: &'a [Option<VoterId>]) -> impl Iterator<Item = usize> + 'a {
-    net.sequence().filter(|m| net.groups[*m].target.is_none() && net.groups[*m].owner != at[*m])
+/// Returns the groups that must start, move or stop, in placement order.
+fn changing<'a>(relations: &'a Relations<'_>, at: &'a [Option<VoterId>]) -> impl Iterator<Item = usize> + 'a {
+    relations.sequence().filter(|m| relations.groups[*m].target.is_none() && relations.groups[*m].owner != at[*m])
 }
 
-/// A group whose turn it is to start or move.
-struct Next {
+/// A group that starts or moves.
+struct NextMove {
     group: usize,
-    /// It goes while those that it comes after still run where they are, and shall move later.
-    hasty: bool,
+    /// Whether the group moves while its dependencies still run on their old nodes, and move later.
+    before_dependencies_move: bool,
 }
 
-/// The groups that start or move, in an order in which each finds what it needs once those before it are done: room, and nobody
-/// from whom it must keep apart. They come in the order of placement, which is kept where nothing speaks against it.
+/// Orders the groups that start or move, so that each one finds enough capacity and no
+/// anti-colocated group once the earlier ones are done. The placement order is kept where possible.
 ///
-/// A group goes after the move of one that it comes after. Where that one waits for the room of this very group, both would wait for
-/// ever: then it is enough that the other runs. Groups that wait for one another all the same are last, and given once more beside it.
-fn possible_order(world: &World, net: &Relations<'_>, at: &[Option<VoterId>]) -> (Vec<Next>, Vec<usize>) {
-    // What is stopped, and what moves already, is done first.
+/// A group moves after its dependencies have moved. If a dependency needs the capacity of this very
+/// group, both would wait forever, so it is then enough that the dependency is running. Groups that
+/// still wait for each other come last, and are also returned separately.
+fn feasible_order(input: &PlanInput, relations: &Relations<'_>, at: &[Option<VoterId>]) -> (Vec<NextMove>, Vec<usize>) {
+    // Stops and moves that are already in progress complete first.
     let mut now: Vec<Option<VoterId>> =
-        net.groups.iter().zip(at).map(|(g, at)| at.and_then(|_| g.target.or(g.owner))).collect();
+        relations.groups.iter().zip(at).map(|(g, at)| at.and_then(|_| g.target.or(g.owner))).collect();
     let mut used: BTreeMap<VoterId, Amount> = BTreeMap::new();
-    for (group, node) in net.groups.iter().zip(&now) {
+    for (group, node) in relations.groups.iter().zip(&now) {
         if let Some(node) = node {
             let used = used.entry(*node).or_default();
             *used = used.plus(group.constraints.needs);
         }
     }
-    let mut rest: Vec<usize> = changing(net, at).filter(|m| at[*m].is_some()).collect();
+    let mut rest: Vec<usize> = changing(relations, at).filter(|m| at[*m].is_some()).collect();
     let mut order = Vec::with_capacity(rest.len());
-    let mut hasty = false;
+    let mut before_dependencies_move = false;
     loop {
         let before = rest.len();
         rest.retain(|m| {
             let Some(to) = at[*m] else {
                 return false;
             };
-            let needs = net.groups[*m].constraints.needs;
-            let room = world.nodes.get(&to).map(|n| n.room).unwrap_or_default();
-            let ready = room.holds(used.get(&to).copied().unwrap_or_default(), needs)
-                && net.apart[*m].iter().all(|o| now[*o] != Some(to))
-                && net.with[*m].iter().all(|p| !net.leads(*p, *m) || now[*p] == Some(to))
-                && net.after[*m].iter().all(|a| now[*a] == at[*a] || (hasty && net.groups[*a].running));
+            let needs = relations.groups[*m].constraints.needs;
+            let capacity = input.nodes.get(&to).map(|n| n.capacity).unwrap_or_default();
+            let ready = capacity.fits(used.get(&to).copied().unwrap_or_default(), needs)
+                && relations.apart[*m].iter().all(|o| now[*o] != Some(to))
+                && relations.with[*m].iter().all(|p| !relations.leads(*p, *m) || now[*p] == Some(to))
+                && relations.after[*m]
+                    .iter()
+                    .all(|a| now[*a] == at[*a] || (before_dependencies_move && relations.groups[*a].running));
             if ready {
                 if let Some(used) = now[*m].and_then(|from| used.get_mut(&from)) {
                     *used = used.minus(needs);
@@ -270,17 +296,20 @@ fn possible_order(world: &World, net: &Relations<'_>, at: &[Option<VoterId>]) ->
                 let used = used.entry(to).or_default();
                 *used = used.plus(needs);
                 now[*m] = Some(to);
-                // One that goes in haste may be all that the others waited for.
-                order.push(Next { group: *m, hasty: std::mem::take(&mut hasty) });
+                // One early move may be all that the others were waiting for.
+                order.push(NextMove {
+                    group: *m,
+                    before_dependencies_move: std::mem::take(&mut before_dependencies_move),
+                });
             }
             !ready
         });
         let stuck = rest.len() == before;
-        if rest.is_empty() || (stuck && hasty) {
+        if rest.is_empty() || (stuck && before_dependencies_move) {
             break;
         }
-        hasty = stuck;
+        before_dependencies_move = stuck;
     }
-    order.extend(rest.iter().map(|group| Next { group: *group, hasty: false }));
+    order.extend(rest.iter().map(|group| NextMove { group: *group, before_dependencies_move: false }));
     (order, rest)
 }

@@ -1,49 +1,51 @@
-//! The constraints between groups as a net of positions: who is with whom, who comes after whom, and in which order they are
-//! placed. Contradictions are refused in the configuration; here they only must not lead astray.
+//! The constraints between groups as a graph over group indexes, and the order in which groups are
+//! placed. The configuration parser rejects contradictions. This module only has to tolerate them.
 
 use std::cmp::Reverse;
 
-use super::world::{Amount, Group, World};
+use super::input::{Amount, Group, PlanInput};
 use crate::ids::GroupId;
 
-/// Groups that are on one node, by `with`: the first leads, the others come after those whom they follow.
+/// Groups that `with` constraints keep on one node. The first group leads, and each other one comes
+/// after the groups that it is colocated with.
 #[derive(Clone, Debug)]
 pub(super) struct Bundle {
-    /// Positions of its groups.
+    /// The indexes of the groups.
     pub members: Vec<usize>,
-    /// What they need together.
+    /// The total that the groups need.
     pub needs: Amount,
 }
 
 impl Bundle {
-    /// The group that chooses the node.
+    /// Returns the group that chooses the node.
     pub fn lead(&self) -> usize {
         self.members[0]
     }
 }
 
-/// All groups by position, in the order of their names.
+/// All groups, indexed in the order of their names.
 pub(super) struct Relations<'w> {
     pub ids: Vec<&'w GroupId>,
     pub groups: Vec<&'w Group>,
     pub after: Vec<Vec<usize>>,
     pub with: Vec<Vec<usize>>,
-    /// Both ways.
+    /// This relation is symmetric.
     pub apart: Vec<Vec<usize>>,
-    /// Both only of groups that are placed earlier: so no two chase, or wait for, each other.
+    /// Both preferences refer only to groups that are placed earlier, so that no two groups chase
+    /// or wait for each other.
     pub prefer_with: Vec<Vec<(usize, i64)>>,
     pub prefer_after: Vec<Vec<usize>>,
-    /// In the order in which they are placed.
+    /// In placement order.
     pub bundles: Vec<Bundle>,
-    /// The bundle of each group.
+    /// The bundle index of each group.
     pub bundle_of: Vec<usize>,
 }
 
 impl<'w> Relations<'w> {
-    /// Reads them off the world; names that nobody has say nothing.
-    pub fn of(world: &'w World) -> Self {
-        let ids: Vec<&GroupId> = world.groups.keys().collect();
-        let groups: Vec<&Group> = world.groups.values().collect();
+    /// Builds the graph. Names of unknown groups are ignored.
+    pub fn of(input: &'w PlanInput) -> Self {
+        let ids: Vec<&GroupId> = input.groups.keys().collect();
+        let groups: Vec<&Group> = input.groups.values().collect();
         let find =
             |names: &[GroupId]| -> Vec<usize> { names.iter().filter_map(|n| ids.binary_search(&n).ok()).collect() };
         let after: Vec<_> = groups.iter().map(|g| find(&g.constraints.after)).collect();
@@ -56,15 +58,15 @@ impl<'w> Relations<'w> {
             }
         }
         let mut bundles = bundles(&groups, &with, &after);
-        order(world, &groups, &apart, &mut bundles);
+        sort_by_priority(input, &groups, &apart, &mut bundles);
         let scored = |(name, score): (&GroupId, &i64)| Some((ids.binary_search(&name).ok()?, *score));
         let mut prefer_with: Vec<Vec<_>> =
             groups.iter().map(|g| g.constraints.prefer_with.iter().filter_map(scored).collect()).collect();
         let mut prefer_after: Vec<_> = groups.iter().map(|g| find(&g.constraints.prefer_after)).collect();
         let named = |i: usize| after[i].iter().chain(&prefer_after[i]).chain(prefer_with[i].iter().map(|(o, _)| o));
         let named: Vec<Vec<usize>> = (0..ids.len()).map(|i| named(i).copied().collect()).collect();
-        // Where preferences contradict what is mandatory, the second pass has the last word.
-        let bundles = first_things_first(first_things_first(bundles, &named), &after);
+        // If preferences contradict mandatory constraints, the second pass wins.
+        let bundles = sort_by_dependencies(sort_by_dependencies(bundles, &named), &after);
         let mut bundle_of = vec![0; ids.len()];
         for (number, bundle) in bundles.iter().enumerate() {
             bundle.members.iter().for_each(|m| bundle_of[*m] = number);
@@ -77,12 +79,12 @@ impl<'w> Relations<'w> {
         Self { ids, groups, after, with, apart, prefer_with, prefer_after, bundles, bundle_of }
     }
 
-    /// The positions in the order in which groups are placed, those first that others come after or follow.
+    /// Returns the group indexes in placement order, with dependencies and bundle leaders first.
     pub fn sequence(&self) -> impl Iterator<Item = usize> {
         self.bundles.iter().flat_map(|b| b.members.iter().copied())
     }
 
-    /// Whether a group is placed before another of its bundle.
+    /// Whether `first` is placed before `second` in their bundle.
     pub fn leads(&self, first: usize, second: usize) -> bool {
         let members = &self.bundles[self.bundle_of[second]].members;
         let position = |group: usize| members.iter().position(|m| *m == group);
@@ -90,7 +92,7 @@ impl<'w> Relations<'w> {
     }
 }
 
-/// The parts of the net that hang together by `with`.
+/// Returns the connected components of the `with` relation.
 fn bundles(groups: &[&Group], with: &[Vec<usize>], after: &[Vec<usize>]) -> Vec<Bundle> {
     let mut follows = vec![Vec::new(); with.len()];
     for (i, partners) in with.iter().enumerate() {
@@ -115,14 +117,14 @@ fn bundles(groups: &[&Group], with: &[Vec<usize>], after: &[Vec<usize>]) -> Vec<
         }
         members.sort_unstable();
         let needs = members.iter().fold(Amount::ZERO, |sum, m| sum.plus(groups[*m].constraints.needs));
-        bundles.push(Bundle { members: leaders_first(members, with, after), needs });
+        bundles.push(Bundle { members: sort_members(members, with, after), needs });
     }
     bundles
 }
 
-/// Whoever follows nobody first, then whoever follows and comes after only those before it; of a circle, the first by name goes
-/// on.
-fn leaders_first(mut rest: Vec<usize>, with: &[Vec<usize>], after: &[Vec<usize>]) -> Vec<usize> {
+/// Sorts the groups of a bundle topologically by `with` and `after`. A cycle is broken at its first
+/// group by name.
+fn sort_members(mut rest: Vec<usize>, with: &[Vec<usize>], after: &[Vec<usize>]) -> Vec<usize> {
     let mut sorted = Vec::with_capacity(rest.len());
     while !rest.is_empty() {
         let free = rest.iter().position(|m| with[*m].iter().chain(&after[*m]).all(|p| p == m || !rest.contains(p)));
@@ -131,24 +133,26 @@ fn leaders_first(mut rest: Vec<usize>, with: &[Vec<usize>], after: &[Vec<usize>]
     sorted
 }
 
-/// The larger first; of those that keep away from others, the ones with fewer nodes to choose from first; then by name.
-fn order(world: &World, groups: &[&Group], apart: &[Vec<usize>], bundles: &mut [Bundle]) {
-    let largest = |of: fn(&super::world::Room) -> Option<u64>| {
-        u128::from(world.nodes.values().filter_map(|n| of(&n.room)).max().unwrap_or(0))
+/// Sorts larger bundles first. Among anti-colocated bundles, those with fewer eligible nodes come
+/// first. Ties are broken by name.
+fn sort_by_priority(input: &PlanInput, groups: &[&Group], apart: &[Vec<usize>], bundles: &mut [Bundle]) {
+    let largest = |of: fn(&super::input::NodeCapacity) -> Option<u64>| {
+        u128::from(input.nodes.values().filter_map(|n| of(&n.capacity)).max().unwrap_or(0))
     };
     let (cpu, memory) = (largest(|r| r.cpu), largest(|r| r.memory));
-    // The share of the largest node, per million, in the dimension that is scarcer.
+    // The size is the share of the largest node in parts per million, in the scarcer dimension.
     let share = |needs: u64, of: u128| (u128::from(needs) * 1_000_000).checked_div(of).unwrap_or(0);
     bundles.sort_by_cached_key(|b| {
         let size = share(b.needs.cpu, cpu).max(share(b.needs.memory, memory));
-        let keeps_away = b.members.iter().any(|m| !apart[*m].is_empty());
-        let open = groups[b.lead()].against.values().filter(|why| super::takes(why)).count();
-        (Reverse(size), if keeps_away { open } else { usize::MAX }, b.members.iter().min().copied())
+        let anti_colocated = b.members.iter().any(|m| !apart[*m].is_empty());
+        let open = groups[b.lead()].ineligible.values().filter(|why| super::permits_failover(why)).count();
+        (Reverse(size), if anti_colocated { open } else { usize::MAX }, b.members.iter().min().copied())
     });
 }
 
-/// The same order, but that whoever comes after others is behind them: what cannot start keeps no room.
-fn first_things_first(bundles: Vec<Bundle>, after: &[Vec<usize>]) -> Vec<Bundle> {
+/// Moves bundles behind their dependencies, and otherwise keeps the order. A bundle that cannot
+/// start then reserves no capacity.
+fn sort_by_dependencies(bundles: Vec<Bundle>, after: &[Vec<usize>]) -> Vec<Bundle> {
     let mut bundle_of = vec![0; after.len()];
     for (number, bundle) in bundles.iter().enumerate() {
         bundle.members.iter().for_each(|m| bundle_of[*m] = number);
@@ -156,7 +160,7 @@ fn first_things_first(bundles: Vec<Bundle>, after: &[Vec<usize>]) -> Vec<Bundle>
     let mut seen = vec![false; bundles.len()];
     let mut sequence = Vec::with_capacity(bundles.len());
     for first in 0..bundles.len() {
-        // Without recursion: a chain may be as long as there are groups.
+        // This uses no recursion, because a chain may be as long as the number of groups.
         let mut stack = vec![(first, false)];
         while let Some((number, done)) = stack.pop() {
             if done {

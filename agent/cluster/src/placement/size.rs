@@ -1,10 +1,10 @@
-//! Sizes of memory as people write them, "4GiB", and numbers with up to three decimals.
+//! Parses memory sizes such as "4GiB", and numbers with up to three decimals.
 
-/// The units: of 1,024 each.
+/// The binary units, each with its power of two.
 pub(super) const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
 
-/// Reads "4GiB", "1.5 GiB", "512MiB", "65536KiB" as bytes. `None` for anything else, for what is no whole number of bytes, and for
-/// what overflows. Units of 1,000 are not read: of "4GB" nobody knows which was meant.
+/// Parses a size such as "4GiB" or "1.5 GiB" into bytes. Returns `None` for invalid text, a
+/// fraction of a byte, or an overflow. Decimal units are rejected, because "4GB" is ambiguous.
 pub fn parse(text: &str) -> Option<u64> {
     let (number, shift) = UNITS.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?.trim_end(), *shift)))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
@@ -18,7 +18,8 @@ pub fn parse(text: &str) -> Option<u64> {
     u64::try_from(bytes / scale).ok().filter(|_| bytes.is_multiple_of(scale))
 }
 
-/// Reads "2", "0.5", "1.25" as thousandths. `None` for anything else, more decimals included.
+/// Parses a number such as "2" or "1.25" into thousandths. Returns `None` for invalid text or more
+/// than three decimals.
 pub fn thousandths(text: &str) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |s: &str, most: usize| !s.is_empty() && s.len() <= most && s.bytes().all(|b| b.is_ascii_digit());
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_is_read() {
+    fn binary_units_are_parsed_and_invalid_sizes_rejected() {
         assert_eq!(parse("4GiB"), Some(4 << 30));
         assert_eq!(parse("1.5 GiB"), Some(3 << 29));
         assert_eq!(parse("512MiB"), Some(512 << 20));

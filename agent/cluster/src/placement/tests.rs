@@ -1,4 +1,4 @@
-//! Who is fit and who is chosen.
+//! Tests which nodes are eligible, and which is chosen.
 
 use super::*;
 use crate::{
@@ -6,12 +6,12 @@ use crate::{
     test_bench::{A, ARBITER, B, Bench, web},
 };
 
-fn reasons(bench: &Bench, node: usize) -> Vec<Unfit> {
-    bench.core.explain(&web()).unwrap().candidates[node - 1].against.clone()
+fn reasons(bench: &Bench, node: usize) -> Vec<Ineligibility> {
+    bench.core.explain(&web()).unwrap().candidates[node - 1].ineligible.clone()
 }
 
-/// What the leader B holds against A after a change of its report or its beats.
-fn against_a(change: impl FnOnce(&mut Bench)) -> Vec<Unfit> {
+/// Returns why the leader B considers A ineligible after a change to A's report or heartbeats.
+fn against_a(change: impl FnOnce(&mut Bench)) -> Vec<Ineligibility> {
     let mut bench = Bench::new(B);
     assert_eq!(reasons(&bench, 1), []);
     change(&mut bench);
@@ -21,35 +21,35 @@ fn against_a(change: impl FnOnce(&mut Bench)) -> Vec<Unfit> {
 
 #[test]
 fn each_reason_is_named() {
-    assert_eq!(against_a(|b| b.report(A, |r| r.ready = false)), [Unfit::NotReady]);
-    assert_eq!(against_a(|b| b.report(A, |r| r.front_up = false)), [Unfit::FrontDown]);
-    assert_eq!(against_a(|b| b.report(A, |r| r.same_configuration = false)), [Unfit::OtherConfiguration]);
+    assert_eq!(against_a(|b| b.report(A, |r| r.ready = false)), [Ineligibility::NotReady]);
+    assert_eq!(against_a(|b| b.report(A, |r| r.interfaces_up = false)), [Ineligibility::InterfaceDown]);
+    assert_eq!(against_a(|b| b.report(A, |r| r.same_configuration = false)), [Ineligibility::OtherConfiguration]);
     assert_eq!(against_a(|b| b.report(A, |r| (r.same_configuration, r.withholds_disputed_vips) = (false, true))), []);
-    assert_eq!(against_a(|b| b.report(A, |r| r.unfit = vec![web()])), [Unfit::Refuses]);
-    assert_eq!(against_a(|b| b.peer(A).holds_lease = false), [Unfit::NoLease]);
-    assert_eq!(against_a(|b| b.peer(A).incarnation = 2), [Unfit::Restarting]);
-    assert_eq!(against_a(|b| b.apply_all(&[Entry::Standby { node: A, on: true }])), [Unfit::Standby]);
+    assert_eq!(against_a(|b| b.report(A, |r| r.refused_groups = vec![web()])), [Ineligibility::Refuses]);
+    assert_eq!(against_a(|b| b.peer(A).holds_lease = false), [Ineligibility::NoLease]);
+    assert_eq!(against_a(|b| b.peer(A).incarnation = 2), [Ineligibility::Restarting]);
+    assert_eq!(against_a(|b| b.apply_all(&[Entry::Standby { node: A, on: true }])), [Ineligibility::Standby]);
     assert_eq!(
         against_a(|b| b.apply_all(&[Entry::Barrier { voter: A, incarnation: 2 }])),
-        [Unfit::Restarting, Unfit::NoReport]
+        [Ineligibility::Restarting, Ineligibility::NoReport]
     );
-    let silent = |b: &mut Bench| {
+    let unreachable = |b: &mut Bench| {
         b.beating.remove(&A);
         b.pass_ms(30);
     };
-    assert_eq!(against_a(silent), [Unfit::Silent]);
-    let wedged = |b: &mut Bench| {
-        b.wedged.insert(A);
+    assert_eq!(against_a(unreachable), [Ineligibility::Unreachable]);
+    let hung = |b: &mut Bench| {
+        b.hung.insert(A);
         b.pass_ms(300);
     };
-    assert_eq!(against_a(wedged), [Unfit::Wedged]);
-    assert_eq!(reasons(&Bench::new(B), 3), [Unfit::Arbiter]);
-    for reason in [Unfit::NotAllowed, Unfit::Silent, Unfit::Restarting] {
+    assert_eq!(against_a(hung), [Ineligibility::Wedged]);
+    assert_eq!(reasons(&Bench::new(B), 3), [Ineligibility::Arbiter]);
+    for reason in [Ineligibility::NotAllowed, Ineligibility::Unreachable, Ineligibility::Restarting] {
         assert!(!reason.to_string().is_empty());
     }
 }
 
-/// Asks a bench of B what it would choose.
+/// Returns the node that the leader B would choose for the group.
 fn chosen(group: &GroupSettings, except: Option<VoterId>, load: &[(VoterId, usize)]) -> Option<VoterId> {
     let settings = Bench::new(B).core.settings().clone();
     let mut bench = Bench::of(crate::settings::Settings { groups: vec![group.clone()], ..settings });
@@ -60,13 +60,13 @@ fn chosen(group: &GroupSettings, except: Option<VoterId>, load: &[(VoterId, usiz
         bench.report(from, |_| {});
     }
     bench.pass_ms(10);
-    let mut world = gather(&bench.core.situation(bench.now), None, |_, _| None, |_| world::Failback::Off);
+    let mut world = plan_input(&bench.core.context(bench.now), None, |_, _| None, |_| input::Failback::Off);
     let asked = world.groups.get_mut(&web())?;
     asked.owner = None;
     let candidates = bench.core.explain(&web())?.candidates;
-    asked.against = candidates.into_iter().map(|c| (c.node, c.against)).collect();
-    if let Some(against) = except.and_then(|n| asked.against.get_mut(&n)) {
-        against.push(Unfit::Silent);
+    asked.ineligible = candidates.into_iter().map(|c| (c.node, c.ineligible)).collect();
+    if let Some(against) = except.and_then(|n| asked.ineligible.get_mut(&n)) {
+        against.push(Ineligibility::Unreachable);
     }
     let load: BTreeMap<VoterId, usize> = load.iter().copied().collect();
     world.nodes.iter_mut().for_each(|(id, node)| node.load = load.get(id).copied().unwrap_or(0));
@@ -74,7 +74,7 @@ fn chosen(group: &GroupSettings, except: Option<VoterId>, load: &[(VoterId, usiz
 }
 
 #[test]
-fn the_score_decides_then_the_load_then_the_number() {
+fn nodes_are_ranked_by_score_then_load_then_id() {
     let plain = GroupSettings::anywhere("web");
     assert_eq!(chosen(&plain, None, &[]), Some(A));
     assert_eq!(chosen(&plain, None, &[(A, 1)]), Some(B));
@@ -89,7 +89,7 @@ fn the_score_decides_then_the_load_then_the_number() {
 }
 
 #[test]
-fn an_explanation_says_where_and_why() {
+fn an_explanation_names_the_owner_and_the_reasons() {
     let bench = Bench::new(B);
     let text = bench.core.explain(&web()).unwrap().to_string();
     assert!(text.starts_with("group web is on member 1 (epoch 1"), "{text}");

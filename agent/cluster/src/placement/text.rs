@@ -1,20 +1,20 @@
-//! A plan in words: what `baton plan` prints and the golden tests compare.
+//! Renders a plan as the text that `baton plan` prints and the golden tests compare.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use super::{
-    Unfit,
-    plan::{Obstacle, Plan, Step, Wait, Why},
+    Ineligibility,
+    input::{Amount, NodeCapacity, PinReason},
+    plan::{Obstacle, PlacementReason, Plan, Step, Wait},
     size,
-    world::{Amount, Halt, Room},
 };
 use crate::ids::VoterId;
 
-/// How nodes are called.
+/// Returns the display name of a node.
 pub type Names<'a> = &'a dyn Fn(VoterId) -> String;
 
 impl Plan {
-    /// One line a group, then one line a step.
+    /// Renders one line per group, and then one line per step.
     pub fn render(&self, names: Names<'_>) -> String {
         let mut out = String::new();
         let width = self.places.keys().map(|id| id.0.len()).max().unwrap_or(0);
@@ -34,7 +34,7 @@ impl Plan {
 }
 
 impl Step {
-    /// "move web from lb1 to lb2, when db is running".
+    /// Renders the step, for example "move web from lb1 to lb2, when db is running".
     pub fn text(&self, names: Names<'_>) -> String {
         let group = &self.group;
         let mut text = match (self.from, self.to) {
@@ -59,27 +59,27 @@ impl Wait {
             Self::Runs(g) => format!("{g} is running"),
             Self::Partner(g) => format!("{g} is on {node}"),
             Self::Leaves(g) => format!("{g} has left {node}"),
-            Self::Room => format!("{node} has enough capacity"),
+            Self::Capacity => format!("{node} has enough capacity"),
         }
     }
 }
 
-impl Why {
-    /// The reason, as it stands behind "on lb1: " or "not placed: ".
+impl PlacementReason {
+    /// The reason, worded to follow "on lb1: " or "not placed: ".
     pub fn text(&self, names: Names<'_>) -> String {
         match self {
             Self::Kept => "unchanged".into(),
             Self::Moving => "move in progress".into(),
-            Self::Ordered => "requested by an operator".into(),
+            Self::Requested => "requested by an operator".into(),
             Self::Chosen { score } => format!("best eligible node, score {score}"),
-            Self::Back { score } => format!("failback to the preferred node, score {score}"),
+            Self::Failback { score } => format!("failback to the preferred node, score {score}"),
             Self::Checks { lead } => format!("weighted checks favor this node over the current owner by {lead}"),
             Self::Follows(g) => format!("colocated with {g}"),
-            Self::Halted(Halt::Stopped) => "stopped by an operator".into(),
-            Self::Halted(halt) => format!("left unchanged because {}", halt.text(names)),
+            Self::Pinned(PinReason::Stopped) => "stopped by an operator".into(),
+            Self::Pinned(halt) => format!("left unchanged because {}", halt.text(names)),
             Self::NowhereElse(against) => format!("no other node is eligible ({})", by_node(against, names)),
             Self::Nowhere(against) => by_node(against, names),
-            Self::Ousted(g) => format!("must be kept apart from {g}, and no other node is eligible"),
+            Self::Evicted(g) => format!("must be kept apart from {g}, and no other node is eligible"),
             Self::NotWith(g, obstacles) if obstacles.iter().all(|o| *o == Obstacle::Without(g.clone())) => {
                 format!("must be colocated with {g}, which is not running")
             }
@@ -89,7 +89,7 @@ impl Why {
     }
 }
 
-impl Halt {
+impl PinReason {
     fn text(self, names: Names<'_>) -> String {
         match self {
             Self::Stopped => "an operator stopped the group".into(),
@@ -98,37 +98,39 @@ impl Halt {
             Self::Draining(node) => format!("connections from the last move are still draining on {}", names(node)),
             Self::Paused => "the last move was just aborted".into(),
             Self::Round => "a failover decision is in progress".into(),
-            Self::Unheard => "the owner is unreachable".into(),
+            Self::OwnerUnreachable => "the owner is unreachable".into(),
             Self::Unknown => "the group is not in the cluster state yet".into(),
         }
     }
 }
 
 impl Obstacle {
-    /// The reason, as it stands behind "the node cannot take the group: ".
+    /// The reason, worded to follow "the node cannot take the group: ".
     pub fn text(&self, names: Names<'_>) -> String {
         match self {
-            Self::Unfit(why) => why.to_string(),
+            Self::Ineligible(why) => why.to_string(),
             Self::Apart(g) => format!("the node runs {g}, which the group must be kept apart from"),
             Self::Without(g) => format!("the group must be colocated with {g}, which is not on the node"),
-            Self::Room { needs, used, room } => lacks(*needs, *used, *room),
+            Self::NoCapacity { needs, used, room: capacity } => missing_capacity(*needs, *used, *capacity),
             Self::After(g) => format!("the group depends on {g}, which is not running"),
-            Self::Halted(halt) => halt.text(names),
+            Self::Pinned(halt) => halt.text(names),
             Self::Stopping => "the group must be stopped first".into(),
-            Self::Circle => "the groups that must leave the node are waiting for this group to move first".into(),
-            Self::Left(g, obstacles) => format!("{g} must move with the group, but {}", list(obstacles, names)),
+            Self::Cycle => "the groups that must leave the node are waiting for this group to move first".into(),
+            Self::DependentBlocked(g, obstacles) => {
+                format!("{g} must move with the group, but {}", list(obstacles, names))
+            }
         }
     }
 }
 
-/// Several obstacles in one clause.
+/// Joins several obstacles into one clause.
 pub fn list(obstacles: &[Obstacle], names: Names<'_>) -> String {
     obstacles.iter().map(|o| o.text(names)).collect::<Vec<_>>().join(", ")
 }
 
-/// Arbiters are left out, unless there is nobody else.
+/// Lists the obstacles on each node. Arbiters are omitted.
 fn by_node(against: &BTreeMap<VoterId, Vec<Obstacle>>, names: Names<'_>) -> String {
-    let arbiter = |why: &[Obstacle]| why.contains(&Obstacle::Unfit(Unfit::Arbiter));
+    let arbiter = |why: &[Obstacle]| why.contains(&Obstacle::Ineligible(Ineligibility::Arbiter));
     let nodes = against.iter().filter(|(_, why)| !arbiter(why));
     if nodes.clone().next().is_none() {
         return "there is no other node".into();
@@ -136,25 +138,25 @@ fn by_node(against: &BTreeMap<VoterId, Vec<Obstacle>>, names: Names<'_>) -> Stri
     nodes.map(|(node, why)| format!("{}: {}", names(*node), list(why, names))).collect::<Vec<_>>().join("; ")
 }
 
-fn lacks(needs: Amount, used: Amount, room: Room) -> String {
-    let mut lacks = Vec::new();
-    let mut note = |room: Option<u64>, used: u64, needs: u64, what: &str, show: fn(u64) -> String| {
-        if let Some(room) = room.filter(|room| needs > 0 && used.saturating_add(needs) > *room) {
-            lacks.push(format!("{} {what} ({} free)", show(needs), show(room.saturating_sub(used))));
+fn missing_capacity(needs: Amount, used: Amount, capacity: NodeCapacity) -> String {
+    let mut missing_capacity = Vec::new();
+    let mut note = |capacity: Option<u64>, used: u64, needs: u64, what: &str, show: fn(u64) -> String| {
+        if let Some(capacity) = capacity.filter(|capacity| needs > 0 && used.saturating_add(needs) > *capacity) {
+            missing_capacity.push(format!("{} {what} ({} free)", show(needs), show(capacity.saturating_sub(used))));
         }
     };
-    note(room.cpu, used.cpu, needs.cpu, "CPU", thousandths);
-    note(room.memory, used.memory, needs.memory, "memory", bytes);
-    format!("the group needs {}", lacks.join(" and "))
+    note(capacity.cpu, used.cpu, needs.cpu, "CPU", thousandths);
+    note(capacity.memory, used.memory, needs.memory, "memory", bytes);
+    format!("the group needs {}", missing_capacity.join(" and "))
 }
 
-/// "1.5" for 1500.
+/// Formats thousandths, for example 1500 as "1.5".
 pub fn thousandths(n: u64) -> String {
     let text = format!("{}.{:03}", n / 1_000, n % 1_000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// "4GiB", with the largest unit that shows it exactly.
+/// Formats a size such as "4GiB", with the largest unit that shows it exactly.
 pub fn bytes(n: u64) -> String {
     let unit = size::UNITS.into_iter().find(|(_, shift)| n != 0 && n.is_multiple_of(1 << shift));
     unit.map_or_else(|| format!("{n}B"), |(unit, shift)| format!("{}{unit}", n >> shift))

@@ -1,4 +1,5 @@
-//! A voter's side of a round, rule by rule; and that each rule is seen when it is left out.
+//! Tests a voter's side of a round, rule by rule, and that disabling each rule has a visible
+//! effect.
 
 use super::*;
 use crate::{
@@ -10,9 +11,9 @@ use crate::{
 
 const ALIVE: Verdict = Verdict::Alive;
 
-fn ask(bench: &mut Bench, last: Index) {
+fn request_promise(bench: &mut Bench, last: Index) {
     let now = bench.now;
-    bench.core.on_message(now, B, Message::AskPromise { node: A, last });
+    bench.core.on_message(now, B, Message::RequestPromise { node: A, last });
 }
 
 fn promise(last: Index) -> (VoterId, Message) {
@@ -51,11 +52,11 @@ fn floors_are_infinite_until_the_own_barrier_and_the_conclusion_after_it() {
 #[test]
 fn the_floor_goes_up_first_and_the_hold_counts_from_the_r_read_after_it() {
     let mut bench = Bench::new(ARBITER);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     let commands = bench.step();
     assert!(commands.contains(&Command::SetFloor { peer: A, floor: Index::MAX }));
     assert_eq!(messages(&commands), []);
-    // The last acknowledgement went out while the floor was going up.
+    // The last acknowledgment was sent while the floor was being raised.
     bench.now += MILLISECOND;
     let r = bench.now;
     bench.peer(A).floor = Index::MAX;
@@ -71,7 +72,7 @@ fn the_floor_goes_up_first_and_the_hold_counts_from_the_r_read_after_it() {
 #[test]
 fn nothing_is_promised_while_the_view_does_not_show_the_floor() {
     let mut bench = Bench::new(ARBITER);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.now += 1_000 * MILLISECOND;
     for _ in 0..3 {
         let commands = bench.step();
@@ -81,12 +82,12 @@ fn nothing_is_promised_while_the_view_does_not_show_the_floor() {
 }
 
 #[test]
-fn a_hold_that_is_over_is_answered_at_once_and_again() {
+fn a_request_after_the_hold_is_answered_immediately_each_time() {
     let mut bench = Bench::new(ARBITER);
     bench.beating.remove(&A);
     bench.pass_ms(100);
     for _ in 0..2 {
-        ask(&mut bench, 0);
+        request_promise(&mut bench, 0);
         assert_eq!(messages(&bench.settle()), [promise(0)]);
     }
     assert_eq!(messages(&bench.pass_ms(100)), [], "only when asked");
@@ -98,25 +99,25 @@ fn a_request_for_another_round_is_not_answered_until_it_matches() {
     bench.beating.remove(&A);
     bench.pass_ms(100);
     let index = bench.core.state().applied + 1;
-    ask(&mut bench, index);
+    request_promise(&mut bench, index);
     assert_eq!(messages(&bench.settle()), []);
     assert_eq!(bench.peer(A).floor, 0);
     assert_eq!(conclude_alive(&mut bench, 0), index);
     bench.settle();
     let wait = hold(&bench);
     assert_eq!(messages(&bench.pass_ms(wait)), [promise(index)]);
-    // One that is over already never is.
+    // A request for a round that has already ended is never answered.
     conclude_alive(&mut bench, index);
-    ask(&mut bench, 0);
-    ask(&mut bench, index);
+    request_promise(&mut bench, 0);
+    request_promise(&mut bench, index);
     bench.settle();
     assert_eq!(messages(&bench.pass_ms(wait)), []);
 }
 
 #[test]
-fn a_promise_stands_until_the_conclusion_which_is_the_new_floor() {
+fn a_promise_lasts_until_the_conclusion_sets_the_new_floor() {
     let mut bench = Bench::new(ARBITER);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.settle();
     bench.pass_ms(1_000);
     assert_eq!(bench.peer(A).floor, Index::MAX);
@@ -131,7 +132,7 @@ fn a_promise_stands_until_the_conclusion_which_is_the_new_floor() {
 fn each_stall_delays_a_promise_by_its_own_length() {
     let mut bench = Bench::new(ARBITER);
     bench.beating.remove(&A);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.settle();
     for _ in 0..5 {
         assert_eq!(messages(&bench.pass_ms(1)), []);
@@ -150,17 +151,18 @@ fn an_unobserved_clock_and_a_late_barrier_restart_the_hold() {
     bench.beating.remove(&A);
     bench.pass_ms(100);
     bench.view.stalls.observing_since = bench.now;
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     assert_eq!(messages(&bench.settle()), []);
     let wait = hold(&bench);
     assert_eq!(messages(&bench.pass_ms(wait)), [promise(0)]);
 
-    // After a restart R is unknown: an earlier incarnation may have acknowledged until just before.
+    // After a restart, R is unknown. An earlier incarnation may have acknowledged until just
+    // before.
     let mut bench = Bench::unstarted(ARBITER, Mutations::default());
     bench.beating.clear();
     bench.pass_ms(100);
     bench.apply_all(&formation());
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     assert_eq!(messages(&bench.settle()), []);
     assert_eq!(messages(&bench.pass_ms(wait - 2)), []);
     assert_eq!(messages(&bench.pass_ms(2)), [promise(0)]);
@@ -171,23 +173,23 @@ fn nobody_promises_before_the_own_barrier_or_about_itself() {
     let mut bench = Bench::unstarted(ARBITER, Mutations::default());
     bench.beating.clear();
     bench.apply_all(&formation()[..3]);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.settle();
     assert_eq!(messages(&bench.pass_ms(1_000)), []);
     let mut bench = Bench::new(A);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.settle();
     assert_eq!(messages(&bench.pass_ms(1_000)), []);
 }
 
 #[test]
-fn each_rule_that_is_left_out_shows() {
+fn each_mutation_changes_the_behavior() {
     let mut bench = mutated("skip_hold");
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     assert_eq!(messages(&bench.settle()), [promise(0)], "although it was acknowledged a moment ago");
 
     let mut bench = mutated("skip_floor_raise");
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.beating.clear();
     bench.settle();
     let wait = hold(&bench);
@@ -197,7 +199,7 @@ fn each_rule_that_is_left_out_shows() {
     let mut bench = mutated("skip_reread");
     bench.beating.clear();
     bench.pass_ms(100);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     bench.step();
     let now = bench.now;
     *bench.peer(A) = crate::view::PeerView { floor: Index::MAX, last_acknowledged: now, ..*bench.peer(A) };
@@ -218,27 +220,27 @@ fn each_rule_that_is_left_out_shows() {
     bench.beating.clear();
     bench.apply_all(&all[..3]);
     bench.pass_ms(100);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     assert_eq!(messages(&bench.settle()), [promise(0)]);
 
     let mut bench = Bench::unstarted(ARBITER, Mutations::for_simulation("skip_hold_after_barrier").unwrap());
     bench.beating.clear();
     bench.apply_all(&all);
-    ask(&mut bench, 0);
+    request_promise(&mut bench, 0);
     assert_eq!(messages(&bench.settle()), [promise(0)]);
 }
 
 #[test]
-fn what_the_clock_gained_is_no_part_of_the_hold() {
+fn clock_gain_does_not_count_toward_the_hold() {
     for (name, trusts) in [(None, false), (Some("trust_clock"), true)] {
         let mut bench = name.map_or_else(|| Bench::new(ARBITER), mutated);
-        ask(&mut bench, 0);
+        request_promise(&mut bench, 0);
         bench.settle();
         let end = bench.now + bench.core.settings().timing.hold_ns();
         bench.peer(A).last_acknowledged = bench.now;
-        bench.view.gained = 3 * MILLISECOND;
+        bench.view.clock_gain = 3 * MILLISECOND;
         (bench.now, bench.view.now) = (end + 5 * MILLISECOND, end + 2 * MILLISECOND);
-        // The step comes late, and what the clock gained after the view is not known.
+        // The step runs late, and the clock's gain after the view is unknown.
         let commands = bench.core.step(bench.now, &bench.view);
         assert_eq!(messages(&commands).contains(&promise(0)), trusts);
         if !trusts {

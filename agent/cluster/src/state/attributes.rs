@@ -1,4 +1,5 @@
-//! What OCF agents have the cluster remember. It takes part in choosing among nodes that are equal, and in no rule that closes a gate.
+//! The attributes that OCF agents store in the cluster state. They help to choose among equal
+//! nodes, and affect no rule that closes a gate.
 
 use std::collections::BTreeMap;
 
@@ -11,43 +12,41 @@ use crate::{
     refusal::Refusal,
 };
 
-/// What all agents' promotion scores are called, followed by the instance's name. pgsql writes them by this name.
+/// The prefix of promotion scores, which is followed by the instance name. The pgsql agent writes
+/// them under this name.
 pub const SCORE: &str = "master-";
-/// Scores beyond this are infinite, as for Pacemaker.
+/// Scores beyond this value are infinite, as in Pacemaker.
 pub const INFINITY: i64 = 1_000_000;
 
 const NAME_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 2_048;
-/// Attributes of one lifetime on one node.
+/// The maximum number of attributes with one lifetime on one node.
 const ATTRIBUTES_MAX: usize = 1_024;
 
-/// All attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// The cluster's own.
     pub cluster: BTreeMap<String, String>,
-    /// Those of each node.
     pub nodes: BTreeMap<VoterId, NodeAttributes>,
 }
 
-/// The attributes of a node. One name may have two values, one of each lifetime.
+/// The attributes of a node. A name may have both a transient and a permanent value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAttributes {
-    /// The boot that the transient ones are from.
+    /// The boot ID that the transient attributes belong to.
     pub boot: String,
-    /// Those that last until the next boot.
+    /// The attributes that last until the next boot.
     pub transient: BTreeMap<String, String>,
-    /// Those that last for ever.
+    /// The permanent attributes.
     pub forever: BTreeMap<String, String>,
 }
 
 impl Attributes {
-    /// Whether there are none: then an earlier program can read the state.
+    /// Whether there are no attributes, in which case an earlier version can read the state.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// How much the agents of a group would like their instances to be promoted on each node, in all.
+    /// Returns the sum of the group's promotion scores on each node.
     pub fn promotions(&self, group: &GroupId) -> BTreeMap<VoterId, i64> {
         let is_of = |name: &str| name.strip_prefix(SCORE).and_then(group_of).is_some_and(|of| *of == *group.0);
         let scores = |of: &NodeAttributes| {
@@ -57,12 +56,12 @@ impl Attributes {
     }
 }
 
-/// The group in an instance's name, GROUP@NAME.
+/// Returns the group in an instance name of the form GROUP@NAME.
 pub fn group_of(instance: &str) -> Option<&str> {
     instance.split_once('@').map(|(group, _)| group)
 }
 
-/// A score as agents write it: a number, "INFINITY" or "-INFINITY".
+/// Parses a score as agents write it: a number, "INFINITY" or "-INFINITY".
 pub fn score(text: &str) -> Option<i64> {
     match text.trim() {
         "INFINITY" | "+INFINITY" => Some(INFINITY),
@@ -72,9 +71,9 @@ pub fn score(text: &str) -> Option<i64> {
 }
 
 impl State {
-    pub(super) fn remember(&mut self, what: &Attribute) -> Result<Vec<Effect>, Refusal> {
+    pub(super) fn apply_attribute(&mut self, what: &Attribute) -> Result<Vec<Effect>, Refusal> {
         if let Attribute::Set { node: Some(node), .. } | Attribute::Booted { node, .. } = what {
-            self.may_own(*node)?;
+            self.check_is_node(*node)?;
         }
         if let Attribute::Set { name, value, .. } = what
             && (name.len() > NAME_BYTES_MAX || value.as_ref().is_some_and(|v| v.len() > VALUE_BYTES_MAX))

@@ -1,10 +1,10 @@
-//! The end of a round about a node: who promised, and which groups go where (docs/internals/safety.md, rule 4).
+//! Applies the conclusion of a round (docs/internals/safety.md, rule 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Effect, State};
 use crate::{
-    entry::{Hindrance, Verdict},
+    entry::{AbortReason, Verdict},
     ids::{Epoch, GroupId, Incarnation, Index, VoterId},
     mutations::Mutations,
     refusal::Refusal,
@@ -29,18 +29,19 @@ impl State {
             self.check_promises(node, promised, m)?;
             let moves = self.check_moves(node, moves)?;
             effects.push(Effect::Concluded { node, lost: true });
-            // Whoever proposed this may not have known of a switch, or of an outdated replica: such a group stays without an owner.
+            // The proposer may not have known about an admin flag or an outdated replica. Such a
+            // group is left without an owner.
             let held: BTreeSet<&GroupId> = moves
                 .iter()
-                .filter(|(id, to)| to.is_some_and(|to| self.check_taker(id, to).is_err()))
+                .filter(|(id, to)| to.is_some_and(|to| self.check_assignable(id, to).is_err()))
                 .map(|(id, _)| *id)
                 .collect();
             for (id, to) in moves {
                 let to = to.filter(|_| !held.contains(id));
                 if let Some(epoch) = self.groups.get(id).filter(|g| g.owner == Some(node)).map(|g| g.epoch) {
-                    self.note_unfenced(id, node, epoch);
+                    self.record_unfenced(id, node, epoch);
                     if to.is_none() {
-                        self.note_waiting(id, node);
+                        self.wait_for_maintenance(id, node);
                     }
                 }
                 let Some(g) = self.groups.get_mut(id) else {
@@ -50,7 +51,7 @@ impl State {
                 if g.owner == Some(node) {
                     effects.push(g.hand_over(id, index, to, *cause));
                 } else {
-                    effects.push(Effect::Abandoned(id.clone(), node, Hindrance::Silent));
+                    effects.push(Effect::Abandoned(id.clone(), node, AbortReason::Unreachable));
                 }
             }
             for (id, g) in self.groups.iter_mut().filter(|(_, g)| g.drain == Some(node)) {
@@ -66,7 +67,8 @@ impl State {
         Ok(effects)
     }
 
-    /// The promises: a majority of the electorate, distinct, without the node itself, each from the incarnation on record.
+    /// Checks that the promises come from a majority of the electorate, are distinct, exclude the
+    /// node itself, and each match the incarnation on record.
     fn check_promises(&self, node: VoterId, promised: &[(VoterId, Incarnation)], m: &Mutations) -> Result<(), Refusal> {
         let mut seen = BTreeSet::new();
         for &(voter, incarnation) in promised {
@@ -78,32 +80,33 @@ impl State {
                 return Err(Refusal::StaleIncarnation(voter));
             }
         }
-        let promised = self.counted(&seen);
+        let promised = self.count_votes(&seen);
         if promised < self.majority() {
             return Err(Refusal::NoMajority { node, promised, needed: self.majority() });
         }
         Ok(())
     }
 
-    /// The moves: exactly the groups that the node owns or moves, each at its epoch, each to somebody who may own it.
+    /// Checks that the entry lists exactly the groups that the node owns or is moving, each with
+    /// its current epoch and a valid new owner.
     fn check_moves<'a>(
         &self,
         node: VoterId,
         moves: &'a [(GroupId, Epoch, Option<VoterId>)],
     ) -> Result<BTreeMap<&'a GroupId, Option<VoterId>>, Refusal> {
         let named: BTreeMap<&GroupId, Option<VoterId>> = moves.iter().map(|(g, _, to)| (g, *to)).collect();
-        if named.len() != moves.len() || !self.concerned(node).map(|(id, _)| id).eq(named.keys().copied()) {
+        if named.len() != moves.len() || !self.groups_involving(node).map(|(id, _)| id).eq(named.keys().copied()) {
             return Err(Refusal::OtherGroups(node));
         }
         for (id, epoch, to) in moves {
             let g = self.group(id, *epoch)?;
             if g.owner != Some(node) {
-                // Moving to the node: the present owner goes on.
+                // The group was moving to the node, so its current owner keeps it.
                 if g.owner != *to {
                     return Err(Refusal::OtherOwner(id.clone()));
                 }
             } else if let Some(to) = *to {
-                self.may_own(to)?;
+                self.check_is_node(to)?;
                 if to == node {
                     return Err(Refusal::OtherOwner(id.clone()));
                 }

@@ -1,14 +1,15 @@
-//! Entries about one group: release, assignment, and the steps of a planned move (docs/internals/safety.md, rules 6 and 7).
+//! Applies releases, assignments and the steps of a planned move (docs/internals/safety.md, rules 6
+//! and 7).
 
 use super::{Effect, GroupState, Movement, State};
 use crate::{
-    entry::{Cause, DrainSummary, Hindrance, MoveReason},
+    entry::{AbortReason, Cause, DrainSummary, MoveReason},
     ids::{Epoch, GroupId, Incarnation, Index, Role, VoterId},
     mutations::Mutations,
     refusal::Refusal,
 };
 
-/// What an owner says when it diverts.
+/// The fields of a `Diverted` entry that describe the move.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Diversion {
     pub movement: Index,
@@ -36,7 +37,7 @@ impl State {
         g.cause = reason;
         g.reason = MoveReason::default();
         g.since = index;
-        self.note_waiting(id, node);
+        self.wait_for_maintenance(id, node);
         Ok(vec![Effect::Owner { group: id.clone(), epoch, from: Some(node), to: None, cause: reason }])
     }
 
@@ -48,7 +49,7 @@ impl State {
         to: VoterId,
         cause: Cause,
     ) -> Result<Vec<Effect>, Refusal> {
-        self.may_own(to)?;
+        self.check_is_node(to)?;
         let g = self.group(id, epoch)?;
         if g.owner.is_some() {
             return Err(Refusal::OtherOwner(id.clone()));
@@ -56,7 +57,7 @@ impl State {
         if g.movement.is_some() {
             return Err(Refusal::OtherMovement(id.clone()));
         }
-        self.check_taker(id, to)?;
+        self.check_assignable(id, to)?;
         self.waiting.remove(id);
         let g = self.group_mut(id, epoch)?;
         Ok(vec![g.hand_over(id, index, Some(to), cause)])
@@ -70,15 +71,16 @@ impl State {
         (to, to_incarnation): (VoterId, Incarnation),
         reason: MoveReason,
     ) -> Result<Vec<Effect>, Refusal> {
-        self.may_own(to)?;
+        self.check_is_node(to)?;
         self.check_incarnation(to, to_incarnation)?;
         let g = self.group(id, epoch)?;
         let from = g.owner.filter(|from| *from != to).ok_or_else(|| Refusal::OtherOwner(id.clone()))?;
         if g.movement.is_some() {
             return Err(Refusal::OtherMovement(id.clone()));
         }
-        self.check_taker(id, to)?;
-        // Two nodes at a time have flows: back to the one that drains, or after it has.
+        self.check_assignable(id, to)?;
+        // At most two nodes may have flows. During a drain, the group may move only back to the
+        // draining node.
         if g.drain.is_some_and(|node| node != to) {
             return Err(Refusal::Draining(id.clone()));
         }
@@ -126,10 +128,10 @@ impl State {
         if m.from_incarnation != from_incarnation {
             return Err(Refusal::StaleIncarnation(m.from));
         }
-        if self.ends(id) {
+        if self.must_stop(id) {
             return Err(Refusal::StoppedOrInMaintenance(id.clone()));
         }
-        // The cause follows from the state, so that every replica names the same one.
+        // The cause is derived from the state, so that every replica records the same one.
         let standby = self.voters.get(&m.from).is_some_and(|v| v.standby);
         let cause = if standby { Cause::Standby } else { Cause::Order };
         let g = self.group_mut(id, epoch)?;
@@ -156,7 +158,8 @@ impl State {
         Ok(vec![Effect::Drained(id.clone(), node, summary)])
     }
 
-    /// The mutation `skip_move_check`: whoever is not the owner gets the group, whatever became of the movement.
+    /// Implements the mutation `skip_move_check`. Another node gets the group, regardless of the
+    /// state of the move.
     fn diverted_unchecked(&mut self, index: Index, id: &GroupId) -> Result<Vec<Effect>, Refusal> {
         let nodes: Vec<VoterId> = self.voters.iter().filter(|(_, v)| v.role == Role::Node).map(|(v, _)| *v).collect();
         let g = self.groups.get_mut(id).ok_or_else(|| Refusal::UnknownGroup(id.clone()))?;
@@ -170,7 +173,7 @@ impl State {
         id: &GroupId,
         epoch: Epoch,
         movement: Index,
-        why: Hindrance,
+        why: AbortReason,
     ) -> Result<Vec<Effect>, Refusal> {
         let m = self.movement(id, epoch, movement)?;
         self.group_mut(id, epoch)?.movement = None;
@@ -179,8 +182,10 @@ impl State {
 }
 
 impl GroupState {
-    /// Another owner, or none: a new epoch. It ends a drain: a node that gets back what it drains goes on with its flows as the
-    /// owner, and whoever else gets the group knows of no flows but its own.
+    /// Begins a new epoch with another owner or none.
+    ///
+    /// This also ends a drain. A draining node that regains the group keeps its flows as the owner,
+    /// and any other new owner knows only its own flows.
     pub(super) fn hand_over(&mut self, id: &GroupId, index: Index, to: Option<VoterId>, cause: Cause) -> Effect {
         let from = self.owner;
         self.epoch += 1;

@@ -1,13 +1,13 @@
-//! The compare-and-set of every entry: what it changes, and each refusal.
+//! Tests the effects of every entry, and each reason for rejecting it.
 
 use super::*;
-use crate::entry::{Hindrance, Verdict};
+use crate::entry::{AbortReason, Verdict};
 
+mod admin_flags;
 mod attributes;
+mod directives;
 mod property;
-mod standing_orders;
 mod storage;
-mod switches;
 mod voters;
 
 const A: VoterId = VoterId(1);
@@ -28,7 +28,7 @@ fn configure(groups: &[&str]) -> Entry {
     Entry::Configure { voters: voters(), groups, lease_ns: 50 }
 }
 
-/// Applies entries that must all be taken.
+/// Applies entries that must all be accepted.
 fn applied(state: &State, entries: &[Entry]) -> State {
     let mut state = state.clone();
     for entry in entries {
@@ -38,7 +38,7 @@ fn applied(state: &State, entries: &[Entry]) -> State {
     state
 }
 
-/// Applies an entry that must be refused and must change nothing.
+/// Applies an entry that must be rejected and must change nothing.
 fn refused(state: &State, entry: &Entry) -> Refusal {
     let mut after = state.clone();
     let index = state.applied + 1;
@@ -60,7 +60,7 @@ fn release(epoch: Epoch, node: VoterId, incarnation: Incarnation) -> Entry {
 }
 
 fn prepare(epoch: Epoch, to: VoterId, to_incarnation: Incarnation) -> Entry {
-    Entry::Prepare { group: web(), epoch, to, to_incarnation, reason: MoveReason::Unsaid }
+    Entry::Prepare { group: web(), epoch, to, to_incarnation, reason: MoveReason::Unspecified }
 }
 
 fn ready(epoch: Epoch, movement: Index, to_incarnation: Incarnation) -> Entry {
@@ -72,7 +72,7 @@ fn diverted(epoch: Epoch, movement: Index, from_incarnation: Incarnation) -> Ent
 }
 
 fn abandon(epoch: Epoch, movement: Index) -> Entry {
-    Entry::Abandon { group: web(), epoch, movement, why: Hindrance::Late }
+    Entry::Abandon { group: web(), epoch, movement, why: AbortReason::TimedOut }
 }
 
 fn lost(node: VoterId, last: Index, promised: &[(VoterId, u64)], moves: &[(u64, Option<VoterId>)]) -> Entry {
@@ -81,13 +81,13 @@ fn lost(node: VoterId, last: Index, promised: &[(VoterId, u64)], moves: &[(u64, 
     Entry::Conclude { node, last, promised: promised.to_vec(), verdict }
 }
 
-/// All have started (entries 2 to 4), A owns the group (entry 5) at epoch 1.
+/// All voters have started (entries 2 to 4), and A owns the group in epoch 1 (entry 5).
 fn owned() -> State {
     let start = [configure(&["web"]), barrier(A, 1), barrier(B, 1), barrier(ARBITER, 1), assign(0, A)];
     applied(&State::default(), &start)
 }
 
-/// As [`owned`], with a planned move to B under way: prepared by entry 6, and ready.
+/// Like [`owned`], with a planned move to B that entry 6 prepared and that is ready.
 fn moving() -> State {
     applied(&owned(), &[prepare(1, B, 1), ready(1, 6, 1)])
 }
@@ -104,7 +104,7 @@ fn a_release_that_names_the_next_owner_is_refused_like_any_release() {
     };
     let state = owned();
     let both = applied(&state, &[named(1, A, 1, B)]);
-    // But for the number of the last entry, as if it had been two.
+    // Except for the index, the result is the same as with two entries.
     let two =
         applied(&state, &[release(1, A, 1), Entry::Assign { group: web(), epoch: 1, to: B, cause: Cause::FrontDown }]);
     let of = |state: &State| GroupState { since: 0, ..state.groups[&web()].clone() };
@@ -112,7 +112,7 @@ fn a_release_that_names_the_next_owner_is_refused_like_any_release() {
     assert_eq!(refused(&both, &named(1, A, 1, B)), Refusal::OtherEpoch(web()));
     assert_eq!(refused(&state, &named(1, B, 1, A)), Refusal::OtherOwner(web()));
     assert_eq!(refused(&state, &named(1, A, 2, B)), Refusal::StaleIncarnation(A));
-    // What speaks against the next owner alone leaves the release.
+    // If only the successor is invalid, the release still takes effect.
     let released = applied(&state, &[named(1, A, 1, ARBITER)]);
     assert_eq!((of(&released), released.groups[&web()].owner), (of(&applied(&state, &[release(1, A, 1)])), None));
     assert_eq!(applied(&moving(), &[named(1, A, 1, B)]).groups[&web()].movement, None);
@@ -139,7 +139,7 @@ fn configure_forms_the_cluster_once() {
 }
 
 #[test]
-fn groups_come_and_go_and_their_epochs_never_fall() {
+fn epochs_never_decrease_when_groups_are_removed_and_added() {
     let state = owned();
     let kept = applied(&state, &[configure(&["db"])]);
     assert!(kept.groups.contains_key(&web()), "somebody owns it");
@@ -189,7 +189,7 @@ fn a_conclusion_is_refused_when_a_premise_is_gone() {
     assert_eq!(refused(&state, &lost(A, 0, &both, &[(2, Some(B))])), Refusal::OtherEpoch(web()));
     assert_eq!(refused(&state, &lost(A, 0, &both, &[(1, Some(ARBITER))])), Refusal::NotANode(ARBITER));
     assert_eq!(refused(&state, &lost(A, 0, &both, &[(1, Some(A))])), Refusal::OtherOwner(web()));
-    // A promise of an incarnation that never passed a barrier.
+    // The promises come from voters that have no barrier.
     let early = applied(&State::default(), &[configure(&["web"]), barrier(A, 1), assign(0, A)]);
     assert_eq!(refused(&early, &lost(A, 0, &[(B, 0), (ARBITER, 0)], &to_b)), Refusal::StaleIncarnation(B));
 }
@@ -260,7 +260,7 @@ fn a_planned_move_goes_step_by_step() {
 }
 
 #[test]
-fn each_step_of_a_move_is_refused_out_of_turn() {
+fn each_step_of_a_move_is_refused_out_of_order() {
     let state = owned();
     assert_eq!(refused(&state, &prepare(1, A, 1)), Refusal::OtherOwner(web()));
     assert_eq!(refused(&state, &prepare(0, B, 1)), Refusal::OtherEpoch(web()));

@@ -1,113 +1,126 @@
-//! Changes of the lease's voters, and of its length: from the old ones through both to the new, one voter or one length at a time
-//! (docs/internals/safety.md, rule 9).
+//! Changes of the membership and the lease duration. Each changes one voter or one duration, in the
+//! phases old, both and new (docs/internals/safety.md, rule 9).
 
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, State, VoterState};
 use crate::{
-    entry::{Scope, Switch, VotersEntry},
+    entry::{AdminFlag, Scope, VotersEntry},
     ids::{Incarnation, Index, Nanos, Role, VoterId},
     mutations::Mutations,
     refusal::Refusal,
     timing::majority,
 };
 
-/// With fewer voters than this the death of one stops the others.
+/// With fewer voters than this, the failure of one stops the others.
 pub const VOTERS_MIN: usize = 3;
 
-/// The last step by which voters or lease were changed.
+/// The last change of the membership or the lease duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Its entry; 0 while the founding one is in force.
+    /// The index of the change's last step, or 0 if there has been no change.
     pub index: Index,
-    /// What is under way.
-    pub open: Option<Open>,
+    /// Set while the change is in progress.
+    pub open: Option<OpenChange>,
 }
 
 impl Change {
-    /// Whether voters and lease are what the cluster was formed with.
+    /// Whether there has been no change since the cluster was formed.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The voter that is on its way in or out.
-    pub fn passing(&self) -> Option<(VoterId, MembershipPhase)> {
-        self.open.and_then(|open| open.passing)
+    /// Returns the voter that is joining or leaving.
+    pub fn changing_voter(&self) -> Option<(VoterId, MembershipPhase)> {
+        self.open.and_then(|open| open.changing_voter)
     }
 }
 
 /// A change that is not settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Open {
-    /// The longest lease of before, ns.
+pub struct OpenChange {
+    /// The lease duration before the change.
     pub lease_ns: Nanos,
-    /// The voter that comes or goes; none where the lease changes.
-    pub passing: Option<(VoterId, MembershipPhase)>,
+    /// The voter that is joining or leaving, or `None` if the lease duration is changing.
+    #[serde(rename = "passing")]
+    pub changing_voter: Option<(VoterId, MembershipPhase)>,
 }
 
-/// How far a voter is on its way.
+/// The phase of a voter that is joining or leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MembershipPhase {
-    /// It acknowledges and reports, and does not count: majorities are those of the others.
-    Joins,
-    /// Majorities with and without it are needed, and soon it counts as any other.
-    Comes,
-    /// Majorities with and without it are needed, and soon it does not vote.
-    Leaves,
-    /// The other two are a pair. It votes in raft until the seat has its place there, and on no lease.
-    Vacates,
+    /// The voter acknowledges and reports, but does not count toward a majority.
+    #[serde(rename = "joins")]
+    Admitted,
+    /// A majority is needed both with and without the voter, which will soon be a regular member.
+    #[serde(rename = "comes")]
+    Joining,
+    /// A majority is needed both with and without the voter, which will soon be removed.
+    #[serde(rename = "leaves")]
+    Leaving,
+    /// The other two voters are a pair. This one counts for no lease, and votes in Raft until the
+    /// tie-breaker replaces it.
+    #[serde(rename = "vacates")]
+    Vacating,
 }
 
 impl State {
-    /// Whether voters and lease have never changed since the cluster was formed.
+    /// Whether the voters and the lease duration have never changed since the cluster was formed.
     pub fn has_first_voters(&self) -> bool {
         self.change.is_none() && self.former.is_empty()
     }
 
-    /// The longest lease that an owner may hold, in nanoseconds: holds are for this one.
+    /// Returns the longest lease that an owner may hold. Holds are based on this duration.
     pub fn longest_lease_ns(&self) -> Nanos {
         self.lease_ns.max(self.change.open.map_or(0, |open| open.lease_ns))
     }
 
-    /// The newest start on record of a voter, or of one that was removed.
+    /// Returns the newest incarnation on record of a current or removed voter.
     pub fn newest_incarnation(&self, voter: VoterId) -> Option<Incarnation> {
         self.incarnation(voter).or_else(|| self.former.get(&voter).copied())
     }
 
-    /// The two machines of a cluster without a third vote (rule 12): from the moment when the third one vacates, and until one that is
-    /// added has settled.
+    /// Returns the two nodes of a cluster without a third voter (rule 12). The pair exists from the
+    /// moment that the third voter vacates until the addition of another one is settled.
     pub fn pair(&self) -> Option<[VoterId; 2]> {
-        let third =
-            self.change.passing().filter(|(_, passage)| *passage != MembershipPhase::Leaves).map(|(voter, _)| voter);
+        let third = self
+            .change
+            .changing_voter()
+            .filter(|(_, phase)| *phase != MembershipPhase::Leaving)
+            .map(|(voter, _)| voter);
         let mut voters = self.voters.keys().copied().filter(|voter| Some(*voter) != third);
         let pair = [voters.next()?, voters.next()?];
         voters.next().is_none().then_some(pair)
     }
 
-    /// Whether an owner keeps its lease by itself: one of two machines does, until a third one begins to count.
+    /// Whether an owner renews its lease by itself. A node of a pair does, until a third voter
+    /// begins to count.
     pub fn keeps_own_lease(&self) -> bool {
-        self.pair().is_some() && !self.change.passing().is_some_and(|(_, passage)| passage == MembershipPhase::Comes)
+        self.pair().is_some()
+            && !self.change.changing_voter().is_some_and(|(_, phase)| phase == MembershipPhase::Joining)
     }
 
-    /// Whose acknowledgements and promises count, as [`VoterId::bit`]s.
+    /// Returns the voters whose acknowledgments and promises count, as [`VoterId::bit`]s.
     ///
-    /// While a voter comes or goes, a majority of the voters with it and one of those without it are needed. Of two lists that differ
-    /// by one voter, any majority of the one with an even number holds a majority of the other: so that one alone says both.
+    /// While a voter joins or leaves, a majority is needed both with and without it. If two lists
+    /// differ by one voter, any majority of the list with an even length contains a majority of the
+    /// other. The even list therefore stands for both.
     pub fn electorate(&self) -> u16 {
         let all = mask(self.voters.keys());
-        let Some((voter, passage)) = self.change.passing() else {
+        let Some((voter, phase)) = self.change.changing_voter() else {
             return all;
         };
         let without = all & !voter.bit();
-        if passage == MembershipPhase::Comes && self.pair().is_some() {
-            // No lease has ever counted by the two alone.
+        if phase == MembershipPhase::Joining && self.pair().is_some() {
+            // No lease has ever been based on a majority of only the two nodes.
             return all;
         }
-        if passage == MembershipPhase::Joins || without.count_ones().is_multiple_of(2) { without } else { all }
+        if phase == MembershipPhase::Admitted || without.count_ones().is_multiple_of(2) { without } else { all }
     }
 
-    /// How many of [`Self::electorate`] make a majority; no number does while there are none.
+    /// Returns the size of a majority of [`Self::electorate`], or `usize::MAX` while there are no
+    /// voters.
     pub fn majority(&self) -> usize {
         match count(self.electorate()) {
             0 => usize::MAX,
@@ -115,27 +128,30 @@ impl State {
         }
     }
 
-    /// How many of these count.
-    pub fn counted<'a>(&self, voters: impl IntoIterator<Item = &'a VoterId>) -> usize {
+    /// Returns how many of these voters are in the electorate.
+    pub fn count_votes<'a>(&self, voters: impl IntoIterator<Item = &'a VoterId>) -> usize {
         count(mask(voters) & self.electorate())
     }
 
-    /// Who votes in raft: all but one that was admitted and does not count yet.
+    /// Returns the Raft voters, which exclude an admitted voter that does not count yet.
     pub fn members(&self) -> impl Iterator<Item = VoterId> {
-        let joins =
-            self.change.passing().filter(|(_, passage)| *passage == MembershipPhase::Joins).map(|(voter, _)| voter);
+        let joins = self
+            .change
+            .changing_voter()
+            .filter(|(_, phase)| *phase == MembershipPhase::Admitted)
+            .map(|(voter, _)| voter);
         self.voters.keys().copied().filter(move |voter| Some(*voter) != joins)
     }
 
-    /// Whether the voter is on its way in or out: it may not own anything then.
-    pub fn passes(&self, voter: VoterId) -> bool {
-        self.change.passing().is_some_and(|(passing, _)| passing == voter)
+    /// Whether the voter is joining or leaving, and therefore may own nothing.
+    pub fn is_joining_or_leaving(&self, voter: VoterId) -> bool {
+        self.change.changing_voter().is_some_and(|(changing, _)| changing == voter)
     }
 
-    /// Why the voter cannot be removed now, if so.
+    /// Checks whether the voter can be removed now.
     pub fn check_removal(&self, voter: VoterId) -> Result<(), Refusal> {
         let role = self.voters.get(&voter).ok_or(Refusal::UnknownVoter(voter))?.role;
-        if self.change.passing() == Some((voter, MembershipPhase::Joins)) {
+        if self.change.changing_voter() == Some((voter, MembershipPhase::Admitted)) {
             return Ok(());
         }
         let nodes = self.voters.values().filter(|v| v.role == Role::Node).count();
@@ -145,14 +161,15 @@ impl State {
         self.check_unneeded(voter)
     }
 
-    /// The two nodes that would be a pair without this voter, if it is one of three.
+    /// Returns the two nodes that would be a pair without this voter, if it is one of three.
     pub fn pair_without(&self, voter: VoterId) -> Option<[VoterId; 2]> {
         let mut nodes = self.voters.iter().filter(|(id, v)| **id != voter && v.role == Role::Node).map(|(id, _)| *id);
         let is_third = self.voters.len() == VOTERS_MIN && self.voters.contains_key(&voter) && self.pair().is_none();
         is_third.then_some([nodes.next()?, nodes.next()?])
     }
 
-    /// Refuses a voter that owns, moves or drains a group, or may still write to one's storage.
+    /// Checks that the voter does not own, move or drain a group, and cannot still write to a
+    /// group's storage.
     pub fn check_unneeded(&self, voter: VoterId) -> Result<(), Refusal> {
         let serves = |g: &super::GroupState| {
             g.owner == Some(voter) || g.drain == Some(voter) || g.movement.is_some_and(|m| m.involves(voter))
@@ -174,38 +191,39 @@ impl State {
         if last != self.change.index || self.voters.is_empty() {
             return Err(Refusal::OtherChange);
         }
-        let passing = self.change.passing();
+        let changing = self.change.changing_voter();
         let open = match what {
             VotersEntry::Settled => {
                 self.settle()?;
                 return Ok(vec![Effect::Voters(what)]);
             }
-            VotersEntry::Both => match (self.change.open, passing) {
-                (Some(open), Some((voter, MembershipPhase::Joins))) => {
-                    Some(Open { passing: Some((voter, MembershipPhase::Comes)), ..open })
+            VotersEntry::Both => match (self.change.open, changing) {
+                (Some(open), Some((voter, MembershipPhase::Admitted))) => {
+                    Some(OpenChange { changing_voter: Some((voter, MembershipPhase::Joining)), ..open })
                 }
                 _ => return Err(Refusal::OtherChange),
             },
-            VotersEntry::Remove(voter) if passing == Some((voter, MembershipPhase::Joins)) => {
-                // It never counted: nothing has to be waited for.
+            VotersEntry::Remove(voter) if changing == Some((voter, MembershipPhase::Admitted)) => {
+                // The voter never counted, so there is nothing to wait for.
                 self.forget_voter(voter);
                 None
             }
             _ if self.change.open.is_some() => return Err(Refusal::ChangeOpen),
             VotersEntry::Admit { voter, role } => {
                 self.admit(index, voter, role)?;
-                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, MembershipPhase::Joins)) })
+                Some(OpenChange { lease_ns: self.lease_ns, changing_voter: Some((voter, MembershipPhase::Admitted)) })
             }
             VotersEntry::Remove(voter) => {
                 self.check_removal(voter)?;
-                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, MembershipPhase::Leaves)) })
+                Some(OpenChange { lease_ns: self.lease_ns, changing_voter: Some((voter, MembershipPhase::Leaving)) })
             }
             VotersEntry::Vacate(voter) => {
                 self.pair_without(voter).ok_or(Refusal::TooFewVoters(voter))?;
                 self.check_unneeded(voter)?;
-                // In a pair no round ends, so a promise that is open would keep its floor infinite for good.
+                // No round ends in a pair, so an open promise would keep its floor infinite
+                // forever.
                 self.voters.values_mut().for_each(|v| v.concluded = index);
-                Some(Open { lease_ns: self.lease_ns, passing: Some((voter, MembershipPhase::Vacates)) })
+                Some(OpenChange { lease_ns: self.lease_ns, changing_voter: Some((voter, MembershipPhase::Vacating)) })
             }
             VotersEntry::Lease(lease_ns) => {
                 if lease_ns == 0 {
@@ -213,28 +231,29 @@ impl State {
                 }
                 let before = std::mem::replace(&mut self.lease_ns, lease_ns);
                 if !m.skip_change_conclusion {
-                    // As if everybody had been found alive: a promise that was held for a shorter lease is void, and whoever has not
-                    // heard of the change is not acknowledged by those who have.
+                    // This counts as an `alive` conclusion about every voter. It voids promises
+                    // that were made for a shorter lease, and a node that has not applied the
+                    // change is no longer acknowledged by the voters that have.
                     self.voters.values_mut().for_each(|v| v.concluded = index);
                 }
-                Some(Open { lease_ns: before, passing: None })
+                Some(OpenChange { lease_ns: before, changing_voter: None })
             }
         };
         self.change = Change { index, open };
         Ok(vec![Effect::Voters(what)])
     }
 
-    /// The new voters alone count, and the new lease.
+    /// Ends the open change. Only the new voters and the new lease duration count afterward.
     fn settle(&mut self) -> Result<(), Refusal> {
-        let passing = self.change.passing();
-        if self.change.open.is_none() || passing.is_some_and(|(_, passage)| passage == MembershipPhase::Joins) {
+        let changing = self.change.changing_voter();
+        if self.change.open.is_none() || changing.is_some_and(|(_, phase)| phase == MembershipPhase::Admitted) {
             return Err(Refusal::OtherChange);
         }
-        if let Some((voter, MembershipPhase::Leaves | MembershipPhase::Vacates)) = passing {
+        if let Some((voter, MembershipPhase::Leaving | MembershipPhase::Vacating)) = changing {
             self.forget_voter(voter);
         }
-        // With a third vote nobody is alone any more, whoever of the two is down.
-        self.alone = self.alone.filter(|_| !passing.is_some_and(|(_, passage)| passage == MembershipPhase::Comes));
+        // With a third voter, no node is alone any longer, even if one of the two is down.
+        self.alone = self.alone.filter(|_| !changing.is_some_and(|(_, phase)| phase == MembershipPhase::Joining));
         self.change.open = None;
         Ok(())
     }
@@ -243,8 +262,8 @@ impl State {
         if !(1..=VoterId::MAX).contains(&voter.0) || self.voters.contains_key(&voter) {
             return Err(Refusal::VotersInvalid);
         }
-        // A number never changes hands: whoever comes back under it goes on counting its starts, and has to learn all until here before
-        // it is acknowledged.
+        // An ID is never reused for another machine. A returning voter continues its incarnations,
+        // and must apply the log up to this entry before it is acknowledged.
         let incarnation = self.former.remove(&voter).unwrap_or(0);
         self.voters.insert(voter, VoterState { role, incarnation, barrier: 0, concluded: index, standby: false });
         Ok(())
@@ -254,9 +273,9 @@ impl State {
         if let Some(v) = self.voters.remove(&voter) {
             self.former.insert(voter, v.incarnation);
         }
-        self.switches.remove(&Switch::Maintenance(Scope::Node(voter)));
+        self.admin_flags.remove(&AdminFlag::Maintenance(Scope::Node(voter)));
         self.waiting.retain(|_, of| *of != voter);
-        self.forget_orders_about(voter);
+        self.forget_node_directives(voter);
         self.attributes.nodes.remove(&voter);
     }
 }

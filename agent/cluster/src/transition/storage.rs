@@ -1,64 +1,65 @@
-//! The right to start a group's storage (docs/internals/safety.md, rule 11): the owner waits until whoever may still write is fenced, and a
-//! node that lost a group says when it has stopped it.
+//! The right to use a group's storage (docs/internals/safety.md, rule 11). The owner waits until
+//! any node that may still write is fenced, and a node that has lost a group reports when it has
+//! stopped it.
 
-use super::{Local, Plan, Stage, Transitions};
+use super::{Actions, LocalGroup, Stage, Transitions};
 use crate::{
-    command::{Command, Fact},
-    entry::{Entry, StorageEntry, Tenure, Voucher, Writer},
+    command::{ClusterEvent, Command},
+    context::Context,
+    entry::{Entry, FenceProof, StorageEntry, Tenure, Writer},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
-    situation::Situation,
-    step_output::Out,
+    step_output::StepOutput,
     storage_right::StorageRight,
 };
 
-/// How long after a fence failed it is tried again, the first time; twice as long each time after that.
-const AGAIN_MIN: Nanos = 100 * MILLISECOND;
-/// And at most.
-const AGAIN_MAX: Nanos = 30_000 * MILLISECOND;
+/// The delay after the first failed fence, which doubles with each further failure.
+const RETRY_MIN: Nanos = 100 * MILLISECOND;
+/// The longest delay.
+const RETRY_MAX: Nanos = 30_000 * MILLISECOND;
 
-/// The fencing of a node, as the new owner pursues it.
+/// The new owner's progress in fencing a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fencing {
     writer: Writer,
     since: Nanos,
     attempt: Attempt,
     failures: u32,
-    /// Why it failed last.
+    /// Why the last attempt failed.
     why: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Attempt {
-    /// The shell is at it.
-    Asked,
-    /// These fences have verified it; the log is to hear of it.
+    /// The driver is running the fences.
+    Running,
+    /// The named fences have succeeded, which must now be recorded in the log.
     Verified(String),
-    /// Tried again at this instant.
+    /// The next attempt begins at this time.
     Failed(Nanos),
 }
 
-/// What the owner of a group with storage waits for.
+/// The fence that the owner of a group is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Awaited {
-    /// Who may still write.
+pub struct PendingFence {
+    /// The node that may still write.
     pub writer: Writer,
-    /// Since when this node has waited.
+    /// Since when this node has been waiting.
     pub since: Nanos,
-    /// What the last attempt came to, if it failed.
+    /// Why the last attempt failed, if it did.
     pub why: Option<String>,
 }
 
 impl Transitions {
-    /// The fences of the group have verified that `writer` writes no more, or could not.
+    /// Records whether the group's fences have verified that `writer` no longer writes.
     pub(crate) fn fenced(&mut self, now: Nanos, id: &GroupId, writer: Writer, outcome: Result<String, String>) {
         let fencing = self.groups.get_mut(id).and_then(|l| l.fencing.as_mut());
-        let Some(fencing) = fencing.filter(|f| f.writer == writer && f.attempt == Attempt::Asked) else {
+        let Some(fencing) = fencing.filter(|f| f.writer == writer && f.attempt == Attempt::Running) else {
             return;
         };
         match outcome {
             Ok(fences) => fencing.attempt = Attempt::Verified(fences),
             Err(why) => {
-                let pause = AGAIN_MIN.saturating_mul(1 << fencing.failures.min(20)).min(AGAIN_MAX);
+                let pause = RETRY_MIN.saturating_mul(1 << fencing.failures.min(20)).min(RETRY_MAX);
                 fencing.attempt = Attempt::Failed(now.saturating_add(pause));
                 fencing.failures += 1;
                 fencing.why = Some(why);
@@ -66,37 +67,40 @@ impl Transitions {
         }
     }
 
-    /// A node's replica has all writes again, as was seen after the entry `since` had called it outdated.
+    /// Records that a replica has caught up, as observed after the entry `since` marked it as
+    /// outdated.
     pub(crate) fn caught_up(&mut self, id: &GroupId, replica: VoterId, since: Index) {
         if let Some(local) = self.groups.get_mut(id) {
             local.caught_up.insert(replica, since);
         }
     }
 
-    /// What the group waits for before it is started here.
-    pub(crate) fn awaited(&self, id: &GroupId) -> Option<Awaited> {
+    /// Returns the fence that must complete before the group starts here.
+    pub(crate) fn pending_fence(&self, id: &GroupId) -> Option<PendingFence> {
         let fencing = self.groups.get(id)?.fencing.as_ref()?;
-        Some(Awaited { writer: fencing.writer, since: fencing.since, why: fencing.why.clone() })
+        Some(PendingFence { writer: fencing.writer, since: fencing.since, why: fencing.why.clone() })
     }
 
-    /// What this node may do with the storage of some groups.
+    /// Returns this node's right to the storage of some groups.
     pub(crate) fn storage_right<'g>(
         &self,
-        situation: &Situation<'_>,
+        ctx: &Context<'_>,
         groups: impl IntoIterator<Item = &'g GroupId>,
     ) -> StorageRight {
         let right = |id| match self.groups.get(id) {
-            Some(local) => local.storage_right(situation, id),
-            None => right_to_what_was_left(situation, id),
+            Some(local) => local.storage_right(ctx, id),
+            None => right_to_leftovers(ctx, id),
         };
         groups.into_iter().map(right).max().unwrap_or(StorageRight::Idle)
     }
 
-    /// Whether what uses the group's storage here may have begun in this epoch, in which the node owns it.
+    /// Whether whatever uses the group's storage here may have started in `epoch`, in which this
+    /// node owns the group.
     pub(crate) fn may_use(&self, id: &GroupId, epoch: Epoch) -> bool {
         self.groups.get(id).is_some_and(|local| match local.stage {
             Stage::Starting(e) | Stage::Running(e) => e == epoch,
-            // What an earlier incarnation left is of the epoch in which the node still owns the group: of any other it was fenced.
+            // What an earlier incarnation left belongs to the epoch in which this node still owns
+            // the group. For any other epoch, the node has been fenced.
             Stage::Stopping(e) => e == epoch || e == 0,
             Stage::Unknown => true,
             Stage::Stopped | Stage::Fencing(_) | Stage::Receiving { .. } | Stage::Draining { .. } => false,
@@ -104,98 +108,108 @@ impl Transitions {
     }
 }
 
-/// Whether the log lets the group's owner start it.
-pub(super) fn is_free(situation: &Situation<'_>, id: &GroupId) -> bool {
-    if situation.settings.mutations.start_unfenced {
+/// Whether the log allows the group's owner to start it.
+pub(super) fn may_start(ctx: &Context<'_>, id: &GroupId) -> bool {
+    if ctx.settings.mutations.start_unfenced {
         return true;
     }
-    match situation.state.storage.get(id) {
+    match ctx.state.storage.get(id) {
         Some(storage) => storage.unfenced.is_none(),
-        None => !situation.settings.has_storage(id),
+        None => !ctx.settings.has_storage(id),
     }
 }
 
-/// What a node may do with the storage of a group that this start has nothing to do with, or not yet: an earlier one may have left it running.
-fn right_to_what_was_left(situation: &Situation<'_>, id: &GroupId) -> StorageRight {
-    let me = situation.me();
-    // Whoever might write is not removed. A log that is replayed may not yet have come to where this machine was admitted.
-    let removed = situation.outside() && situation.state.newest_incarnation(me).is_some();
-    if !situation.started() && !removed {
-        // It may be this node's: its lease says so until the log does.
+/// Returns the right to the storage of a group that this incarnation does not manage, or not yet.
+/// An earlier incarnation may have left it running.
+fn right_to_leftovers(ctx: &Context<'_>, id: &GroupId) -> StorageRight {
+    let me = ctx.me();
+    // A node that might write is never removed. However, a replayed log may not have reached this
+    // machine's admission yet.
+    let removed = ctx.is_non_member() && ctx.state.newest_incarnation(me).is_some();
+    if !ctx.started() && !removed {
+        // This node may own the group. Until the log shows that, its lease decides.
         return StorageRight::Owned;
     }
-    let owned = situation.state.groups.get(id).is_some_and(|group| group.owner == Some(me));
-    let unfenced = situation.state.unfenced(id).is_some_and(|writer| writer.node == me);
-    // The configuration gives it to others, and so it is not stopped here.
+    let owned = ctx.state.groups.get(id).is_some_and(|group| group.owner == Some(me));
+    let unfenced = ctx.state.unfenced(id).is_some_and(|writer| writer.node == me);
+    // The group is not configured for this node, so it is not stopped here.
     if owned || unfenced { StorageRight::Lost } else { StorageRight::Idle }
 }
 
-impl Local {
-    fn storage_right(&self, situation: &Situation<'_>, id: &GroupId) -> StorageRight {
-        let group = situation.state.groups.get(id);
-        let owned = |epoch| group.is_some_and(|g| g.owner == Some(situation.me()) && (epoch == 0 || g.epoch == epoch));
+impl LocalGroup {
+    fn storage_right(&self, ctx: &Context<'_>, id: &GroupId) -> StorageRight {
+        let group = ctx.state.groups.get(id);
+        let owned = |epoch| group.is_some_and(|g| g.owner == Some(ctx.me()) && (epoch == 0 || g.epoch == epoch));
         let held = match self.stage {
             Stage::Stopped | Stage::Fencing(_) => return StorageRight::Idle,
-            // What an agent before this one left may be this node's: its lease says so until the log does.
-            Stage::Unknown => !situation.started() || owned(0),
+            // This node may own what an earlier incarnation left. Until the log shows that, its
+            // lease decides.
+            Stage::Unknown => !ctx.started() || owned(0),
             Stage::Starting(epoch) | Stage::Running(epoch) | Stage::Stopping(epoch) => owned(epoch) && !self.is_stuck,
-            // What arrives as it runs is on both nodes for a moment.
+            // During a live migration, the group is briefly on both nodes.
             Stage::Receiving { .. } | Stage::Draining { .. } => {
-                let here = |m: crate::state::Movement| m.to == situation.me() || m.from == situation.me();
+                let here = |m: crate::state::Movement| m.to == ctx.me() || m.from == ctx.me();
                 owned(0) || group.and_then(|g| g.movement).is_some_and(here)
             }
         };
         if held { StorageRight::Owned } else { StorageRight::Lost }
     }
 
-    /// What this node has to say of the group's storage: that it has stopped what it lost, and who has caught up.
-    pub(super) fn tell_of_storage(&mut self, situation: &Situation<'_>, id: &GroupId, plan: &mut Plan) {
-        let Some(storage) = situation.state.storage.get(id) else {
+    /// Proposes this node's storage entries: that it has stopped a lost group, and which replicas
+    /// have caught up.
+    pub(super) fn report_storage(&mut self, ctx: &Context<'_>, id: &GroupId, actions: &mut Actions) {
+        let Some(storage) = ctx.state.storage.get(id) else {
             self.caught_up.clear();
             return;
         };
-        let mut say = |what| plan.proposals.push(Entry::Storage { group: id.clone(), what });
-        let stopped =
-            matches!(self.stage, Stage::Stopped | Stage::Fencing(_)) || situation.settings.mutations.vouch_running;
-        // A group that the configuration gives to others counts as stopped here, whatever an earlier one had started.
-        let knows = stopped && situation.settings.may_run(id);
-        if let Some(writer) = storage.unfenced.filter(|w| w.node == situation.me() && knows) {
-            say(StorageEntry::Fenced { writer, by: Voucher::Itself(situation.incarnation()) });
+        let mut propose = |what| actions.proposals.push(Entry::Storage { group: id.clone(), what });
+        let stopped = matches!(self.stage, Stage::Stopped | Stage::Fencing(_)) || ctx.settings.mutations.vouch_running;
+        // A group that is not configured for this node counts as stopped here, even if an earlier
+        // configuration started it.
+        let knows = stopped && ctx.settings.may_run(id);
+        if let Some(writer) = storage.unfenced.filter(|w| w.node == ctx.me() && knows) {
+            propose(StorageEntry::Fenced { writer, by: FenceProof::Itself(ctx.incarnation()) });
         }
-        let Some(by) = tenure(situation, id).filter(|_| storage.unfenced.is_none()) else {
+        let Some(by) = tenure(ctx, id).filter(|_| storage.unfenced.is_none()) else {
             self.caught_up.clear();
             return;
         };
-        let any = situation.settings.mutations.skip_outdate_index;
+        let any = ctx.settings.mutations.skip_outdate_index;
         self.caught_up.retain(|replica, since| storage.outdated.get(replica).is_some_and(|now| now == since || any));
         for (&replica, &since) in &self.caught_up {
-            say(StorageEntry::UpToDate { by, replica, since });
+            propose(StorageEntry::UpToDate { by, replica, since });
         }
     }
 
-    /// Pursues the fence that the owner waits for.
-    pub(super) fn pursue_fence(&mut self, situation: &Situation<'_>, id: &GroupId, plan: &mut Plan, out: &mut Out<'_>) {
-        let lost = situation.state.unfenced(id).filter(|w| w.node != situation.me());
-        let (Some(writer), Some(by)) = (lost, tenure(situation, id)) else {
+    /// Starts, retries or completes the fence that the owner is waiting for.
+    pub(super) fn advance_fence(
+        &mut self,
+        ctx: &Context<'_>,
+        id: &GroupId,
+        actions: &mut Actions,
+        out: &mut StepOutput<'_>,
+    ) {
+        let lost = ctx.state.unfenced(id).filter(|w| w.node != ctx.me());
+        let (Some(writer), Some(by)) = (lost, tenure(ctx, id)) else {
             self.fencing = None;
             return;
         };
         let known = self.fencing.take_if(|f| f.writer == writer);
         let mut fencing = known.unwrap_or_else(|| {
-            out.record(Fact::FenceAwaited { group: id.clone(), epoch: by.epoch, node: writer.node });
-            Fencing { writer, since: situation.now, attempt: Attempt::Failed(situation.now), failures: 0, why: None }
+            out.record(ClusterEvent::FenceAwaited { group: id.clone(), epoch: by.epoch, node: writer.node });
+            Fencing { writer, since: ctx.now, attempt: Attempt::Failed(ctx.now), failures: 0, why: None }
         });
         match &fencing.attempt {
-            Attempt::Asked => {}
+            Attempt::Running => {}
             Attempt::Verified(fences) => {
-                let by = Voucher::Owner { by, fences: fences.clone() };
+                let by = FenceProof::Owner { by, fences: fences.clone() };
                 let what = StorageEntry::Fenced { writer, by };
-                plan.proposals.push(Entry::Storage { group: id.clone(), what });
+                actions.proposals.push(Entry::Storage { group: id.clone(), what });
             }
-            Attempt::Failed(again) if situation.now >= *again => {
-                fencing.attempt = Attempt::Asked;
-                let claims = situation.state.storage.get(id).map(|s| s.claims.clone()).unwrap_or_default();
-                plan.starts.push(Command::Fence { group: id.clone(), epoch: by.epoch, writer, claims });
+            Attempt::Failed(again) if ctx.now >= *again => {
+                fencing.attempt = Attempt::Running;
+                let claims = ctx.state.storage.get(id).map(|s| s.claims.clone()).unwrap_or_default();
+                actions.starts.push(Command::Fence { group: id.clone(), epoch: by.epoch, writer, claims });
             }
             Attempt::Failed(again) => out.wake_at(*again),
         }
@@ -203,8 +217,8 @@ impl Local {
     }
 }
 
-/// This node's time as the owner of the group, if it is.
-fn tenure(situation: &Situation<'_>, id: &GroupId) -> Option<Tenure> {
-    let group = situation.state.groups.get(id).filter(|g| g.owner == Some(situation.me()))?;
-    Some(Tenure { node: situation.me(), incarnation: situation.incarnation(), epoch: group.epoch })
+/// Returns this node's tenure, if it owns the group.
+fn tenure(ctx: &Context<'_>, id: &GroupId) -> Option<Tenure> {
+    let group = ctx.state.groups.get(id).filter(|g| g.owner == Some(ctx.me()))?;
+    Some(Tenure { node: ctx.me(), incarnation: ctx.incarnation(), epoch: group.epoch })
 }

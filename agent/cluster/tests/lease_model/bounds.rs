@@ -1,38 +1,39 @@
-//! The bounds of each configuration of the model. Within them it is explored to the end.
+//! The bounds of each configuration of the model. Within them, the model is checked exhaustively.
 
-/// How finely a voter's kernel side and the network are taken apart.
+/// The granularity of acknowledgments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grain {
-    /// Beats and acknowledgements are messages; floor check, exchange of R and answer are steps of their own.
+    /// Heartbeats and acknowledgments are messages. The floor check, the exchange of R and the
+    /// reply are separate steps.
     Fine,
-    /// A beat is sent, acknowledged and heard in one step, or not at all.
+    /// A heartbeat is sent and acknowledged in one step, or not at all.
     Whole,
 }
 
-/// How many of the things that may happen may happen.
+/// The limits of one configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Printed with the results.
     pub name: &'static str,
-    /// How finely acknowledging is taken apart.
     pub grain: Grain,
     /// The lease, in ticks of the holder's clock.
     pub lease: u8,
     /// The hold, in ticks of the voter's clock.
     pub hold: u8,
-    /// A node's clock may miss one tick in so many; 0 for none.
+    /// A node's clock may miss one tick in this many, or none if this is 0.
     pub drift: u8,
-    /// Entries of the log.
+    /// The number of log entries.
     pub entries: u8,
-    /// Conclusions that a node lost.
+    /// The number of conclusions that a node is lost.
     pub lost: u8,
-    /// Conclusions that a node is alive.
+    /// The number of conclusions that a node is alive.
     pub alive: u8,
-    /// Restarts, of any machine: of the agent alone, or of the host with its maps.
+    /// The number of restarts of any machine, either of only the agent or of the host with its
+    /// maps.
     pub restarts: u8,
-    /// Releases proposed (each may arrive any number of times).
+    /// The number of proposed releases, each of which may arrive any number of times.
     pub releases: u8,
-    /// Moves begun.
+    /// The number of moves that begin.
     pub moves: u8,
 }
 
@@ -51,7 +52,7 @@ pub const ROUNDS: Bounds = Bounds {
     moves: 0,
 };
 
-/// What the others have in common: time in units of the lease.
+/// The base of the other configurations, which measure time in whole leases.
 const COARSE: Bounds = Bounds {
     name: "",
     grain: Grain::Whole,

@@ -1,13 +1,13 @@
-//! What was said once and may be used at any time later, any number of times, or never: promises, and proposals on
-//! their way into the log. That covers their loss, delay, reordering and duplication, by whoever leads.
+//! Promises and proposals that have been sent. Any leader may use each of them later, any number of
+//! times or never. This models loss, delay, reordering and duplication.
 
-use super::log::{Id, Shared};
+use super::log::{Id, LogState};
 use super::rules::Rule;
 
-/// Something said.
+/// A promise or proposal that has been sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fact {
-    /// An empty place.
+    /// An empty slot.
     #[default]
     None,
     /// `voter` promised about `node`, after the conclusion at `last`.
@@ -20,7 +20,7 @@ pub enum Fact {
     Diverted { id: u8, epoch: u8, to: u8, incarnation: u8 },
 }
 
-/// A set of them, sorted.
+/// A sorted set of facts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Facts([Fact; Facts::LIMIT]);
 
@@ -37,12 +37,11 @@ impl Facts {
         self.0.sort_unstable_by(|a, b| b.cmp(a));
     }
 
-    /// The facts.
     pub fn iter(&self) -> impl Iterator<Item = Fact> + '_ {
         self.0.iter().copied().take_while(|f| *f != Fact::None)
     }
 
-    /// The promises about `node`, as (voter, last, incarnation).
+    /// Returns the promises about `node`, as (voter, last, incarnation).
     pub fn promises(&self, node: Id) -> impl Iterator<Item = (Id, u8, u8)> + '_ {
         self.iter().filter_map(move |fact| match fact {
             Fact::Promise { voter, node: about, last, incarnation } if usize::from(about) == node => {
@@ -52,8 +51,9 @@ impl Facts {
         })
     }
 
-    /// Drops what every later state of the log must refuse: it can change nothing any more.
-    pub fn prune(&mut self, head: &Shared, off: Option<Rule>) {
+    /// Removes the facts that every later state of the log must reject, because they can no longer
+    /// have an effect.
+    pub fn prune(&mut self, head: &LogState, off: Option<Rule>) {
         let on = |rule| off != Some(rule);
         let open = |id: u8| head.movement.is_some_and(|m| m.id == id);
         for fact in &mut self.0 {

@@ -1,74 +1,73 @@
-//! The replicated log: one sequence of entries, and what applying each makes of the state (rule 4).
+//! The replicated log, and the effect of each entry on the state (rule 4).
 //!
-//! Raft is assumed correct: there is one order of committed entries, and each machine applies a prefix of it.
+//! Raft is assumed to be correct. There is one order of committed entries, and each machine applies
+//! a prefix of it.
 
 use super::rules::Rule;
 
 /// A machine: 0 and 1 are nodes, 2 is the arbiter.
 pub type Id = usize;
 
-/// How many machines vote.
 pub const VOTERS: usize = 3;
-/// How many of them may own the group.
+/// The number of voters that may own the group.
 pub const NODES: usize = 2;
-/// How many promises make a majority of the voters.
 pub const MAJORITY: usize = VOTERS / 2 + 1;
 
 /// The state after a prefix of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Shared {
-    /// Grows by one at each change of owner.
+pub struct LogState {
+    /// Increases by one at each change of owner.
     pub epoch: u8,
-    /// The group's owner: the machine's number plus one, 0 for none.
+    /// The ID of the group's owner plus one, or 0 for none.
     pub owner: u8,
     /// The index of the last conclusion about each node.
     pub concluded: [u8; NODES],
     /// Each voter's incarnation on record.
     pub incarnation: [u8; VOTERS],
-    /// The move that is open, if any.
+    /// The move in progress, if any.
     pub movement: Option<Movement>,
 }
 
 /// A planned move that was prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Movement {
-    /// The index of its `Prepare`.
+    /// The index of the move's `Prepare`.
     pub id: u8,
-    /// Where the group shall go.
+    /// The target.
     pub to: u8,
     /// The target's incarnation.
     pub to_incarnation: u8,
     /// The owner's incarnation.
     pub from_incarnation: u8,
-    /// Whether the target said that it is ready.
+    /// Whether the target has reported that it is ready.
     pub ready: bool,
 }
 
-/// An entry. The fields are what it names for the compare-and-set.
+/// A log entry. Its fields are the preconditions of the compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Entry {
     /// `voter` runs in this incarnation.
     Barrier { voter: Id, incarnation: u8 },
-    /// `node` lost its lease; its group goes to `heir`, or to nobody.
-    Lost { node: Id, last: u8, promised: [Option<(Id, u8)>; MAJORITY], epoch: u8, heir: Option<Id> },
+    /// `node` has lost its lease, and its group goes to `successor` or to no node.
+    Lost { node: Id, last: u8, promised: [Option<(Id, u8)>; MAJORITY], epoch: u8, successor: Option<Id> },
     /// The round about `node` ends without a change.
     Alive { node: Id, last: u8 },
-    /// The owner gives the group up.
+    /// The owner releases the group.
     Release { node: Id, epoch: u8, incarnation: u8 },
-    /// A group without owner gets one.
+    /// A group without an owner gets one.
     Assign { to: Id, epoch: u8 },
     /// A move begins.
     Prepare { to: Id, epoch: u8, to_incarnation: u8 },
     /// The target is ready.
     Ready { id: u8, epoch: u8, to: Id, incarnation: u8 },
-    /// The owner has closed its gate: the change of owner.
+    /// The owner has closed its gate. This is the change of owner.
     Diverted { id: u8, epoch: u8, to: Id, incarnation: u8 },
-    /// The move is given up.
+    /// The move is aborted.
     Abandon { id: u8, epoch: u8 },
 }
 
-impl Shared {
-    /// Node 0 owns the group at epoch 1; nothing was ever concluded.
+impl LogState {
+    /// Node 0 owns the group in epoch 1, and there has been no conclusion.
     pub fn initial() -> Self {
         Self { epoch: 1, owner: 1, ..Self::default() }
     }
@@ -83,7 +82,8 @@ impl Shared {
         usize::from(self.owner) == node + 1
     }
 
-    /// The state after `entry` at `index`, or nothing if what it names no longer matches.
+    /// Returns the state after `entry` at `index`, or `None` if the entry's preconditions no longer
+    /// hold.
     pub fn apply(&self, index: u8, entry: &Entry, off: Option<Rule>) -> Option<Self> {
         let on = |rule| off != Some(rule);
         let mut next = *self;
@@ -94,11 +94,11 @@ impl Shared {
                 }
                 next.incarnation[voter] = incarnation;
             }
-            Entry::Lost { node, last, promised, epoch, heir } => {
+            Entry::Lost { node, last, promised, epoch, successor } => {
                 if on(Rule::PromiseIndex) && last != self.concluded[node] {
                     return None;
                 }
-                if epoch != self.epoch || !self.involves(node) || heir == Some(node) {
+                if epoch != self.epoch || !self.involves(node) || successor == Some(node) {
                     return None;
                 }
                 if !self.is_majority(node, &promised, off) {
@@ -107,9 +107,9 @@ impl Shared {
                 next.movement = None;
                 next.concluded[node] = index;
                 if self.owned_by(node) {
-                    next.owner = heir.map_or(0, |heir| heir as u8 + 1);
+                    next.owner = successor.map_or(0, |successor| successor as u8 + 1);
                     next.epoch += 1;
-                } else if heir.is_some() {
+                } else if successor.is_some() {
                     return None;
                 }
             }

@@ -1,6 +1,8 @@
-//! A model of the quorum lease, explored to the end within its bounds (docs/internals/model.md).
+//! A model of the quorum lease, which is checked exhaustively within its bounds
+//! (docs/internals/model.md).
 //!
-//! With all rules no state has two nodes that serve; with any single rule left out there is one, within the same bounds.
+//! With all rules, no state has two serving nodes. With any single rule disabled, there is such a
+//! state within the same bounds.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it says what a search took")]
 
@@ -20,12 +22,12 @@ use bounds::{Bounds, MOVES, MOVES_AND_RESTARTS, RELEASES, RESTARTS, ROUNDS};
 use model::{Lease, NEVER_TWO, OUTLIVES_THE_LOG, TAKEN_OVER};
 use rules::Rule;
 
-/// The machine that builds Baton has two cores.
+/// The number of checker threads.
 const THREADS: usize = 2;
 /// Fewer states than this would mean that the bounds have shrunk by mistake.
 const STATES_MIN: usize = 1_000_000;
 
-/// Explores a configuration to the end, with all rules, and returns how many states it has.
+/// Checks a configuration exhaustively with all rules, and returns its number of states.
 fn explore(bounds: Bounds) -> usize {
     let start = Instant::now();
     let checker = Lease { bounds, off: None }.checker().threads(THREADS).spawn_bfs().join();
@@ -52,7 +54,7 @@ fn explore(bounds: Bounds) -> usize {
     states
 }
 
-/// Leaves one rule out, and expects to see two nodes serve.
+/// Disables one rule, and expects two nodes to serve.
 fn break_without(rule: Rule, bounds: Bounds) {
     let start = Instant::now();
     let checker = Lease { bounds, off: Some(rule) }.checker().threads(THREADS).spawn_bfs().join();
@@ -67,7 +69,7 @@ fn break_without(rule: Rule, bounds: Bounds) {
     );
 }
 
-/// The most memory that this process has had, for the table.
+/// Returns the peak memory use of this process, for the printed table.
 fn peak_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -84,7 +86,7 @@ fn never_two_with_all_rules() {
     assert!(states >= STATES_MIN, "only {states} states");
 }
 
-/// One test a rule: it names the configuration in which leaving the rule out is found.
+/// Defines one test per rule, with the configuration in which disabling the rule is detected.
 macro_rules! two_without {
     ($($name:ident: $rule:ident in $bounds:ident,)*) => {
         $(
@@ -99,7 +101,7 @@ macro_rules! two_without {
 two_without! {
     two_without_departure_stamp: DepartureStamp in ROUNDS,
     two_without_floor_checks_index: FloorChecksIndex in ROUNDS,
-    two_without_beat_carries_gate_index: BeatCarriesGateIndex in ROUNDS,
+    two_without_heartbeat_carries_gate_index: HeartbeatCarriesGateIndex in ROUNDS,
     two_without_hold: Hold in ROUNDS,
     two_without_hold_covers_drift: HoldCoversDrift in ROUNDS,
     two_without_promise: Promise in ROUNDS,

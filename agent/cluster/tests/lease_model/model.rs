@@ -1,4 +1,4 @@
-//! What may happen next in each state, and the invariant: at most one node serves.
+//! The possible actions in each state, and the invariant that at most one node serves.
 
 use stateright::{Model, Property};
 
@@ -8,57 +8,60 @@ use super::log::{Entry, Id, MAJORITY, Movement, NODES, VOTERS};
 use super::rules::Rule;
 use super::state::State;
 
-/// The model: its bounds, and the rule that it leaves out.
+/// The model, with its bounds and the rule that it disables.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// How much may happen.
     pub bounds: Bounds,
-    /// The rule left out, if any.
+    /// The disabled rule, if any.
     pub off: Option<Rule>,
 }
 
-/// Something that happens, at one machine or to the log.
+/// An action of one machine, or of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A tick of time, which the clocks of the machines in the mask miss.
     Tick(u8),
-    /// The voter's program takes a beat of the node, of that age on the node's clock, and checks the floor.
+    /// The voter's program receives a heartbeat of the node, with this age on the node's clock, and
+    /// checks the floor.
     Check(Id, Id, u8),
-    /// The program that handles a beat does the next of: exchange R; check the floor again and answer.
+    /// The program that is handling a heartbeat takes its next step. It exchanges R, or it checks
+    /// the floor again and replies.
     Handle,
-    /// An acknowledgement arrives at the node.
-    Hear(Id),
-    /// A beat is sent, acknowledged by the voter, and heard.
+    /// An acknowledgment arrives at the node.
+    ReceiveAck(Id),
+    /// The node sends a heartbeat, and receives the voter's acknowledgment.
     Renew(Id, Id),
     /// The agent applies the next entry.
     Apply(Id),
-    /// The executor brings the node's gate up to what its agent has applied.
+    /// The node's gate catches up with what its agent has applied.
     Gate(Id),
-    /// The voter's agent reads R before it raises the floor ([`Rule::ReadAfterFloor`] left out).
+    /// The voter's agent reads R before it raises the floor, if [`Rule::ReadAfterFloor`] is
+    /// disabled.
     ReadEarly(Id, Id),
-    /// The voter's agent, its hold over, raises its floor for the node to infinity.
+    /// The voter's hold has expired, so its agent raises the floor for the node to infinity.
     Raise(Id, Id),
-    /// The voter's agent reads R again, finds its hold over still, and promises. Of the whole grain: raises, too.
+    /// The voter's agent reads R again, finds that the hold has still expired, and promises. With
+    /// [`Grain::Whole`], this also raises the floor.
     Promise(Id, Id),
     /// The owner closes its gate and proposes its release.
     Release(Id),
     /// The owner closes its gate and proposes that it has diverted.
     Divert(Id),
-    /// The agent starts again; the maps in the kernel stay.
+    /// The agent restarts, and the kernel maps are kept.
     RestartAgent(Id),
-    /// The host starts again; the maps are gone.
+    /// The host reboots, and the kernel maps are lost.
     RestartHost(Id),
     /// An entry is committed.
     Commit(Entry),
 }
 
 impl Lease {
-    /// Whether a rule holds.
+    /// Whether a rule is enabled.
     pub fn on(&self, rule: Rule) -> bool {
         self.off != Some(rule)
     }
 
-    /// How long a voter waits after its last acknowledgement.
+    /// Returns how long a voter waits after its last acknowledgment.
     pub fn hold(&self) -> u8 {
         match self.off {
             Some(Rule::Hold) => 0,
@@ -68,8 +71,8 @@ impl Lease {
     }
 
     fn time(&self, state: &State, actions: &mut Vec<Action>) {
-        // Once in a while each node's clock may miss a tick, or not. A voter's clock misses none: all that it does
-        // is to wait, and a slow one waits longer.
+        // Each node's clock may occasionally miss a tick. A voter's clock misses none, because a
+        // voter only waits, and a slow one would wait longer.
         let masks = if state.phase + 1 == self.bounds.drift { 1 << NODES } else { 1 };
         actions.extend((0..masks).map(Action::Tick));
     }
@@ -77,7 +80,7 @@ impl Lease {
     fn heartbeats(&self, state: &State, actions: &mut Vec<Action>) {
         for node in 0..NODES {
             if state.nodes[node].acknowledged.is_some() {
-                actions.push(Action::Hear(node));
+                actions.push(Action::ReceiveAck(node));
             }
             if !state.takes_part(node) || state.handling.is_some() {
                 continue;
@@ -100,13 +103,13 @@ impl Lease {
             if agent.applied < state.head {
                 actions.push(Action::Apply(voter));
             }
-            if state.left.restarts > 0 {
+            if state.budget.restarts > 0 {
                 actions.extend([Action::RestartAgent(voter), Action::RestartHost(voter)]);
             }
             if !state.past_barrier(voter, self.off) {
                 continue;
             }
-            if state.left.lost == 0 || state.head == self.bounds.entries {
+            if state.budget.lost == 0 || state.head == self.bounds.entries {
                 continue;
             }
             for node in (0..NODES).filter(|node| *node != voter && state.applied(voter).involves(*node)) {
@@ -136,10 +139,10 @@ impl Lease {
                 continue;
             }
             let view = state.applied(node);
-            if owner.gate_index != agent.applied || owner.open != owner.right(view, node) {
+            if owner.gate_index != agent.applied || owner.open != owner.wanted_epoch(view, node) {
                 actions.push(Action::Gate(node));
             }
-            if state.left.releases > 0 && view.owned_by(node) && owner.released != view.epoch {
+            if state.budget.releases > 0 && view.owned_by(node) && owner.released != view.epoch {
                 actions.push(Action::Release(node));
             }
             let may_divert = |m: &Movement| {
@@ -151,7 +154,8 @@ impl Lease {
         }
     }
 
-    /// Entries that the log may take now, proposed by whoever leads or led: each is checked when it is applied.
+    /// Collects the entries that a current or former leader may have proposed. Each is checked when
+    /// it is applied.
     fn entries(&self, state: &State, entries: &mut Vec<Entry>) {
         let head = state.committed();
         for voter in 0..VOTERS {
@@ -160,15 +164,15 @@ impl Lease {
         }
         for node in 0..NODES {
             let last = head.concluded[node];
-            if state.left.alive > 0 && head.involves(node) {
+            if state.budget.alive > 0 && head.involves(node) {
                 entries.push(Entry::Alive { node, last });
             }
-            if state.left.lost > 0 && head.involves(node) {
+            if state.budget.lost > 0 && head.involves(node) {
                 self.conclusions(state, node, entries);
             }
             if head.owner == 0 {
                 entries.push(Entry::Assign { to: node, epoch: head.epoch });
-            } else if state.left.moves > 0 && !head.owned_by(node) {
+            } else if state.budget.moves > 0 && !head.owned_by(node) {
                 let to_incarnation = head.incarnation[node];
                 entries.push(Entry::Prepare { to: node, epoch: head.epoch, to_incarnation });
             }
@@ -195,14 +199,14 @@ impl Lease {
     fn conclusions(&self, state: &State, node: Id, entries: &mut Vec<Entry>) {
         let head = state.committed();
         let other = NODES - 1 - node;
-        let heirs: &[Option<Id>] = if head.owned_by(node) { &[Some(other), None] } else { &[None] };
+        let successors: &[Option<Id>] = if head.owned_by(node) { &[Some(other), None] } else { &[None] };
         let mut add = |last: u8, promised: [Option<(Id, u8)>; MAJORITY]| {
-            entries.extend(heirs.iter().map(|heir| Entry::Lost {
+            entries.extend(successors.iter().map(|successor| Entry::Lost {
                 node,
                 last,
                 promised,
                 epoch: head.epoch,
-                heir: *heir,
+                successor: *successor,
             }));
         };
         for (voter, last, incarnation) in state.facts.promises(node) {
@@ -250,7 +254,8 @@ impl Model for Lease {
         if self.off.is_some() {
             return vec![never_two];
         }
-        // That the model is alive: a node takes over, and the first owner can outlive the whole log.
+        // These show that the model makes progress: a node takes over, and the first owner can
+        // outlast the whole log.
         vec![
             never_two,
             Property::sometimes(TAKEN_OVER, |_, s: &State| s.serves(1)),
@@ -263,7 +268,7 @@ impl Model for Lease {
 
 /// The invariant's name.
 pub const NEVER_TWO: &str = "never two nodes serve";
-/// The name of the first proof of life.
+/// The name of the first progress property.
 pub const TAKEN_OVER: &str = "the other node serves";
-/// The name of the second.
+/// The name of the second progress property.
 pub const OUTLIVES_THE_LOG: &str = "the first owner serves after the last entry";

@@ -1,29 +1,29 @@
-//! The state of the model: the log, what was said, and each machine's agent, kernel side, clock and gate.
+//! The state of the model: the log, the sent messages, and each machine's agent, kernel maps, clock
+//! and gate.
 
 use super::bounds::Bounds;
 use super::facts::Facts;
-use super::log::{Entry, Id, NODES, Shared, VOTERS};
+use super::log::{Entry, Id, LogState, NODES, VOTERS};
 use super::rules::Rule;
 
-/// The most entries that any configuration allows.
+/// The maximum number of entries in any configuration.
 pub const ENTRIES: usize = 7;
 /// A floor that no gate index reaches.
 pub const INFINITE: u8 = u8::MAX;
 
-/// The whole state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// Ticks since clocks could last miss one.
+    /// The ticks since the clocks could last miss one.
     pub phase: u8,
     /// The index of the last committed entry.
     pub head: u8,
-    /// The state after each entry. Those that every machine has passed are blank.
-    pub log: [Shared; ENTRIES + 1],
+    /// The state after each entry. States that every machine has passed are blank.
+    pub log: [LogState; ENTRIES + 1],
     /// Promises and proposals.
     pub facts: Facts,
     /// What the bounds still allow.
-    pub left: Left,
-    /// The beat that some voter's kernel side is handling.
+    pub budget: Budget,
+    /// The heartbeat that a voter's program is handling.
     pub handling: Option<Handling>,
     /// Each machine as a voter.
     pub voters: [Voter; VOTERS],
@@ -31,23 +31,19 @@ pub struct State {
     pub nodes: [Node; NODES],
 }
 
-/// Budgets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Left {
-    /// Conclusions that a node lost.
+pub struct Budget {
+    /// The remaining conclusions that a node is lost.
     pub lost: u8,
-    /// Conclusions that a node is alive.
+    /// The remaining conclusions that a node is alive.
     pub alive: u8,
-    /// Restarts.
     pub restarts: u8,
-    /// Releases.
     pub releases: u8,
-    /// Moves.
     pub moves: u8,
 }
 
-impl Left {
-    /// Takes an entry that was applied off the budget, which the model never exceeds.
+impl Budget {
+    /// Deducts an applied entry from the budget, which the model never exceeds.
     pub fn spend(&mut self, entry: &Entry) {
         match entry {
             Entry::Lost { .. } => self.lost -= 1,
@@ -61,56 +57,56 @@ impl Left {
 /// A machine as a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Voter {
-    /// The incarnation that runs.
+    /// The running incarnation.
     pub incarnation: u8,
-    /// The index that its agent has applied.
+    /// The index that the agent has applied.
     pub applied: u8,
     /// The floor in the kernel's map, for each node.
     pub floor: [u8; NODES],
-    /// Ticks since R, for each node, no more than the hold.
+    /// The ticks since R for each node, capped at the hold.
     pub since: [u8; NODES],
     /// Whether the agent is promising about each node.
     pub promising: [bool; NODES],
-    /// Whether the agent found its hold over before it raised the floor. Only used without [`Rule::ReadAfterFloor`].
+    /// Whether the agent found its hold expired before it raised the floor. This is used only if
+    /// [`Rule::ReadAfterFloor`] is disabled.
     pub read_early: [bool; NODES],
 }
 
-/// A beat in a voter's program, between its checks.
+/// A heartbeat in a voter's program, between the two floor checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handling {
-    /// The voter that handles it.
+    /// The receiver.
     pub voter: u8,
-    /// Whose beat.
+    /// The sender.
     pub node: u8,
-    /// Ticks since it departed, on the sender's clock.
+    /// The ticks since the heartbeat was sent, on the sender's clock.
     pub age: u8,
-    /// The gate index that it carries.
+    /// The gate index in the heartbeat.
     pub index: u8,
-    /// Whether the first of the two steps (exchange of R, answer) is done.
+    /// Whether the first of the two steps (the exchange of R and the reply) is done.
     pub half: bool,
 }
 
 /// A node as an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
-    /// Ticks until its lease ends, on its own clock.
+    /// The ticks until the lease expires, on the node's own clock.
     pub lease: u8,
-    /// The epoch for which its gate is open, 0 if it is closed.
+    /// The epoch for which the gate is open, or 0 if it is closed.
     pub open: u8,
-    /// The index that its gate reflects.
     pub gate_index: u8,
-    /// The epoch that this incarnation has released, 0 if none.
+    /// The epoch that this incarnation has released, or 0.
     pub released: u8,
-    /// The move that this incarnation has diverted, 0 if none.
+    /// The move that this incarnation has diverted, or 0.
     pub diverted: u8,
-    /// The index that its gate reflected before the last tick of its clock: what a beat of age 1 carries.
+    /// The gate index before the last tick of the node's clock, which a heartbeat of age 1 carries.
     pub earlier_index: u8,
-    /// The age of the youngest beat with an acknowledgement in flight.
+    /// The age of the newest heartbeat whose acknowledgment is in flight.
     pub acknowledged: Option<u8>,
 }
 
 impl State {
-    /// Everything up, node 0 the owner, its gate open.
+    /// All machines are up, and node 0 is the owner with an open gate.
     pub fn initial(bounds: &Bounds) -> Self {
         let voter = Voter {
             incarnation: 0,
@@ -122,14 +118,14 @@ impl State {
         };
         let node =
             Node { lease: 0, open: 0, gate_index: 0, released: 0, diverted: 0, earlier_index: 0, acknowledged: None };
-        let mut log = [Shared::default(); ENTRIES + 1];
-        log[0] = Shared::initial();
+        let mut log = [LogState::default(); ENTRIES + 1];
+        log[0] = LogState::initial();
         Self {
             phase: 0,
             head: 0,
             log,
             facts: Facts::default(),
-            left: Left {
+            budget: Budget {
                 lost: bounds.lost,
                 alive: bounds.alive,
                 restarts: bounds.restarts,
@@ -142,17 +138,17 @@ impl State {
         }
     }
 
-    /// The state after the whole log.
-    pub fn committed(&self) -> &Shared {
+    /// Returns the state after the whole log.
+    pub fn committed(&self) -> &LogState {
         &self.log[usize::from(self.head)]
     }
 
-    /// The state that `machine`'s agent has applied.
-    pub fn applied(&self, machine: Id) -> &Shared {
+    /// Returns the state that the agent of `machine` has applied.
+    pub fn applied(&self, machine: Id) -> &LogState {
         &self.log[usize::from(self.voters[machine].applied)]
     }
 
-    /// Whether `machine`'s agent has applied the barrier of the incarnation that runs (rule 5).
+    /// Whether the agent of `machine` has applied the barrier of its running incarnation (rule 5).
     pub fn past_barrier(&self, machine: Id, off: Option<Rule>) -> bool {
         off == Some(Rule::Barrier) || self.applied(machine).incarnation[machine] == self.voters[machine].incarnation
     }
@@ -162,18 +158,20 @@ impl State {
         self.nodes[node].open != 0 && self.nodes[node].lease > 0
     }
 
-    /// Whether `node`'s lease can matter: its gate is open, or some machine's view names it as owner or target.
+    /// Whether the lease of `node` can matter, because its gate is open or some machine sees it as
+    /// the owner or a target.
     pub fn takes_part(&self, node: Id) -> bool {
         let passed = usize::from(self.passed());
         self.nodes[node].open != 0 || self.log[passed..=usize::from(self.head)].iter().any(|s| s.involves(node))
     }
 
-    /// The index that every machine has applied.
+    /// Returns the index that every machine has applied.
     fn passed(&self) -> u8 {
         self.voters.iter().map(|v| v.applied).min().unwrap_or(0)
     }
 
-    /// Blanks what cannot change anything any more, so that states which differ in it alone count once.
+    /// Clears what can no longer affect anything, so that states that differ only in this count
+    /// once.
     pub fn normalize(&mut self, bounds: &Bounds, off: Option<Rule>) {
         if off.is_none() {
             for machine in 0..VOTERS {
@@ -184,7 +182,7 @@ impl State {
         }
         let passed = usize::from(self.passed());
         for blank in &mut self.log[..passed] {
-            *blank = Shared::default();
+            *blank = LogState::default();
         }
         for node in 0..NODES {
             let ahead = &self.log[usize::from(self.voters[node].applied)..=usize::from(self.head)];
@@ -196,8 +194,8 @@ impl State {
                 owner.diverted = 0;
             }
         }
-        if self.left.lost == 0 {
-            // Nobody promises any more.
+        if self.budget.lost == 0 {
+            // There will be no further promises.
             for voter in &mut self.voters {
                 voter.since = [bounds.hold; NODES];
             }
@@ -210,8 +208,8 @@ impl State {
         }
     }
 
-    /// Until the barrier of the incarnation that runs is applied, nothing depends on what was applied before it,
-    /// nor on R, which starts afresh there.
+    /// Skips ahead to the barrier of the running incarnation. Nothing depends on the entries
+    /// applied before it, or on R, which is reset there.
     fn wait_for_barrier(&mut self, machine: Id, hold: u8) {
         let voter = &mut self.voters[machine];
         voter.since = [hold; NODES];

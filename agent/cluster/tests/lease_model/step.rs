@@ -1,34 +1,34 @@
-//! What each action does.
+//! The effect of each action.
 
 use super::bounds::Bounds;
 use super::facts::Fact;
-use super::log::{Id, Movement, NODES, Shared};
+use super::log::{Id, LogState, Movement, NODES};
 use super::model::{Action, Lease};
 use super::rules::Rule;
 use super::state::{Handling, INFINITE, Node, State};
 
 impl Node {
-    /// The epoch for which the gate shall be open, by a state of the log; 0 for closed.
-    pub fn right(&self, view: &Shared, node: Id) -> u8 {
+    /// Returns the epoch for which the gate should be open in a state of the log, or 0 for closed.
+    pub fn wanted_epoch(&self, view: &LogState, node: Id) -> u8 {
         let diverted = self.diverted != 0 && view.movement.is_some_and(|m| m.id == self.diverted);
         if view.owned_by(node) && self.released != view.epoch && !diverted { view.epoch } else { 0 }
     }
 }
 
 impl State {
-    /// Carries `action` out.
     pub fn step(&mut self, model: &Lease, action: Action) {
         match action {
             Action::Tick(missed) => self.tick(model, missed),
             Action::Check(voter, node, age) => {
-                let index = if age == 0 { self.index_in_beat(model, node) } else { self.nodes[node].earlier_index };
+                let index =
+                    if age == 0 { self.index_in_heartbeat(model, node) } else { self.nodes[node].earlier_index };
                 if self.floor_passes(model, voter, node, index) {
                     let (voter, node) = (voter as u8, node as u8);
                     self.handling = Some(Handling { voter, node, age, index, half: false });
                 }
             }
             Action::Handle => self.handle(model),
-            Action::Hear(node) => {
+            Action::ReceiveAck(node) => {
                 let node = &mut self.nodes[node];
                 let Some(age) = node.acknowledged.take() else {
                     return;
@@ -37,14 +37,14 @@ impl State {
                 node.lease = node.lease.max(left);
             }
             Action::Renew(voter, node) => {
-                if self.floor_passes(model, voter, node, self.index_in_beat(model, node)) {
+                if self.floor_passes(model, voter, node, self.index_in_heartbeat(model, node)) {
                     self.voters[voter].since[node] = 0;
                     self.nodes[node].lease = model.bounds.lease;
                 }
             }
             Action::Apply(machine) => self.apply(model, machine),
             Action::Gate(node) => {
-                let right = self.nodes[node].right(self.applied(node), node);
+                let right = self.nodes[node].wanted_epoch(self.applied(node), node);
                 self.nodes[node].open = right;
                 self.nodes[node].gate_index = self.voters[node].applied;
             }
@@ -58,17 +58,17 @@ impl State {
                 self.set_floors(model, voter);
                 let last = self.applied(voter).concluded[node];
                 let incarnation = self.voters[voter].incarnation;
-                self.say(model, Fact::Promise { voter: voter as u8, node: node as u8, last, incarnation });
+                self.publish(model, Fact::Promise { voter: voter as u8, node: node as u8, last, incarnation });
             }
             Action::Release(node) => {
                 let epoch = self.applied(node).epoch;
-                self.left.releases -= 1;
+                self.budget.releases -= 1;
                 if model.on(Rule::CloseBeforeRelease) {
                     self.nodes[node].open = 0;
                     self.nodes[node].released = epoch;
                 }
                 let incarnation = self.voters[node].incarnation;
-                self.say(model, Fact::Release { node: node as u8, epoch, incarnation });
+                self.publish(model, Fact::Release { node: node as u8, epoch, incarnation });
             }
             Action::Divert(node) => {
                 if let Some(movement) = self.applied(node).movement {
@@ -77,21 +77,21 @@ impl State {
                         self.nodes[node].diverted = movement.id;
                     }
                     let (epoch, incarnation) = (self.applied(node).epoch, self.voters[node].incarnation);
-                    self.say(model, Fact::Diverted { id: movement.id, epoch, to: movement.to, incarnation });
+                    self.publish(model, Fact::Diverted { id: movement.id, epoch, to: movement.to, incarnation });
                 }
             }
             Action::RestartAgent(machine) => {
-                self.left.restarts -= 1;
+                self.budget.restarts -= 1;
                 self.restart(model, machine);
             }
             Action::RestartHost(machine) => {
-                self.left.restarts -= 1;
+                self.budget.restarts -= 1;
                 self.lose_maps(model, machine);
                 self.restart(model, machine);
             }
             Action::Commit(entry) => {
                 if let Some(state) = self.committed().apply(self.head + 1, &entry, model.off) {
-                    self.left.spend(&entry);
+                    self.budget.spend(&entry);
                     self.head += 1;
                     self.log[usize::from(self.head)] = state;
                     self.facts.prune(&state, model.off);
@@ -107,7 +107,7 @@ impl State {
             *since = hold.min(*since + 1);
         }
         for node in (0..NODES).filter(|n| missed & 1 << n == 0) {
-            // A beat as old as the lease can renew nothing: its loss is the same.
+            // A heartbeat as old as the lease renews nothing, so it is treated as lost.
             let older = |age: u8| (age + 1 < lease).then_some(age + 1);
             let owner = &mut self.nodes[node];
             owner.lease = owner.lease.saturating_sub(1);
@@ -119,8 +119,8 @@ impl State {
         }
     }
 
-    fn index_in_beat(&self, model: &Lease, node: Id) -> u8 {
-        if model.on(Rule::BeatCarriesGateIndex) { self.nodes[node].gate_index } else { self.voters[node].applied }
+    fn index_in_heartbeat(&self, model: &Lease, node: Id) -> u8 {
+        if model.on(Rule::HeartbeatCarriesGateIndex) { self.nodes[node].gate_index } else { self.voters[node].applied }
     }
 
     fn floor_passes(&self, model: &Lease, voter: Id, node: Id, index: u8) -> bool {
@@ -128,7 +128,8 @@ impl State {
         if model.on(Rule::FloorChecksIndex) { index >= floor } else { floor != INFINITE }
     }
 
-    /// The program: exchange R, check the floor again, answer; or the other way round without the rule.
+    /// Runs the program's next step. It exchanges R, and then checks the floor again and replies.
+    /// Without the rule, the order is reversed.
     fn handle(&mut self, model: &Lease) {
         let Some(handling) = self.handling else {
             return;
@@ -166,12 +167,13 @@ impl State {
         }
     }
 
-    /// A target says that it is ready as soon as it can: that it does so later is the same as that it arrives later.
+    /// A target proposes `Ready` as soon as it can. A later proposal is equivalent to a later
+    /// arrival.
     fn propose_ready(&mut self, model: &Lease, machine: Id) {
         let (view, incarnation) = (*self.applied(machine), self.voters[machine].incarnation);
         let wanted = |m: &Movement| usize::from(m.to) == machine && !m.ready && m.to_incarnation == incarnation;
         if let Some(movement) = view.movement.filter(wanted) {
-            self.say(model, Fact::Ready { id: movement.id, epoch: view.epoch, to: movement.to, incarnation });
+            self.publish(model, Fact::Ready { id: movement.id, epoch: view.epoch, to: movement.to, incarnation });
         }
     }
 
@@ -184,7 +186,7 @@ impl State {
         }
     }
 
-    /// The maps in the kernel go with the host: gate, lease, floors and R.
+    /// A reboot loses the kernel maps: the gate, the lease, the floors and R.
     fn lose_maps(&mut self, model: &Lease, machine: Id) {
         self.handling = self.handling.filter(|h| usize::from(h.voter) != machine);
         let voter = &mut self.voters[machine];
@@ -207,21 +209,21 @@ impl State {
         if model.on(Rule::Barrier) {
             voter.incarnation += 1;
         } else {
-            // Everything else of rule 5 still holds: the floors are those of the log, the holds start afresh.
+            // The rest of rule 5 still holds. The floors come from the log, and the holds restart.
             voter.since = [0; NODES];
             self.set_floors(model, machine);
         }
         if let Some(owner) = self.nodes.get_mut(machine) {
             owner.released = 0;
             owner.diverted = 0;
-            // The new incarnation ignores what answers the old one.
+            // The new incarnation ignores acknowledgments for the old one.
             owner.earlier_index = owner.gate_index;
             owner.acknowledged = None;
             self.handling = self.handling.filter(|h| usize::from(h.node) != machine);
         }
     }
 
-    fn say(&mut self, model: &Lease, fact: Fact) {
+    fn publish(&mut self, model: &Lease, fact: Fact) {
         self.facts.insert(fact);
         let head = *self.committed();
         self.facts.prune(&head, model.off);

@@ -14,11 +14,11 @@ const SERVED: &str = "the survivor serves while the lost node waits";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Stage {
     Off,
-    /// The agent runs and has not passed the probe.
+    /// The agent is running, and has not passed the probe.
     Booted,
-    /// It has seen another machine answer for a VIP.
+    /// The node has seen another machine respond for a VIP.
     Contested,
-    /// It is about to open its gate.
+    /// The node is about to open its gate.
     Cleared,
     Serving,
 }

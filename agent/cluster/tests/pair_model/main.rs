@@ -1,8 +1,8 @@
-//! A model of rule 12 (docs/internals/safety.md): two machines that switch each other off, explored to the end within its bounds
-//! (docs/internals/model.md).
+//! A model of two nodes that fence each other (docs/internals/safety.md, rule 12). It is checked
+//! exhaustively within its bounds (docs/internals/model.md).
 //!
-//! With all parts of the rule one serves at most, nothing committed is lost, and whoever is alone has the group. Without any one of them one of
-//! these is broken.
+//! With all parts of the rule, at most one node serves, no committed entry is lost, and a node that
+//! is alone has the group. Disabling any one part breaks one of these properties.
 
 #![allow(clippy::disallowed_types, reason = "it says how long a search took")]
 
@@ -18,7 +18,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 use rules::Rule;
 use step::{PAIR_AGAIN, Pair, SAFE, SERVED, TAKEN_OVER};
 
-/// The machine that builds Baton has two cores.
+/// The number of checker threads.
 const THREADS: usize = 2;
 
 #[test]
@@ -37,7 +37,7 @@ fn one_of_two_machines_serves_with_all_rules() {
     checker.assert_any_discovery(PAIR_AGAIN);
 }
 
-/// Leaves a part of the rule out, and expects that something is broken.
+/// Disables one part of the rule, and expects the property `broken` to be violated.
 fn break_without(rule: Rule, broken: &'static str, faults: u8) {
     let start = Instant::now();
     let checker = Pair { faults, off: Some(rule) }.checker().threads(THREADS);
@@ -48,7 +48,8 @@ fn break_without(rule: Rule, broken: &'static str, faults: u8) {
     println!("without {rule:?}, after {} steps ({states} states, {took:.1} s)\n  {actions:?}", actions.len());
 }
 
-/// One test a part of the rule: what is broken without it, and by how many faults.
+/// Defines one test per part of the rule, with the property that breaks without it and the number
+/// of faults that this takes.
 macro_rules! broken_without {
     ($($(#[$how:meta])* $name:ident: $rule:ident, $broken:ident, $faults:expr;)*) => {
         $(
@@ -69,8 +70,8 @@ broken_without! {
     broken_without_an_end_of_the_permission: PermissionEnds, SAFE, 2;
     #[ignore = "six million states"]
     broken_without_both_disks_from_pair_on: PairAppended, SAFE, 3;
-    broken_without_saying_alone_first: AloneFirst, SAFE, 2;
+    broken_without_appending_alone_first: AloneFirst, SAFE, 2;
     broken_without_a_barrier: Barrier, SAFE, 2;
     broken_without_closing_first: CloseFirst, SAFE, 2;
-    deserted_without_a_pair_before_it_gives: PairBeforeGive, SERVED, 2;
+    unserved_without_pairing_before_a_move: PairBeforeGive, SERVED, 2;
 }

@@ -1,26 +1,33 @@
-//! The switches: each names one part of rule 12, and what the model does without it.
+//! The parts of rule 12 that the model can disable.
 
-/// A part of the rule that the model can leave out. All hold unless one is named.
+/// A part of the rule that the model can disable. At most one is disabled at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// While both are a pair an entry needs both disks. Without: the leader's own is enough.
+    /// While the nodes are a pair, an entry needs both disks. Disabled: the leader's disk is
+    /// enough.
     BothCommit,
-    /// The other counts as off when its device says so. Without: also when nothing was heard of the device in time.
+    /// The other node counts as off when its fence device reports that. Disabled: also when the
+    /// device times out.
     Verified,
-    /// The answer of a device is void once the other has started again. Without: it counts.
+    /// A device's response is void once the other node has restarted. Disabled: it still counts.
     Void,
-    /// Only who has the permission fences. Without: whoever misses the other.
+    /// Only a node with the permission fences. Disabled: any node that has lost contact does.
     Permission,
-    /// The permission is gone after a power cut. Without: it stays.
+    /// The permission is lost with the power. Disabled: it is kept.
     PermissionEnds,
-    /// Who is alone needs both disks from the moment when `pair` is in its log. Without: from when that is committed.
+    /// A node that was alone needs both disks as soon as `pair` is in its log. Disabled: only once
+    /// `pair` is committed.
     PairAppended,
-    /// Who has taken the seat takes nothing from the other before `alone` is in its log. Without: it goes on as before.
+    /// A node with the tie-breaker accepts nothing from the other before `alone` is in its log.
+    /// Disabled: it continues as before.
     AloneFirst,
-    /// A gate opens only after the own barrier of this start. Without: as soon as the log names the node.
+    /// A gate opens only after the barrier of the current incarnation. Disabled: as soon as the log
+    /// names the node.
     Barrier,
-    /// An owner closes its gate before it gives the group away. Without: when it hears of the next owner.
+    /// An owner closes its gate before it gives the group away. Disabled: when it learns of the
+    /// next owner.
     CloseFirst,
-    /// Who is alone gives the other nothing before both are a pair. Without: once the other has started.
+    /// A node that is alone gives the other nothing before they are a pair. Disabled: once the
+    /// other has started.
     PairBeforeGive,
 }

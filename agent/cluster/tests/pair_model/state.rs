@@ -1,25 +1,23 @@
-//! Two machines, their logs, and what is known to be committed.
+//! The state of the two machines, their logs, and what is committed.
 
 /// One of the two machines.
 pub type Id = usize;
 
-/// The other one.
 pub const fn other(id: Id) -> Id {
     1 - id
 }
 
-/// What an entry says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// Nothing; also the barrier of a start that is over.
+    /// A blank entry, or the barrier of a past incarnation.
     Blank,
     /// The machine's agent has started.
     Barrier(Id),
-    /// The group goes to this machine; its last owner has closed its gate.
+    /// The group goes to this machine. Its last owner has closed its gate.
     Give(Id),
-    /// This machine answers for the seat, and has the group.
+    /// This machine has the tie-breaker and the group.
     Alone(Id),
-    /// Nobody answers for the seat.
+    /// No machine has the tie-breaker.
     Pair,
 }
 
@@ -30,19 +28,18 @@ pub struct Record {
     pub entry: Entry,
 }
 
-/// What a log says up to some entry.
+/// The state after a prefix of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Said {
-    /// Who is alone.
+pub struct LogState {
     pub alone: Option<Id>,
-    /// Who has the group.
+    /// The owner of the group.
     pub owner: Id,
-    /// Whose barrier of its present start there is.
+    /// Whether the log has the barrier of each machine's current incarnation.
     pub started: [bool; 2],
 }
 
-impl Said {
-    fn and(mut self, entry: Entry) -> Self {
+impl LogState {
+    fn apply(mut self, entry: Entry) -> Self {
         match entry {
             Entry::Blank => {}
             Entry::Barrier(id) => self.started[id] = true,
@@ -58,71 +55,70 @@ impl Said {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Power {
     On,
-    /// It is off, and boots in a while.
+    /// The machine is off, and will boot later.
     Off,
-    /// It is off for good.
+    /// The machine is permanently off.
     Dead,
 }
 
-/// What a gate does. It stays so when the agent is killed.
+/// The state of a gate, which is kept when the agent is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Gate {
     Closed,
     Open,
-    /// Closed, and not to be opened again before the group has had another owner.
-    GivenUp,
+    /// Closed, and not reopened before the group has had another owner.
+    Released,
 }
 
-/// How far a machine is with the fence of the other.
+/// A machine's progress in fencing the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fence {
     None,
-    /// The device is asked.
-    Asked,
-    /// It has cut the power, and its answer is on the way.
+    /// The request has been sent to the device.
+    Requested,
+    /// The device has cut the power, and its response is in flight.
     Done,
-    /// The answer is here: the machine answers for the seat, and has not said so in its log yet.
-    Seated,
+    /// The response has arrived. The machine has the tie-breaker, but `alone` is not in its log
+    /// yet.
+    HasTieBreaker,
 }
 
-/// One machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Machine {
     pub power: Power,
-    /// Whether an agent runs.
+    /// Whether the agent is running.
     pub runs: bool,
     pub term: u8,
     pub leads: bool,
-    /// On its disk.
+    /// The log on the machine's disk.
     pub log: Vec<Record>,
-    /// So many entries of it are known here to be committed.
+    /// The number of entries that this machine knows to be committed.
     pub committed: usize,
-    /// Whether it may fence.
+    /// Whether the machine has the permission to fence.
     pub permitted: bool,
     pub gate: Gate,
     pub fence: Fence,
 }
 
-/// Everything.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub machines: [Machine; 2],
-    /// Whether they reach each other.
+    /// Whether the machines can reach each other.
     pub linked: bool,
-    /// Whether a request to cut the machine's power is still on its way, for which nobody waits any more.
+    /// Whether an abandoned request to cut each machine's power is still in flight.
     pub late: [bool; 2],
-    /// What was said before the first entry of the logs.
-    pub base: Said,
-    /// What was committed, whoever knows it.
+    /// The state before the first entry of the logs.
+    pub base: LogState,
+    /// The committed entries, whether or not any machine knows that they are.
     pub agreed: Vec<Record>,
-    /// A committed entry was lost.
+    /// Whether a committed entry was lost.
     pub lost: bool,
-    /// How many faults there have been.
+    /// The number of faults so far.
     pub faults: u8,
 }
 
 impl State {
-    /// Both are a pair; machine 0 serves, and machine 1 leads.
+    /// The machines are a pair. Machine 0 serves, and machine 1 is the leader.
     pub fn first() -> Self {
         let machine = |id| Machine {
             power: Power::On,
@@ -139,57 +135,58 @@ impl State {
             machines: [machine(0), machine(1)],
             linked: true,
             late: [false; 2],
-            base: Said { alone: None, owner: 0, started: [true; 2] },
+            base: LogState { alone: None, owner: 0, started: [true; 2] },
             agreed: Vec::new(),
             lost: false,
             faults: 0,
         }
     }
 
-    fn said(&self, id: Id, upto: usize) -> Said {
-        self.machines[id].log.iter().take(upto).fold(self.base, |said, record| said.and(record.entry))
+    fn log_state(&self, id: Id, upto: usize) -> LogState {
+        self.machines[id].log.iter().take(upto).fold(self.base, |state, record| state.apply(record.entry))
     }
 
-    /// What the machine has applied.
-    pub fn applied(&self, id: Id) -> Said {
-        self.said(id, self.machines[id].committed)
+    /// Returns the state that the machine has applied.
+    pub fn applied(&self, id: Id) -> LogState {
+        self.log_state(id, self.machines[id].committed)
     }
 
-    /// What its whole log says, committed or not.
-    pub fn newest(&self, id: Id) -> Said {
-        self.said(id, usize::MAX)
+    /// Returns the state after the machine's whole log, committed or not.
+    pub fn newest(&self, id: Id) -> LogState {
+        self.log_state(id, usize::MAX)
     }
 
-    /// Whether its agent runs.
+    /// Whether the machine's agent is running.
     pub fn runs(&self, id: Id) -> bool {
         self.machines[id].power == Power::On && self.machines[id].runs
     }
 
-    /// Whether the two talk.
+    /// Whether the two agents can communicate.
     pub fn contact(&self) -> bool {
         self.linked && self.runs(0) && self.runs(1)
     }
 
-    /// Whether it serves: its gate needs no agent.
+    /// Whether the machine serves. Its gate needs no agent.
     pub fn serves(&self, id: Id) -> bool {
         self.machines[id].power == Power::On && self.machines[id].gate == Gate::Open
     }
 
-    /// Whether it is alone, the other is dead for good, and the group is the other's.
-    pub fn is_deserted(&self, id: Id) -> bool {
+    /// Whether the machine is alone, while the other is permanently off and owns the group.
+    pub fn is_unserved(&self, id: Id) -> bool {
         let (me, applied) = (&self.machines[id], self.applied(id));
         let knows_all = self.runs(id) && me.committed == me.log.len();
         let dead = self.machines[other(id)].power == Power::Dead;
         knows_all && dead && applied.alone == Some(id) && applied.owner != id
     }
 
-    /// How many first entries the two logs have in common.
+    /// Returns the length of the common prefix of the two logs.
     pub fn matched(&self) -> usize {
         let [a, b] = &self.machines;
         a.log.iter().zip(&b.log).take_while(|(a, b)| a.term == b.term).count()
     }
 
-    /// What both know to be committed becomes what was said before, so that the logs stay short.
+    /// Folds the entries that both machines know to be committed into `base`, which keeps the logs
+    /// short.
     pub fn shorten(&mut self) {
         let [a, b] = &self.machines;
         let known = a.committed.min(b.committed).min(self.agreed.len());
@@ -197,7 +194,7 @@ impl State {
             return;
         }
         let term = self.agreed[known - 1].term;
-        self.base = self.said(0, known);
+        self.base = self.log_state(0, known);
         let shorten = |log: &mut Vec<Record>| {
             log.drain(..known);
             log.iter_mut().for_each(|record| record.term -= term);

@@ -1,4 +1,4 @@
-//! What may happen next, and what comes of it.
+//! The possible actions in each state, and their effects.
 
 use stateright::{Model, Property};
 
@@ -7,57 +7,58 @@ use super::{
     state::{Entry, Fence, Gate, Id, Power, Record, State, other},
 };
 
-/// No log gets longer, and no term larger: faults come only below half of it.
-const ROOM: usize = 8;
+/// The maximum log length, which also bounds the terms. Faults occur only while the logs are at
+/// most half this long.
+const LOG_LEN_MAX: usize = 8;
 
-/// The model: how many faults there may be, and the part of the rule that it leaves out.
+/// The model, with the maximum number of faults and the disabled part of the rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair {
     pub faults: u8,
     pub off: Option<Rule>,
 }
 
-/// Something that happens at a machine.
+/// An action of a machine or of its fence device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Fault: its power fails, and comes back.
+    /// Fault: the machine loses power, and later regains it.
     Crash(Id),
-    /// Fault: its power fails for good.
+    /// Fault: the machine loses power permanently.
     Die(Id),
-    /// Fault: its agent is killed. The gate stays as it is.
+    /// Fault: the agent is killed. The gate is unchanged.
     Kill(Id),
-    /// Fault: the two do not reach each other any more.
+    /// Fault: the machines can no longer reach each other.
     Cut,
-    /// They do again.
+    /// The machines can reach each other again.
     Heal,
-    /// Fault: it gives up a fence that is still on its way, or comes to nothing.
+    /// Fault: the machine abandons a fence request, which may still take effect.
     FenceForgotten(Id),
-    /// A forgotten fence cuts its power, or comes to nothing.
+    /// An abandoned fence request cuts the machine's power (`true`), or has no effect.
     Late(Id, bool),
     Boot(Id),
-    /// Its agent starts.
+    /// The agent starts.
     Start(Id),
     Lead(Id),
     StepDown(Id),
     /// The leader appends an entry.
     Append(Id, Entry),
-    /// The leader's log comes to the other's disk.
+    /// The leader's log reaches the other machine's disk.
     Replicate(Id),
-    /// It hears from the leader what is committed.
+    /// The follower learns the leader's commit index.
     Learn(Id),
     /// The leader finds its log committed.
     Commit(Id),
     Open(Id),
-    /// It gives the group up.
+    /// The machine releases the group.
     Close(Id),
-    /// It asks the device to switch the other off.
+    /// The machine asks the device to power the other off.
     Fence(Id),
-    /// The device does.
-    SwitchOff(Id),
-    /// It takes silence of the device for a yes ([`Rule::Verified`] left out).
-    Believe(Id),
-    /// The answer is here.
-    TakeSeat(Id),
+    /// The device cuts the power.
+    PowerOff(Id),
+    /// The machine treats a timeout of the device as success, if [`Rule::Verified`] is disabled.
+    AssumeOff(Id),
+    /// The device's response arrives.
+    TakeTieBreaker(Id),
 }
 
 impl Pair {
@@ -66,7 +67,7 @@ impl Pair {
     }
 
     fn faults(&self, s: &State, actions: &mut Vec<Action>) {
-        let short = s.machines.iter().all(|m| m.log.len() <= ROOM / 2 && usize::from(m.term) <= ROOM);
+        let short = s.machines.iter().all(|m| m.log.len() <= LOG_LEN_MAX / 2 && usize::from(m.term) <= LOG_LEN_MAX);
         for id in [0, 1] {
             if s.late[id] {
                 actions.push(Action::Late(id, false));
@@ -85,22 +86,23 @@ impl Pair {
                 actions.extend([Action::Crash(id), Action::Die(id)]);
                 actions.extend(s.runs(id).then_some(Action::Kill(id)));
             }
-            if s.machines[id].fence == Fence::Asked {
+            if s.machines[id].fence == Fence::Requested {
                 actions.push(Action::FenceForgotten(id));
             }
         }
     }
 
     fn raft(&self, s: &State, id: Id, actions: &mut Vec<Action>) {
-        let (me, peer, said) = (&s.machines[id], &s.machines[other(id)], s.newest(id));
-        let seated = me.fence == Fence::Seated;
-        // Before `alone` is in its log it takes nothing from the other.
-        let shut = |m: &super::state::Machine| m.fence == Fence::Seated && self.on(Rule::AloneFirst);
+        let (me, peer, log_state) = (&s.machines[id], &s.machines[other(id)], s.newest(id));
+        let has_tie_breaker = me.fence == Fence::HasTieBreaker;
+        // Until `alone` is in its log, a machine with the tie-breaker accepts nothing from the
+        // other.
+        let shut = |m: &super::state::Machine| m.fence == Fence::HasTieBreaker && self.on(Rule::AloneFirst);
         if !me.leads {
             let last = |log: &[Record]| (log.last().map_or(0, |record| record.term), log.len());
-            let voted = s.contact() && said.alone.is_none() && !shut(peer) && last(&me.log) >= last(&peer.log);
-            let led = s.contact() && peer.leads && peer.term >= me.term && !seated;
-            if !led && (seated || said.alone == Some(id) || voted) {
+            let voted = s.contact() && log_state.alone.is_none() && !shut(peer) && last(&me.log) >= last(&peer.log);
+            let led = s.contact() && peer.leads && peer.term >= me.term && !has_tie_breaker;
+            if !led && (has_tie_breaker || log_state.alone == Some(id) || voted) {
                 actions.push(Action::Lead(id));
             }
             return;
@@ -108,14 +110,14 @@ impl Pair {
         if s.contact() && peer.term > me.term {
             actions.push(Action::StepDown(id));
         }
-        if !said.started[id] {
+        if !log_state.started[id] {
             actions.push(Action::Append(id, Entry::Barrier(id)));
         }
-        if seated {
+        if has_tie_breaker {
             actions.push(Action::Append(id, Entry::Alone(id)));
         }
         if s.contact() && peer.term <= me.term {
-            if !said.started[other(id)] && !shut(me) {
+            if !log_state.started[other(id)] && !shut(me) {
                 actions.push(Action::Append(id, Entry::Barrier(other(id))));
             }
             if !shut(peer) {
@@ -124,7 +126,7 @@ impl Pair {
             if peer.term == me.term {
                 actions.push(Action::Learn(other(id)));
                 let whole = s.matched() == me.log.len() && peer.log.len() == me.log.len();
-                if said.alone == Some(id) && said.started[other(id)] && whole {
+                if log_state.alone == Some(id) && log_state.started[other(id)] && whole {
                     actions.push(Action::Append(id, Entry::Pair));
                 }
             }
@@ -144,13 +146,13 @@ impl Pair {
         let may_give = |alone: Option<Id>| alone.is_none() || early;
         let known = s.newest(id);
         let gives = s.contact() && may_give(applied.alone) && may_give(known.alone) && known.owner == id;
-        if !gives || s.machines[id].log.len() > ROOM / 2 {
+        if !gives || s.machines[id].log.len() > LOG_LEN_MAX / 2 {
             return;
         }
         if gate == Gate::Open && self.on(Rule::CloseFirst) {
             actions.push(Action::Close(id));
         }
-        let closed = gate == Gate::GivenUp || (gate == Gate::Open && !self.on(Rule::CloseFirst));
+        let closed = gate == Gate::Released || (gate == Gate::Open && !self.on(Rule::CloseFirst));
         for leader in [0, 1] {
             let (at, behind) = (&s.machines[leader], s.machines[id].committed);
             let open = at.log.iter().skip(behind).any(|r| matches!(r.entry, Entry::Give(_) | Entry::Alone(_)));
@@ -168,11 +170,11 @@ impl Pair {
     fn fences(&self, s: &State, id: Id, actions: &mut Vec<Action>) {
         let me = &s.machines[id];
         match me.fence {
-            Fence::Asked => {
-                actions.push(Action::SwitchOff(id));
-                actions.extend((!self.on(Rule::Verified)).then_some(Action::Believe(id)));
+            Fence::Requested => {
+                actions.push(Action::PowerOff(id));
+                actions.extend((!self.on(Rule::Verified)).then_some(Action::AssumeOff(id)));
             }
-            Fence::Done if s.runs(id) => actions.push(Action::TakeSeat(id)),
+            Fence::Done if s.runs(id) => actions.push(Action::TakeTieBreaker(id)),
             Fence::None if s.runs(id) && !s.contact() && s.newest(id).alone.is_none() => {
                 actions.extend((me.permitted || !self.on(Rule::Permission)).then_some(Action::Fence(id)));
             }
@@ -180,9 +182,9 @@ impl Pair {
         }
     }
 
-    /// The agent is gone, and what it had asked of the device may still come.
+    /// Ends the agent. Its request to the fence device may still take effect.
     fn end_agent(&self, s: &mut State, id: Id) {
-        s.late[other(id)] |= s.machines[id].fence == Fence::Asked;
+        s.late[other(id)] |= s.machines[id].fence == Fence::Requested;
         let me = &mut s.machines[id];
         (me.runs, me.leads, me.committed, me.fence) = (false, false, 0, Fence::None);
     }
@@ -195,7 +197,7 @@ impl Pair {
         me.permitted &= !self.on(Rule::PermissionEnds);
     }
 
-    /// The machine learns that its log is committed so far.
+    /// The machine learns that its log is committed up to `upto`.
     fn commit(&self, s: &mut State, id: Id, upto: usize) {
         let before = s.machines[id].committed;
         if upto <= before {
@@ -211,19 +213,19 @@ impl Pair {
         let applied = s.applied(id);
         let me = &mut s.machines[id];
         let moved = me.log[before..upto].iter().any(|r| matches!(r.entry, Entry::Give(_) | Entry::Alone(_)));
-        if (moved && me.gate == Gate::GivenUp) || (applied.owner != id && me.gate == Gate::Open) {
+        if (moved && me.gate == Gate::Released) || (applied.owner != id && me.gate == Gate::Open) {
             me.gate = Gate::Closed;
         }
         me.permitted |= applied.alone != Some(other(id)) && applied.started[id];
     }
 
-    /// The other's barrier has come into the log here.
+    /// Voids the machine's fence, because the other machine's barrier has reached its log.
     fn void_fence(&self, s: &mut State, id: Id) {
         if !self.on(Rule::Void) {
             return;
         }
-        s.late[other(id)] |= s.machines[id].fence == Fence::Asked;
-        if s.machines[id].fence != Fence::Seated || self.on(Rule::AloneFirst) {
+        s.late[other(id)] |= s.machines[id].fence == Fence::Requested;
+        if s.machines[id].fence != Fence::HasTieBreaker || self.on(Rule::AloneFirst) {
             s.machines[id].fence = Fence::None;
         }
     }
@@ -244,11 +246,11 @@ impl Pair {
         }
     }
 
-    /// How much of the leader's log is committed.
+    /// Returns how much of the leader's log is committed.
     fn decided(&self, s: &State, id: Id) -> usize {
         let (me, peer) = (&s.machines[id], &s.machines[other(id)]);
-        let said = if self.on(Rule::PairAppended) { s.newest(id) } else { s.applied(id) };
-        let upto = if said.alone == Some(id) || me.fence == Fence::Seated || !self.on(Rule::BothCommit) {
+        let log_state = if self.on(Rule::PairAppended) { s.newest(id) } else { s.applied(id) };
+        let upto = if log_state.alone == Some(id) || me.fence == Fence::HasTieBreaker || !self.on(Rule::BothCommit) {
             me.log.len()
         } else if s.contact() && peer.term == me.term {
             s.matched()
@@ -260,7 +262,7 @@ impl Pair {
 
     fn lead(&self, s: &mut State, id: Id) {
         let peer = s.machines[other(id)].term;
-        let alone = s.machines[id].fence == Fence::Seated || s.newest(id).alone == Some(id);
+        let alone = s.machines[id].fence == Fence::HasTieBreaker || s.newest(id).alone == Some(id);
         let term = if s.contact() { peer.max(s.machines[id].term) + 1 } else { s.machines[id].term + 1 };
         let entry = if s.newest(id).started[id] { Entry::Blank } else { Entry::Barrier(id) };
         let me = &mut s.machines[id];
@@ -272,7 +274,7 @@ impl Pair {
         }
     }
 
-    /// A start: the barriers of earlier ones say nothing any more.
+    /// Starts an agent. The barriers of its earlier incarnations become blank.
     fn start(s: &mut State, id: Id) {
         s.base.started[id] = false;
         let [a, b] = &mut s.machines;
@@ -286,11 +288,11 @@ impl Pair {
     }
 }
 
-/// Two serve at once, or a committed entry is lost.
+/// Violated if two machines serve at once, or a committed entry is lost.
 pub const SAFE: &str = "one serves, and nothing committed is lost";
-/// One is dead for good, and the one that is alone does not have the group.
+/// Violated if one machine is permanently off, and the one that is alone does not have the group.
 pub const SERVED: &str = "whoever is alone has the group";
-/// The model is alive.
+/// These two properties show that the model makes progress.
 pub const TAKEN_OVER: &str = "the other takes over";
 pub const PAIR_AGAIN: &str = "both are a pair again";
 
@@ -366,24 +368,24 @@ impl Model for Pair {
                 self.commit(&mut s, id, decided);
             }
             Action::Open(id) => s.machines[id].gate = Gate::Open,
-            Action::Close(id) => s.machines[id].gate = Gate::GivenUp,
-            Action::Fence(id) => s.machines[id].fence = Fence::Asked,
-            Action::SwitchOff(id) => {
+            Action::Close(id) => s.machines[id].gate = Gate::Released,
+            Action::Fence(id) => s.machines[id].fence = Fence::Requested,
+            Action::PowerOff(id) => {
                 s.machines[id].fence = Fence::Done;
                 self.cut_power(&mut s, other(id), Power::Off);
             }
-            Action::Believe(id) => (s.machines[id].fence, s.late[other(id)]) = (Fence::Done, true),
-            Action::TakeSeat(id) => s.machines[id].fence = Fence::Seated,
+            Action::AssumeOff(id) => (s.machines[id].fence, s.late[other(id)]) = (Fence::Done, true),
+            Action::TakeTieBreaker(id) => s.machines[id].fence = Fence::HasTieBreaker,
         }
         s.shorten();
-        let fits = s.machines.iter().all(|m| m.log.len() <= ROOM && usize::from(m.term) <= 2 * ROOM);
+        let fits = s.machines.iter().all(|m| m.log.len() <= LOG_LEN_MAX && usize::from(m.term) <= 2 * LOG_LEN_MAX);
         (fits && s != *last).then_some(s)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(SAFE, |_, s: &State| !(s.lost || (s.serves(0) && s.serves(1)))),
-            Property::always(SERVED, |_, s: &State| !s.is_deserted(0) && !s.is_deserted(1)),
+            Property::always(SERVED, |_, s: &State| !s.is_unserved(0) && !s.is_unserved(1)),
             Property::sometimes(TAKEN_OVER, |_, s: &State| s.serves(1) && s.applied(1).alone == Some(1)),
             Property::sometimes(PAIR_AGAIN, |_, s: &State| {
                 s.faults > 0 && s.serves(1) && s.machines.iter().all(|m| m.permitted) && s.applied(0).alone.is_none()

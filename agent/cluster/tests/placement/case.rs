@@ -1,12 +1,13 @@
-//! One case: a world in TOML.
+//! One test case: the planner's input in TOML, and the expected plan.
 
 use std::collections::BTreeMap;
 
 use baton_cluster::{
     ids::{GroupId, VoterId},
     placement::{
-        Amount, Constraints, Room, Unfit, World, against_order, plan, size, text,
-        world::{Failback, Group, Halt, Node},
+        Amount, Constraints, Ineligibility, NodeCapacity, PlanInput,
+        input::{Failback, Group, Node, PinReason},
+        obstacles_to_move, plan, size, text,
     },
 };
 use serde::Deserialize;
@@ -23,10 +24,10 @@ struct File {
     standby: Vec<String>,
     #[serde(rename = "move")]
     order: Option<(String, String)>,
-    /// Only how many groups are where.
+    /// Whether to compare only the number of groups on each node.
     #[serde(default)]
     summary: bool,
-    /// What this plan does makes another one possible.
+    /// Whether executing this plan makes another one possible.
     #[serde(default)]
     goes_on: bool,
     #[serde(default)]
@@ -39,7 +40,7 @@ struct FileNode {
     differs: bool,
     arbiter: bool,
     standby: bool,
-    /// Why it is fit for no group.
+    /// Why the node is not eligible for any group.
     unfit: Option<String>,
     cpu: Option<f64>,
     memory: Option<String>,
@@ -50,21 +51,21 @@ struct FileNode {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct FileGroup {
-    /// So many of them, numbered.
+    /// The number of copies of the group, which get numbered names.
     count: Option<usize>,
     on: Option<String>,
     moving: Option<String>,
-    /// It has an owner, but does not run yet.
+    /// Whether the group has an owner, but is not running yet.
     starting: bool,
     nodes: Option<Vec<String>>,
     prefer: BTreeMap<String, i64>,
-    /// What checks say about nodes.
+    /// The weight of the checks on each node.
     checks: BTreeMap<String, i64>,
-    /// What OCF agents say about nodes.
+    /// The promotion score on each node.
     promotion: BTreeMap<String, i64>,
     stickiness: Option<i64>,
     failback: bool,
-    /// The better node has not been better for long enough.
+    /// Whether the better node has not been better for long enough.
     unripe: bool,
     unfit: BTreeMap<String, String>,
     after: Vec<String>,
@@ -78,10 +79,10 @@ struct FileGroup {
     draining: Option<String>,
 }
 
-/// A case that was read.
+/// A parsed test case.
 pub struct Case {
     pub reason: String,
-    pub world: World,
+    pub world: PlanInput,
     pub expected: String,
     names: Vec<String>,
     order: Option<(GroupId, VoterId)>,
@@ -97,11 +98,12 @@ impl Case {
             let position = names.iter().position(|n| n == name).unwrap_or_else(|| panic!("no node is called {name}"));
             VoterId(position as u8 + 1)
         };
-        let mut world = World::default();
+        let mut world = PlanInput::default();
         for (name, node) in &file.nodes {
-            world
-                .nodes
-                .insert(id(name), Node { standby: node.standby, differs: node.differs, room: node.room(), load: 0 });
+            world.nodes.insert(
+                id(name),
+                Node { standby: node.standby, configuration_differs: node.differs, capacity: node.capacity(), load: 0 },
+            );
         }
         for (name, group) in &file.groups {
             let copies = match group.count {
@@ -121,7 +123,7 @@ impl Case {
         file.standby.iter().for_each(|n| world.put_on_standby(id(n)));
         let order = file.order.as_ref().map(|(group, node)| (GroupId::new(group), id(node)));
         if let Some((group, node)) = &order {
-            world.order(group, *node);
+            world.request_move(group, *node);
         }
         Ok(Self {
             reason: file.reason,
@@ -134,17 +136,17 @@ impl Case {
         })
     }
 
-    /// Whether nothing but the plan changes in this world: nobody is left alone for a while, just starting, or just moving.
+    /// Whether only the plan changes this input, because no group is pinned, starting or moving.
     pub fn settles(&self) -> bool {
-        let changes = |g: &Group| g.halt.is_some() || g.target.is_some() || (g.owner.is_some() && !g.running);
+        let changes = |g: &Group| g.pin.is_some() || g.target.is_some() || (g.owner.is_some() && !g.running);
         !self.goes_on && !self.world.groups.values().any(changes)
     }
 
-    /// The plan in words; of an order that is refused, why.
+    /// Returns the plan as text, or the reason why the requested move is refused.
     pub fn planned(&self) -> String {
         let name = |node: VoterId| self.names[usize::from(node.0) - 1].clone();
         if let Some((group, to)) = &self.order {
-            let against = against_order(&self.world, group, *to);
+            let against = obstacles_to_move(&self.world, group, *to);
             if !against.is_empty() {
                 return format!("refused: {}\n", text::list(&against, &name));
             }
@@ -175,9 +177,9 @@ fn bytes(text: &str) -> u64 {
 }
 
 impl FileNode {
-    fn room(&self) -> Room {
+    fn capacity(&self) -> NodeCapacity {
         let times = |n: u64, by: Option<f64>| n * thousandths(by.unwrap_or(1.0)) / 1_000;
-        Room {
+        NodeCapacity {
             cpu: self.cpu.map(|c| times(thousandths(c), self.cpu_overcommit)),
             memory: self.memory.as_deref().map(|m| times(bytes(m), self.memory_overcommit)),
         }
@@ -187,10 +189,10 @@ impl FileNode {
 impl FileGroup {
     fn read(&self, file: &File, id: &impl Fn(&String) -> VoterId) -> Group {
         let against = file.nodes.iter().map(|(name, node)| {
-            let mut why: Vec<Unfit> = Vec::new();
-            why.extend(node.arbiter.then_some(Unfit::Arbiter));
-            why.extend(self.nodes.as_ref().is_some_and(|n| !n.contains(name)).then_some(Unfit::NotAllowed));
-            why.extend(node.standby.then_some(Unfit::Standby));
+            let mut why: Vec<Ineligibility> = Vec::new();
+            why.extend(node.arbiter.then_some(Ineligibility::Arbiter));
+            why.extend(self.nodes.as_ref().is_some_and(|n| !n.contains(name)).then_some(Ineligibility::NotAllowed));
+            why.extend(node.standby.then_some(Ineligibility::Standby));
             why.extend(node.unfit.iter().chain(self.unfit.get(name)).map(|w| unfit(w)));
             (id(name), why)
         });
@@ -200,7 +202,7 @@ impl FileGroup {
             owner: self.on.as_ref().map(id),
             target: self.moving.as_ref().map(id),
             running: self.on.is_some() && !self.starting,
-            against: against.collect(),
+            ineligible: against.collect(),
             scores: self.prefer.iter().map(|(n, score)| (id(n), *score)).collect(),
             checks: self.checks.iter().map(|(n, weight)| (id(n), *weight)).collect(),
             promotion: self.promotion.iter().map(|(n, score)| (id(n), *score)).collect(),
@@ -208,7 +210,7 @@ impl FileGroup {
             by_checks: !self.failback,
             failback: match (self.failback || !self.checks.is_empty(), self.unripe) {
                 (false, _) => Failback::Off,
-                (true, true) => Failback::Ripe(None),
+                (true, true) => Failback::Due(None),
                 (true, false) => Failback::Now,
             },
             constraints: Constraints {
@@ -219,36 +221,36 @@ impl FileGroup {
                 prefer_after: names(&self.prefer_after),
                 needs: Amount { cpu: thousandths(self.cpu), memory },
             },
-            halt: self.draining.as_ref().map(|n| Halt::Draining(id(n))).or(self.halt.as_deref().map(halt)),
-            order: None,
+            pin: self.draining.as_ref().map(|n| PinReason::Draining(id(n))).or(self.halt.as_deref().map(halt)),
+            requested_node: None,
         }
     }
 }
 
-fn unfit(word: &str) -> Unfit {
-    match word {
-        "silent" => Unfit::Silent,
-        "wedged" => Unfit::Wedged,
-        "restarting" => Unfit::Restarting,
-        "no report" => Unfit::NoReport,
-        "not ready" => Unfit::NotReady,
-        "front down" => Unfit::FrontDown,
-        "other configuration" => Unfit::OtherConfiguration,
-        "refuses" => Unfit::Refuses,
-        "unready" => Unfit::Unready,
-        "no lease" => Unfit::NoLease,
+fn unfit(name: &str) -> Ineligibility {
+    match name {
+        "silent" => Ineligibility::Unreachable,
+        "wedged" => Ineligibility::Wedged,
+        "restarting" => Ineligibility::Restarting,
+        "no report" => Ineligibility::NoReport,
+        "not ready" => Ineligibility::NotReady,
+        "front down" => Ineligibility::InterfaceDown,
+        "other configuration" => Ineligibility::OtherConfiguration,
+        "refuses" => Ineligibility::Refuses,
+        "unready" => Ineligibility::Unready,
+        "no lease" => Ineligibility::NoLease,
         other => panic!("{other} is no reason"),
     }
 }
 
-fn halt(word: &str) -> Halt {
-    match word {
-        "stopped" => Halt::Stopped,
-        "maintenance" => Halt::Maintenance,
-        "blocked" => Halt::Blocked,
-        "paused" => Halt::Paused,
-        "round" => Halt::Round,
-        "unheard" => Halt::Unheard,
+fn halt(name: &str) -> PinReason {
+    match name {
+        "stopped" => PinReason::Stopped,
+        "maintenance" => PinReason::Maintenance,
+        "blocked" => PinReason::Blocked,
+        "paused" => PinReason::Paused,
+        "round" => PinReason::Round,
+        "unheard" => PinReason::OwnerUnreachable,
         other => panic!("{other} is no halt"),
     }
 }

@@ -1,6 +1,8 @@
-//! The planner against files: each case has a world, what happens to it, and the plan that is expected; each says what it shows.
+//! Golden tests of the planner. Each file has an input, an event, the expected plan, and a sentence
+//! that states what it shows.
 //!
-//! `BATON_BLESS=1 cargo test -p baton-cluster --test placement` writes what is planned into the files; read the difference before it is kept.
+//! `BATON_BLESS=1 cargo test -p baton-cluster --test placement` writes the actual plans into the
+//! files. Review the diff before you commit it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 #![allow(clippy::disallowed_methods, reason = "the cases are files")]
 
@@ -12,13 +14,13 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 use case::Case;
 
 fn files() -> Vec<PathBuf> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/placement/cases");
-    let mut files: Vec<PathBuf> = fs::read_dir(folder).unwrap().map(|e| e.unwrap().path()).collect();
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/placement/cases");
+    let mut files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
     files.sort();
     files
 }
 
-/// The lines that differ, `-` expected and `+` planned.
+/// Returns the lines that differ, with `-` for expected and `+` for planned.
 fn difference(expected: &str, planned: &str) -> String {
     let lines = |text: &'static str, of: &str, others: &str| {
         let others: Vec<&str> = others.lines().collect();
@@ -50,7 +52,7 @@ fn every_case_is_planned_as_expected() {
 }
 
 #[test]
-fn every_case_has_a_reason_of_its_own_and_settles() {
+fn every_case_has_a_distinct_reason_and_converges() {
     let mut reasons = BTreeMap::new();
     for file in files() {
         let case = Case::read(&fs::read_to_string(&file).unwrap()).unwrap();

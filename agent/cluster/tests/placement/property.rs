@@ -1,17 +1,19 @@
-//! Random worlds: what is mandatory is never broken, not on the way either, and nothing moves without need.
+//! Property tests of the planner. No mandatory constraint is violated, even between steps, and no
+//! group moves needlessly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_cluster::{
     ids::{GroupId, VoterId},
     placement::{
-        Amount, Constraints, Plan, Room, Unfit, World, plan,
-        world::{Failback, Group, Node},
+        Amount, Constraints, Ineligibility, NodeCapacity, Plan, PlanInput,
+        input::{Failback, Group, Node},
+        plan,
     },
 };
 use proptest::prelude::*;
 
-/// Numbers out of which a group is made.
+/// The random numbers from which a group is built.
 #[derive(Clone, Debug)]
 struct Draw {
     owner: u8,
@@ -23,7 +25,7 @@ struct Draw {
     apart: Option<usize>,
     needs: (u64, u64),
     failback: bool,
-    /// Of any group, also in circles.
+    /// The preferences may name any group, and may form cycles.
     prefer_with: Option<(usize, i64)>,
     prefer_after: Option<usize>,
 }
@@ -32,11 +34,11 @@ fn draw() -> impl Strategy<Value = Draw> {
     let link = || prop::option::weighted(0.3, 0_usize..12);
     let group = (0_u8..6, 0_u8..32, 0_u8..32, prop::collection::vec(-2_i64..3, 5));
     let bound = (link(), link(), link(), (0_u64..3, 0_u64..3), prop::bool::weighted(0.3));
-    let wishes = (link(), -3_i64..4, link());
-    (group, bound, wishes).prop_map(
-        |((owner, unfit, unready, scores), (after, with, apart, needs, failback), wishes)| Draw {
-            prefer_with: wishes.0.map(|other| (other, wishes.1)),
-            prefer_after: wishes.2,
+    let preferences = (link(), -3_i64..4, link());
+    (group, bound, preferences).prop_map(
+        |((owner, unfit, unready, scores), (after, with, apart, needs, failback), preferences)| Draw {
+            prefer_with: preferences.0.map(|other| (other, preferences.1)),
+            prefer_after: preferences.2,
             owner,
             unfit: unfit & 5,
             unready: unready & 10,
@@ -54,12 +56,16 @@ fn id(number: usize) -> GroupId {
     GroupId::new(&format!("g{number:02}"))
 }
 
-/// Groups name only earlier ones, so nothing goes in a circle; whoever follows keeps apart from nobody.
-fn world(rooms: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> World {
-    let mut world = World::default();
-    for (number, (cpu, memory, standby)) in rooms.iter().enumerate() {
-        let room = Room { cpu: Some(*cpu), memory: Some(*memory).filter(|m| *m > 0) };
-        world.nodes.insert(VoterId(number as u8 + 1), Node { standby: *standby, differs: false, room, load: 0 });
+/// Builds an input. Constraints name only earlier groups, so there are no cycles. A colocated group
+/// has no anti-colocation.
+fn world(capacities: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> PlanInput {
+    let mut world = PlanInput::default();
+    for (number, (cpu, memory, standby)) in capacities.iter().enumerate() {
+        let room = NodeCapacity { cpu: Some(*cpu), memory: Some(*memory).filter(|m| *m > 0) };
+        world.nodes.insert(
+            VoterId(number as u8 + 1),
+            Node { standby: *standby, configuration_differs: false, capacity: room, load: 0 },
+        );
     }
     for (number, d) in draws.iter().enumerate() {
         let earlier =
@@ -67,16 +73,16 @@ fn world(rooms: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> World {
         let with = earlier(d.with);
         let against = world.nodes.iter().map(|(node, n)| {
             let mut why = Vec::new();
-            why.extend((d.unfit >> (node.0 - 1) & 1 == 1 && d.unready & 2 == 2).then_some(Unfit::Refuses));
-            why.extend((d.unready >> (node.0 - 1) & 1 == 1).then_some(Unfit::Unready));
-            why.extend(n.standby.then_some(Unfit::Standby));
+            why.extend((d.unfit >> (node.0 - 1) & 1 == 1 && d.unready & 2 == 2).then_some(Ineligibility::Refuses));
+            why.extend((d.unready >> (node.0 - 1) & 1 == 1).then_some(Ineligibility::Unready));
+            why.extend(n.standby.then_some(Ineligibility::Standby));
             (*node, why)
         });
         let owner = Some(VoterId(d.owner)).filter(|o| world.nodes.contains_key(o));
         let group = Group {
             owner,
             running: owner.is_some(),
-            against: against.collect(),
+            ineligible: against.collect(),
             scores: (1..).map(VoterId).zip(d.scores.iter().copied()).collect(),
             stickiness: 1,
             failback: if failback && d.failback { Failback::Now } else { Failback::Off },
@@ -96,41 +102,46 @@ fn world(rooms: &[(u64, u64, bool)], draws: &[Draw], failback: bool) -> World {
     world
 }
 
-fn count(world: &mut World) {
+fn count(world: &mut PlanInput) {
     let owners: Vec<VoterId> = world.groups.values().filter_map(|g| g.owner).collect();
     for (id, node) in &mut world.nodes {
         node.load = owners.iter().filter(|o| *o == id).count();
     }
 }
 
-fn used(world: &World, places: &BTreeMap<GroupId, Vec<VoterId>>, node: VoterId) -> Amount {
+fn used(world: &PlanInput, places: &BTreeMap<GroupId, Vec<VoterId>>, node: VoterId) -> Amount {
     let there = places.iter().filter(|(_, nodes)| nodes.contains(&node));
     there.fold(Amount::ZERO, |sum, (id, _)| sum.plus(world.groups[id].constraints.needs))
 }
 
-/// No group came to a node that cannot hold it, or where one is from which it keeps apart.
-fn assert_room_and_apart(world: &World, before: &World, places: &BTreeMap<GroupId, Vec<VoterId>>) {
+/// Asserts that no group came to a node that lacks the capacity, or that runs a group that it must
+/// be kept apart from.
+fn assert_capacity_and_anti_colocation(
+    world: &PlanInput,
+    before: &PlanInput,
+    places: &BTreeMap<GroupId, Vec<VoterId>>,
+) {
     for (id, nodes) in places {
         for node in nodes.iter().filter(|n| before.groups[id].owner != Some(**n)) {
             let needs = world.groups[id].constraints.needs;
             let others = used(world, places, *node).minus(needs);
-            assert!(world.nodes[node].room.holds(others, needs), "{id} has no room on {node}: {places:?}");
+            assert!(world.nodes[node].capacity.fits(others, needs), "{id} has no room on {node}: {places:?}");
             for (other, there) in places.iter().filter(|(other, _)| *other != id) {
                 let names = |a: &GroupId, b: &GroupId| world.groups[a].constraints.apart.contains(b);
                 let apart = names(id, other) || names(other, id);
                 assert!(!apart || !there.contains(node), "{id} came to {other} on {node}: {places:?}");
             }
-            let against = &world.groups[id].against[node];
-            assert!(against.iter().all(|w| *w == Unfit::Unready), "{id} on {node}: {against:?}");
+            let against = &world.groups[id].ineligible[node];
+            assert!(against.iter().all(|w| *w == Ineligibility::Unready), "{id} on {node}: {against:?}");
         }
     }
 }
 
-fn assert_mandatory(world: &World, plan: &Plan) {
+fn assert_mandatory(world: &PlanInput, plan: &Plan) {
     let at = |id: &GroupId| plan.places[id].node;
     let places: BTreeMap<GroupId, Vec<VoterId>> =
         plan.places.iter().map(|(id, p)| (id.clone(), p.node.into_iter().collect())).collect();
-    assert_room_and_apart(world, world, &places);
+    assert_capacity_and_anti_colocation(world, world, &places);
     for (id, group) in &world.groups {
         let bound = &group.constraints;
         if at(id).is_some() {
@@ -143,8 +154,8 @@ fn assert_mandatory(world: &World, plan: &Plan) {
     }
 }
 
-/// Groups that nothing asks to leave stay.
-fn assert_no_needless_move(world: &World, plan: &Plan) {
+/// Asserts that groups stay unless something requires them to leave.
+fn assert_no_needless_move(world: &PlanInput, plan: &Plan) {
     let bound: BTreeSet<&GroupId> = world
         .groups
         .iter()
@@ -161,8 +172,9 @@ fn assert_no_needless_move(world: &World, plan: &Plan) {
     }
 }
 
-/// Carries plans out as the leader does: only what waits for nothing, and a new plan each time.
-fn carry_out(mut world: World) {
+/// Executes plans as the leader does. It takes only the steps that wait for nothing, and then plans
+/// again.
+fn execute_plans(mut world: PlanInput) {
     let start = world.clone();
     for _ in 0..60 {
         let plan = plan(&world);
@@ -171,7 +183,7 @@ fn carry_out(mut world: World) {
             return;
         }
         let before = world.clone();
-        // What was begun is done.
+        // Complete the steps that were begun.
         for group in world.groups.values_mut() {
             group.owner = group.target.take().or(group.owner);
             group.running = group.owner.is_some();
@@ -190,12 +202,12 @@ fn carry_out(mut world: World) {
         let known: BTreeMap<GroupId, VoterId> = known.collect();
         let mut old = before.clone();
         old.groups.iter_mut().for_each(|(id, g)| g.owner = known.get(id).copied().or(g.owner));
-        assert_room_and_apart(&world, &old, &places.collect());
+        assert_capacity_and_anti_colocation(&world, &old, &places.collect());
     }
     panic!("the leader never comes to an end: {:#?}\n{start:#?}", plan(&world));
 }
 
-fn rooms() -> impl Strategy<Value = Vec<(u64, u64, bool)>> {
+fn capacities() -> impl Strategy<Value = Vec<(u64, u64, bool)>> {
     prop::collection::vec((0_u64..8, 0_u64..8, prop::bool::weighted(0.2)), 2..5)
 }
 
@@ -203,13 +215,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_mandatory_holds_and_nothing_is_left_to_do(rooms in rooms(), draws in prop::collection::vec(draw(), 1..10)) {
-        let mut world = world(&rooms, &draws, false);
+    fn mandatory_constraints_hold_and_plans_converge(capacities in capacities(), draws in prop::collection::vec(draw(), 1..10)) {
+        let mut world = world(&capacities, &draws, false);
         let planned = plan(&world);
         prop_assert_eq!(&planned, &plan(&world));
         assert_mandatory(&world, &planned);
         assert_no_needless_move(&world, &planned);
-        // What is stopped may make room for something.
+        // A stopped group may free capacity for another.
         let mut last = planned;
         for _ in 0..3 {
             let stops = last.steps.iter().any(|s| s.to.is_none());
@@ -222,8 +234,8 @@ proptest! {
     }
 
     #[test]
-    fn failback_breaks_nothing_and_comes_to_an_end(rooms in rooms(), draws in prop::collection::vec(draw(), 1..10)) {
-        let mut world = world(&rooms, &draws, true);
+    fn failback_keeps_constraints_and_converges(capacities in capacities(), draws in prop::collection::vec(draw(), 1..10)) {
+        let mut world = world(&capacities, &draws, true);
         for _ in 0..8 {
             let planned = plan(&world);
             assert_mandatory(&world, &planned);
@@ -237,17 +249,17 @@ proptest! {
     }
 
     #[test]
-    fn a_leader_that_takes_only_what_is_ready_arrives(
-        rooms in rooms(),
+    fn executing_only_ready_steps_converges(
+        capacities in capacities(),
         draws in prop::collection::vec(draw(), 1..10),
         failback: bool,
         lost in prop::option::of(1_u8..3),
     ) {
-        let mut world = world(&rooms, &draws, failback);
+        let mut world = world(&capacities, &draws, failback);
         if let Some(lost) = lost {
             world.lose(VoterId(lost));
             count(&mut world);
         }
-        carry_out(world);
+        execute_plans(world);
     }
 }

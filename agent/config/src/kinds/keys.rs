@@ -1,14 +1,14 @@
 //! What the configuration must know of a kind beside the names of its keys.
 
 use super::Kind;
-use crate::{diagnostic::Mistakes, reader::Table};
+use crate::{diagnostic::Diagnostics, reader::Table};
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
 pub(crate) const SECOND: Nanos = 1_000 * MILLISECOND;
 
 /// The times of a kind, where the configuration does not say otherwise; nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Times {
+pub(crate) struct DefaultTimeouts {
     /// For a start.
     pub start: Nanos,
     /// For a stop.
@@ -20,23 +20,23 @@ pub(crate) struct Times {
 }
 
 /// What most kinds have.
-pub(crate) const USUAL: Times =
-    Times { start: 60 * SECOND, stop: 60 * SECOND, monitor: 20 * SECOND, interval: 10 * SECOND };
+pub(crate) const DEFAULT_TIMEOUTS: DefaultTimeouts =
+    DefaultTimeouts { start: 60 * SECOND, stop: 60 * SECOND, monitor: 20 * SECOND, interval: 10 * SECOND };
 
 /// The keys of a kind.
 ///
 /// What two nodes must not have at once has no default: a kind that forgets to say it could be written to by both.
 pub(crate) trait Keys {
     /// Reads them. `None` after a mistake that leaves no resource.
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self>
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self>
     where
         Self: Sized;
 
     /// What it does to storage, if that is of a kind that only one node may have at a time: "mounts /dev/sdb".
-    fn storage(&self) -> Option<String>;
+    fn exclusive_storage(&self) -> Option<String>;
 
     /// What no other group may have beside its own, in words: groups may be on different nodes. `local`: its storage is each node's own.
-    fn exclusive(&self, local: bool) -> Option<String>;
+    fn exclusive_object(&self, local: bool) -> Option<String>;
 
     /// See [`Kind::holds`].
     fn holds(&self) -> Option<String>;
@@ -48,9 +48,9 @@ pub(crate) trait Keys {
 
     /// Whether it and `other`, which [`Self::exclusive`] calls alike, are one and the same. `meet`: there is a node that may run both. Pairs
     /// of nodes have their own names.
-    fn is_same(&self, other: &Kind, meet: bool) -> bool {
+    fn is_same_object(&self, other: &Kind, shares_node: bool) -> bool {
         let _ = other;
-        meet
+        shares_node
     }
 
     /// Whether what it runs may write to any filesystem that the group has.
@@ -74,12 +74,12 @@ pub(crate) trait Keys {
     }
 
     /// Whether it is demoted before it is stopped, which may take as long again.
-    fn is_demoted(&self) -> bool {
+    fn needs_demotion(&self) -> bool {
         false
     }
 
     /// Its times, unless the configuration sets others.
-    fn times(&self) -> Times {
-        USUAL
+    fn default_timeouts(&self) -> DefaultTimeouts {
+        DEFAULT_TIMEOUTS
     }
 }

@@ -18,8 +18,8 @@ use serde::Serialize;
 
 use self::keys::Keys;
 use super::{
-    diagnostic::{Mistakes, did_you_mean},
-    reader::{At, Table},
+    diagnostic::{Diagnostics, did_you_mean},
+    reader::{Located, Table},
 };
 
 /// Hands the list of all kinds to the macro `$with`, behind what that is given besides: for each its word, and the type of its keys.
@@ -92,7 +92,7 @@ macro_rules! declare {
     };
 }
 
-type Read = fn(&mut Table<'_, '_>, &mut Mistakes<'_>) -> Option<Kind>;
+type Read = fn(&mut Table<'_, '_>, &mut Diagnostics<'_>) -> Option<Kind>;
 
 kinds!(declare);
 
@@ -115,7 +115,7 @@ impl Kind {
 }
 
 /// Reads the keys of the kind that the table names. `None` after a mistake that leaves no resource.
-pub(super) fn read(kind: &At<String>, t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Kind> {
+pub(super) fn read(kind: &Located<String>, t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Kind> {
     let words = || KINDS.iter().map(|(word, _)| *word);
     let Some((_, read)) = KINDS.iter().find(|(word, _)| *word == kind.value) else {
         let hint = did_you_mean(&kind.value, words());
@@ -125,7 +125,7 @@ pub(super) fn read(kind: &At<String>, t: &mut Table<'_, '_>, m: &mut Mistakes<'_
             _ => format!("the kinds are: {known}"),
         };
         m.error(&kind.span, format!("unknown resource kind \"{}\"{hint}", kind.value), help);
-        t.ask_all();
+        t.allow_unknown_keys();
         return None;
     };
     read(t, m)

@@ -1,4 +1,4 @@
-//! The examples of docs/resources are good, and mean what they say.
+//! Tests of the resource kinds' keys, including the examples in docs/reference/resources.
 
 mod doc_examples;
 
@@ -38,7 +38,7 @@ fn kinds(resources: &str) -> Vec<Kind> {
     config.shared.groups.values().next().unwrap().resources.iter().map(|r| r.kind.clone()).collect()
 }
 
-/// The TOML in a page of the documentation.
+/// Returns the TOML code blocks of a reference page.
 fn examples(page: &str) -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/resources").join(page);
     let text = fs::read_to_string(&path).unwrap();
@@ -46,12 +46,12 @@ fn examples(page: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_kind_has_its_page_whose_examples_are_good() {
+fn every_kind_has_a_reference_page_with_valid_examples() {
     for (word, _) in KINDS {
         let examples = examples(&format!("{word}.md"));
         assert!(!examples.is_empty(), "{word}");
         for example in examples {
-            // Some show a whole group, and some its resource alone.
+            // Some examples show a whole group, and others only a resource.
             let own = example.strip_prefix("[[group]]\n").map(|group| group.replacen("name = ", "# ", 1));
             let resources = own.unwrap_or_else(|| format!("fence = [\"manual\"]\n{example}"));
             assert!(kinds(&resources).iter().any(|kind| kind.word() == *word), "{word}");
@@ -60,7 +60,7 @@ fn every_kind_has_its_page_whose_examples_are_good() {
 }
 
 #[test]
-fn a_process_is_what_its_keys_say_and_its_defaults_are_those_of_the_documentation() {
+fn process_keys_and_defaults_are_parsed() {
     let all = "[[group.resource]]\nname = \"p\"\nkind = \"process\"\ncommand = [\"/d\", \"-x\"]\nuser = \"u\"\ngroup = \"h\"\n\
                directory = \"/v\"\nstop_signal = \"SIGINT\"\nkill_after = \"5s\"\nready = { tcp = \"[::1]:5432\" }\nlog = \"/l\"\n\
                memory = \"1GiB\"\npids = 100\nenvironment = { A = \"b\" }\n\
@@ -99,33 +99,33 @@ fn a_process_is_what_its_keys_say_and_its_defaults_are_those_of_the_documentatio
 }
 
 #[test]
-fn a_container_is_what_its_keys_say() {
+fn lxc_keys_and_defaults_are_parsed() {
     let all = "[[group.resource]]\nname = \"c\"\nkind = \"lxc\"\ncontainer = \"web1\"\npath = \"/srv/lxc\"\nconfig = \"/c\"\n\
                options = { \"lxc.uts.name\" = \"w\" }\nmemory = \"1GiB\"\nkill_after = \"5s\"\n\
                [[group.resource]]\nname = \"d\"\nkind = \"lxc\"\ncontainer = \"web2\"\n";
     let [Kind::Lxc(first), Kind::Lxc(second)] = &kinds(all)[..] else { panic!("two") };
     let expected = Lxc {
-        place: Place { path: "/srv/lxc".into(), container: "web1".into() },
+        place: ContainerId { path: "/srv/lxc".into(), container: "web1".into() },
         config: Some("/c".into()),
         options: [("lxc.uts.name".into(), "w".into())].into(),
         memory: Some(1 << 30),
         kill_after_ns: Some(5_000_000_000),
     };
     assert_eq!(*first, expected);
-    let place = Place { path: "/var/lib/lxc".into(), container: "web2".into() };
+    let place = ContainerId { path: "/var/lib/lxc".into(), container: "web2".into() };
     let defaults = Lxc { place, config: None, options: Default::default(), memory: None, kill_after_ns: None };
     assert_eq!(*second, defaults);
 }
 
 #[test]
-fn a_url_is_taken_apart() {
+fn check_url_is_split_into_address_host_and_path() {
     let page = |url: &str| {
         let resource = format!("[[group.resource]]\nname = \"c\"\nkind = \"check\"\nhttp = \"{url}\"\nattempts = 5\n");
         match load(&resource).shared.groups.values().next().unwrap().resources[0].clone() {
             crate::Resource {
                 kind: Kind::Check(Check { probe: Probe::Http(page), .. }), monitor_timeout_ns, ..
             } => {
-                // Five attempts of a second, a second apart.
+                // The timeout covers five attempts of one second each, one second apart.
                 assert_eq!(monitor_timeout_ns, 11 * SECOND);
                 (page.address, page.host, page.path)
             }
@@ -159,7 +159,7 @@ fn only_what_must_not_run_twice_is_stopped_before_a_move() {
 }
 
 #[test]
-fn a_replica_runs_everywhere_so_it_cannot_stand_on_what_does_not() {
+fn replica_cannot_require_an_owner_only_resource() {
     let pair = |name: &str, more: &str| {
         format!(
             "[[group.resource]]\nname = \"{name}\"\nkind = \"ocf\"\nagent = \"ocf:test:Pair\"\nreplicas = true\n{more}\n"
@@ -184,7 +184,7 @@ fn a_replica_runs_everywhere_so_it_cannot_stand_on_what_does_not() {
 }
 
 #[test]
-fn a_stop_ends_what_was_activated_by_fewer_volumes() {
+fn lvm_stop_releases_any_subset_of_its_volumes() {
     let lvm = |volumes: &str| {
         let text = format!(
             "fence = [\"local\"]\n[[group.resource]]\nname = \"v\"\nkind = \"lvm\"\nvg = \"data\"\n{volumes}\n"
@@ -197,9 +197,10 @@ fn a_stop_ends_what_was_activated_by_fewer_volumes() {
     assert!(!ends(&one, &two) && !ends(&two, &all));
 }
 
-/// Machines notice by the digest that their configurations differ, and are upgraded one by one: a kind's keys keep their form in it.
+/// Members compare digests and are upgraded one at a time, so the serialized form of a kind's keys
+/// must not change.
 #[test]
-fn the_digest_is_that_of_agents_before() {
+fn digest_matches_released_versions() {
     let all = "fence = [\"manual\"]\n\
         [[group.resource]]\nname = \"1\"\nkind = \"script\"\ncommand = \"/s\"\n\
         [[group.resource]]\nname = \"2\"\nkind = \"process\"\ncommand = \"/p\"\nready = { tcp = \"[::1]:5432\" }\n\

@@ -7,82 +7,85 @@ use serde::Serialize;
 use crate::kinds::Kind;
 use baton_cluster::ids::{Nanos, VoterId};
 
-/// One resource that is neither an address nor a HAProxy.
+/// One `[[group.resource]]` section.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Resource {
-    /// Its name, as no other of its group has.
+    /// The name, which is unique within the group.
     pub name: String,
-    /// What it is.
     pub kind: Kind,
-    /// What must run before it: names of resources of the group, "haproxy", or [`crate::ADDRESSES`].
+    /// What must run before this resource: names of the group's resources, "haproxy", or
+    /// [`crate::ADDRESSES`].
     pub requires: Vec<String>,
-    /// What its failure means.
-    pub on_failure: OnFailed,
-    /// How long a start may take.
+    pub on_failure: FailurePolicy,
     pub start_timeout_ns: Nanos,
-    /// How long a stop may take.
     pub stop_timeout_ns: Nanos,
-    /// How long a look at it may take.
     pub monitor_timeout_ns: Nanos,
-    /// Between two looks at it; 0: it reports by itself.
+    /// The time between two monitor operations, or 0 if the resource reports its failures as
+    /// events.
     pub monitor_interval_ns: Nanos,
-    /// Whether it runs on every node of the group, and goes on when the group leaves.
+    /// Whether the resource runs on every node of the group, and keeps running when the group
+    /// leaves.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub everywhere: bool,
 }
 
 impl Resource {
-    /// What it holds on a machine while its group runs there ([`Kind::holds`]). Nothing ever stops one that runs everywhere.
+    /// Returns what the resource holds on a machine while its group runs there. A resource that
+    /// runs everywhere is never stopped, so it counts as holding nothing.
     pub fn holds(&self) -> Option<String> {
         self.kind.holds().filter(|_| !self.everywhere)
     }
 
-    /// Whether it runs on the standbys too.
+    /// Returns whether the resource also runs on the standbys.
     pub fn replicates(&self) -> bool {
         self.everywhere || self.kind.keys().replicates()
     }
 
-    /// Whether it has to be stopped on one node before it starts on another. A check runs nothing.
+    /// Returns whether the resource must stop on one node before it starts on another. A check runs
+    /// nothing, so it need not.
     pub(super) fn must_not_run_twice(&self) -> bool {
         !self.everywhere && !matches!(self.kind, Kind::Check(_))
     }
 }
 
-/// What a resource's failure means.
+/// The reaction to a resource failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum OnFailed {
-    /// It is restarted in place; after `migration_threshold` failures the group moves.
+pub enum FailurePolicy {
+    /// Restart the resource in place, and move the group after `migration_threshold` failures.
     #[default]
     Restart,
-    /// The group moves at once.
+    /// Move the group immediately.
     Move,
-    /// It is reported.
+    /// Only report the failure.
     Ignore,
 }
 
-/// What keeps a dead owner away from a group's storage.
+/// A method that keeps a failed owner from writing to a group's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fence {
-    /// Nothing has to: each node has storage of its own, or what runs on it replicates it.
+    /// No fencing is needed, because each node has its own storage or the application replicates
+    /// it.
     Local,
-    /// Nothing does, and the storage is shared.
+    /// The storage is shared and unprotected.
     Unsafe,
-    /// Its replication does (DRBD): without leave of the log nobody writes alone.
+    /// DRBD replication: a node writes without its peer only if the Raft log permits it.
     Drbd,
-    /// People do: the next owner waits until the node has stopped the group, or an operator says that it is off.
+    /// The next owner waits until the node has stopped the group, or until an operator confirms
+    /// that it is powered off.
     Manual,
-    /// Ceph does: it shuts out the node's clients of the group's images.
+    /// Ceph blocklists the node's clients of the group's images.
     Rbd,
-    /// The node is switched off ([`crate::FenceDevice`]).
+    /// A [`crate::FenceDevice`] powers off the node.
     Device,
     /// The node's own watchdog resets it.
     Watchdog,
 }
 
 impl Fence {
-    /// Whether the next owner waits for it before it starts anything (docs/internals/safety.md, rule 11).
+    /// Returns whether the next owner waits for the fence before it starts anything
+    /// (docs/internals/safety.md, rule 11).
     pub const fn is_awaited(self) -> bool {
         match self {
             Self::Local | Self::Unsafe => false,
@@ -90,65 +93,65 @@ impl Fence {
         }
     }
 
-    /// Whether it keeps a node from the storage without a person.
-    pub const fn needs_nobody(self) -> bool {
+    /// Returns whether the method fences a node without an operator.
+    pub const fn is_automatic(self) -> bool {
         matches!(self, Self::Drbd | Self::Rbd | Self::Device | Self::Watchdog)
     }
 }
 
-/// One HAProxy, which runs on all nodes of its group.
+/// One HAProxy instance, which runs on all nodes of its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Haproxy {
-    /// HAProxy's own configuration file, for each node of the group.
+    /// The HAProxy configuration file on each node of the group.
     pub config: BTreeMap<VoterId, PathBuf>,
-    /// HAProxy's program: it checks configurations, and runs where Baton starts it.
+    /// The HAProxy executable. It validates the configuration, and runs the instance if Baton
+    /// starts it.
     pub binary: PathBuf,
-    /// Who starts it.
-    pub managed: Managed,
-    /// Its stats socket; `None`: the one of the `global` section of its configuration.
+    pub managed: ManagedBy,
+    /// The stats socket, or `None` for the one in the `global` section of the HAProxy
+    /// configuration.
     pub socket: Option<PathBuf>,
-    /// So many servers of each backend must be up before a node may take the group over; 0: backends do not matter.
+    /// The number of servers per backend that must be up before a node may take over the group.
+    /// With 0, backends are ignored.
     pub backends_min: u32,
-    /// The section `peers` whose sessions must be in step for a planned move; `None`: all that there are.
+    /// The `peers` section that must be in sync for a planned move, or `None` for all of them.
     pub peers: Option<String>,
-    /// What its death on the owner means.
-    pub on_failure: OnFailure,
-    /// How often it is started again within [`Self::restart_window`].
+    pub on_failure: HaproxyFailurePolicy,
+    /// The number of restarts allowed within [`Self::restart_window`].
     pub restarts: u32,
-    /// After how long a restart is forgotten.
+    /// The time after which a restart no longer counts, in nanoseconds.
     pub restart_window: Nanos,
-    /// What happens to it on the old owner after a planned move.
     pub drain: DrainMode,
 }
 
-/// Who starts a HAProxy.
+/// Who starts an HAProxy instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Managed {
-    /// Baton does, as master and workers.
+pub enum ManagedBy {
+    /// Baton starts it in master-worker mode.
     Process,
-    /// systemd does, by this unit.
+    /// systemd starts it as this unit.
     Systemd(String),
 }
 
-/// What a HAProxy's death on the owner means.
+/// The reaction when HAProxy exits on the owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum OnFailure {
-    /// The group moves at once; HAProxy is started again for the time when it comes back.
+pub enum HaproxyFailurePolicy {
+    /// Move the group immediately, and restart HAProxy so that the group can return.
     #[default]
     Move,
-    /// It is started again in place; the group moves when it has died too often.
+    /// Restart HAProxy in place, and move the group once it has exited too often.
     Restart,
 }
 
-/// What happens to a HAProxy on the old owner after a planned move.
+/// What happens to HAProxy on the old owner after a planned move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DrainMode {
-    /// It is told to stop softly, while a fresh worker takes the listeners over.
+    /// The worker is stopped softly, while a new worker takes over the listeners.
     #[default]
     Soft,
-    /// It is left alone: its clients stay until they go.
+    /// HAProxy is left alone, and its clients stay until they disconnect.
     Leave,
 }

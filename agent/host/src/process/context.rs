@@ -1,4 +1,4 @@
-//! The surroundings of a process: its age, its network namespace and its systemd service.
+//! The context of a process: its age, its network namespace and its systemd service.
 
 use std::{fs, time::Duration};
 
@@ -10,7 +10,7 @@ const TICK: Duration = Duration::from_millis(10);
 
 impl Process {
     /// All processes in the network namespace of the calling thread.
-    pub fn in_own_network() -> impl Iterator<Item = Self> {
+    pub fn in_current_netns() -> impl Iterator<Item = Self> {
         let own = fs::read_link("/proc/thread-self/ns/net").ok();
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -22,13 +22,13 @@ impl Process {
         Duration::from_nanos(clock::now()).saturating_sub(TICK.mul_f64(self.started() as f64))
     }
 
-    /// The systemd service whose control group contains the process.
+    /// Returns the systemd service whose cgroup contains the process.
     pub fn service(&self) -> Option<String> {
         service_of(&self.pid().to_string())
     }
 }
 
-/// The systemd service whose control group contains this process.
+/// Returns the systemd service whose cgroup contains the current process.
 pub fn own_service() -> Option<String> {
     service_of("self")
 }

@@ -1,4 +1,4 @@
-//! Starts a program with all that a service may need: an environment of its own, a user, a session, a control group.
+//! Launches a service with its own environment, user, session and cgroups.
 
 use std::{
     fs::{self, File},
@@ -8,54 +8,53 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::{Account, CgroupEntry, Process, setup};
+use super::{Account, CgroupEntry, Process, fork};
 
-/// Where programs are looked for by what Baton starts, unless the configuration says otherwise.
+/// The `PATH` of launched commands, unless the configuration overrides it.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What is started, and how. It inherits nothing of the agent's environment.
+/// A command to launch. The command does not inherit the agent's environment.
 #[derive(Debug)]
 pub struct Launch<'a> {
-    /// The program, and its arguments.
-    pub words: &'a [String],
-    /// Its environment, beside `PATH`; a later one of the same name wins.
+    /// The executable and its arguments.
+    pub argv: &'a [String],
+    /// Variables in addition to `PATH`. A later entry overrides an earlier one of the same name.
     pub environment: &'a [(String, String)],
-    /// Where it starts.
+    /// The working directory.
     pub directory: &'a Path,
-    /// As whom; as the agent if none.
+    /// The user to run as, or `None` for the agent's user.
     pub account: Option<&'a Account>,
-    /// In a session of its own; otherwise in a process group of its own.
+    /// Whether to create a new session. Otherwise, the command gets a new process group.
     pub session: bool,
-    /// The control groups that it is in before it does anything.
+    /// The cgroups that the process joins before it executes the command.
     pub cgroups: &'a [CgroupEntry],
-    /// Where both its outputs go.
+    /// The file that receives standard output and standard error.
     pub output: File,
 }
 
-/// Starts it. Blocks until the program was found and runs.
+/// Launches a command and blocks until it has been executed.
 ///
 /// # Errors
-/// The kernel's; `InvalidInput` without a program.
+/// Returns `InvalidInput` if `argv` is empty, or the operating system's error.
 pub fn launch(launch: Launch<'_>) -> io::Result<Process> {
     if launch.session || launch.account.is_some() || !launch.cgroups.is_empty() {
-        return ours(setup::start(&launch)?);
+        return register_child(fork::start(&launch)?);
     }
-    let (program, arguments) = launch.words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let (program, arguments) = launch.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
     command.args(arguments).env_clear().env("PATH", PATH).current_dir(launch.directory).stdin(Stdio::null());
     command.envs(launch.environment.iter().map(|(name, value)| (name, value)));
     command.stdout(launch.output.try_clone()?).stderr(launch.output).process_group(0);
-    // Dropping the handle leaves the process alone; it stays ours to wait for, so its number cannot be used again before.
-    ours(command.spawn()?.id())
+    // Dropping the handle neither kills nor reaps the child, so its PID cannot be reused before we
+    // wait for it.
+    register_child(command.spawn()?.id())
 }
 
-/// A child that was started just now, without the agent's exemption from being killed for memory.
-///
-/// # Errors
-/// The kernel's.
-pub(super) fn ours(pid: u32) -> io::Result<Process> {
+/// Opens a newly spawned child and removes the OOM killer exemption that it inherited from the
+/// agent.
+pub(super) fn register_child(pid: u32) -> io::Result<Process> {
     let process = Process::child(pid)?;
-    // Best effort: one that has ended needs none of it.
+    // This fails harmlessly if the child has already exited.
     drop(fs::write(format!("/proc/{pid}/oom_score_adj"), "0"));
     Ok(process)
 }
@@ -70,13 +69,13 @@ mod tests {
     use rustix::fs::{MemfdFlags, memfd_create};
 
     use super::*;
-    use crate::process::{Ended, session};
+    use crate::process::{ExitReason, session};
 
-    fn said(words: &[&str], account: Option<&Account>, session: bool) -> (String, Option<Ended>) {
+    fn launch_and_capture(argv: &[&str], account: Option<&Account>, session: bool) -> (String, Option<ExitReason>) {
         let mut output = File::from(memfd_create("output", MemfdFlags::CLOEXEC).unwrap());
-        let words: Vec<String> = words.iter().map(|w| (*w).to_owned()).collect();
+        let argv: Vec<String> = argv.iter().map(|w| (*w).to_owned()).collect();
         let process = launch(Launch {
-            words: &words,
+            argv: &argv,
             environment: &[("A".into(), "b c".into())],
             directory: Path::new("/"),
             account,
@@ -89,16 +88,16 @@ mod tests {
         let mut text = String::new();
         output.rewind().unwrap();
         output.read_to_string(&mut text).unwrap();
-        (text, process.outcome())
+        (text, process.exit_status())
     }
 
     #[test]
-    fn what_cannot_be_started_is_told_whichever_way_it_is_started() {
-        let start = |words: &[&str], session| {
-            let words: Vec<String> = words.iter().map(|w| (*w).to_owned()).collect();
+    fn launch_errors_are_the_same_with_and_without_a_session() {
+        let start = |argv: &[&str], session| {
+            let argv: Vec<String> = argv.iter().map(|w| (*w).to_owned()).collect();
             let output = File::options().write(true).open("/dev/null").unwrap();
-            let how = Launch {
-                words: &words,
+            let options = Launch {
+                argv: &argv,
                 environment: &[],
                 directory: Path::new("/"),
                 account: None,
@@ -106,32 +105,32 @@ mod tests {
                 cgroups: &[],
                 output,
             };
-            launch(how).unwrap_err().kind()
+            launch(options).unwrap_err().kind()
         };
         for session in [false, true] {
-            for (words, kind) in [
+            for (argv, kind) in [
                 (&[][..], io::ErrorKind::InvalidInput),
                 (&["/nowhere"], io::ErrorKind::NotFound),
                 (&["no-such-program"], io::ErrorKind::NotFound),
                 (&["/etc/passwd"], io::ErrorKind::PermissionDenied),
                 (&["echo", "a\0b"], io::ErrorKind::InvalidInput),
             ] {
-                assert_eq!(start(words, session), kind, "{words:?}, {session}");
+                assert_eq!(start(argv, session), kind, "{argv:?}, {session}");
             }
         }
     }
 
     #[test]
-    fn the_environment_is_what_was_given_and_nothing_of_the_agents() {
-        let (text, ended) = said(&["/usr/bin/env"], None, false);
-        assert_eq!((text, ended), (format!("A=b c\nPATH={PATH}\n"), Some(Ended::Code(0))));
+    fn environment_is_not_inherited() {
+        let (text, ended) = launch_and_capture(&["/usr/bin/env"], None, false);
+        assert_eq!((text, ended), (format!("A=b c\nPATH={PATH}\n"), Some(ExitReason::Code(0))));
     }
 
     #[test]
-    fn a_user_has_its_groups_and_a_session_of_its_own() {
+    fn process_runs_as_the_user_in_a_new_session() {
         let account = Account::find("daemon", Some("nogroup")).unwrap();
         let script = "id -u; id -g; ps -o sid= -p $$ | tr -d ' '; echo $$";
-        let (text, _) = said(&["/bin/sh", "-c", script], Some(&account), true);
+        let (text, _) = launch_and_capture(&["/bin/sh", "-c", script], Some(&account), true);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[..2], [account.uid.to_string(), account.gid.to_string()]);
         assert_eq!(lines[2], lines[3], "it leads its session");
@@ -139,9 +138,9 @@ mod tests {
 
     #[test]
     fn the_members_of_a_session_are_found() {
-        let words = ["/bin/sh", "-c", "sleep 60 & wait"].map(str::to_owned);
+        let argv = ["/bin/sh", "-c", "sleep 60 & wait"].map(str::to_owned);
         let process = launch(Launch {
-            words: &words,
+            argv: &argv,
             environment: &[],
             directory: Path::new("/"),
             account: None,
@@ -161,6 +160,6 @@ mod tests {
             assert!(std::time::Instant::now() < deadline);
             std::thread::sleep(Duration::from_millis(5));
         }
-        assert_eq!([process.outcome(), process.outcome()], [Some(Ended::Signal(9)); 2]);
+        assert_eq!([process.exit_status(), process.exit_status()], [Some(ExitReason::Signal(9)); 2]);
     }
 }

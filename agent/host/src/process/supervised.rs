@@ -1,11 +1,12 @@
-//! Programs that end with whoever started them, and all that they have started: a fence agent that went on after its Baton was killed could
-//! cut the power of a machine that serves by then.
+//! Runs commands that are killed, with all their descendants, when the agent exits. A fence agent
+//! that outlived Baton could power off a machine that has started serving in the meantime.
 //!
 //! ```text
-//! Baton ──input, and the open end of a pipe──► `baton supervise` ──► the program ──► its children
+//! Baton ──input over a pipe that stays open──► `baton supervise` ──► command ──► its children
 //! ```
-//! A parent-death signal (PR_SET_PDEATHSIG) would reach the program alone, and most agents do their work in a child. A pipe is closed by any
-//! end of Baton, also when it executes another program in place.
+//!
+//! PR_SET_PDEATHSIG would reach only the command, and most fence agents do their work in a child.
+//! The pipe is closed however Baton terminates, including by `execve`.
 
 use std::{
     ffi::OsString,
@@ -21,56 +22,56 @@ use rustix::{
     process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, set_child_subreaper, waitid},
 };
 
-use super::{Ended, Process, launch::ours, wait};
+use super::{ExitReason, Process, launch::register_child, wait};
 
-/// The command of the running program that is [`supervise`].
+/// The subcommand of the current executable that calls [`supervise`].
 static COMMAND: OnceLock<&'static str> = OnceLock::new();
 
-/// Has the programs supervised that somebody waits for. Without this, as in tests of a library, they are only killed when they are late or
-/// called off.
-pub fn supervise_by(command: &'static str) {
-    // It is the same each time.
+/// Enables supervision for [`super::run_with_input`]. Without it, as in library tests, commands are
+/// killed only on timeout or cancellation.
+pub fn set_supervisor_command(command: &'static str) {
+    // Every call passes the same value.
     COMMAND.set(command).ok();
 }
 
-/// What is run instead of a program with input: this very program, whatever is at its path by now, with these arguments before those of the
-/// other.
+/// Returns the executable and subcommand of the supervisor. The executable is the running one, even
+/// if its file has been replaced.
 pub(super) fn supervisor() -> Option<(&'static str, &'static str)> {
     COMMAND.get().map(|command| ("/proc/self/exe", *command))
 }
 
-/// Runs a program with the first `length` bytes of standard input, until it ends, or the rest of the input does: then it is killed. In both
-/// cases nothing is left of what it has started.
+/// Runs a command with the first `length` bytes of standard input. The command is killed if
+/// standard input is closed before it exits. In either case, all of its descendants are killed.
 ///
 /// # Errors
-/// The kernel's; `Interrupted` when the input has ended first.
-pub fn supervise(length: u64, program: &OsString, arguments: &[OsString]) -> io::Result<Ended> {
+/// Returns `Interrupted` if standard input was closed first.
+pub fn supervise(length: u64, program: &OsString, arguments: &[OsString]) -> io::Result<ExitReason> {
     let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
-    let held = stdin();
-    // Whatever follows is not for the program: there is nothing but the end.
-    let mut given = File::from(held.as_fd().try_clone_to_owned()?).take(length);
-    if io::copy(&mut given, &mut input)? < length {
+    let parent_pipe = stdin();
+    // Nothing follows the command's input except the end of file.
+    let mut payload = File::from(parent_pipe.as_fd().try_clone_to_owned()?).take(length);
+    if io::copy(&mut payload, &mut input)? < length {
         return Err(io::ErrorKind::Interrupted.into());
     }
     input.rewind()?;
-    // What loses its parent becomes a child of this process, also out of a session of its own.
+    // Orphaned descendants are reparented to this process, even if they are in another session.
     set_child_subreaper(Some(getpid()))?;
-    let child = ours(Command::new(program).args(arguments).stdin(input).spawn()?.id())?;
-    let mut is_over = false;
-    while !child.ended() && !is_over {
-        is_over = wait(&[child.as_fd(), held.as_fd()], None)?[1];
+    let child = register_child(Command::new(program).args(arguments).stdin(input).spawn()?.id())?;
+    let mut pipe_closed = false;
+    while !child.has_exited() && !pipe_closed {
+        pipe_closed = wait(&[child.as_fd(), parent_pipe.as_fd()], None)?[1];
     }
-    let ended = child.outcome();
-    end_all()?;
-    ended.ok_or_else(|| io::ErrorKind::Interrupted.into())
+    let status = child.exit_status();
+    kill_descendants()?;
+    status.ok_or_else(|| io::ErrorKind::Interrupted.into())
 }
 
-/// Kills all that descends from this process, and waits until it has ended.
-fn end_all() -> io::Result<()> {
+/// Kills and reaps all descendants of this process.
+fn kill_descendants() -> io::Result<()> {
     let me = Process::open(std::process::id())?;
     loop {
         for child in me.children()?.into_iter().filter_map(|child| Pid::from_raw(i32::try_from(child).ok()?)) {
-            // It may have ended just now; its number is its own until it is waited for below.
+            // The child may have just exited, but its PID stays valid until it is reaped below.
             kill_process(child, Signal::KILL).unwrap_or_default();
         }
         match waitid(WaitId::All, WaitIdOptions::EXITED) {

@@ -1,33 +1,32 @@
-//! Addresses, routes and rules, as `ip` takes them.
+//! Parsers for addresses, routes and rules, which use the syntax of `ip`.
 
 use std::{fmt, net::IpAddr};
 
 use super::{
     super::{
         draft::Section,
-        ledger::{Fate, Ledger, Place},
         names,
+        report::{Outcome, Report, SourceLine},
     },
-    blocks::Node,
+    blocks::Statement,
     keywords,
 };
 
-/// IFNAMSIZ - 1, which holds for labels too.
+/// IFNAMSIZ - 1, which also limits address labels.
 const LABEL_MAX: usize = 15;
 
-/// An address, or what a template or a published file has in its place.
+/// An address, or the placeholder that a template or an anonymized file has instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ip {
     Known(IpAddr),
-    Blank(String),
+    Placeholder(String),
 }
 
 impl Ip {
-    /// The address, if it is known.
     pub const fn known(&self) -> Option<IpAddr> {
         match self {
             Self::Known(ip) => Some(*ip),
-            Self::Blank(_) => None,
+            Self::Placeholder(_) => None,
         }
     }
 }
@@ -36,96 +35,101 @@ impl fmt::Display for Ip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Known(ip) => ip.fmt(f),
-            Self::Blank(text) => f.write_str(text),
+            Self::Placeholder(text) => f.write_str(text),
         }
     }
 }
 
-/// An address with its device.
+/// A virtual address and its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
-    pub place: Place,
+    pub origin: SourceLine,
     pub ip: Ip,
     pub prefix: u8,
-    pub device: Option<String>,
+    pub interface: Option<String>,
     pub label: Option<String>,
     pub scope: Option<&'static str>,
-    /// Whether it has a MAC address that goes with it.
+    /// Whether the address has `use_vmac`.
     pub vmac: bool,
 }
 
-/// A route or a rule; its device apart, as it may differ between machines.
+/// A route or a rule. The interface is kept separately because its name can differ between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Path {
-    pub place: Place,
+pub(super) struct RouteOrRule {
+    pub origin: SourceLine,
     pub section: Section,
-    pub device: Option<String>,
+    pub interface: Option<String>,
 }
 
 impl Address {
-    const fn new(place: Place, ip: Ip, prefix: u8) -> Self {
-        Self { place, ip, prefix, device: None, label: None, scope: None, vmac: false }
+    const fn new(origin: SourceLine, ip: Ip, prefix: u8) -> Self {
+        Self { origin, ip, prefix, interface: None, label: None, scope: None, vmac: false }
     }
 }
 
-/// `192.0.2.1` or `192.0.2.1/24`.
-pub(super) fn prefixed(text: &str) -> Option<(IpAddr, Option<u8>)> {
+/// Parses `192.0.2.1` or `192.0.2.1/24`.
+pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {
     let (ip, prefix) = text.split_once('/').map_or((text, None), |(ip, prefix)| (ip, Some(prefix)));
     let ip: IpAddr = ip.parse().ok()?;
-    let prefix = prefix.map(|prefix| prefix.parse().ok().filter(|p| *p <= longest(ip)));
+    let prefix = prefix.map(|prefix| prefix.parse().ok().filter(|p| *p <= max_prefix(ip)));
     match prefix {
         Some(None) => None,
         prefix => Some((ip, prefix.flatten())),
     }
 }
 
-fn longest(ip: IpAddr) -> u8 {
+fn max_prefix(ip: IpAddr) -> u8 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-/// The addresses of a `virtual_ipaddress` block; those that are none are noted.
-pub(super) fn addresses(block: &Node, ledger: &mut Ledger) -> Vec<Address> {
+/// Parses a `virtual_ipaddress` block and reports the invalid entries.
+pub(super) fn parse_addresses(block: &Statement, ledger: &mut Report) -> Vec<Address> {
     let mut found: Vec<Address> = Vec::new();
-    for node in block.inner() {
-        let mut words = node.words.iter().map(|word| word.text.as_str());
+    for statement in block.children() {
+        let mut words = statement.words.iter().map(|word| word.text.as_str());
         let mut last: Option<Address> = None;
         while let Some(word) = words.next() {
             let mut value = || words.next().unwrap_or_default().to_owned();
             match (word, &mut last) {
                 ("dev", Some(a)) => {
-                    a.device = device(&value(), node, ledger).filter(|name| is_heard(name, node, ledger))
+                    a.interface = interface(&value(), statement, ledger)
+                        .filter(|name| is_client_reachable(name, statement, ledger))
                 }
                 ("use_vmac", Some(a)) => a.vmac = true,
                 ("label", Some(a)) => {
                     let v4 = a.ip.known().is_none_or(|ip| ip.is_ipv4());
-                    a.label = label(value(), node, ledger).filter(|_| v4);
+                    a.label = label(value(), statement, ledger).filter(|_| v4);
                 }
-                ("scope", Some(a)) => a.scope = scope(&value(), node, ledger),
+                ("scope", Some(a)) => a.scope = scope(&value(), statement, ledger),
                 ("brd" | "broadcast" | "peer" | "preferred_lft" | "valid_lft" | "track_group" | "metric", Some(_)) => {
                     value();
                     if word == "peer" {
-                        ledger.note(node.place, Fate::Left, "`peer` is not supported, so the address has no peer");
+                        ledger.note(
+                            statement.origin,
+                            Outcome::LeftOut,
+                            "`peer` is not supported, so the address has no peer",
+                        );
                     }
                 }
-                // What the kernel does by itself, or Baton for all addresses.
+                // The kernel or Baton handles these options for all addresses.
                 (
                     "no_track" | "home" | "-nodad" | "nodad" | "noprefixroute" | "mngtmpaddr" | "autojoin"
                     | "deprecated",
                     Some(_),
                 ) => {}
-                (word, _) => match address(word, node, ledger) {
+                (word, _) => match address(word, statement, ledger) {
                     Some(address) => found.extend(last.replace(address)),
-                    None if last.is_none() && is_blank(node) => {
+                    None if last.is_none() && has_placeholder(statement) => {
                         ledger.note(
-                            node.place,
-                            Fate::Changed,
+                            statement.origin,
+                            Outcome::Changed,
                             format!("\"{word}\" is a placeholder; replace \"TODO\" with the address"),
                         );
-                        last = Some(Address::new(node.place, Ip::Blank(word.to_owned()), 0));
+                        last = Some(Address::new(statement.origin, Ip::Placeholder(word.to_owned()), 0));
                     }
                     None => ledger.note(
-                        node.place,
-                        Fate::Left,
+                        statement.origin,
+                        Outcome::LeftOut,
                         format!("\"{word}\" is not a valid VIP address; add the VIP manually"),
                     ),
                 },
@@ -136,40 +140,42 @@ pub(super) fn addresses(block: &Node, ledger: &mut Ledger) -> Vec<Address> {
     found
 }
 
-/// Whether a line has something in place of its address, and does not belong elsewhere because a brace is missing.
-fn is_blank(node: &Node) -> bool {
+/// Returns whether a line has a placeholder instead of an address, as opposed to being a statement
+/// that follows a missing brace.
+fn has_placeholder(node: &Statement) -> bool {
     let statement = |word: &str| keywords::is_known(word) || word.starts_with("track_") || word.starts_with("notify");
     node.body.is_none()
-        && prefixed(node.word(0)).is_none()
-        && prefixed(node.word(1)).is_none()
+        && parse_cidr(node.word(0)).is_none()
+        && parse_cidr(node.word(1)).is_none()
         && !statement(node.word(0))
 }
 
-/// An address on the loopback device is for balancers that take its packets there; clients ask on the other devices.
-fn is_heard(device: &str, node: &Node, ledger: &mut Ledger) -> bool {
-    if device == "lo" {
+/// Returns whether clients can reach an address on this interface. An address on `lo` is meant for
+/// packets that a load balancer forwards; clients send their ARP requests on other interfaces.
+fn is_client_reachable(interface: &str, statement: &Statement, ledger: &mut Report) -> bool {
+    if interface == "lo" {
         let text = "the VIP is assigned to the client-facing interface, because clients cannot reach it on `lo`";
-        ledger.note(node.place, Fate::Changed, text);
+        ledger.note(statement.origin, Outcome::Changed, text);
     }
-    device != "lo"
+    interface != "lo"
 }
 
-/// The name of a device; `None`, with a note, for what cannot be one.
-pub(super) fn device(name: &str, node: &Node, ledger: &mut Ledger) -> Option<String> {
-    let good = names::is_device(name);
-    if !good {
+/// Validates an interface name. Reports an invalid name and returns `None`.
+pub(super) fn interface(name: &str, statement: &Statement, ledger: &mut Report) -> Option<String> {
+    let valid = names::is_interface(name);
+    if !valid {
         ledger.note(
-            node.place,
-            Fate::Changed,
+            statement.origin,
+            Outcome::Changed,
             format!("invalid interface name \"{name}\"; set it with `--node NAME=ADDRESS,interface=INTERFACE`"),
         );
     }
-    good.then(|| name.to_owned())
+    valid.then(|| name.to_owned())
 }
 
-fn address(word: &str, node: &Node, ledger: &mut Ledger) -> Option<Address> {
-    let (ip, prefix) = prefixed(word)?;
-    let mut prefix = prefix.unwrap_or(longest(ip)).max(1);
+fn address(word: &str, statement: &Statement, ledger: &mut Report) -> Option<Address> {
+    let (ip, prefix) = parse_cidr(word)?;
+    let mut prefix = prefix.unwrap_or(max_prefix(ip)).max(1);
     let unusable = ip.is_unspecified() || ip.is_multicast() || ip.is_loopback();
     let reserved = matches!(ip, IpAddr::V4(v4) if v4.octets()[0] == 0 || v4.octets()[0] >= 240);
     if unusable || reserved {
@@ -180,52 +186,60 @@ fn address(word: &str, node: &Node, ledger: &mut Ledger) -> Option<Address> {
         && [0, u32::MAX >> prefix].contains(&(u32::from(v4) & (u32::MAX >> prefix)))
     {
         let text = format!("{ip} is not a host address in its /{prefix} subnet, so /32 is used");
-        ledger.note(node.place, Fate::Changed, text);
+        ledger.note(statement.origin, Outcome::Changed, text);
         prefix = 32;
     }
-    Some(Address::new(node.place, Ip::Known(ip), prefix))
+    Some(Address::new(statement.origin, Ip::Known(ip), prefix))
 }
 
-fn label(text: String, node: &Node, ledger: &mut Ledger) -> Option<String> {
+fn label(text: String, statement: &Statement, ledger: &mut Report) -> Option<String> {
     let fits = text.len() <= LABEL_MAX && !text.is_empty();
     if !fits {
         ledger.note(
-            node.place,
-            Fate::Changed,
+            statement.origin,
+            Outcome::Changed,
             format!("the label \"{text}\" is longer than {LABEL_MAX} characters and was removed"),
         );
     }
     fits.then_some(text)
 }
 
-fn scope(text: &str, node: &Node, ledger: &mut Ledger) -> Option<&'static str> {
+fn scope(text: &str, statement: &Statement, ledger: &mut Report) -> Option<&'static str> {
     match text {
         "global" | "universe" | "0" => None,
         "link" | "253" => Some("link"),
         "host" | "254" => Some("host"),
         other => {
-            ledger.note(node.place, Fate::Changed, format!("scope {other} is not supported, so global scope is used"));
+            ledger.note(
+                statement.origin,
+                Outcome::Changed,
+                format!("scope {other} is not supported, so global scope is used"),
+            );
             None
         }
     }
 }
 
-/// The routes of a `virtual_routes` block.
-pub(super) fn routes(block: &Node, sources: &[IpAddr], ledger: &mut Ledger) -> Vec<Path> {
-    let route = |node: &Node| match route(node, sources) {
+/// Parses a `virtual_routes` block.
+pub(super) fn routes(block: &Statement, sources: &[IpAddr], ledger: &mut Report) -> Vec<RouteOrRule> {
+    let route = |statement: &Statement| match route(statement, sources) {
         Ok(path) => Some(path),
-        Err(why) => {
-            ledger.note(node.place, Fate::Left, format!("{why}; add the route manually or with a `script` resource"));
+        Err(reason) => {
+            ledger.note(
+                statement.origin,
+                Outcome::LeftOut,
+                format!("{reason}; add the route manually or with a `script` resource"),
+            );
             None
         }
     };
-    block.inner().iter().filter_map(route).collect()
+    block.children().iter().filter_map(route).collect()
 }
 
-fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
-    let (mut to, mut kind, mut device, mut via, mut source) = (None, None, None, None, None);
+fn route(statement: &Statement, sources: &[IpAddr]) -> Result<RouteOrRule, String> {
+    let (mut to, mut kind, mut interface, mut via, mut source) = (None, None, None, None, None);
     let mut rest = Section::default();
-    let mut words = node.words.iter().map(|word| word.text.as_str()).peekable();
+    let mut words = statement.words.iter().map(|word| word.text.as_str()).peekable();
     while let Some(word) = words.next() {
         let mut value = || words.next().unwrap_or_default().to_owned();
         match word {
@@ -239,7 +253,7 @@ fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
                 }
                 via = Some(next.parse::<IpAddr>().map_err(|_| format!("invalid next hop \"{next}\""))?);
             }
-            "dev" | "oif" => device = Some(value()).filter(|name| names::is_device(name)),
+            "dev" | "oif" => interface = Some(value()).filter(|name| names::is_interface(name)),
             "src" => source = Some(value()),
             "metric" | "priority" | "preference" => {
                 let metric = value().parse::<u32>().unwrap_or(0);
@@ -266,7 +280,7 @@ fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
     match kind {
         Some(kind) => {
             section = section.with("kind", kind);
-            device = None;
+            interface = None;
         }
         None => section.keys.extend(via.map(|via| ("via", via.to_string().into()))),
     }
@@ -277,18 +291,18 @@ fn route(node: &Node, sources: &[IpAddr]) -> Result<Path, String> {
         section = section.with("source", source.to_string());
     }
     section.keys.extend(rest.keys);
-    Ok(Path { place: node.place, section, device })
+    Ok(RouteOrRule { origin: statement.origin, section, interface })
 }
 
-/// A network by its first address, as the kernel wants it.
-fn network(text: &str, beside: Option<IpAddr>) -> Result<String, String> {
+/// Normalizes a network by clearing its host bits, as the kernel requires.
+fn network(text: &str, gateway: Option<IpAddr>) -> Result<String, String> {
     if ["default", "0.0.0.0/0", "0/0"].contains(&text) {
         return Ok("default".to_owned());
     }
     if text == "::/0" {
-        return Ok(if beside.is_some_and(|ip| ip.is_ipv6()) { "default" } else { text }.to_owned());
+        return Ok(if gateway.is_some_and(|ip| ip.is_ipv6()) { "default" } else { text }.to_owned());
     }
-    let (ip, prefix) = prefixed(text).ok_or_else(|| format!("invalid network \"{text}\""))?;
+    let (ip, prefix) = parse_cidr(text).ok_or_else(|| format!("invalid network \"{text}\""))?;
     let Some(prefix) = prefix else { return Ok(ip.to_string()) };
     let first = match ip {
         IpAddr::V4(v4) => {
@@ -301,7 +315,8 @@ fn network(text: &str, beside: Option<IpAddr>) -> Result<String, String> {
     Ok(format!("{first}/{prefix}"))
 }
 
-/// The system's own names of tables; others are known to `/etc/iproute2/rt_tables` of that machine alone.
+/// Adds the `table` key. Only the built-in table names are known; other names are defined in
+/// `/etc/iproute2/rt_tables` on the original machine.
 fn table(section: Section, text: &str) -> Result<Section, String> {
     match text {
         "main" => Ok(section),
@@ -314,21 +329,25 @@ fn table(section: Section, text: &str) -> Result<Section, String> {
     }
 }
 
-/// The rules of a `virtual_rules` block.
-pub(super) fn rules(block: &Node, ledger: &mut Ledger) -> Vec<Path> {
-    let rule = |node: &Node| match rule(node) {
-        Ok(section) => Some(Path { place: node.place, section, device: None }),
-        Err(why) => {
-            ledger.note(node.place, Fate::Left, format!("{why}; add the rule manually or with a `script` resource"));
+/// Parses a `virtual_rules` block.
+pub(super) fn rules(block: &Statement, ledger: &mut Report) -> Vec<RouteOrRule> {
+    let rule = |statement: &Statement| match rule(statement) {
+        Ok(section) => Some(RouteOrRule { origin: statement.origin, section, interface: None }),
+        Err(reason) => {
+            ledger.note(
+                statement.origin,
+                Outcome::LeftOut,
+                format!("{reason}; add the rule manually or with a `script` resource"),
+            );
             None
         }
     };
-    block.inner().iter().filter_map(rule).collect()
+    block.children().iter().filter_map(rule).collect()
 }
 
-fn rule(node: &Node) -> Result<Section, String> {
+fn rule(statement: &Statement) -> Result<Section, String> {
     let mut section = Section::default();
-    let mut words = node.words.iter().map(|word| word.text.as_str());
+    let mut words = statement.words.iter().map(|word| word.text.as_str());
     while let Some(word) = words.next() {
         let mut value = || words.next().unwrap_or_default().to_owned();
         section = match word {

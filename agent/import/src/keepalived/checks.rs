@@ -1,20 +1,19 @@
-//! What keepalived tracks: scripts, processes, files and devices.
+//! Translates keepalived's trackers (scripts, processes, files and interfaces) into checks.
 
 use super::{
     super::{
         draft::Section,
-        ledger::{Fate, Ledger, Place},
         names,
+        report::{Outcome, Report, SourceLine},
     },
-    blocks::Node,
-    command, keywords,
+    blocks::Statement,
+    command, keywords, report_converted,
     settings::Settings,
-    taken,
 };
 
-/// What is asked; a name belongs to one of these.
+/// The kind of a tracker. Each kind has its own namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Asked {
+pub(super) enum TrackerKind {
     Script,
     Process,
     File,
@@ -23,66 +22,73 @@ pub(super) enum Asked {
 
 /// A `vrrp_script`, `vrrp_track_process` or `vrrp_track_file`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Probe {
-    pub place: Place,
-    pub end: Place,
-    /// The command line, the process, the file.
-    pub what: String,
+pub(super) struct Tracker {
+    pub origin: SourceLine,
+    pub end: SourceLine,
+    /// The command line, process name or file path.
+    pub target: String,
     pub user: Option<String>,
     pub weight: i64,
     pub reverse: bool,
-    /// Milliseconds.
+    /// In milliseconds.
     pub interval: u64,
     pub timeout: Option<u64>,
     pub rise: u64,
     pub fall: u64,
 }
 
-/// What an instance tracks.
+/// An entry in a `track_*` block of an instance or sync group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tracked {
-    pub place: Place,
-    pub asked: Asked,
+    pub origin: SourceLine,
+    pub kind: TrackerKind,
     pub name: String,
-    /// Where it says another one than the script.
+    /// Overrides the weight of the tracker.
     pub weight: Option<i64>,
     pub reverse: bool,
 }
 
-/// keepalived's seconds, with decimals.
+/// Converts seconds, which may have a fraction, to milliseconds.
 pub(super) fn milliseconds(text: &str) -> Option<u64> {
     let seconds: f64 = text.parse().ok().filter(|s| (0.0..1e9).contains(s))?;
-    // Whole milliseconds: nothing is lost.
+    // The range check above ensures that the cast does not truncate.
     Some((seconds * 1_000.0).round() as u64)
 }
 
-/// A duration of Baton's, as far as checks take them.
+/// Formats a duration, clamped to the range that checks accept.
 pub(super) fn duration(ms: u64) -> String {
     let ms = ms.clamp(10, 3_600_000);
     if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
 }
 
-/// Reads a block that defines what is asked.
-pub(super) fn probe(node: &Node, ledger: &mut Ledger) -> (Asked, Probe) {
-    let asked = match node.keyword() {
-        "vrrp_script" => Asked::Script,
-        "vrrp_track_process" => Asked::Process,
-        _ => Asked::File,
+/// Parses the block that defines a tracker.
+pub(super) fn probe(statement: &Statement, ledger: &mut Report) -> (TrackerKind, Tracker) {
+    let kind = match statement.keyword() {
+        "vrrp_script" => TrackerKind::Script,
+        "vrrp_track_process" => TrackerKind::Process,
+        _ => TrackerKind::File,
     };
-    // A file's number counts once by default.
-    let weight = i64::from(asked == Asked::File);
-    let mut probe =
-        Probe { place: node.place, end: node.end, weight, interval: 1_000, rise: 1, fall: 1, ..Probe::default() };
-    taken(ledger, node, "health check");
-    for line in node.inner() {
-        taken(ledger, line, "health check");
+    // The default weight of a file is 1.
+    let weight = i64::from(kind == TrackerKind::File);
+    let mut probe = Tracker {
+        origin: statement.origin,
+        end: statement.end,
+        weight,
+        interval: 1_000,
+        rise: 1,
+        fall: 1,
+        ..Tracker::default()
+    };
+    report_converted(ledger, statement, "health check");
+    for line in statement.children() {
+        report_converted(ledger, line, "health check");
         let number = || line.word(1).parse::<u64>().ok().filter(|n| *n > 0).unwrap_or(1);
         match line.keyword() {
             "script" | "process" | "file" => {
                 let quoted = line.words.get(1).is_some_and(|word| word.quoted);
                 let words: Vec<&str> = line.words.iter().skip(1).map(|word| word.text.as_str()).collect();
-                // Without quotes all that follows is the command.
-                probe.what = if quoted { line.word(1).to_owned() } else { words.join(" ") };
+                // Without quotes, the rest of the line is the command.
+                probe.target = if quoted { line.word(1).to_owned() } else { words.join(" ") };
             }
             "interval" => probe.interval = milliseconds(line.word(1)).filter(|ms| *ms > 0).unwrap_or(1_000),
             "timeout" => probe.timeout = milliseconds(line.word(1)).filter(|ms| *ms > 0),
@@ -95,24 +101,24 @@ pub(super) fn probe(node: &Node, ledger: &mut Ledger) -> (Asked, Probe) {
             "user" => probe.user = Some(line.word(1).to_owned()),
             "quorum" if line.word(1) != "1" => {
                 ledger.note(
-                    line.place,
-                    Fate::Changed,
+                    line.origin,
+                    Outcome::Changed,
                     "the check passes if at least one such process runs; use a `command` check to count processes",
                 );
             }
             "quorum" | "param_match" | "init_fail" | "init_file" | "delay" | "fork_delay" | "terminate_delay"
             | "quorum_max" => {
                 let text = "a check passes until it fails, and runs every `interval`";
-                ledger.note(line.place, Fate::Needless, text);
+                ledger.note(line.origin, Outcome::NotNeeded, text);
             }
-            _ => keywords::note(line, ledger),
+            _ => keywords::report_keyword(line, ledger),
         }
     }
-    (asked, probe)
+    (kind, probe)
 }
 
-/// What a line of a `track_…` block names: one name with its weight, or several names.
-pub(super) fn tracked(line: &Node, asked: Asked) -> Vec<Tracked> {
+/// Parses a line of a `track_*` block: one name with its weight, or several names.
+pub(super) fn tracked(line: &Statement, kind: TrackerKind) -> Vec<Tracked> {
     let mut all: Vec<Tracked> = Vec::new();
     let mut words = line.words.iter().map(|word| word.text.as_str());
     while let Some(word) = words.next() {
@@ -120,16 +126,17 @@ pub(super) fn tracked(line: &Node, asked: Asked) -> Vec<Tracked> {
             ("weight", Some(last)) => last.weight = words.next().and_then(|weight| weight.parse().ok()),
             ("reverse", Some(last)) => last.reverse = true,
             ("noreverse", Some(_)) => {}
-            _ => all.push(Tracked { place: line.place, asked, name: word.to_owned(), weight: None, reverse: false }),
+            _ => all.push(Tracked { origin: line.origin, kind, name: word.to_owned(), weight: None, reverse: false }),
         }
     }
     all
 }
 
-/// What a check adds to keepalived's priority while it holds. Baton takes its weight while it does not.
-pub(super) fn head_start(tracked: &Tracked, settings: &Settings) -> i64 {
-    let probe = settings.probes.get(&(tracked.asked, tracked.name.clone()));
-    if probe.is_none() && tracked.asked != Asked::Link {
+/// Returns what a passing check adds to keepalived's priority. Baton instead subtracts the weight
+/// while the check fails.
+pub(super) fn priority_bonus(tracked: &Tracked, settings: &Settings) -> i64 {
+    let probe = settings.trackers.get(&(tracked.kind, tracked.name.clone()));
+    if probe.is_none() && tracked.kind != TrackerKind::Link {
         return 0;
     }
     let weight = tracked.weight.or_else(|| probe.map(|probe| probe.weight)).unwrap_or(0);
@@ -137,31 +144,32 @@ pub(super) fn head_start(tracked: &Tracked, settings: &Settings) -> i64 {
     if (weight > 0) != reverse { weight.abs() } else { 0 }
 }
 
-/// Where a check belongs in a group.
+/// A translated check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Check {
-    /// It vetoes: `[[group.resource]]`.
-    Vetoes(Section),
-    /// It weighs: `[[group.track]]`.
-    Weighs(Section),
+    /// A `[[group.resource]]`: the group cannot run on a node where the check fails.
+    Required(Section),
+    /// A `[[group.track]]`: a failure lowers the node's score.
+    Weighted(Section),
 }
 
-/// The check that follows from what is tracked. `None`, with a note, where none is needed or possible.
+/// Translates a tracked entry. Reports the reason and returns `None` if no check is needed or
+/// possible.
 pub(super) fn translate(
     tracked: &Tracked,
     settings: &Settings,
-    fronts: &[String],
-    ledger: &mut Ledger,
+    client_interfaces: &[String],
+    ledger: &mut Report,
 ) -> Option<Check> {
-    let device = Probe { interval: 1_000, rise: 1, fall: 1, what: tracked.name.clone(), ..Probe::default() };
-    let probe = match tracked.asked {
-        Asked::Link => &device,
-        asked => {
+    let device = Tracker { interval: 1_000, rise: 1, fall: 1, target: tracked.name.clone(), ..Tracker::default() };
+    let probe = match tracked.kind {
+        TrackerKind::Link => &device,
+        kind => {
             let Some(probe) =
-                settings.probes.get(&(asked, tracked.name.clone())).filter(|probe| !probe.what.is_empty())
+                settings.trackers.get(&(kind, tracked.name.clone())).filter(|probe| !probe.target.is_empty())
             else {
                 let text = format!("\"{}\" is not defined, so keepalived does not run it either", tracked.name);
-                ledger.note(tracked.place, Fate::Left, text);
+                ledger.note(tracked.origin, Outcome::LeftOut, text);
                 return None;
             };
             probe
@@ -169,23 +177,31 @@ pub(super) fn translate(
     };
     let weight = tracked.weight.unwrap_or(probe.weight);
     let reverse = tracked.reverse != probe.reverse;
-    if tracked.asked == Asked::Link && weight == 0 && fronts.contains(&tracked.name) {
-        ledger.note(tracked.place, Fate::Taken, "a node releases its groups when one of its `interfaces` goes down");
+    if tracked.kind == TrackerKind::Link && weight == 0 && client_interfaces.contains(&tracked.name) {
+        ledger.note(
+            tracked.origin,
+            Outcome::Converted,
+            "a node releases its groups when one of its `interfaces` goes down",
+        );
         return None;
     }
     let user = probe.user.as_ref().or(settings.script_user.as_ref()).filter(|user| *user != "root");
-    if tracked.asked == Asked::Link && !names::is_device(&tracked.name) {
+    if tracked.kind == TrackerKind::Link && !names::is_interface(&tracked.name) {
         ledger.note(
-            tracked.place,
-            Fate::Left,
+            tracked.origin,
+            Outcome::LeftOut,
             format!("invalid interface name \"{}\"; add the check manually", tracked.name),
         );
         return None;
     }
-    let (key, value) = question(tracked.asked, &probe.what, reverse, weight)?;
+    let (key, value) = check_key(tracked.kind, &probe.target, reverse, weight)?;
     let user = user.filter(|_| key == "command").map(|user| ("user", user.clone().into()));
     if key == "process" && value == "keepalived".into() {
-        ledger.note(tracked.place, Fate::Left, "this checks whether keepalived is running, which no longer applies");
+        ledger.note(
+            tracked.origin,
+            Outcome::LeftOut,
+            "this checks whether keepalived is running, which no longer applies",
+        );
         return None;
     }
     let mut section = Section::default().with("name", tracked.name.as_str());
@@ -202,7 +218,7 @@ pub(super) fn translate(
         if probe.rise > 1 {
             section = section.with("rise", i64::try_from(probe.rise).unwrap_or(1));
         }
-        return Some(Check::Weighs(section));
+        return Some(Check::Weighted(section));
     }
     section = section.with("kind", "check").with(key, value);
     section.keys.extend(user);
@@ -217,27 +233,29 @@ pub(super) fn translate(
     if key == "command" {
         section = section.with("timeout", timeout);
     }
-    Some(Check::Vetoes(section.with("monitor_interval", duration(probe.interval.max(100)))))
+    Some(Check::Required(section.with("monitor_interval", duration(probe.interval.max(100)))))
 }
 
-/// What is asked, as a key of a check and its value.
-fn question(
-    asked: Asked,
-    what: &str,
+/// Returns the key that selects the type of check, and its value.
+fn check_key(
+    kind: TrackerKind,
+    target: &str,
     reverse: bool,
     weight: i64,
 ) -> Option<(&'static str, super::super::draft::Value)> {
     let shell = |line: String| ("command", vec!["/bin/sh".to_owned(), "-c".to_owned(), line].into());
-    match asked {
-        Asked::Link => Some(("link", what.into())),
-        Asked::Process => Some(("process", command::process_name(what.split_whitespace().next()?)?.into())),
-        Asked::File => {
-            // The number in the file, times the weight: what is not there counts as 0.
-            let well = if (weight > 0) != reverse { "-ne" } else { "-eq" };
-            let file = what.replace('\'', "'\\''");
-            Some(shell(format!("n=$(cat '{file}' 2>/dev/null); [ \"${{n:-0}}\" {well} 0 ]")))
+    match kind {
+        TrackerKind::Link => Some(("link", target.into())),
+        TrackerKind::Process => Some(("process", command::process_name(target.split_whitespace().next()?)?.into())),
+        TrackerKind::File => {
+            // keepalived multiplies the number in the file by the weight. A missing file counts as 0.
+            let healthy_test = if (weight > 0) != reverse { "-ne" } else { "-eq" };
+            let file = target.replace('\'', "'\\''");
+            Some(shell(format!("n=$(cat '{file}' 2>/dev/null); [ \"${{n:-0}}\" {healthy_test} 0 ]")))
         }
-        Asked::Script if reverse => Some(shell(format!("! {what}"))),
-        Asked::Script => Some(command::question(what).unwrap_or_else(|| ("command", command::program(what).into()))),
+        TrackerKind::Script if reverse => Some(shell(format!("! {target}"))),
+        TrackerKind::Script => {
+            Some(command::builtin_check(target).unwrap_or_else(|| ("command", command::to_argv(target).into())))
+        }
     }
 }

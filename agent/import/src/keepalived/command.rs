@@ -1,15 +1,15 @@
-//! Command lines: as programs that Baton calls, or as what they ask.
+//! Converts command lines into argument lists or built-in checks.
 
 use std::path::Path;
 
 use super::super::{draft::Value, source};
 
-/// As `ps -o comm` shows names.
+/// The maximum length of a process name, as `ps -o comm` shows it.
 const COMM_MAX: usize = 15;
-/// What only a shell understands.
-const SHELL: [char; 11] = ['|', '&', ';', '<', '>', '$', '`', '*', '?', '(', '~'];
+/// Characters that require a shell.
+const SHELL_CHARS: [char; 11] = ['|', '&', ';', '<', '>', '$', '`', '*', '?', '(', '~'];
 
-/// The words of a command line, without their quotes; `None` where it needs a shell.
+/// Splits a command line into words and removes their quotes. Returns `None` if it needs a shell.
 fn words(line: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut rest = line.chars();
@@ -21,7 +21,7 @@ fn words(line: &str) -> Option<Vec<String>> {
                 word.get_or_insert_default();
             }
             (None | Some('"'), '\\') => word.get_or_insert_default().extend(rest.next()),
-            (None | Some('"'), c) if SHELL.contains(&c) => return None,
+            (None | Some('"'), c) if SHELL_CHARS.contains(&c) => return None,
             (None, c) if c.is_whitespace() => words.extend(word.take()),
             (_, c) => word.get_or_insert_default().push(c),
         }
@@ -30,8 +30,9 @@ fn words(line: &str) -> Option<Vec<String>> {
     (quote.is_none() && !words.is_empty()).then_some(words)
 }
 
-/// The program and its arguments. keepalived looks programs up in its path; Baton wants the whole one.
-pub(super) fn program(line: &str) -> Vec<String> {
+/// Converts a command line into an argument list. keepalived searches `PATH`, whereas Baton
+/// requires an absolute path.
+pub(super) fn to_argv(line: &str) -> Vec<String> {
     match words(line) {
         Some(words) if words[0].starts_with('/') => words,
         Some(words) => ["/usr/bin/env".to_owned()].into_iter().chain(words).collect(),
@@ -39,8 +40,9 @@ pub(super) fn program(line: &str) -> Vec<String> {
     }
 }
 
-/// What a script asks, where Baton asks that without a program: the key and its value.
-pub(super) fn question(line: &str) -> Option<(&'static str, Value)> {
+/// Returns the key and value of the built-in check that is equivalent to a command, if there is
+/// one.
+pub(super) fn builtin_check(line: &str) -> Option<(&'static str, Value)> {
     let words = words(line)?;
     let name = words[0].rsplit('/').next()?;
     let plain: Vec<&str> = words[1..].iter().map(String::as_str).filter(|word| !word.starts_with('-')).collect();
@@ -58,36 +60,36 @@ pub(super) fn question(line: &str) -> Option<(&'static str, Value)> {
     }
 }
 
-/// The program that asks the same as a check of Baton's.
-pub(super) fn asks(key: &str, what: &str) -> Option<Vec<String>> {
-    let carrier = format!("/sys/class/net/{what}/carrier");
+/// Returns a command that is equivalent to a built-in check.
+pub(super) fn equivalent_command(key: &str, target: &str) -> Option<Vec<String>> {
+    let carrier = format!("/sys/class/net/{target}/carrier");
     let words = match key {
-        "ping" => vec!["ping", "-c1", "-W1", what],
-        "process" => vec!["pgrep", "-x", what],
-        "file" => vec!["test", "-e", what],
+        "ping" => vec!["ping", "-c1", "-W1", target],
+        "process" => vec!["pgrep", "-x", target],
+        "file" => vec!["test", "-e", target],
         "link" => vec!["grep", "-q", "1", &carrier],
         _ => return None,
     };
     Some(["/usr/bin/env"].into_iter().chain(words).map(str::to_owned).collect())
 }
 
-/// Whether a word behind a program can be the user as whom it is called, and no argument.
-pub(super) fn is_user(word: &str) -> bool {
+/// Returns whether the word after a script is likely to be a user name and not an argument.
+pub(super) fn looks_like_user_name(word: &str) -> bool {
     let states = ["master", "backup", "fault", "stop", "start", "primary", "secondary", "slave", "active", "standby"];
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-.".contains(c);
     !states.contains(&word) && word.starts_with(|c: char| c.is_ascii_lowercase() || c == '_') && word.chars().all(fits)
 }
 
-/// The script that a command line calls, if it is none of the system's own programs.
+/// Returns the script that a command line runs, unless it only runs system binaries.
 pub(super) fn script(line: &str) -> Option<String> {
-    let own = |word: &String| {
+    let is_custom = |word: &String| {
         word.starts_with('/') && !["/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/"].iter().any(|dir| word.starts_with(dir))
     };
-    words(line)?.into_iter().find(own)
+    words(line)?.into_iter().find(is_custom)
 }
 
-/// Whether a script stops keepalived, as many do to move the addresses; `None` if it is not at hand, beside the configuration or at its
-/// own place.
+/// Returns whether a script stops keepalived, which is a common way to trigger a failover. Returns
+/// `None` if the script is neither next to the configuration nor at its own path.
 pub(super) fn stops_keepalived(script: &str, configuration: &Path) -> Option<bool> {
     let beside = configuration.parent()?.join(Path::new(script).file_name()?);
     let text = [beside.as_path(), Path::new(script)].into_iter().find_map(|path| source::read_included(path).ok())?;
@@ -98,7 +100,7 @@ pub(super) fn stops_keepalived(script: &str, configuration: &Path) -> Option<boo
     Some(text.lines().any(stops))
 }
 
-/// The name of a program, as the kernel has it; `None` for what is rather a pattern.
+/// Returns the process name as the kernel stores it, or `None` if `path` looks like a pattern.
 pub(super) fn process_name(path: &str) -> Option<String> {
     let name = path.rsplit('/').next()?;
     let plain = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.+:@".contains(c));
@@ -110,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn command_lines_become_programs() {
-        for (line, program) in [
+    fn command_lines_are_split_into_arguments() {
+        for (line, to_argv) in [
             ("/x/check.sh 11013 primary", vec!["/x/check.sh", "11013", "primary"]),
             ("sh /x/alert.sh 'a b'", vec!["/usr/bin/env", "sh", "/x/alert.sh", "a b"]),
             ("/x/alert.sh `hostname`", vec!["/bin/sh", "-c", "/x/alert.sh `hostname`"]),
@@ -119,13 +121,13 @@ mod tests {
             ("/x/a '$HOME'", vec!["/x/a", "$HOME"]),
             ("it's", vec!["/bin/sh", "-c", "it's"]),
         ] {
-            assert_eq!(super::program(line), program, "{line}");
+            assert_eq!(super::to_argv(line), to_argv, "{line}");
         }
     }
 
     #[test]
-    fn what_baton_asks_by_itself_needs_no_program() {
-        for (line, asked) in [
+    fn simple_commands_become_builtin_checks() {
+        for (line, expected) in [
             ("/usr/bin/killall -0 haproxy", Some(("process", "haproxy"))),
             ("pkill -0 -f /usr/sbin/sshd", Some(("process", "sshd"))),
             ("pidof a-very-long-daemon-name", Some(("process", "a-very-long-dae"))),
@@ -137,7 +139,7 @@ mod tests {
             ("ping -I 192.0.2.1 192.0.2.254", None),
             ("/x/check.sh", None),
         ] {
-            assert_eq!(question(line), asked.map(|(key, value)| (key, value.into())), "{line}");
+            assert_eq!(builtin_check(line), expected.map(|(key, value)| (key, value.into())), "{line}");
         }
     }
 }

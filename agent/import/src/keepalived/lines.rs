@@ -1,32 +1,30 @@
-//! The words of a line: quotes, comments and braces.
+//! Tokenizes a line, handling quotes, comments and braces.
 
-/// A part of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     /// `{`
     Open,
     /// `}`
     Close,
-    /// Anything else.
     Word(Word),
 }
 
-/// A word, and whether it stood in quotes: then it may be a whole command line.
+/// A word. A quoted word can be a whole command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Word {
     pub text: String,
     pub quoted: bool,
 }
 
-/// Word processors make these of plain quotes.
+/// Includes the typographic quotes that word processors substitute.
 const QUOTES: [char; 4] = ['"', '“', '”', '„'];
 
-/// The parts of a line. `#` and `!` begin a comment wherever they stand, but for quotes.
+/// Tokenizes a line. Outside quotes, `#` and `!` start a comment anywhere.
 pub(super) fn tokens(line: &str) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut word: Option<Word> = None;
     let mut rest = line.chars().peekable();
-    // A quote that never ends is a letter.
+    // An unterminated quote is an ordinary character.
     let mut quotes = line.chars().filter(|c| QUOTES.contains(c)).count();
     while let Some(c) = rest.next() {
         match c {
@@ -49,7 +47,7 @@ pub(super) fn tokens(line: &str) -> Vec<Token> {
                 }
             }
             '#' | '!' => break,
-            // A stand-in of a template, or a shell's variable.
+            // A template placeholder or a shell variable.
             '{' if rest.peek() == Some(&'{') || word.as_ref().is_some_and(|w| w.text.ends_with('$')) => {
                 let word = word.get_or_insert_default();
                 word.text.push(c);
@@ -76,18 +74,18 @@ pub(super) fn tokens(line: &str) -> Vec<Token> {
 mod tests {
     use super::*;
 
-    fn shown(line: &str) -> String {
-        let shown = |token: Token| match token {
+    fn render(line: &str) -> String {
+        let render = |token: Token| match token {
             Token::Open => "<".to_owned(),
             Token::Close => ">".to_owned(),
             Token::Word(Word { text, quoted: true }) => format!("'{text}'"),
             Token::Word(Word { text, .. }) => text,
         };
-        tokens(line).into_iter().map(shown).collect::<Vec<_>>().join("|")
+        tokens(line).into_iter().map(render).collect::<Vec<_>>().join("|")
     }
 
     #[test]
-    fn a_line_is_taken_apart_as_keepalived_does() {
+    fn lines_are_tokenized_like_keepalived() {
         for (line, parts) in [
             ("\tpriority 100  # 101 on the other", "priority|100"),
             ("! a comment", ""),
@@ -100,7 +98,7 @@ mod tests {
             ("interface ${IF}", "interface|${IF}"),
             ("192.0.2.{{ last }} dev eth0 {", "192.0.2.{{ last }}|dev|eth0|<"),
         ] {
-            assert_eq!(shown(line), parts, "{line}");
+            assert_eq!(render(line), parts, "{line}");
         }
     }
 }

@@ -1,31 +1,32 @@
-//! Macros: `$NAME=value`, and lines that a `~SEQ` repeats.
+//! Expands macros (`$NAME=value`) and `~SEQ` sequences.
 
 use std::collections::HashMap;
 
-/// What a line may come to; longer ones only grow when macros feed on one another.
+/// The maximum length of an expanded line. Only recursive macros exceed it.
 const EXPANDED_MAX: usize = 64 << 10;
 
 /// The macros that a file has defined so far.
 #[derive(Debug, Default)]
 pub(super) struct Macros(HashMap<String, String>);
 
-/// `NAME` and the value of `$NAME=value`.
+/// Parses `$NAME=value` into the name and the value.
 pub(super) fn definition(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.trim_start().strip_prefix('$')?.split_once('=')?;
-    (!name.is_empty() && name.chars().all(letter)).then_some((name, value))
+    (!name.is_empty() && name.chars().all(is_name_char)).then_some((name, value))
 }
 
-fn letter(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
 impl Macros {
-    /// Defines a macro, unless it names itself: that one was filled in from outside, and is not known here.
+    /// Defines a macro. Returns `false` if it refers to itself, which means that a template was
+    /// meant to fill it in.
     pub fn define(&mut self, name: &str, value: &str) -> bool {
         let itself = value.match_indices('$').any(|(at, _)| {
             let rest = &value[at + 1..];
             let rest = rest.strip_prefix('{').unwrap_or(rest);
-            rest.strip_prefix(name).is_some_and(|rest| !rest.starts_with(letter))
+            rest.strip_prefix(name).is_some_and(|rest| !rest.starts_with(is_name_char))
         });
         if !itself {
             self.0.insert(name.to_owned(), value.to_owned());
@@ -33,27 +34,28 @@ impl Macros {
         !itself
     }
 
-    /// The line with all macros followed: several lines, where one has them. `None` if that has no end.
-    pub fn follow(&self, line: &str) -> Option<String> {
+    /// Expands all macros in a line, which can produce several lines. Returns `None` if the
+    /// expansion does not terminate.
+    pub fn expand(&self, line: &str) -> Option<String> {
         let mut line = line.to_owned();
         if self.0.is_empty() || !line.contains('$') {
             return Some(line);
         }
         let mut from = 0;
-        // Each round puts one value in, which may name others.
+        // Each round substitutes one value, which may contain further macros.
         let mut rounds = 0;
         while let Some(at) = line[from..].find('$').map(|at| at + from) {
             let rest = &line[at + 1..];
             let (name, end) = match rest.strip_prefix('{').and_then(|inner| inner.split_once('}')) {
                 Some((name, _)) => (name, at + name.len() + 3),
                 None => {
-                    let length = rest.find(|c| !letter(c)).unwrap_or(rest.len());
+                    let length = rest.find(|c| !is_name_char(c)).unwrap_or(rest.len());
                     (&rest[..length], at + 1 + length)
                 }
             };
             match self.0.get(name) {
                 Some(value) => line.replace_range(at..end, value),
-                // A variable of a shell, or nothing at all.
+                // A shell variable or a literal `$`.
                 None => from = at + 1,
             }
             rounds += 1;
@@ -65,21 +67,22 @@ impl Macros {
     }
 }
 
-/// The line with a value in place of the text that stands for it: as a whole, not as a part of a longer name.
-pub(super) fn filled(line: &str, text: &str, value: &str) -> String {
-    let (mut filled, mut rest) = (String::new(), line);
+/// Replaces `text` with `value`, except where `text` is part of a longer name.
+pub(super) fn replace_placeholder(line: &str, text: &str, value: &str) -> String {
+    let (mut replace_placeholder, mut rest) = (String::new(), line);
     while let Some((before, after)) = rest.split_once(text).filter(|_| !text.is_empty()) {
-        filled.push_str(before);
-        let joined = |one: Option<char>, other: Option<char>| one.is_some_and(letter) && other.is_some_and(letter);
-        let part = joined(filled.chars().next_back(), text.chars().next())
+        replace_placeholder.push_str(before);
+        let joined =
+            |one: Option<char>, other: Option<char>| one.is_some_and(is_name_char) && other.is_some_and(is_name_char);
+        let part = joined(replace_placeholder.chars().next_back(), text.chars().next())
             || joined(text.chars().next_back(), after.chars().next());
-        filled.push_str(if part { text } else { value });
+        replace_placeholder.push_str(if part { text } else { value });
         rest = after;
     }
-    filled + rest
+    replace_placeholder + rest
 }
 
-/// The lines that `~SEQ(name, from, step, to) text` stands for.
+/// Returns the lines that `~SEQ(name, from, step, to) text` expands to.
 pub(super) fn sequence(line: &str) -> Option<impl Iterator<Item = String>> {
     let (head, text) = line.trim_start().strip_prefix("~SEQ(")?.split_once(')')?;
     let mut parts = head.split(',').map(str::trim);
@@ -107,25 +110,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn macros_are_followed_and_end() {
+    fn macros_expand_and_cycles_are_detected() {
         let mut macros = Macros::default();
         for line in ["$IF=eth0", "$NET=192.0.2", "$VIPS=$NET.10 dev ${IF}", "$A=$B$B", "$B=$A"] {
             let (name, value) = definition(line).expect("a definition");
             assert!(macros.define(name, value), "{line}");
         }
         assert!(!macros.define("IF", "${IF}") && !macros.define("IF", "x$IF"));
-        assert_eq!(macros.follow("x $VIPS $1 $HOME").as_deref(), Some("x 192.0.2.10 dev eth0 $1 $HOME"));
-        assert_eq!(macros.follow("$A"), None);
+        assert_eq!(macros.expand("x $VIPS $1 $HOME").as_deref(), Some("x 192.0.2.10 dev eth0 $1 $HOME"));
+        assert_eq!(macros.expand("$A"), None);
         assert_eq!(definition("script $X = 1"), None);
     }
 
     #[test]
-    fn values_take_the_place_of_whole_texts() {
+    fn placeholders_match_whole_words_only() {
         for (text, line) in [("IP", "VIP_1 192.0.2.1/24 IPS"), ("{{ ip }}", "VIP_1 IP/24 IPS"), ("", "VIP_1 IP/24 IPS")]
         {
-            assert_eq!(filled("VIP_1 IP/24 IPS", text, "192.0.2.1"), line);
+            assert_eq!(replace_placeholder("VIP_1 IP/24 IPS", text, "192.0.2.1"), line);
         }
-        assert_eq!(filled("a{{ ip }}/24", "{{ ip }}", "1"), "a1/24");
+        assert_eq!(replace_placeholder("a{{ ip }}/24", "{{ ip }}", "1"), "a1/24");
     }
 
     #[test]

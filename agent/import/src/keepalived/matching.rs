@@ -1,63 +1,64 @@
-//! Which instances of the machines' files are one virtual router, and which routers move together.
+//! Matches the instances in different nodes' files to virtual routers, and bundles the routers that
+//! fail over together.
 
 use super::{
-    super::ledger::{Fate, Ledger},
-    Side,
+    super::report::{Outcome, Report},
+    NodeConfig,
     settings::{Instance, SyncGroup},
 };
 
-/// A virtual router: its instance on each machine, as far as that has one.
+/// A virtual router: its instance on each node that has one.
 pub(super) struct Router<'s> {
-    pub on: Vec<Option<&'s Instance>>,
+    pub by_node: Vec<Option<&'s Instance>>,
 }
 
-/// Routers that are always on one machine.
+/// Routers that always run on the same node.
 pub(super) struct Bundle<'s> {
     pub name: String,
     pub routers: Vec<Router<'s>>,
-    /// What the files say of them as a whole, with the machine's number.
+    /// The sync groups that define the bundle, each with its node's index.
     pub sync_groups: Vec<(usize, &'s SyncGroup)>,
 }
 
 impl<'s> Router<'s> {
-    /// The instances with the numbers of their machines.
+    /// Returns the instances, each with its node's index.
     pub fn instances(&self) -> impl Iterator<Item = (usize, &'s Instance)> {
-        self.on.iter().enumerate().filter_map(|(side, instance)| Some((side, (*instance)?)))
+        self.by_node.iter().enumerate().filter_map(|(node, instance)| Some((node, (*instance)?)))
     }
 }
 
-/// How much speaks for two instances being one router; 0 if nothing does.
-fn likeness(one: &Instance, other: &Instance) -> u8 {
+/// Scores how likely two instances are the same router; 0 means that they are not.
+fn similarity(one: &Instance, other: &Instance) -> u8 {
     let shared = one.addresses.iter().any(|a| other.addresses.iter().any(|b| a.ip == b.ip));
-    if one.router != other.router && !shared {
+    if one.router_id != other.router_id && !shared {
         return 0;
     }
     let same_link = one.interface == other.interface;
     1 + 8 * u8::from(shared) + 4 * u8::from(one.name == other.name) + 2 * u8::from(same_link)
 }
 
-/// Finds the routers, by their numbers. A number may stand for several of one machine, on different devices.
-pub(super) fn routers<'s>(sides: &'s [Side], ledger: &mut Ledger) -> Vec<Router<'s>> {
+/// Matches instances by router ID. A node can use the same ID on several interfaces.
+pub(super) fn routers<'s>(nodes: &'s [NodeConfig], report: &mut Report) -> Vec<Router<'s>> {
     let mut routers: Vec<Router<'s>> = Vec::new();
-    for (side, settings) in sides.iter().enumerate().filter_map(|(n, side)| Some((n, side.settings.as_ref()?))) {
+    for (node, settings) in nodes.iter().enumerate().filter_map(|(n, node)| Some((n, node.settings.as_ref()?))) {
         for instance in &settings.instances {
-            let like = |router: &Router<'s>| {
+            let score = |router: &Router<'s>| {
                 let first = router.instances().next().map(|(_, first)| first);
-                if router.on[side].is_none() { first.map_or(0, |first| likeness(first, instance)) } else { 0 }
+                if router.by_node[node].is_none() { first.map_or(0, |first| similarity(first, instance)) } else { 0 }
             };
-            match routers.iter_mut().max_by_key(|router| like(router)).filter(|router| like(router) > 0) {
+            match routers.iter_mut().max_by_key(|router| score(router)).filter(|router| score(router) > 0) {
                 Some(router) => {
-                    if router.instances().any(|(_, other)| other.router != instance.router) {
+                    if router.instances().any(|(_, other)| other.router_id != instance.router_id) {
                         let text = "`virtual_router_id` differs between the nodes, so both had the VIPs; the instances \
                             are now one group";
-                        ledger.note(instance.place, Fate::Changed, text);
+                        report.note(instance.origin, Outcome::Changed, text);
                     }
-                    router.on[side] = Some(instance);
+                    router.by_node[node] = Some(instance);
                 }
                 None => {
-                    let mut on = vec![None; sides.len()];
-                    on[side] = Some(instance);
-                    routers.push(Router { on });
+                    let mut on = vec![None; nodes.len()];
+                    on[node] = Some(instance);
+                    routers.push(Router { by_node: on });
                 }
             }
         }
@@ -65,26 +66,27 @@ pub(super) fn routers<'s>(sides: &'s [Side], ledger: &mut Ledger) -> Vec<Router<
     routers
 }
 
-/// Puts the routers together that a `vrrp_sync_group` names, in the order of the first of each.
-pub(super) fn bundles<'s>(sides: &'s [Side], routers: Vec<Router<'s>>) -> Vec<Bundle<'s>> {
+/// Bundles the routers of each `vrrp_sync_group`, in the order of each bundle's first router.
+pub(super) fn bundles<'s>(nodes: &'s [NodeConfig], routers: Vec<Router<'s>>) -> Vec<Bundle<'s>> {
     let mut bundles: Vec<Bundle<'s>> = Vec::new();
     for router in routers {
         let groups: Vec<(usize, &SyncGroup)> = router
             .instances()
-            .flat_map(|(side, instance)| {
-                let groups = sides[side].settings.iter().flat_map(|settings| &settings.sync_groups);
-                groups.filter(|group| group.members.contains(&instance.name)).take(1).map(move |group| (side, group))
+            .flat_map(|(node, instance)| {
+                let groups = nodes[node].settings.iter().flat_map(|settings| &settings.sync_groups);
+                groups.filter(|group| group.members.contains(&instance.name)).take(1).map(move |group| (node, group))
             })
             .collect();
         let same = |bundle: &Bundle<'s>| {
-            let known =
-                |group: &SyncGroup, side| bundle.sync_groups.iter().any(|(s, g)| *s == side && g.place == group.place);
-            groups.iter().any(|(side, group)| known(group, *side))
+            let known = |group: &SyncGroup, node| {
+                bundle.sync_groups.iter().any(|(s, g)| *s == node && g.origin == group.origin)
+            };
+            groups.iter().any(|(node, group)| known(group, *node))
         };
         if let Some(bundle) = bundles.iter_mut().find(|bundle| same(bundle)) {
-            for (side, group) in groups {
-                if !bundle.sync_groups.iter().any(|(s, g)| *s == side && g.place == group.place) {
-                    bundle.sync_groups.push((side, group));
+            for (node, group) in groups {
+                if !bundle.sync_groups.iter().any(|(s, g)| *s == node && g.origin == group.origin) {
+                    bundle.sync_groups.push((node, group));
                 }
             }
             bundle.routers.push(router);

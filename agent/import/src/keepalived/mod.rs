@@ -1,20 +1,20 @@
-//! keepalived.conf, of one machine or of all.
+//! Imports the keepalived.conf of one node or of all nodes.
 //!
-//! [`reader`] follows includes, macros and the lines that only some machines read; [`blocks`] makes blocks of what is left; [`settings`]
-//! knows what they mean, and [`groups`] what they are in Baton.
+//! [`reader`] resolves includes, macros and conditional lines, [`blocks`] builds the statement
+//! tree, [`settings`] interprets it, and [`groups`] translates the result.
 
 mod address;
 mod blocks;
 mod checks;
 mod command;
-mod devices;
 mod groups;
+mod interfaces;
 mod keywords;
 mod lines;
 mod macros;
 mod matching;
-mod programs;
 mod reader;
+mod scripts;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -22,63 +22,64 @@ mod tests;
 use std::{collections::BTreeMap, path::PathBuf};
 
 use super::{
-    Imported, Wishes,
-    ledger::{Fate, Ledger},
-    machines,
+    ImportOptions, Imported, machines,
+    report::{Outcome, Report},
     source::{self, ImportError},
 };
-use reader::Original;
+use reader::SourceFile;
 use settings::Settings;
 
-/// As many as a cluster can have VIPs.
+/// The maximum number of VIPs in a cluster.
 const ENTRIES_MAX: usize = 4096;
 
-/// The file of one machine.
+/// The configuration file of one node.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// The machine's name, if it was given.
+    /// The node's name, if it was given.
     pub machine: Option<String>,
     /// The file; `-` is standard input.
     pub path: PathBuf,
 }
 
-/// A machine, and what its file says.
-struct Side {
+/// A node and the contents of its file.
+struct NodeConfig {
     name: String,
-    /// `None` for a machine whose file is not at hand.
+    /// `None` if the node's file is not available.
     settings: Option<Settings>,
 }
 
-/// Translates the files of a pair, or of one machine of it.
-pub fn import(sources: &[Source], wishes: &Wishes) -> Result<Imported, ImportError> {
-    let originals =
-        sources.iter().map(|source| Ok(Original::new(&source.path, source::read(&source.path)?, &wishes.replacements)));
-    import_all(&originals.collect::<Result<Vec<_>, ImportError>>()?, sources, wishes)
+/// Translates the files of some or all nodes of a cluster.
+pub fn import(sources: &[Source], options: &ImportOptions) -> Result<Imported, ImportError> {
+    let originals = sources
+        .iter()
+        .map(|source| Ok(SourceFile::new(&source.path, source::read(&source.path)?, &options.replacements)));
+    import_all(&originals.collect::<Result<Vec<_>, ImportError>>()?, sources, options)
 }
 
-/// Translates the text of one file that includes no other.
+/// Translates the text of one file without following includes.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn import_text(text: &str, wishes: &Wishes) -> Result<Imported, ImportError> {
+pub(crate) fn import_text(text: &str, options: &ImportOptions) -> Result<Imported, ImportError> {
     let source = Source { machine: None, path: PathBuf::from("/nonexistent/keepalived.conf") };
-    let original = Original::new(&source.path, text.replace("include", "included"), &wishes.replacements);
-    import_all(&[original], &[source], wishes)
+    let original = SourceFile::new(&source.path, text.replace("include", "included"), &options.replacements);
+    import_all(&[original], &[source], options)
 }
 
-fn import_all(originals: &[Original], sources: &[Source], wishes: &Wishes) -> Result<Imported, ImportError> {
-    // One file for all machines names them, in the lines that only one of them reads.
-    let marked = match originals {
-        [only] => only.mentioned()?,
+fn import_all(originals: &[SourceFile], sources: &[Source], options: &ImportOptions) -> Result<Imported, ImportError> {
+    // A file that all nodes share names them in its conditional lines.
+    let config_ids = match originals {
+        [only] => only.config_ids()?,
         _ => Vec::new(),
     };
-    // How many machines there are, and who reads which lines, is known once all has been read.
-    let mut spoken_of = 0;
+    // A first pass determines the number of nodes.
+    let mut node_count = 0;
     for (original, source) in originals.iter().zip(sources) {
-        let machine = source.machine.as_deref().filter(|name| marked.is_empty() || marked.iter().any(|m| m == name));
-        let machine = machine.or(marked.first().map(String::as_str));
-        let mut trial = Ledger::default();
+        let machine =
+            source.machine.as_deref().filter(|name| config_ids.is_empty() || config_ids.iter().any(|m| m == name));
+        let machine = machine.or(config_ids.first().map(String::as_str));
+        let mut trial = Report::default();
         let settings = settings::read(&original.blocks(machine, &mut trial)?.blocks, &mut trial);
-        if !settings.any {
-            return Err(original.foreign());
+        if !settings.is_keepalived {
+            return Err(original.not_keepalived_error());
         }
         let entries = settings.instances.iter().map(|i| i.addresses.len().max(i.routes.len() + i.rules.len()));
         if settings.instances.len().max(entries.sum()) > ENTRIES_MAX {
@@ -87,47 +88,47 @@ fn import_all(originals: &[Original], sources: &[Source], wishes: &Wishes) -> Re
                 "{file} has more than {ENTRIES_MAX} instances, addresses or routes, which is Baton's limit; split the cluster"
             )));
         }
-        spoken_of = spoken_of.max(settings.machines());
+        node_count = node_count.max(settings.node_count());
     }
-    // Whoever names the nodes knows how many there shall be.
-    let count = if wishes.nodes.is_empty() { spoken_of } else { 0 }.max(sources.len()).max(2);
-    let names = machines::named(sources.iter().map(|s| s.machine.clone()).collect(), wishes, &marked, count);
-    let marks = assigned(&names, &marked);
-    let (mut ledger, mut others, mut sides) = (Ledger::default(), BTreeMap::new(), Vec::new());
+    // If `--node` is given, it determines the number of nodes.
+    let count = if options.nodes.is_empty() { node_count } else { 0 }.max(sources.len()).max(2);
+    let names = machines::node_names(sources.iter().map(|s| s.machine.clone()).collect(), options, &config_ids, count);
+    let marks = assign_config_ids(&names, &config_ids);
+    let (mut report, mut others, mut nodes) = (Report::default(), BTreeMap::new(), Vec::new());
     for (position, name) in names.iter().enumerate() {
-        // Beside a file of its own, a machine reads the one for all, with the lines for it.
+        // A node with a configuration ID reads the shared file; other nodes read their own.
         let (original, mark) = match marks.get(position).copied().flatten() {
             Some(mark) => (originals.first(), mark),
             None => (originals.get(position), name.as_str()),
         };
         let mut settings = None;
         if let Some(original) = original {
-            let read = original.blocks(Some(mark), &mut ledger)?;
+            let read = original.blocks(Some(mark), &mut report)?;
             others.extend(read.others);
-            settings = Some(settings::read(&read.blocks, &mut ledger));
+            settings = Some(settings::read(&read.blocks, &mut report));
         }
-        sides.push(Side { name: name.clone(), settings });
+        nodes.push(NodeConfig { name: name.clone(), settings });
     }
-    for (place, mark) in others {
+    for (origin, mark) in others {
         match marks.iter().position(|known| *known == Some(mark.as_str())).map(|at| &names[at]) {
-            Some(name) if *name != mark => ledger.note(place, Fate::Taken, format!("@{mark} is {name}")),
-            _ if !ledger.knows(place) => {
-                ledger.note(place, Fate::Left, format!("applies to {mark}, which is not one of the nodes"));
+            Some(name) if *name != mark => report.note(origin, Outcome::Converted, format!("@{mark} is {name}")),
+            _ if !report.contains(origin) => {
+                report.note(origin, Outcome::LeftOut, format!("applies to {mark}, which is not one of the nodes"));
             }
             _ => {}
         }
     }
-    Ok(groups::translate(&sides, wishes, ledger))
+    Ok(groups::translate(&nodes, options, report))
 }
 
-/// By which name the file calls each machine: by its own, or in the order in which both are named.
-fn assigned<'m>(names: &[String], marked: &'m [String]) -> Vec<Option<&'m str>> {
-    let mut spare = marked.iter().filter(|mark| !names.contains(mark));
-    let own = |name: &String| marked.iter().find(|mark| *mark == name);
+/// Returns the configuration ID (`@name`) of each node: its own name, or else the next unused ID.
+fn assign_config_ids<'m>(names: &[String], config_ids: &'m [String]) -> Vec<Option<&'m str>> {
+    let mut spare = config_ids.iter().filter(|mark| !names.contains(mark));
+    let own = |name: &String| config_ids.iter().find(|mark| *mark == name);
     names.iter().map(|name| own(name).or_else(|| spare.next()).map(String::as_str)).collect()
 }
 
-/// What is said of a line whose place in the translation is plain.
-fn taken(ledger: &mut Ledger, node: &blocks::Node, text: &str) {
-    ledger.note(node.place, Fate::Taken, text);
+/// Reports a statement as converted.
+fn report_converted(report: &mut Report, node: &blocks::Statement, text: &str) {
+    report.note(node.origin, Outcome::Converted, text);
 }

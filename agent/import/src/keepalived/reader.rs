@@ -1,4 +1,4 @@
-//! The lines that one machine reads: its own among those marked `@name`, those of included files, macros followed.
+//! Produces the lines that one node reads, after resolving `@name` conditions, includes and macros.
 
 use std::{
     collections::BTreeMap,
@@ -7,17 +7,18 @@ use std::{
 
 use super::{
     super::{
-        ledger::{Fate, Ledger, Place},
+        report::{Outcome, Report, SourceLine},
         source::{self, ImportError},
     },
-    blocks::{self, Node},
+    blocks::{self, Statement},
     lines::{self, Token},
     macros::{self, Macros},
 };
 
-/// keepalived's own folder: what a file includes by its whole path is looked for beside the file first, as it may be a copy.
-const HOME: &str = "/etc/keepalived/";
-/// Files that include one another.
+/// keepalived's configuration directory. An include below it is looked up next to the including
+/// file first, because the files may be copies.
+const CONFIG_DIR: &str = "/etc/keepalived/";
+/// The maximum nesting of includes.
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 2_000;
 const LINES_MAX: usize = 500_000;
@@ -25,67 +26,67 @@ const LINES_MAX: usize = 500_000;
 const NESTING_MAX: usize = 32;
 const EXPANDED_BYTES_MAX: usize = 2 << 20;
 
-/// A file as it was given.
+/// A file named on the command line.
 #[derive(Debug)]
-pub(super) struct Original {
+pub(super) struct SourceFile {
     path: PathBuf,
     text: String,
-    /// What stands for a value in it, and the value.
+    /// The placeholders to replace, and their values.
     replacements: Vec<(String, String)>,
 }
 
-/// A line of one machine.
+/// A line after preprocessing.
 #[derive(Debug)]
 pub(super) struct Line {
-    pub place: Place,
+    pub origin: SourceLine,
     pub tokens: Vec<Token>,
 }
 
-struct Reading<'r> {
+struct Reader<'r> {
     machine: Option<&'r str>,
     replacements: &'r [(String, String)],
-    ledger: &'r mut Ledger,
+    report: &'r mut Report,
     macros: Macros,
     lines: Vec<Line>,
-    /// The lines of other machines, and whose they are.
-    others: BTreeMap<Place, String>,
-    /// All machines that lines are marked for, in the file's order.
+    /// The lines that apply to other nodes, with their configuration IDs.
+    others: BTreeMap<SourceLine, String>,
+    /// All configuration IDs, in order of appearance.
     machines: Vec<String>,
     files: usize,
     nesting: usize,
     expanded_bytes: usize,
-    /// The files that are being read, the innermost last.
-    inside: Vec<PathBuf>,
+    /// The files being read, innermost last.
+    include_stack: Vec<PathBuf>,
 }
 
-/// Blocks, and the lines that other machines read.
+/// The statements that a node reads, and the lines that apply to other nodes.
 #[derive(Debug)]
-pub(super) struct Read {
-    pub blocks: Vec<Node>,
-    pub others: BTreeMap<Place, String>,
+pub(super) struct ParsedFile {
+    pub blocks: Vec<Statement>,
+    pub others: BTreeMap<SourceLine, String>,
 }
 
-impl Original {
+impl SourceFile {
     pub fn new(path: &Path, text: String, replacements: &[(String, String)]) -> Self {
         Self { path: path.to_owned(), text, replacements: replacements.to_vec() }
     }
 
-    /// The machines for which there are lines of their own.
-    pub fn mentioned(&self) -> Result<Vec<String>, ImportError> {
-        Ok(self.reading(None, &mut Ledger::default())?.machines)
+    /// Returns the configuration IDs that conditional lines refer to.
+    pub fn config_ids(&self) -> Result<Vec<String>, ImportError> {
+        Ok(self.reading(None, &mut Report::default())?.machines)
     }
 
-    /// What a machine reads.
-    pub fn blocks(&self, machine: Option<&str>, ledger: &mut Ledger) -> Result<Read, ImportError> {
-        let Reading { lines, others, .. } = self.reading(machine, ledger)?;
-        Ok(Read { blocks: blocks::build(lines, ledger)?, others })
+    /// Parses the file as `machine` would read it.
+    pub fn blocks(&self, machine: Option<&str>, report: &mut Report) -> Result<ParsedFile, ImportError> {
+        let Reader { lines, others, .. } = self.reading(machine, report)?;
+        Ok(ParsedFile { blocks: blocks::build(lines, report)?, others })
     }
 
-    fn reading<'r>(&'r self, machine: Option<&'r str>, ledger: &'r mut Ledger) -> Result<Reading<'r>, ImportError> {
-        let mut reading = Reading {
+    fn reading<'r>(&'r self, machine: Option<&'r str>, report: &'r mut Report) -> Result<Reader<'r>, ImportError> {
+        let mut reading = Reader {
             machine,
             replacements: &self.replacements,
-            ledger,
+            report,
             macros: Macros::default(),
             lines: Vec::new(),
             others: BTreeMap::new(),
@@ -93,14 +94,14 @@ impl Original {
             files: 0,
             nesting: 0,
             expanded_bytes: 0,
-            inside: Vec::new(),
+            include_stack: Vec::new(),
         };
         reading.file(&self.path, &self.text)?;
         Ok(reading)
     }
 
-    /// What to say of a file in which nothing is keepalived's.
-    pub fn foreign(&self) -> ImportError {
+    /// Returns the error for a file without any keepalived section.
+    pub fn not_keepalived_error(&self) -> ImportError {
         let (file, text) = (self.path.display(), self.text.trim_start());
         ImportError::Other(match text.chars().next() {
             None => format!("{file} is empty"),
@@ -114,106 +115,112 @@ impl Original {
     }
 }
 
-impl Reading<'_> {
+impl Reader<'_> {
     fn file(&mut self, path: &Path, text: &str) -> Result<(), ImportError> {
-        let file = self.ledger.file(&path.display().to_string());
+        let file = self.report.add_file(&path.display().to_string());
         self.files += 1;
-        self.inside.push(path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+        self.include_stack.push(path.canonicalize().unwrap_or_else(|_| path.to_owned()));
         let mut lines = text.lines().enumerate();
         while let Some((number, first)) = lines.next() {
-            let (place, mut line) = (Place { file, line: number + 1 }, first.to_owned());
-            let own = macros::definition(strip_mark(&line).1).is_some();
-            while goes_on(&line)
+            let (origin, mut line) = (SourceLine { file, line: number + 1 }, first.to_owned());
+            let own = macros::definition(split_config_id(&line).1).is_some();
+            while is_continued(&line)
                 && let Some((next, more)) = lines.next()
             {
                 line.truncate(line.trim_end().len() - 1);
-                // The value of a macro keeps its lines.
+                // A macro's value keeps its line breaks.
                 line.push(if own { '\n' } else { ' ' });
                 line.push_str(more);
-                self.ledger.note(Place { file, line: next + 1 }, Fate::Taken, "continuation of the previous line");
+                self.report.note(
+                    SourceLine { file, line: next + 1 },
+                    Outcome::Converted,
+                    "continuation of the previous line",
+                );
             }
-            self.line(place, &line, path)?;
+            self.line(origin, &line, path)?;
         }
-        self.inside.pop();
+        self.include_stack.pop();
         Ok(())
     }
 
     /// Reads a line that a macro or a sequence has produced.
-    fn expanded_line(&mut self, place: Place, line: &str, path: &Path) -> Result<(), ImportError> {
+    fn expanded_line(&mut self, origin: SourceLine, line: &str, path: &Path) -> Result<(), ImportError> {
         self.nesting += 1;
-        self.count_expansion(line.len() + 8, place, path)?;
-        self.line(place, line, path)?;
+        self.count_expansion(line.len() + 8, origin, path)?;
+        self.line(origin, line, path)?;
         self.nesting -= 1;
         Ok(())
     }
 
-    fn count_expansion(&mut self, bytes: usize, place: Place, path: &Path) -> Result<(), ImportError> {
+    fn count_expansion(&mut self, bytes: usize, origin: SourceLine, path: &Path) -> Result<(), ImportError> {
         self.expanded_bytes += bytes;
         if self.nesting > NESTING_MAX || self.expanded_bytes > EXPANDED_BYTES_MAX {
-            let at = format!("{}:{}", path.display(), place.line);
+            let at = format!("{}:{}", path.display(), origin.line);
             return Err(ImportError::Other(format!("{at}: the macros and sequences expand to too much text")));
         }
         Ok(())
     }
 
-    fn line(&mut self, place: Place, line: &str, path: &Path) -> Result<(), ImportError> {
-        let (mark, line) = strip_mark(line);
-        if let Some(mark) = mark {
-            let (name, not) = mark.strip_prefix('^').map_or((mark, false), |name| (name, true));
+    fn line(&mut self, origin: SourceLine, line: &str, path: &Path) -> Result<(), ImportError> {
+        let (config_id, line) = split_config_id(line);
+        if let Some(config_id) = config_id {
+            let (name, not) = config_id.strip_prefix('^').map_or((config_id, false), |name| (name, true));
             if !self.machines.iter().any(|known| known == name) {
                 self.machines.push(name.to_owned());
             }
             if self.machine.is_some_and(|machine| machine == name) == not {
-                self.others.insert(place, name.to_owned());
+                self.others.insert(origin, name.to_owned());
                 return Ok(());
             }
         }
         if let Some((name, value)) = macros::definition(line) {
-            let (fate, text) = if self.macros.define(name, value.trim()) {
-                (Fate::Taken, "macro, expanded where it is used")
+            let (outcome, text) = if self.macros.define(name, value.trim()) {
+                (Outcome::Converted, "macro, expanded where it is used")
             } else {
-                (Fate::Left, "the macro refers to itself; replace it with its value")
+                (Outcome::LeftOut, "the macro refers to itself; replace it with its value")
             };
-            self.ledger.note(place, fate, text);
+            self.report.note(origin, outcome, text);
             return Ok(());
         }
-        let endless =
-            || ImportError::Other(format!("{}:{}: the macro expansion does not terminate", path.display(), place.line));
+        let endless = || {
+            ImportError::Other(format!("{}:{}: the macro expansion does not terminate", path.display(), origin.line))
+        };
         if line.trim_start().starts_with("~SEQ(") {
-            // Its numbers may be macros; what is behind them has the sequence's own.
+            // The bounds may be macros. The rest of the line uses the sequence's variable, so it is
+            // expanded later.
             let end = line.find(')').unwrap_or(line.len());
-            let head = self.macros.follow(&line[..end]).ok_or_else(endless)?;
+            let head = self.macros.expand(&line[..end]).ok_or_else(endless)?;
             let line = format!("{head}{}", &line[end..]);
             let mut repeated = macros::sequence(&line).ok_or_else(endless)?;
-            return repeated.try_for_each(|line| self.expanded_line(place, &line, path));
+            return repeated.try_for_each(|line| self.expanded_line(origin, &line, path));
         }
-        let mut followed = self.macros.follow(line).ok_or_else(endless)?;
+        let mut expanded = self.macros.expand(line).ok_or_else(endless)?;
         for (text, value) in self.replacements {
-            followed = macros::filled(&followed, text, value);
+            expanded = macros::replace_placeholder(&expanded, text, value);
         }
-        self.count_expansion(followed.len().saturating_sub(line.len()), place, path)?;
-        let says_something = |line: &str| lines::tokens(line).iter().any(|token| matches!(token, Token::Word(_)));
-        if !says_something(&followed) && says_something(line) {
-            self.ledger.note(place, Fate::Taken, "the macro expands to nothing");
+        self.count_expansion(expanded.len().saturating_sub(line.len()), origin, path)?;
+        let has_words = |line: &str| lines::tokens(line).iter().any(|token| matches!(token, Token::Word(_)));
+        if !has_words(&expanded) && has_words(line) {
+            self.report.note(origin, Outcome::Converted, "the macro expands to nothing");
         }
-        let changed = followed != line;
-        for line in followed.lines() {
-            // A macro of several lines may have some for certain machines, and others that repeat or define.
+        let changed = expanded != line;
+        for line in expanded.lines() {
+            // A multi-line macro can contain conditional lines, sequences and definitions.
             if changed && line.trim_start().starts_with(['@', '$', '~']) {
-                self.expanded_line(place, line, path)?;
+                self.expanded_line(origin, line, path)?;
                 continue;
             }
             if line.trim_start().starts_with("{%") {
-                self.ledger.note(place, Fate::Left, "template directive; import the rendered file instead");
+                self.report.note(origin, Outcome::LeftOut, "template directive; import the rendered file instead");
                 continue;
             }
             let tokens = lines::tokens(line);
             match tokens.as_slice() {
                 [] => {}
                 [Token::Word(word), Token::Word(pattern), ..] if word.text.starts_with("include") => {
-                    self.include(place, &pattern.text, path)?;
+                    self.include(origin, &pattern.text, path)?;
                 }
-                _ => self.lines.push(Line { place, tokens }),
+                _ => self.lines.push(Line { origin, tokens }),
             }
             if self.lines.len() > LINES_MAX {
                 return Err(ImportError::Other(format!("{} has more than {LINES_MAX} lines", path.display())));
@@ -222,40 +229,41 @@ impl Reading<'_> {
         Ok(())
     }
 
-    fn include(&mut self, place: Place, pattern: &str, from: &Path) -> Result<(), ImportError> {
-        let files = find(pattern, from);
+    fn include(&mut self, origin: SourceLine, pattern: &str, from: &Path) -> Result<(), ImportError> {
+        let files = find_included_files(pattern, from);
         if files.is_empty() {
             let text =
                 format!("{pattern} was not found; copy it to the directory of {} and import again", from.display());
-            self.ledger.note(place, Fate::Left, text);
+            self.report.note(origin, Outcome::LeftOut, text);
             return Ok(());
         }
-        self.ledger.note(place, Fate::Taken, "the included files were read");
+        self.report.note(origin, Outcome::Converted, "the included files were read");
         for file in files {
             let known = file.canonicalize().unwrap_or_else(|_| file.clone());
-            if self.inside.contains(&known) {
-                self.ledger.note(
-                    place,
-                    Fate::Left,
+            if self.include_stack.contains(&known) {
+                self.report.note(
+                    origin,
+                    Outcome::LeftOut,
                     format!("{} includes itself and was read only once", file.display()),
                 );
                 continue;
             }
-            if self.inside.len() >= DEPTH_MAX || self.files >= FILES_MAX {
-                let text = format!("{}:{}: too many included files", from.display(), place.line);
+            if self.include_stack.len() >= DEPTH_MAX || self.files >= FILES_MAX {
+                let text = format!("{}:{}: too many included files", from.display(), origin.line);
                 return Err(ImportError::Other(text));
             }
             match source::read_included(&file) {
                 Ok(text) => self.file(&file, &text)?,
-                Err(error) => self.ledger.note(place, Fate::Left, error.to_string()),
+                Err(error) => self.report.note(origin, Outcome::LeftOut, error.to_string()),
             }
         }
         Ok(())
     }
 }
 
-/// Whether a line goes on below: a backslash in a comment does not count, and may be half of a letter.
-fn goes_on(line: &str) -> bool {
+/// Returns whether a line continues on the next one. A backslash in a comment does not count; it
+/// may be part of a multibyte character.
+fn is_continued(line: &str) -> bool {
     let mut quoted = false;
     let comment = line.chars().any(|c| {
         quoted ^= c == '"';
@@ -264,23 +272,23 @@ fn goes_on(line: &str) -> bool {
     !comment && line.trim_end().ends_with('\\')
 }
 
-/// The machine that a line is for, and the line.
-fn strip_mark(line: &str) -> (Option<&str>, &str) {
+/// Splits a line into its `@name` condition and the rest.
+fn split_config_id(line: &str) -> (Option<&str>, &str) {
     let Some(marked) = line.trim_start().strip_prefix('@') else { return (None, line) };
     let end = marked.find(char::is_whitespace).unwrap_or(marked.len());
     (Some(&marked[..end]), &marked[end..])
 }
 
-/// The files that a pattern means, in order. A file that was copied from its machine has its companions beside it, or in a folder of its
-/// name.
-fn find(pattern: &str, from: &Path) -> Vec<PathBuf> {
+/// Returns the files that match an include pattern, in order. If the including file is a copy, they
+/// are next to it or in a `.d` directory named after it.
+fn find_included_files(pattern: &str, from: &Path) -> Vec<PathBuf> {
     let beside = from.parent().unwrap_or(Path::new("."));
     let own = beside.join(format!("{}.d", from.file_stem().unwrap_or_default().to_string_lossy()));
-    let rest = pattern.strip_prefix(HOME).unwrap_or(pattern);
+    let rest = pattern.strip_prefix(CONFIG_DIR).unwrap_or(pattern);
     let whole = Path::new(pattern).is_absolute().then(|| PathBuf::from(pattern));
     let places = if Path::new(rest).is_absolute() { Vec::new() } else { vec![beside.join(rest), own.join(rest)] };
-    for place in places.into_iter().chain(whole) {
-        let found: Vec<PathBuf> = glob::glob(&place.to_string_lossy())
+    for origin in places.into_iter().chain(whole) {
+        let found: Vec<PathBuf> = glob::glob(&origin.to_string_lossy())
             .map(|paths| paths.flatten().take(FILES_MAX).collect())
             .unwrap_or_default();
         if !found.is_empty() {

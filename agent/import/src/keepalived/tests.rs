@@ -1,4 +1,4 @@
-//! Small files of keepalived, and what is made of them.
+//! Tests of the keepalived import on small files.
 
 use std::{fs, path::Path};
 
@@ -7,43 +7,43 @@ use toml::Value;
 
 use super::*;
 
-/// Two machines and a third one, so that nothing is asked but what a test is about.
-fn wishes() -> Wishes {
+/// Returns options for two nodes and an arbiter, so that the only open questions are those under
+/// test.
+fn options() -> ImportOptions {
     let machine = |text: &str| text.parse().expect("a machine");
-    Wishes {
+    ImportOptions {
         nodes: vec![machine("lb1=10.99.0.1"), machine("lb2=10.99.0.2")],
         arbiters: vec![machine("arb=10.99.0.3")],
-        ..Wishes::default()
+        ..ImportOptions::default()
     }
 }
 
 fn files(texts: &[(&str, &str)]) -> TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     for (name, text) in texts {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
         fs::write(path, text).expect("a file");
     }
-    folder
+    dir
 }
 
-/// Imports `a.conf` of lb1, and `b.conf` of lb2 if there is one.
-fn import(folder: &TempDir) -> (Value, String, Vec<String>) {
-    let source =
-        |(machine, file): (&str, &str)| Source { machine: Some(machine.into()), path: folder.path().join(file) };
-    let there = |(_, file): &(&str, &str)| folder.path().join(file).exists();
+/// Imports `a.conf` for lb1 and, if it exists, `b.conf` for lb2.
+fn import(dir: &TempDir) -> (Value, String, Vec<String>) {
+    let source = |(machine, file): (&str, &str)| Source { machine: Some(machine.into()), path: dir.path().join(file) };
+    let there = |(_, file): &(&str, &str)| dir.path().join(file).exists();
     let sources: Vec<Source> = [("lb1", "a.conf"), ("lb2", "b.conf")].into_iter().filter(there).map(source).collect();
-    let imported = super::import(&sources, &wishes()).expect("a configuration");
+    let imported = super::import(&sources, &options()).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
-    if let Err(mistakes) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key) {
-        panic!("{mistakes:#}\n{}", imported.toml);
+    if let Err(diagnostics) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("lb1"), &key) {
+        panic!("{diagnostics:#}\n{}", imported.toml);
     }
     let value: toml::Table = imported.toml.parse().expect("TOML");
-    let report = imported.ledger.report().replace(&format!("{}/", folder.path().display()), "");
+    let report = imported.report.render().replace(&format!("{}/", dir.path().display()), "");
     (Value::Table(value), report, imported.questions)
 }
 
-fn one(text: &str) -> (Value, String, Vec<String>) {
+fn import_one(text: &str) -> (Value, String, Vec<String>) {
     import(&files(&[("a.conf", text)]))
 }
 
@@ -52,7 +52,7 @@ fn toml(text: &str) -> Value {
 }
 
 #[test]
-fn two_files_become_one() {
+fn two_node_files_merge_into_one_configuration() {
     let instance = |state, device, priority, more: &str| {
         format!(
             "vrrp_instance web {{\n state {state}\n interface {device}\n virtual_router_id 7\n priority {priority}\n preempt_delay 60\n \
@@ -65,7 +65,7 @@ fn two_files_become_one() {
     let expected = "name = 'web'\nprefer = { lb1 = 150, lb2 = 100 }\nstickiness = 0\nfailback = true\nfailback_delay = '60s'\n\
                     [[vip]]\naddress = '192.0.2.10/24'\n[[vip]]\naddress = '192.0.2.11/24'";
     assert_eq!(config["group"][0], toml(expected), "{report}");
-    // Each has one front, under its own name.
+    // Each node has one client-facing interface, with a different name.
     assert_eq!(
         (&config["voter"][0]["interfaces"][0], &config["voter"][1]["interfaces"][0]),
         (&"eth0".into(), &"ens3".into())
@@ -73,7 +73,7 @@ fn two_files_become_one() {
 }
 
 #[test]
-fn devices_are_named_by_node_where_they_differ() {
+fn differing_interface_names_become_a_per_node_table() {
     let file = |first, second| {
         format!(
             "vrrp_instance a {{\n interface {first}\n virtual_router_id 1\n nopreempt\n virtual_ipaddress {{ 192.0.2.1/25 }}\n}}\n\
@@ -86,8 +86,9 @@ fn devices_are_named_by_node_where_they_differ() {
 }
 
 #[test]
-fn a_script_vetoes_or_weighs_as_it_did() {
-    let (config, report, questions) = one("\
+fn scripts_become_required_or_weighted_checks() {
+    let (config, report, questions) = import_one(
+        "\
 vrrp_script alive {
   script \"/usr/bin/killall -0 haproxy\"
   interval 2
@@ -112,7 +113,8 @@ vrrp_instance web {
     absent
   }
 }
-");
+",
+    );
     let group = &config["group"][0];
     assert_eq!(group["track"][0], toml("name = 'alive'\nprocess = 'haproxy'\nweight = 20\ninterval = '2s'\nfall = 3"));
     assert_eq!(
@@ -122,14 +124,14 @@ vrrp_instance web {
              on_failure = 'move'\nfall = 2\ninterval = '5s'\ntimeout = '5s'\nmonitor_interval = '5s'"
         )
     );
-    // A failure of `alive` moves the group, and its end moves it back: that is what the guess is for.
+    // The guessed priority lets a failure of `alive` move the group, and its recovery move it back.
     assert_eq!(group["prefer"], toml("lb1 = 100\nlb2 = 99"));
     assert!(questions.len() == 2 && questions[0].contains("--priority lb2="), "{questions:?}");
     assert!(report.contains("a.conf:22: left out: \"absent\" is not defined"), "{report}");
 }
 
 #[test]
-fn one_file_for_both_machines_is_read_for_each() {
+fn conditional_lines_are_evaluated_per_node() {
     let text = "\
 @lb2 $PRIO=90
 @lb1 $PRIO=110
@@ -141,18 +143,18 @@ vrrp_instance web {
   virtual_ipaddress { 192.0.2.10/24 }
 }
 ";
-    let (config, report, questions) = one(text);
+    let (config, report, questions) = import_one(text);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 110\nlb2 = 90"), "{report}");
     assert!(questions.is_empty(), "{questions:?}");
     assert!(report.contains("a.conf:7: left out: applies to lb3, which is not one of the nodes"), "{report}");
-    // Under other names than the machines': in their order.
-    let (config, report, _) = one(&text.replace("lb2", "left").replace("lb1", "right"));
+    // Configuration IDs that differ from the node names are assigned in order.
+    let (config, report, _) = import_one(&text.replace("lb2", "left").replace("lb1", "right"));
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 90\nlb2 = 110"), "{report}");
     assert!(report.contains("a.conf:1: converted: macro, expanded where it is used; @left is lb1"), "{report}");
 }
 
 #[test]
-fn what_moves_together_is_one_group_unless_it_has_mac_addresses() {
+fn sync_group_becomes_one_group_unless_it_uses_vmacs() {
     let text = |vmac: &str| {
         let instance = |name, number| {
             format!(
@@ -162,37 +164,38 @@ fn what_moves_together_is_one_group_unless_it_has_mac_addresses() {
         };
         format!("vrrp_sync_group both {{\n group {{\n a\n b\n }}\n}}\n{}{}", instance("a", 10), instance("b", 11))
     };
-    let (config, ..) = one(&text(""));
+    let (config, ..) = import_one(&text(""));
     assert_eq!(config["group"].as_array().map(Vec::len), Some(1));
     assert_eq!(config["group"][0]["name"], "both".into());
-    let (config, ..) = one(&text("use_vmac"));
+    let (config, ..) = import_one(&text("use_vmac"));
     let expected = "name = 'b'\nwith = ['a']\nvirtual_mac = '00:00:5e:00:01:0b'\n[[vip]]\naddress = '192.0.2.11/24'";
     assert_eq!(config["group"][1], toml(expected));
 }
 
 #[test]
-fn included_files_are_found_beside_the_copy_and_end() {
+fn includes_resolve_next_to_the_file_and_cycles_stop() {
     let instance = "vrrp_instance web {\n interface eth0\n include /etc/keepalived/prio.conf\n virtual_ipaddress { 192.0.2.10 }\n}\n";
-    let folder = files(&[
+    let dir = files(&[
         ("a.conf", &format!("{instance}include a.conf\ninclude more/*.conf\ninclude none.conf\n")),
         ("prio.conf", "priority 77\nstate MASTER\n"),
         ("more/x.conf", "static_routes {\n 10.0.0.0/8 via 192.0.2.1\n}\n"),
     ]);
-    let (config, report, _) = import(&folder);
+    let (config, report, _) = import(&dir);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 77\nlb2 = 76"), "{report}");
-    for told in [
+    for expected_text in [
         "prio.conf:1: converted",
         "more/x.conf:1-2: left out",
         "a.conf:6: left out: a.conf includes itself",
         "a.conf:8: left out: none.conf",
     ] {
-        assert!(report.contains(told), "{told}: {report}");
+        assert!(report.contains(expected_text), "{expected_text}: {report}");
     }
 }
 
 #[test]
-fn missing_and_surplus_braces_are_mended() {
-    let (config, report, _) = one("\
+fn unbalanced_braces_are_repaired() {
+    let (config, report, _) = import_one(
+        "\
  smtp_server 127.0.0.1
 }
 vrrp_instance a {
@@ -206,17 +209,18 @@ vrrp_instance b {
   {
     192.0.2.11/24
   }
-");
+",
+    );
     assert_eq!(config["group"].as_array().map(Vec::len), Some(2), "{report}");
     assert!(report.contains("a.conf:7: changed: added a missing closing brace"), "{report}");
 }
 
 #[test]
-fn what_is_no_configuration_is_refused_in_a_sentence() {
+fn invalid_input_is_refused_with_a_reason() {
     let refused = |text: &str| {
-        let folder = files(&[("a.conf", text)]);
-        let source = Source { machine: None, path: folder.path().join("a.conf") };
-        super::import(&[source], &wishes()).err().map(|error| error.to_string()).unwrap_or_default()
+        let dir = files(&[("a.conf", text)]);
+        let source = Source { machine: None, path: dir.path().join("a.conf") };
+        super::import(&[source], &options()).err().map(|error| error.to_string()).unwrap_or_default()
     };
     assert!(refused("").contains("is empty"));
     assert!(refused("<cib/>").contains("baton import pacemaker"));
@@ -225,29 +229,29 @@ fn what_is_no_configuration_is_refused_in_a_sentence() {
     assert!(refused("$A=$B$B\n$B=$A\n$A\n").contains("does not terminate"));
 }
 
-/// An instance with what a test is about.
+/// Returns an instance with the statements under test.
 fn instance(name: &str, number: u8, more: &str) -> String {
     format!("vrrp_instance {name} {{\n interface eth0\n virtual_router_id {number}\n{more}\n}}\n")
 }
 
 #[test]
-fn what_stands_for_an_address_is_asked_for_and_not_lost() {
+fn address_placeholder_becomes_a_question() {
     let text = instance("web", 7, "priority {{ prio }}\n virtual_ipaddress {\n {{ vip }}/24 dev eth0 label eth0:1\n }");
-    let folder = files(&[("a.conf", &text)]);
-    let source = [Source { machine: Some("lb1".into()), path: folder.path().join("a.conf") }];
-    let imported = super::import(&source, &wishes()).expect("a configuration");
+    let dir = files(&[("a.conf", &text)]);
+    let source = [Source { machine: Some("lb1".into()), path: dir.path().join("a.conf") }];
+    let imported = super::import(&source, &options()).expect("a configuration");
     assert!(imported.toml.contains("address = \"TODO\"\nlabel = \"eth0:1\""), "{}", imported.toml);
     let asked = |text: &str| imported.questions.iter().any(|question| question.contains(text));
     assert!(asked("--replace '{{ vip }}/24=192.0.2.10/24'") && asked("--priority lb1="), "{:?}", imported.questions);
     let replacements = vec![("{{ vip }}".into(), "192.0.2.7".into()), ("{{ prio }}".into(), "120".into())];
-    let answered = super::import(&source, &Wishes { replacements, ..wishes() }).expect("a configuration");
+    let answered = super::import(&source, &ImportOptions { replacements, ..options() }).expect("a configuration");
     let config: toml::Table = answered.toml.parse().expect("TOML");
     assert_eq!(config["group"][0]["vip"][0]["address"], "192.0.2.7/24".into());
     assert_eq!(config["group"][0]["prefer"]["lb1"], 120.into());
 }
 
 #[test]
-fn what_one_machine_alone_calls_is_called_there_alone() {
+fn scripts_of_one_node_run_only_on_that_node() {
     let file = |name: &str, priority, tracked: &str| {
         format!(
             "vrrp_script run {{\n script \"/x/run.sh\"\n weight 20\n}}\n{}",
@@ -264,7 +268,7 @@ fn what_one_machine_alone_calls_is_called_there_alone() {
     let (a, b) = (file("left", 100, "track_script { run }"), file("right", 110, ""));
     let (config, report, _) = import(&files(&[("a.conf", &a), ("b.conf", &b)]));
     let group = &config["group"][0];
-    // keepalived adds the weight while the check holds: 120 against 110.
+    // keepalived adds the weight while the check passes: 120 against 110.
     assert_eq!(group["prefer"], toml("lb1 = 120\nlb2 = 110"), "{report}");
     let only = |node: &str| format!("case $BATON_NODE in {node}) exec \"$@\";; esac");
     assert_eq!(group["track"][0]["command"][2], only("lb1").into());
@@ -273,15 +277,16 @@ fn what_one_machine_alone_calls_is_called_there_alone() {
         (&only("lb1").into(), &only("lb2").into())
     );
     assert_eq!(group["resource"][1]["command"][8], "/sys/class/net/right9/carrier".into());
-    let told: Vec<&Value> = group["notify"].as_array().expect("programs").iter().map(|n| &n["command"]).collect();
+    let expected_text: Vec<&Value> =
+        group["notify"].as_array().expect("programs").iter().map(|n| &n["command"]).collect();
     assert_eq!(
-        (told.len(), &told[0][2], &told[0][5], &told[1][0]),
+        (expected_text.len(), &expected_text[0][2], &expected_text[0][5], &expected_text[1][0]),
         (3, &only("lb1").into(), &"left".into(), &"/x/stop.sh".into())
     );
 }
 
 #[test]
-fn scripts_that_stop_keepalived_have_to_fail_instead() {
+fn scripts_that_stop_keepalived_are_reported() {
     let text = format!(
         "vrrp_script a {{\n script /etc/keepalived/a.sh\n}}\nvrrp_script b {{\n script /etc/keepalived/b.sh\n}}\nvrrp_script c {{\n script \
          \"killall -0 keepalived\"\n}}\nvrrp_script d {{\n script /x/d.sh\n}}\n{}",
@@ -297,51 +302,51 @@ fn scripts_that_stop_keepalived_have_to_fail_instead() {
 }
 
 #[test]
-fn addresses_on_the_loopback_device_are_for_clients() {
+fn loopback_vip_moves_to_the_client_interface() {
     let (config, report, _) =
-        one(&instance("web", 7, "virtual_ipaddress {\n 192.0.2.10/24 dev lo\n 192.0.2.11/24 use_vmac\n }"));
+        import_one(&instance("web", 7, "virtual_ipaddress {\n 192.0.2.10/24 dev lo\n 192.0.2.11/24 use_vmac\n }"));
     assert_eq!(config["voter"][0]["interfaces"], Value::Array(vec!["eth0".into()]), "{report}");
     assert_eq!(config["group"][0]["virtual_mac"], "00:00:5e:00:01:07".into());
     assert!(report.contains("a.conf:5: changed: the VIP is assigned to the client-facing interface"), "{report}");
 }
 
 #[test]
-fn programs_without_quotes_have_a_user_or_arguments() {
+fn unquoted_notify_script_takes_a_user_or_arguments() {
     let (config, ..) =
-        one(&instance("web", 7, "notify_master /x/a.sh MASTER 5\n notify_backup /x/b.sh haproxy haproxy"));
-    let told = &config["group"][0]["notify"];
-    assert_eq!(told[0]["command"], Value::Array(["/x/a.sh", "MASTER", "5"].map(Value::from).into()));
-    assert_eq!((&told[1]["command"][0], &told[1]["user"]), (&"/x/b.sh".into(), &"haproxy".into()));
+        import_one(&instance("web", 7, "notify_master /x/a.sh MASTER 5\n notify_backup /x/b.sh haproxy haproxy"));
+    let expected_text = &config["group"][0]["notify"];
+    assert_eq!(expected_text[0]["command"], Value::Array(["/x/a.sh", "MASTER", "5"].map(Value::from).into()));
+    assert_eq!((&expected_text[1]["command"][0], &expected_text[1]["user"]), (&"/x/b.sh".into(), &"haproxy".into()));
 }
 
 #[test]
-fn macros_of_several_lines_have_lines_for_some_machines() {
+fn multi_line_macros_may_contain_conditional_lines() {
     let text = "$PRIO=\\\n@lb1 priority 120 \\\n@lb2 priority 90\n$N=2\n$NONE= # nothing\nvrrp_instance web {\n interface eth0\n $PRIO\n $NONE \
                 smtp_alert\n virtual_ipaddress {\n ~SEQ(I, 1, $N) 192.0.2.$I/24\n }\n}\n";
-    let (config, report, _) = one(text);
+    let (config, report, _) = import_one(text);
     assert_eq!(config["group"][0]["prefer"], toml("lb1 = 120\nlb2 = 90"), "{report}");
     assert_eq!(config["group"][0]["vip"][1]["address"], "192.0.2.2/24".into(), "{report}");
     assert!(report.contains("a.conf:9: converted: the macro expands to nothing"), "{report}");
 }
 
 #[test]
-fn the_report_says_which_addresses_the_backplane_has() {
+fn report_shows_the_source_of_backplane_addresses() {
     let text = instance(
         "web",
         7,
         "unicast_src_ip 10.0.0.1\n unicast_peer {\n 10.0.0.2\n }\n virtual_ipaddress { 192.0.2.10/24 }",
     );
-    let (_, report, _) = one(&text);
+    let (_, report, _) = import_one(&text);
     assert!(report.contains("a.conf:4-6: not needed: `backplane` uses the addresses from `--node`"), "{report}");
-    let folder = files(&[("a.conf", &text)]);
-    let source = Source { machine: None, path: folder.path().join("a.conf") };
-    let imported = super::import(&[source], &Wishes::default()).expect("a configuration");
-    assert!(imported.ledger.report().contains("a.conf:4-6: converted: `backplane`"), "{}", imported.ledger.report());
+    let dir = files(&[("a.conf", &text)]);
+    let source = Source { machine: None, path: dir.path().join("a.conf") };
+    let imported = super::import(&[source], &ImportOptions::default()).expect("a configuration");
+    assert!(imported.report.render().contains("a.conf:4-6: converted: `backplane`"), "{}", imported.report.render());
     assert!(imported.toml.contains("backplane = [\"10.0.0.2\"]"), "{}", imported.toml);
 }
 
 #[test]
-fn routes_go_by_the_same_device_under_its_name_there() {
+fn routes_follow_the_interface_name_of_each_node() {
     let file = |device: &str, route: &str| {
         let block = format!("virtual_ipaddress {{ 192.0.2.10/24 }}\n virtual_routes {{\n {route}\n }}");
         instance("web", 7, &block).replace("eth0", device)
@@ -352,14 +357,14 @@ fn routes_go_by_the_same_device_under_its_name_there() {
 }
 
 #[test]
-fn a_router_leaves_for_the_devices_that_it_watches() {
+fn group_fails_over_only_for_tracked_interfaces() {
     let router = |n: u8, more: &str| {
         format!(
             "vrrp_instance r{n} {{\ninterface eth{n}\nvirtual_router_id {n}\nvirtual_ipaddress {{\n10.{n}.0.1/24\n}}\n{more}}}\n"
         )
     };
-    let (config, report, _) = one(&(router(1, "") + &router(2, "track_interface {\neth1\n}\n")));
+    let (config, report, _) = import_one(&(router(1, "") + &router(2, "track_interface {\neth1\n}\n")));
     assert_eq!(config["group"][0].get("fronts"), Some(&"own".into()), "{report}");
     assert_eq!(config["group"][1].get("fronts"), None, "{report}");
-    assert_eq!(one(&router(1, "")).0["group"][0].get("fronts"), None, "there is only one");
+    assert_eq!(import_one(&router(1, "")).0["group"][0].get("fronts"), None, "there is only one");
 }

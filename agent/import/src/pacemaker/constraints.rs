@@ -1,30 +1,30 @@
-//! The constraints of a CIB.
+//! Parses the constraints of a CIB.
 
 use roxmltree::Node;
 
 use super::{
-    super::ledger::{Fate, Ledger, Place},
+    super::report::{Outcome, Report, SourceLine},
     document::{Lines, attribute, children},
     resources::is_true,
 };
 
-/// Pacemaker's infinity, and the largest score of Baton's.
+/// Pacemaker's INFINITY, which is also Baton's highest score.
 pub(super) const INFINITY: i64 = 1_000_000;
 
-/// What binds resources, by their names.
+/// A constraint on resources, which are identified by ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Constraint {
     /// A score on a node.
-    Location { place: Place, resource: String, node: String, score: i64 },
-    /// The first is where the second is, or never.
-    Colocation { place: Place, resource: String, with: String, score: i64, promoted: bool },
-    /// It is where an agent that pings reaches its hosts.
-    Reach { place: Place, resource: String },
-    /// The second is started once the first runs; if that is optional, only where both are being started.
-    Order { place: Place, first: String, then: String, optional: bool },
+    Location { origin: SourceLine, resource: String, node: String, score: i64 },
+    /// `resource` runs on the same node as `with`, or on another node if the score is negative.
+    Colocation { origin: SourceLine, resource: String, with: String, score: i64, promoted: bool },
+    /// The resource runs where a ping agent reaches its hosts.
+    Connectivity { origin: SourceLine, resource: String },
+    /// `then` starts after `first`. An optional order applies only when both are starting.
+    Order { origin: SourceLine, first: String, then: String, optional: bool },
 }
 
-/// A score: a number, or an infinity.
+/// Parses a score, which is a number or an infinity.
 pub(super) fn score(text: &str) -> Option<i64> {
     match text.trim().trim_start_matches('+') {
         "INFINITY" => Some(INFINITY),
@@ -33,23 +33,23 @@ pub(super) fn score(text: &str) -> Option<i64> {
     }
 }
 
-/// Reads all constraints; those without a counterpart are noted.
-pub(super) fn read(node: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> Vec<Constraint> {
+/// Parses all constraints and reports the unsupported ones.
+pub(super) fn read(node: Node<'_, '_>, lines: &Lines, report: &mut Report) -> Vec<Constraint> {
     let mut constraints = Vec::new();
     for node in node.children().filter(Node::is_element) {
-        let place = lines.span(node).0;
-        lines.all(node, Fate::Taken, "", ledger);
+        let origin = lines.span(node).0;
+        lines.note_tree(node, Outcome::Converted, "", report);
         let id = attribute(node, "id");
         match node.tag_name().name() {
             _ if id.starts_with("cli-") => {
                 let text = "leftover from a move or ban command; use `baton move` or `baton ban` if you still need it";
-                lines.all(node, Fate::Left, text, ledger);
+                lines.note_tree(node, Outcome::LeftOut, text, report);
             }
-            "rsc_location" => location(node, place, lines, &mut constraints, ledger),
-            "rsc_colocation" => colocation(node, place, lines, &mut constraints, ledger),
-            "rsc_order" => order(node, place, lines, &mut constraints, ledger),
+            "rsc_location" => location(node, origin, lines, &mut constraints, report),
+            "rsc_colocation" => colocation(node, origin, lines, &mut constraints, report),
+            "rsc_order" => order(node, origin, lines, &mut constraints, report),
             other => {
-                lines.all(node, Fate::Left, &format!("`{other}` is not supported"), ledger);
+                lines.note_tree(node, Outcome::LeftOut, &format!("`{other}` is not supported"), report);
             }
         }
     }
@@ -57,23 +57,22 @@ pub(super) fn read(node: Node<'_, '_>, lines: &Lines, ledger: &mut Ledger) -> Ve
 }
 
 /// A `resource_set`.
-struct Set {
+struct ResourceSet {
     names: Vec<String>,
-    /// Whether each of them is bound to the one before.
+    /// Whether each member is constrained to the previous one.
     sequential: bool,
 }
 
-/// The sets of a constraint.
-fn sets(node: Node<'_, '_>) -> Vec<Set> {
-    let set = |set: Node<'_, '_>| Set {
+fn sets(node: Node<'_, '_>) -> Vec<ResourceSet> {
+    let set = |set: Node<'_, '_>| ResourceSet {
         names: children(set, "resource_ref").map(|r| attribute(r, "id").to_owned()).collect(),
         sequential: set.attribute("sequential").is_none_or(is_true),
     };
     children(node, "resource_set").map(set).collect()
 }
 
-/// Whom sets bind: those within one in their order, and each set to the next.
-fn pairs(sets: &[Set]) -> Vec<(&str, &str)> {
+/// Expands sets into pairs: neighbors within a sequential set, and each set with the next.
+fn pairs(sets: &[ResourceSet]) -> Vec<(&str, &str)> {
     let mut pairs: Vec<(&str, &str)> = Vec::new();
     for set in sets.iter().filter(|set| set.sequential) {
         pairs.extend(set.names.windows(2).map(|two| (two[0].as_str(), two[1].as_str())));
@@ -88,7 +87,7 @@ fn pairs(sets: &[Set]) -> Vec<(&str, &str)> {
     pairs
 }
 
-fn location(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constraint>, ledger: &mut Ledger) {
+fn location(node: Node<'_, '_>, origin: SourceLine, lines: &Lines, to: &mut Vec<Constraint>, report: &mut Report) {
     let mut resources: Vec<String> = sets(node).into_iter().flat_map(|set| set.names).collect();
     resources.extend(node.attribute("rsc").map(str::to_owned));
     let mut found = Vec::new();
@@ -102,19 +101,19 @@ fn location(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constr
         match (expressions.as_slice(), score(attribute(rule, "score"))) {
             ([only], Some(score)) if names_node(only) => found.push((attribute(*only, "value").to_owned(), score)),
             (all, _) if all.iter().any(|e| attribute(*e, "attribute").contains("ping")) => {
-                let reach = |resource: &String| Constraint::Reach { place, resource: resource.clone() };
+                let reach = |resource: &String| Constraint::Connectivity { origin, resource: resource.clone() };
                 to.extend(resources.iter().map(reach));
             }
             _ => {
                 let text = "rules based on node attributes are not supported; use a [[group.track]] that checks the \
                      condition directly, for example with `ping`";
-                lines.all(rule, Fate::Left, text, ledger);
+                lines.note_tree(rule, Outcome::LeftOut, text, report);
             }
         }
     }
     for resource in resources {
         to.extend(found.iter().map(|(node, score)| Constraint::Location {
-            place,
+            origin,
             resource: resource.clone(),
             node: node.clone(),
             score: *score,
@@ -122,15 +121,15 @@ fn location(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constr
     }
 }
 
-fn colocation(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constraint>, ledger: &mut Ledger) {
+fn colocation(node: Node<'_, '_>, origin: SourceLine, lines: &Lines, to: &mut Vec<Constraint>, report: &mut Report) {
     let Some(score) = score(node.attribute("score").unwrap_or("INFINITY")) else {
-        lines.all(node, Fate::Left, "the score is not a number", ledger);
+        lines.note_tree(node, Outcome::LeftOut, "the score is not a number", report);
         return;
     };
     let promoted = ["Master", "Promoted"].contains(&attribute(node, "with-rsc-role"));
     let mut pair = |resource: &str, with: &str, promoted| {
         to.push(Constraint::Colocation {
-            place,
+            origin,
             resource: resource.to_owned(),
             with: with.to_owned(),
             score,
@@ -143,20 +142,20 @@ fn colocation(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Cons
     pairs(&sets(node)).into_iter().for_each(|(one, other)| pair(one, other, false));
 }
 
-fn order(node: Node<'_, '_>, place: Place, lines: &Lines, to: &mut Vec<Constraint>, ledger: &mut Ledger) {
+fn order(node: Node<'_, '_>, origin: SourceLine, lines: &Lines, to: &mut Vec<Constraint>, report: &mut Report) {
     let kind = node.attribute("kind").unwrap_or("Mandatory");
     let optional = kind != "Mandatory" || node.attribute("score").and_then(score) == Some(0);
     if kind == "Serialize" {
         let text = "serialized ordering is not supported; the closest setting is `max_concurrent_starts`, which \
             applies to all groups on a node";
-        lines.all(node, Fate::Left, text, ledger);
+        lines.note_tree(node, Outcome::LeftOut, text, report);
         return;
     }
     let mut pair = |first: &str, then: &str| {
-        to.push(Constraint::Order { place, first: first.to_owned(), then: then.to_owned(), optional });
+        to.push(Constraint::Order { origin, first: first.to_owned(), then: then.to_owned(), optional });
     };
     if let (Some(first), Some(then)) = (node.attribute("first"), node.attribute("then")) {
-        // What stops first was started last.
+        // The resource that stops first starts last.
         match (attribute(node, "first-action"), attribute(node, "then-action")) {
             ("stop" | "demote", "" | "stop" | "demote") => pair(then, first),
             _ => pair(first, then),

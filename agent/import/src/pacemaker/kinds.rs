@@ -1,46 +1,46 @@
-//! One resource of Pacemaker as one of Baton's: its kind, its keys, its times.
+//! Translates one primitive into a resource: its kind, keys and timeouts.
 
 use std::net::IpAddr;
 
 use super::{
     super::{
         draft::{Section, Value},
-        ledger::{Fate, Ledger},
+        report::{Outcome, Report},
     },
-    resources::{Operation, Primitive, Spread},
+    resources::{CloneMode, Operation, Primitive},
 };
 
-/// What becomes of a resource.
-pub(super) enum Made {
-    /// An address: `[[group.vip]]`, with its device if that is known.
+/// The translation of a primitive.
+pub(super) enum Translated {
+    /// A `[[group.vip]]`, with its interface if that is known.
     Vip { address: IpAddr, prefix: u8, device: Option<String>, label: Option<String> },
     /// A `[[group.resource]]`.
     Resource(Resource),
-    /// Nothing, and it was noted why.
+    /// The primitive was left out, and the reason was reported.
     Nothing,
 }
 
-/// A `[[group.resource]]`, and what its group must know of it.
+/// A `[[group.resource]]` and the properties that affect its group.
 pub(super) struct Resource {
     pub section: Section,
     pub storage: Storage,
-    /// Whether it runs on all nodes of its group.
+    /// Whether the resource runs on all nodes of its group.
     pub replicates: bool,
 }
 
-/// What it does to disks.
+/// The kind of storage that a resource uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Storage {
-    /// Nothing that is known.
+    /// No known storage.
     None,
-    /// It takes a disk that others may reach.
+    /// A disk that other nodes can access too.
     Shared,
-    /// DRBD replicates it.
+    /// A disk that DRBD replicates.
     Replicated,
 }
 
-/// Agents that take storage, but for those that have kinds of their own.
-const TAKES_STORAGE: [&str; 11] = [
+/// Agents that use shared storage and have no dedicated resource kind.
+const STORAGE_AGENTS: [&str; 11] = [
     "ZFS",
     "Raid1",
     "mdraid",
@@ -53,51 +53,51 @@ const TAKES_STORAGE: [&str; 11] = [
     "AoEtarget",
     "VirtualDomain",
 ];
-/// What only makes sense on all nodes at once, for storage that all of them have.
-const SHARED_BY_ALL: [&str; 5] = ["controld", "clvm", "clvmd", "lvmlockd", "o2cb"];
-/// systemd has a unit for each init script in here.
+/// Lock managers, which are only useful if all nodes access the storage concurrently.
+const LOCK_MANAGERS: [&str; 5] = ["controld", "clvm", "clvmd", "lvmlockd", "o2cb"];
+/// systemd generates a unit for each init script in this directory.
 pub(super) const INIT_SCRIPTS: &str = "/etc/init.d/";
-/// Calls an init script as a `script` is called: what does not run is 3 there, and 7 here.
+/// Adapts an init script to a `script` resource by mapping its "not running" status from 3 to 7.
 const INIT_AS_SCRIPT: &str =
     "[ \"$1\" = monitor ] || exec \"$0\" \"$1\"; \"$0\" status; s=$?; [ $s -ne 3 ] || s=7; exit $s";
-/// Limits of times in `[[group.resource]]`, in milliseconds.
-const TIMES: (u64, u64) = (100, 86_400_000);
+/// The valid range of durations in `[[group.resource]]`, in milliseconds.
+const TIMEOUT_RANGE: (u64, u64) = (100, 86_400_000);
 
-/// A duration of Baton's, within its limits.
+/// Formats a duration, clamped to a range.
 pub(super) fn duration(ms: u64, (low, high): (u64, u64)) -> String {
     let ms = ms.clamp(low, high);
     if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
 }
 
-/// Whether a clone of it is a plain service, which Baton runs on every node. The others are Pacemaker's own means, or storage that all nodes
-/// have at once.
+/// Returns whether a cloned primitive is a plain service that Baton can run on every node. Other
+/// clones are Pacemaker's own infrastructure or cluster filesystems.
 pub(super) fn is_service(p: &Primitive) -> bool {
-    let made = make(p, Spread::One, "", &mut Ledger::default());
+    let translated = translate(p, CloneMode::Single, "", &mut Report::default());
     let plain = |section: &Section| matches!(section.text("kind"), Some("systemd" | "script" | "ocf"));
-    let service = matches!(&made, Made::Resource(made) if made.storage == Storage::None && plain(&made.section));
+    let service = matches!(&translated, Translated::Resource(translated) if translated.storage == Storage::None && plain(&translated.section));
     let pacemakers = p.provider == "pacemaker" || ["pingd", "ethmonitor"].contains(&p.agent.as_str());
     service && !pacemakers && p.agent != "Filesystem"
 }
 
-/// Translates a resource; of clones only those that [`is_service`] accepts.
-pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledger) -> Made {
+/// Translates a primitive. Cloned primitives must satisfy [`is_service`].
+pub(super) fn translate(p: &Primitive, spread: CloneMode, name: &str, report: &mut Report) -> Translated {
     let begin = || Section::default().with("name", name);
     let text = |names: &[&str]| p.parameter(names).unwrap_or_default().trim().to_owned();
     let (mut storage, mut replicates) = (Storage::None, false);
     let section = match (p.class.as_str(), p.agent.as_str()) {
-        ("ocf", "IPaddr2" | "IPaddr" | "IPv6addr") => return vip(p, ledger),
-        ("ocf", agent) if SHARED_BY_ALL.contains(&agent) => {
+        ("ocf", "IPaddr2" | "IPaddr" | "IPv6addr") => return vip(p, report),
+        ("ocf", agent) if LOCK_MANAGERS.contains(&agent) => {
             let text = "only one node uses the storage at a time, so no lock manager is needed";
-            ledger.note(p.place, Fate::Left, text);
-            return Made::Nothing;
+            report.note(p.origin, Outcome::LeftOut, text);
+            return Translated::Nothing;
         }
         ("ocf", "remote") => {
-            ledger.note(
-                p.place,
-                Fate::Left,
+            report.note(
+                p.origin,
+                Outcome::LeftOut,
                 "remote nodes are not supported; make the machine a [[voter]], or monitor it with a `check` resource",
             );
-            return Made::Nothing;
+            return Translated::Nothing;
         }
         ("ocf", "drbd") => {
             (storage, replicates) = (Storage::Replicated, true);
@@ -128,7 +128,7 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
             let domain = config.rsplit('/').next().unwrap_or_default();
             let domain = domain.strip_suffix(".xml").unwrap_or(domain).to_owned();
             let section = begin().with("kind", "libvirt").with("domain", domain);
-            // libvirt's own files are not to be read beside it.
+            // Definitions in libvirt's own directory must not be loaded a second time.
             if config.starts_with("/etc/libvirt/") || !config.starts_with('/') {
                 section
             } else {
@@ -138,16 +138,16 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
         ("systemd" | "lsb" | "service" | "upstart", agent) => {
             let agent = agent.strip_prefix(INIT_SCRIPTS).unwrap_or(agent);
             if agent.starts_with('/') {
-                ledger.note(
-                    p.place,
-                    Fate::Changed,
+                report.note(
+                    p.origin,
+                    Outcome::Changed,
                     "systemd has no unit for this init script, so a `script` resource runs it",
                 );
                 begin().with("kind", "script").with("command", ["/bin/sh", "-c", INIT_AS_SCRIPT, agent])
             } else {
                 let whole = [".service", ".target", ".socket", ".timer"].iter().any(|end| agent.ends_with(end));
                 if p.class != "systemd" {
-                    ledger.note(p.place, Fate::Changed, "uses the unit that systemd generates for the init script");
+                    report.note(p.origin, Outcome::Changed, "uses the unit that systemd generates for the init script");
                 }
                 let unit = if whole { agent.to_owned() } else { format!("{agent}.service") };
                 begin().with("kind", "systemd").with("unit", unit)
@@ -158,27 +158,27 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
                 "{agent} is not a valid agent name; install the agent in /usr/lib/ocf/resource.d and add an `ocf` \
                  resource"
             );
-            ledger.note(p.place, Fate::Left, text);
-            return Made::Nothing;
+            report.note(p.origin, Outcome::LeftOut, text);
+            return Translated::Nothing;
         }
         ("ocf", agent) => {
             if agent == "Filesystem" && disk(p).starts_with("/dev/") {
                 storage = Storage::Shared;
             }
-            if TAKES_STORAGE.contains(&agent) {
+            if STORAGE_AGENTS.contains(&agent) {
                 storage = Storage::Shared;
             }
             let mut section = begin().with("kind", "ocf").with("agent", format!("ocf:{}:{agent}", p.provider));
-            if spread == Spread::Promoted {
+            if spread == CloneMode::Promoted {
                 section = section.with("role", "promoted");
-                // Its instances on the other nodes are replicas, but for agents that promote all of them.
+                // The instances on other nodes are replicas, unless the agent promotes all of them.
                 replicates = agent != "galera";
                 if replicates {
                     section = section.with("replicas", true);
                 } else {
-                    ledger.note(
-                        p.place,
-                        Fate::Changed,
+                    report.note(
+                        p.origin,
+                        Outcome::Changed,
                         "the resource now runs on only one node; consider running it under systemd on every node, \
                          behind HAProxy",
                     );
@@ -196,23 +196,27 @@ pub(super) fn make(p: &Primitive, spread: Spread, name: &str, ledger: &mut Ledge
                 "{} is not supported; use a `script` resource (docs/reference/resources/script.md)",
                 p.full_name()
             );
-            ledger.note(p.place, Fate::Left, text);
-            return Made::Nothing;
+            report.note(p.origin, Outcome::LeftOut, text);
+            return Translated::Nothing;
         }
     };
-    let everywhere = spread == Spread::Everywhere;
+    let everywhere = spread == CloneMode::Everywhere;
     let section = if everywhere { section.with("everywhere", true) } else { section };
-    Made::Resource(Resource { section: times(p, section, ledger), storage, replicates: replicates || everywhere })
+    Translated::Resource(Resource {
+        section: with_operations(p, section, report),
+        storage,
+        replicates: replicates || everywhere,
+    })
 }
 
-/// What a filesystem is on; `-L data` and `-U …` are options of mount.
+/// Returns the device of a filesystem, converting the mount options `-L` and `-U`.
 fn disk(p: &Primitive) -> String {
     let device = p.parameter(&["device"]).unwrap_or_default().trim();
     let by = |option, key: &str| device.strip_prefix(option).map(|name: &str| format!("{key}={}", name.trim()));
     by("-L", "LABEL").or_else(|| by("-U", "UUID")).unwrap_or_else(|| device.to_owned())
 }
 
-/// Whether the kind `filesystem` can mount it.
+/// Returns whether the `filesystem` kind supports this mount.
 fn is_plain_mount(p: &Primitive) -> bool {
     let kind = p.parameter(&["fstype"]).unwrap_or_default();
     let foreign = |option: &str| {
@@ -240,16 +244,16 @@ fn is_qemu(p: &Primitive) -> bool {
     local && p.parameter(&["config"]).is_some_and(|config| !config.is_empty())
 }
 
-fn vip(p: &Primitive, ledger: &mut Ledger) -> Made {
+fn vip(p: &Primitive, report: &mut Report) -> Translated {
     let given = p.parameter(&["ip", "ipv6addr"]).unwrap_or_default();
     let (address, own) = given.split_once('/').map_or((given, None), |(address, prefix)| (address, Some(prefix)));
     let Ok(address) = address.trim().parse::<IpAddr>() else {
-        ledger.note(p.place, Fate::Left, format!("invalid address \"{given}\"; add a [[group.vip]] manually"));
-        return Made::Nothing;
+        report.note(p.origin, Outcome::LeftOut, format!("invalid address \"{given}\"; add a [[group.vip]] manually"));
+        return Translated::Nothing;
     };
     if address.is_loopback() || address.is_multicast() || address.is_unspecified() {
-        ledger.note(p.place, Fate::Left, format!("{address} cannot be a VIP, because clients cannot reach it"));
-        return Made::Nothing;
+        report.note(p.origin, Outcome::LeftOut, format!("{address} cannot be a VIP, because clients cannot reach it"));
+        return Translated::Nothing;
     }
     let longest = if address.is_ipv4() { 32 } else { 128 };
     let mask = own
@@ -259,32 +263,32 @@ fn vip(p: &Primitive, ledger: &mut Ledger) -> Made {
     if mask.is_none() {
         let text = "no prefix length is set (IPaddr2 took it from the interface), so /32 or /128 is used, which works \
              equally well for clients";
-        ledger.note(p.place, Fate::Changed, text);
+        report.note(p.origin, Outcome::Changed, text);
     }
     let mut prefix = mask.unwrap_or(longest);
     if let IpAddr::V4(v4) = address
         && prefix < 31
         && [0, u32::MAX >> prefix].contains(&(u32::from(v4) & (u32::MAX >> prefix)))
     {
-        ledger.note(
-            p.place,
-            Fate::Changed,
+        report.note(
+            p.origin,
+            Outcome::Changed,
             format!("{address} is not a host address in its /{prefix} subnet, so /32 is used"),
         );
         prefix = 32;
     }
-    // "eth0:1" is an old name of an alias.
+    // "eth0:1" is the old notation for an alias.
     let device =
         p.parameter(&["nic"]).map(|nic| nic.split(':').next().unwrap_or(nic).to_owned()).filter(|nic| !nic.is_empty());
     let label = p.parameter(&["iflabel"]).zip(device.as_ref()).map(|(label, device)| format!("{device}:{label}"));
     let label = label.filter(|label| label.len() <= 15 && address.is_ipv4());
     for operation in &p.operations {
-        ledger.note(operation.place, Fate::Needless, "Baton monitors VIPs continuously");
+        report.note(operation.origin, Outcome::NotNeeded, "Baton monitors VIPs continuously");
     }
-    Made::Vip { address, prefix, device, label }
+    Translated::Vip { address, prefix, device, label }
 }
 
-/// 24, or 255.255.255.0.
+/// Parses a prefix length such as 24 or a netmask such as 255.255.255.0.
 fn prefix(text: &str) -> Option<u8> {
     let text = text.trim();
     match text.parse::<std::net::Ipv4Addr>() {
@@ -293,22 +297,22 @@ fn prefix(text: &str) -> Option<u8> {
     }
 }
 
-/// Adds how long its actions may take, and what its failures mean.
-fn times(p: &Primitive, mut section: Section, ledger: &mut Ledger) -> Section {
+/// Adds the operation timeouts, the monitor interval and the failure policy.
+fn with_operations(p: &Primitive, mut section: Section, report: &mut Report) -> Section {
     let longest = |names: &[&str]| {
         p.operations.iter().filter(|op| names.contains(&op.name.as_str())).filter_map(|op| op.timeout).max()
     };
     for (key, names) in [("start_timeout", ["start", "promote"]), ("stop_timeout", ["stop", "demote"])] {
         if let Some(ms) = longest(&names).filter(|ms| *ms > 0) {
-            section = section.with(key, duration(ms, TIMES));
+            section = section.with(key, duration(ms, TIMEOUT_RANGE));
         }
     }
-    let looks = || p.operations.iter().filter(|op| op.name == "monitor" && op.interval > 0);
+    let monitors = || p.operations.iter().filter(|op| op.name == "monitor" && op.interval > 0);
     if let Some(ms) = longest(&["monitor"]).filter(|ms| *ms > 0) {
-        section = section.with("monitor_timeout", duration(ms, TIMES));
+        section = section.with("monitor_timeout", duration(ms, TIMEOUT_RANGE));
     }
-    if let Some(ms) = looks().map(|op| op.interval).min() {
-        section = section.with("monitor_interval", duration(ms, TIMES));
+    if let Some(ms) = monitors().map(|op| op.interval).min() {
+        section = section.with("monitor_interval", duration(ms, TIMEOUT_RANGE));
     }
     let ignored = |op: &Operation| op.on_fail == "ignore" && op.name == "monitor";
     if p.operations.iter().any(ignored) {
@@ -321,7 +325,7 @@ fn times(p: &Primitive, mut section: Section, ledger: &mut Ledger) -> Section {
                  to stop blocks its group",
                 operation.on_fail
             );
-            ledger.note(operation.place, Fate::Changed, text);
+            report.note(operation.origin, Outcome::Changed, text);
         }
     }
     section

@@ -1,20 +1,20 @@
-//! The resources of a CIB, as they stand there.
+//! Parses the resources of a CIB.
 
 use std::collections::BTreeMap;
 
 use roxmltree::Node;
 
 use super::{
-    super::ledger::{Fate, Ledger, Place},
-    document::{Lines, attribute, child, children, pairs},
+    super::report::{Outcome, Report, SourceLine},
+    document::{Lines, attribute, child, children, nvpairs},
 };
 
 /// Where a resource runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Spread {
+pub(super) enum CloneMode {
     /// On one node.
-    One,
-    /// On all nodes alike.
+    Single,
+    /// On all nodes.
     Everywhere,
     /// On all nodes, and promoted on one.
     Promoted,
@@ -24,8 +24,9 @@ pub(super) enum Spread {
 #[derive(Clone, Debug)]
 pub(super) struct Primitive {
     pub id: String,
-    pub place: Place,
-    /// `ocf:heartbeat:IPaddr2`, `systemd:nginx`, `stonith:fence_ipmilan`.
+    pub origin: SourceLine,
+    /// The first part of a name such as `ocf:heartbeat:IPaddr2`, `systemd:nginx` or
+    /// `stonith:fence_ipmilan`.
     pub class: String,
     pub provider: String,
     pub agent: String,
@@ -35,50 +36,50 @@ pub(super) struct Primitive {
     pub utilization: Vec<(String, String)>,
 }
 
-/// An `op`; times in milliseconds.
+/// An `op`. Durations are in milliseconds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operation {
     pub name: String,
-    pub place: Place,
+    pub origin: SourceLine,
     pub interval: u64,
     pub timeout: Option<u64>,
     pub on_fail: String,
 }
 
-/// A resource that constraints name, with all that is in it.
+/// A top-level resource (a primitive, group or clone) and its contents.
 #[derive(Clone, Debug)]
 pub(super) struct Unit {
-    /// Its own name, those of a group in it, and those of its primitives.
+    /// The IDs of the unit, of any group in it, and of its primitives.
     pub ids: Vec<String>,
-    pub place: Place,
-    pub end: Place,
-    pub spread: Spread,
-    /// Whether it is a `group`, or has one.
+    pub origin: SourceLine,
+    pub end: SourceLine,
+    pub clone_mode: CloneMode,
+    /// Whether the unit is or contains a `group`.
     pub is_group: bool,
     pub primitives: Vec<Primitive>,
 }
 
 impl Primitive {
-    /// The agent's whole name.
+    /// Returns the agent's name with its class and provider.
     pub fn full_name(&self) -> String {
         let parts = [self.class.as_str(), self.provider.as_str(), self.agent.as_str()];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(":")
     }
 
-    /// The first of these parameters that is there.
+    /// Returns the value of the first of these parameters that is set.
     pub fn parameter(&self, names: &[&str]) -> Option<&str> {
         names.iter().find_map(|name| self.parameters.iter().find(|(known, _)| known == name)).map(|(_, v)| v.as_str())
     }
 }
 
-/// What holds where a resource does not say otherwise.
+/// The resource and operation defaults.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Defaults {
     pub meta: Vec<(String, String)>,
     pub timeout: Option<u64>,
 }
 
-/// A time of Pacemaker's in milliseconds: a number is one of seconds.
+/// Parses a Pacemaker duration into milliseconds. A plain number means seconds.
 pub(super) fn milliseconds(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -93,35 +94,34 @@ pub(super) fn milliseconds(text: &str) -> Option<u64> {
     number.checked_mul(unit)
 }
 
-/// Whether Pacemaker takes a word for true.
+/// Returns whether Pacemaker interprets `text` as true.
 pub(super) fn is_true(text: &str) -> bool {
     ["true", "on", "yes", "y", "1"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }
 
-/// Reads all resources.
-pub(super) fn read(resources: Node<'_, '_>, defaults: &Defaults, lines: &Lines, ledger: &mut Ledger) -> Vec<Unit> {
+pub(super) fn read(resources: Node<'_, '_>, defaults: &Defaults, lines: &Lines, report: &mut Report) -> Vec<Unit> {
     let templates: Vec<Node<'_, '_>> = children(resources, "template").collect();
     let mut units = Vec::new();
     for node in resources.children().filter(Node::is_element) {
         let inner = match node.tag_name().name() {
             "template" => {
-                lines.all(node, Fate::Taken, "template, expanded where it is used", ledger);
+                lines.note_tree(node, Outcome::Converted, "template, expanded where it is used", report);
                 continue;
             }
             "primitive" | "group" | "clone" | "master" => node,
             other => {
                 let text = format!("`{other}` is not supported; use a [[group.resource]] with `kind = \"process\"`");
-                lines.all(node, Fate::Left, &text, ledger);
+                lines.note_tree(node, Outcome::LeftOut, &text, report);
                 continue;
             }
         };
-        lines.all(node, Fate::Taken, "", ledger);
+        lines.note_tree(node, Outcome::Converted, "", report);
         for rule in node.descendants().filter(|inner| inner.has_tag_name("rule")) {
-            lines.all(
+            lines.note_tree(
                 rule,
-                Fate::Changed,
+                Outcome::Changed,
                 "the rule is ignored, so its settings apply at all times and on all nodes",
-                ledger,
+                report,
             );
         }
         for set in node.descendants().filter(|inner| inner.has_attribute("id-ref") && !inner.has_tag_name("rule")) {
@@ -129,31 +129,31 @@ pub(super) fn read(resources: Node<'_, '_>, defaults: &Defaults, lines: &Lines, 
                 "the reference to \"{}\" is not followed; copy the referenced settings here",
                 attribute(set, "id-ref")
             );
-            lines.note(set, Fate::Left, &text, ledger);
+            lines.note(set, Outcome::LeftOut, &text, report);
         }
-        let meta: BTreeMap<String, String> = pairs(inner, "meta_attributes").into_iter().collect();
+        let meta: BTreeMap<String, String> = nvpairs(inner, "meta_attributes").into_iter().collect();
         let cloned = ["clone", "master"].contains(&inner.tag_name().name());
         let promotable = inner.has_tag_name("master") || meta.get("promotable").is_some_and(|p| is_true(p));
-        let spread = match (cloned, promotable) {
-            (false, _) => Spread::One,
-            (true, false) => Spread::Everywhere,
-            (true, true) => Spread::Promoted,
+        let clone_mode = match (cloned, promotable) {
+            (false, _) => CloneMode::Single,
+            (true, false) => CloneMode::Everywhere,
+            (true, true) => CloneMode::Promoted,
         };
         let nodes: Vec<Node<'_, '_>> = node.descendants().filter(|n| n.has_tag_name("primitive")).collect();
         let outer = node.descendants().filter(|n| ["group", "clone", "master"].contains(&n.tag_name().name()));
         let mut ids: Vec<String> = outer.map(|n| attribute(n, "id").to_owned()).collect();
-        // What is said of the whole holds for each of its parts.
-        let above: Vec<(String, String)> = node
+        // Primitives inherit the meta attributes of their group or clone.
+        let inherited: Vec<(String, String)> = node
             .descendants()
             .filter(|n| ["group", "clone", "master"].contains(&n.tag_name().name()))
-            .flat_map(|n| pairs(n, "meta_attributes"))
+            .flat_map(|n| nvpairs(n, "meta_attributes"))
             .collect();
         let primitives: Vec<Primitive> =
-            nodes.iter().map(|node| primitive(*node, &templates, defaults, &above, lines)).collect();
+            nodes.iter().map(|node| primitive(*node, &templates, defaults, &inherited, lines)).collect();
         ids.extend(primitives.iter().map(|p| p.id.clone()));
         let is_group = node.descendants().any(|n| n.has_tag_name("group"));
-        let (place, end) = lines.span(node);
-        units.push(Unit { ids, place, end, spread, is_group, primitives });
+        let (origin, end) = lines.span(node);
+        units.push(Unit { ids, origin, end, clone_mode, is_group, primitives });
     }
     units
 }
@@ -162,47 +162,47 @@ fn primitive(
     node: Node<'_, '_>,
     templates: &[Node<'_, '_>],
     defaults: &Defaults,
-    above: &[(String, String)],
+    inherited: &[(String, String)],
     lines: &Lines,
 ) -> Primitive {
     let template =
         templates.iter().copied().find(|t| node.attribute("template").is_some_and(|id| attribute(*t, "id") == id));
-    // What the primitive says itself goes before its template.
+    // The primitive's own settings override its template.
     let sources = || template.into_iter().chain([node]);
     let word = |name: &str| {
         let own = node.attribute(name).or_else(|| template.and_then(|t| t.attribute(name)));
         own.unwrap_or_default().to_owned()
     };
     let mut parameters: Vec<(String, String)> = Vec::new();
-    for (name, value) in sources().flat_map(|source| pairs(source, "instance_attributes")) {
+    for (name, value) in sources().flat_map(|source| nvpairs(source, "instance_attributes")) {
         match parameters.iter_mut().find(|(known, _)| *known == name) {
             Some((_, known)) => *known = value,
             None => parameters.push((name, value)),
         }
     }
     let mut meta: BTreeMap<String, String> = defaults.meta.iter().cloned().collect();
-    meta.extend(above.iter().cloned());
-    meta.extend(sources().flat_map(|source| pairs(source, "meta_attributes")));
+    meta.extend(inherited.iter().cloned());
+    meta.extend(sources().flat_map(|source| nvpairs(source, "meta_attributes")));
     let operations = sources()
         .filter_map(|source| child(source, "operations"))
         .flat_map(|all| children(all, "op").collect::<Vec<_>>());
     let operations = operations.map(|op| Operation {
         name: attribute(op, "name").to_owned(),
-        place: lines.span(op).0,
+        origin: lines.span(op).0,
         interval: milliseconds(attribute(op, "interval")).unwrap_or(0),
         timeout: milliseconds(attribute(op, "timeout")).or(defaults.timeout),
         on_fail: attribute(op, "on-fail").to_owned(),
     });
     Primitive {
         id: attribute(node, "id").to_owned(),
-        place: lines.span(node).0,
+        origin: lines.span(node).0,
         class: word("class"),
         provider: word("provider"),
         agent: word("type"),
         parameters,
         meta,
         operations: operations.collect(),
-        utilization: pairs(node, "utilization"),
+        utilization: nvpairs(node, "utilization"),
     }
 }
 
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_with_all_their_units() {
+    fn durations_are_parsed_in_all_units() {
         for (text, ms) in
             [("20", 20_000), ("30s", 30_000), ("250ms", 250), ("3min", 180_000), ("1h", 3_600_000), ("0", 0)]
         {

@@ -1,4 +1,4 @@
-//! Small CIBs, and what is made of them.
+//! Tests of the Pacemaker import on small CIBs.
 
 use std::{fs, path::Path};
 
@@ -6,7 +6,7 @@ use toml::Value;
 
 use super::*;
 
-/// A CIB of two nodes with these resources and constraints.
+/// Returns a two-node CIB with these resources and constraints.
 fn cib(resources: &str, constraints: &str) -> String {
     format!(
         "<cib>\n<configuration>\n<crm_config/>\n<nodes>\n<node id='1' uname='a'/>\n<node id='2' uname='b'/>\n</nodes>\n\
@@ -32,24 +32,25 @@ fn refused(text: &str) -> String {
 }
 
 fn import_with(text: &str, nodes: &[&str]) -> Result<(Value, Imported), String> {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("cib.xml");
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("cib.xml");
     fs::write(&path, text).expect("a file");
     let nodes = nodes.iter().map(|m| m.parse().expect("a machine")).collect();
     let arbiters = vec!["arb=10.99.0.3".parse().expect("a machine")];
-    let imported = super::import(&path, &Wishes { nodes, arbiters, ..Wishes::default() }).map_err(|e| e.to_string())?;
+    let imported = super::import(&path, &ImportOptions { nodes, arbiters, ..ImportOptions::default() })
+        .map_err(|e| e.to_string())?;
     let value: toml::Table = imported.toml.parse().expect("TOML");
     Ok((Value::Table(value), imported))
 }
 
-/// The groups of an import that `check` accepts, and the report.
+/// Imports a CIB, validates the result, and returns its groups and the report.
 fn groups(text: &str) -> (Value, String) {
     let (config, imported) = import_with(text, &["a=10.99.0.1", "b=10.99.0.2"]).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
-    if let Err(mistakes) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key) {
-        panic!("{mistakes:#}\n{}", imported.toml);
+    if let Err(diagnostics) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key) {
+        panic!("{diagnostics:#}\n{}", imported.toml);
     }
-    (config["group"].clone(), imported.ledger.report())
+    (config["group"].clone(), imported.report.render())
 }
 
 fn toml(text: &str) -> Value {
@@ -61,7 +62,7 @@ fn address(id: &str, ip: &str) -> String {
 }
 
 #[test]
-fn what_must_be_together_is_one_group_in_the_order_of_the_constraints() {
+fn colocated_resources_form_one_ordered_group() {
     let disk = primitive("disk", "ocf:linbit:drbd", &[("drbd_resource", "r0")]);
     let mount = [("device", "/dev/drbd0"), ("directory", "/srv/"), ("fstype", "ext4")];
     let resources = [
@@ -83,7 +84,7 @@ fn what_must_be_together_is_one_group_in_the_order_of_the_constraints() {
 }
 
 #[test]
-fn places_and_wishes_are_told_apart() {
+fn mandatory_and_advisory_constraints_are_distinguished() {
     let resources =
         [address("one", "192.0.2.1"), address("two", "192.0.2.2"), address("three", "192.0.2.3")].join("\n");
     let constraints = "<rsc_location id='l1' rsc='one' node='a' score='50'/>\
@@ -99,13 +100,13 @@ fn places_and_wishes_are_told_apart() {
     assert_eq!(groups[1]["nodes"], Value::Array(vec!["b".into()]));
     assert_eq!(groups[1]["prefer_after"], Value::Array(vec!["one".into()]));
     assert_eq!(groups[2]["after"], Value::Array(vec!["one".into()]));
-    for told in ["leftover from a move or ban command", "would create a cycle"] {
-        assert!(report.contains(told), "{told}: {report}");
+    for expected_text in ["leftover from a move or ban command", "would create a cycle"] {
+        assert!(report.contains(expected_text), "{expected_text}: {report}");
     }
 }
 
 #[test]
-fn a_clone_runs_everywhere_in_the_first_group_that_needs_it_or_in_its_own() {
+fn clone_joins_the_first_dependent_group_or_gets_its_own() {
     let clone = |id: &str, agent: &str| format!("<clone id='{id}-clone'>{}</clone>", primitive(id, agent, &[]));
     let resources = [
         address("one", "192.0.2.1"),
@@ -131,7 +132,7 @@ fn a_clone_runs_everywhere_in_the_first_group_that_needs_it_or_in_its_own() {
 }
 
 #[test]
-fn machines_may_have_new_names() {
+fn nodes_can_be_renamed() {
     let text = cib(&address("ip", "192.0.2.1"), "<rsc_location rsc='ip' node='b' score='7'/>");
     let (config, _) = import_with(&text, &["new1=10.0.0.1", "new2=10.0.0.2"]).expect("a configuration");
     assert_eq!(config["group"][0]["prefer"], toml("new2 = 7"));
@@ -141,21 +142,21 @@ fn machines_may_have_new_names() {
 }
 
 #[test]
-fn two_nodes_with_fence_devices_need_no_third() {
+fn two_nodes_with_fence_devices_need_no_arbiter() {
     let device = |id: &str, host: &str| {
         let parameters = [("ip", host), ("password", "example"), ("pcmk_host_list", host), ("action", "reboot")];
         primitive(id, "stonith:fence_ipmilan", &parameters)
     };
     let pdu = primitive("pdu", "stonith:fence_apc", &[("pcmk_host_map", "a:1;b:2,3")]);
     let text = cib(&[address("ip", "192.0.2.1"), device("f1", "a"), device("f2", "b"), pdu].join("\n"), "");
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("cib.xml");
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("cib.xml");
     fs::write(&path, &text).expect("a file");
     let nodes = ["a=10.0.0.1", "b=10.0.0.2"].map(|m| m.parse().expect("a machine")).into();
-    let imported = super::import(&path, &Wishes { nodes, ..Wishes::default() }).expect("a configuration");
+    let imported = super::import(&path, &ImportOptions { nodes, ..ImportOptions::default() }).expect("a configuration");
     let key = baton_config::ClusterKey::from_bytes([1; 32]);
-    if let Err(mistakes) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key) {
-        panic!("{mistakes:#}\n{}", imported.toml);
+    if let Err(diagnostics) = baton_config::check_text(Path::new("baton.toml"), &imported.toml, Some("a"), &key) {
+        panic!("{diagnostics:#}\n{}", imported.toml);
     }
     let config: toml::Table = imported.toml.parse().expect("TOML");
     assert_eq!((&config["cluster"]["two_nodes"], config["voter"].as_array().map(Vec::len)), (&true.into(), Some(2)));
@@ -167,30 +168,30 @@ fn two_nodes_with_fence_devices_need_no_third() {
 }
 
 #[test]
-fn a_file_with_passwords_is_a_secret() {
+fn output_with_passwords_is_marked_secret() {
     let resources = |name| primitive("x", "ocf:heartbeat:mysql", &[(name, "example")]);
     let secret = |name| import_with(&cib(&resources(name), ""), &[]).expect("a configuration").1.secret;
     assert!(secret("replication_passwd") && !secret("datadir"));
 }
 
 #[test]
-fn what_is_no_cib_is_refused_with_the_way_to_one() {
-    for (text, why) in [
+fn invalid_input_is_refused_with_export_instructions() {
+    for (text, reason) in [
         ("", "is empty"),
         ("node 1: a\nprimitive ip IPaddr2 params ip=192.0.2.1\n", "text output of crm and pcs"),
         ("Cluster Name: db\nCorosync Nodes:\n a b\n", "text output of crm and pcs"),
         ("<html></html>", "not a Pacemaker CIB"),
         ("<cib><configuration>", "not well-formed XML"),
     ] {
-        let said = refused(text);
-        assert!(said.contains(why) && said.contains("cibadmin --query"), "{said}");
+        let message = refused(text);
+        assert!(message.contains(reason) && message.contains("cibadmin --query"), "{message}");
     }
     let nested = format!("{}{}", "<a>".repeat(100_000), "</a>".repeat(100_000));
     assert!(!refused(&nested).is_empty());
 }
 
 #[test]
-fn nodes_that_the_cib_does_not_have_come_from_the_command_line() {
+fn missing_nodes_come_from_the_command_line() {
     let text = cib(&address("ip", "192.0.2.10"), "").replace("<node id='2' uname='b'/>", "");
     let (config, imported) = import_with(&text, &["a=10.99.0.1", "b=10.99.0.2"]).expect("a configuration");
     assert_eq!(config["voter"].as_array().map(Vec::len), Some(3), "{}", imported.toml);
@@ -200,7 +201,7 @@ fn nodes_that_the_cib_does_not_have_come_from_the_command_line() {
 }
 
 #[test]
-fn sets_without_a_sequence_bind_no_members_to_one_another() {
+fn non_sequential_sets_do_not_order_their_members() {
     let all = ["a", "b", "c"].map(|id| primitive(id, "systemd:x", &[])).concat();
     let set = |names: &[&str], sequential| {
         let names: String = names.iter().map(|name| format!("<resource_ref id='{name}'/>")).collect();
@@ -217,7 +218,7 @@ fn sets_without_a_sequence_bind_no_members_to_one_another() {
 }
 
 #[test]
-fn init_scripts_and_disks_are_found_wherever_they_are() {
+fn init_script_paths_and_disk_labels_are_translated() {
     let disk = [("device", "-L data"), ("directory", "/data"), ("fstype", "xfs")];
     let group = format!(
         "<group id='g'>{}{}{}</group>{}",
@@ -234,13 +235,14 @@ fn init_scripts_and_disks_are_found_wherever_they_are() {
         (&"old.service".into(), &"/opt/own/control".into())
     );
     assert_eq!(groups.as_array().map(Vec::len), Some(1), "{report}");
-    // As init scripts answer: 0 for what runs, 3 for what does not.
+    // The status action of an init script returns 0 if the service is running and 3 if it is not.
     let call = |script: &str, action: &str| {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("control");
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("control");
         fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a script");
         let words = resources[2]["command"].as_array().expect("words")[1..3].iter().filter_map(Value::as_str);
-        // By its interpreter: a file that was just written may be busy still.
+        // Run the script through its interpreter, because executing a newly written file can fail
+        // with ETXTBSY.
         let line = words.clone().next_back().expect("a line").replace("\"$0\"", "/bin/sh \"$0\"");
         let status = std::process::Command::new("/bin/sh").args(["-c", &line]).arg(&path).arg(action).status();
         status.expect("a shell").code()
@@ -253,7 +255,7 @@ fn init_scripts_and_disks_are_found_wherever_they_are() {
 }
 
 #[test]
-fn fence_devices_of_other_kinds_switch_off_the_same_nodes() {
+fn cluster_glue_and_listless_fence_devices_are_translated() {
     let ipmi =
         [("hostname", "a"), ("ipaddr", "192.0.2.1"), ("userid", "root"), ("passwd", "x"), ("interface", "lanplus")];
     let all = primitive("f1", "stonith:external/ipmi", &ipmi)
@@ -267,7 +269,7 @@ fn fence_devices_of_other_kinds_switch_off_the_same_nodes() {
 }
 
 #[test]
-fn parameters_of_several_sets_count_and_the_first_wins() {
+fn first_attribute_set_takes_precedence() {
     let sets = "<instance_attributes><rule score='1'><expression attribute='#uname' operation='eq' value='b'/></rule>\n<nvpair name='ip' \
                 value='192.0.2.12'/></instance_attributes><instance_attributes><nvpair name='cidr_netmask' value='24'/></instance_attributes>\
                 <instance_attributes><nvpair name='ip' value='192.0.2.11'/></instance_attributes>";

@@ -1,4 +1,4 @@
-//! The gate beside other people's programs on a device: nobody replaces the other's, and who displaces the gate is noticed.
+//! Tests that the gate coexists with foreign tc programs, and that its displacement is detected.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use aya::programs::{
 };
 
 use crate::{
-    stranger,
+    foreign_program,
     support::{
         config,
         namespace::{BpfMount, Namespace},
@@ -16,9 +16,9 @@ use crate::{
 };
 use baton_cluster::ids::VoterId;
 use baton_host::clock;
-use baton_kernel::{self as kernel, Chain, Device, Hook, Kernel, KernelConfig, Mechanism};
+use baton_kernel::{self as kernel, Chain, Hook, Interface, Kernel, KernelConfig, Mechanism};
 
-/// A machine with one front, which is joined to another's.
+/// A machine with one client-facing interface, connected to another namespace.
 struct Machine {
     namespace: Namespace,
     _other: Namespace,
@@ -33,15 +33,15 @@ impl Machine {
     }
 
     fn config(&self, chain: Chain) -> KernelConfig {
-        let front = Device { ifindex: self.namespace.ifindex("front"), name: "front".into() };
-        KernelConfig { fronts: vec![front], bpffs: self.mount.path().to_owned(), chain, ..config() }
+        let interface = Interface { ifindex: self.namespace.ifindex("front"), name: "front".into() };
+        KernelConfig { client_interfaces: vec![interface], bpffs: self.mount.path().to_owned(), chain, ..config() }
     }
 
     fn attach(&self, config: KernelConfig) -> Kernel {
         self.namespace.run(move || kernel::attach(&config)).expect("it attaches")
     }
 
-    /// The programs at ingress by clsact, with their handles, in the order in which they run.
+    /// Returns the handle and name of each clsact ingress filter, in execution order.
     fn filters(&self) -> Vec<(String, String)> {
         let output = self.namespace.run(|| {
             let tc = Command::new("tc").args(["filter", "show", "dev", "front", "ingress"]).output();
@@ -59,29 +59,31 @@ impl Machine {
     }
 }
 
-/// The place that most programs choose: priority 1, handle 1.
-fn usual_place() -> TcAttachOptions {
+/// Returns the position that most software uses: priority 1, handle 1.
+fn default_filter_options() -> TcAttachOptions {
     TcAttachOptions::Netlink(NlOptions { priority: 1, handle: TcHandle::new(0, 1), classid: None })
 }
 
-/// Puts a program there as Cilium does, over whatever is there.
+/// Attaches a program at that position and replaces whatever is there, as Cilium does.
 fn replace(program: &mut SchedClassifier) {
     let place = SchedClassifierLink::attached("front", TcAttachType::Ingress, 1, TcHandle::new(0, 1), None);
     let id = match program.attach_to_link(place.expect("the device is there")) {
         Ok(id) => id,
-        Err(_) => program.attach_with_options("front", TcAttachType::Ingress, usual_place()).expect("attached"),
+        Err(_) => {
+            program.attach_with_options("front", TcAttachType::Ingress, default_filter_options()).expect("attached")
+        }
     };
     std::mem::forget(program.take_link(id).expect("its link"));
 }
 
 #[test]
-fn nobody_replaces_the_others_filter() {
+fn foreign_filter_and_gate_do_not_replace_each_other() {
     let machine = Machine::new();
     let first = machine.attach(machine.config(Chain::Clsact));
-    let mut stranger = stranger::load(machine.mount.path());
-    let stranger = machine.namespace.run(move || {
-        replace(&mut stranger);
-        stranger
+    let mut foreign = foreign_program::load(machine.mount.path());
+    let foreign = machine.namespace.run(move || {
+        replace(&mut foreign);
+        foreign
     });
     assert_eq!((machine.count("gate_ingress"), machine.count("stranger")), (1, 1), "{:?}", machine.filters());
     drop(first);
@@ -89,12 +91,13 @@ fn nobody_replaces_the_others_filter() {
     assert_eq!((machine.count("gate_ingress"), machine.count("stranger")), (1, 1), "{:?}", machine.filters());
     machine.namespace.run(move || second.unpin_all()).expect("everything goes");
     assert_eq!(machine.filters(), [("0x1".to_owned(), "stranger".to_owned())]);
-    drop(stranger);
+    drop(foreign);
 }
 
-/// Earlier versions put the gate at the usual place, where nothing but its name and its maps say whose it is.
+/// Earlier versions attached the gate at priority 1, handle 1, where only its name and maps
+/// identify its owner.
 #[test]
-fn what_an_earlier_version_left_goes_and_what_others_have_stays() {
+fn old_filters_are_removed_and_other_voters_filters_stay() {
     let machine = Machine::new();
     let other = KernelConfig { node: "two".into(), me: VoterId(2), ..machine.config(Chain::Clsact) };
     drop(machine.attach(other));
@@ -115,32 +118,32 @@ fn what_an_earlier_version_left_goes_and_what_others_have_stays() {
 }
 
 #[test]
-fn a_gate_that_is_removed_or_no_longer_first_is_noticed_and_put_back() {
+fn displaced_gate_is_detected_and_reattached() {
     for chain in [Chain::Auto, Chain::Clsact] {
         let machine = Machine::new();
         let kernel = machine.attach(machine.config(chain));
-        let mut stranger = stranger::load(machine.mount.path());
+        let mut foreign = foreign_program::load(machine.mount.path());
         let tables = kernel.tables();
         tables.control().lease_end.store(clock::now() + 3_600_000_000_000);
         let lease = tables.lease_end();
         machine.namespace.run(move || {
             assert_eq!(kernel.displaced(), []);
             let tcx = kernel.hooks()[0].mechanism == Mechanism::Tcx;
-            let first = if tcx { TcAttachOptions::TcxOrder(LinkOrder::first()) } else { usual_place() };
-            let id = stranger.attach_with_options("front", TcAttachType::Ingress, first).expect("it goes first");
-            let link = stranger.take_link(id).expect("its link");
+            let first = if tcx { TcAttachOptions::TcxOrder(LinkOrder::first()) } else { default_filter_options() };
+            let id = foreign.attach_with_options("front", TcAttachType::Ingress, first).expect("it goes first");
+            let link = foreign.take_link(id).expect("its link");
             let seen: Vec<String> = kernel.displaced().iter().map(ToString::to_string).collect();
             assert_eq!(seen, ["gate_ingress runs after another BPF program on front"]);
-            kernel.put_back().expect("it is first again");
+            kernel.reattach().expect("it is first again");
             assert_eq!(kernel.displaced(), []);
             assert!(kernel.hooks().iter().all(|hook| hook.is_first() == Some(true)), "{:?}", kernel.hooks());
 
-            // Everything that is at the device goes, as by `tc qdisc del dev front clsact`.
+            // Deleting the clsact qdisc removes all filters of the interface.
             if !tcx {
                 let done = Command::new("tc").args(["qdisc", "del", "dev", "front", "clsact"]).status();
                 assert!(done.expect("iproute2 is installed").success());
-                assert!(kernel.displaced().iter().all(|program| program.gone) && kernel.displaced().len() == 2);
-                kernel.put_back().expect("it is there again");
+                assert!(kernel.displaced().iter().all(|program| program.removed) && kernel.displaced().len() == 2);
+                kernel.reattach().expect("it is there again");
                 assert_eq!(kernel.displaced(), []);
             }
             assert!(kernel.hooks().iter().all(|hook| Hook::is_first(hook) == Some(true)));

@@ -1,4 +1,4 @@
-//! Early notice of the ends of processes, on the running kernel. Needs root; fails where BPF cannot be had.
+//! Tests early detection of process exits on the running kernel.
 
 use std::{
     net::{TcpListener, TcpStream},
@@ -12,15 +12,15 @@ use std::{
 };
 
 use crate::support::{namespace::wait_until, programs};
-use baton_host::process::{Ended, Process, wait};
-use baton_kernel::{Exits, Watch};
+use baton_host::process::{ExitReason, Process, wait};
+use baton_kernel::{ExitMonitor, ExitWatch};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Sockets of the process that is killed.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of sockets that the killed process holds.
 const SOCKETS: usize = 300;
 
-/// A process that is killed at the latest with the test.
+/// A child process that is killed on drop.
 struct Victim(Child);
 
 impl Victim {
@@ -46,116 +46,117 @@ impl Drop for Victim {
     }
 }
 
-fn exits() -> Exits {
+fn exits() -> ExitMonitor {
     programs().exits().expect("the program must attach: run as root, in the first process namespace")
 }
 
-fn woken(watch: &Watch, limit: Duration) -> bool {
-    wait(&[watch.as_fd()], Some(limit)).unwrap()[0]
+fn woken(watch: &ExitWatch, timeout: Duration) -> bool {
+    wait(&[watch.as_fd()], Some(timeout)).unwrap()[0]
 }
 
-/// A watch whose first wake, which all get, is taken.
-fn watch(exits: &Exits, process: &Process) -> Watch {
+/// Creates a watch and consumes its initial wake-up.
+fn watch(exits: &ExitMonitor, process: &Process) -> ExitWatch {
     let watch = exits.watch(process).unwrap();
-    assert!(woken(&watch, PATIENCE), "the end may have begun before the watch");
-    assert_eq!(process.ending(), None);
+    assert!(woken(&watch, TIMEOUT), "the end may have begun before the watch");
+    assert_eq!(process.pending_exit(), None);
     watch.clear();
     watch
 }
 
 #[test]
-fn the_end_of_a_process_with_many_sockets_is_noticed() {
-    assert_eq!(killed_with_many_sockets(0, Process::ending), Some(Ended::Signal(9)));
+fn exit_of_a_process_with_many_sockets_is_detected() {
+    assert_eq!(killed_with_many_sockets(0, Process::pending_exit), Some(ExitReason::Signal(9)));
 }
 
 #[test]
-fn an_end_by_a_signal_is_told_as_one_without_the_right_to_trace() {
-    // As the agent runs: its services may have users of their own.
+fn death_by_signal_is_reported_without_ptrace_permission() {
+    // The agent lacks CAP_SYS_PTRACE, and its services may run as other users.
     let untraced = |process: &Process| {
-        let ask = || {
+        let query = || {
             let mut sets = capabilities(None).unwrap();
             sets.effective.remove(CapabilitySet::SYS_PTRACE);
             set_capabilities(None, sets).unwrap();
-            process.ending()
+            process.pending_exit()
         };
-        // Capabilities are a thread's own.
-        thread::scope(|scope| scope.spawn(ask).join().unwrap())
+        // Capabilities are per thread.
+        thread::scope(|scope| scope.spawn(query).join().unwrap())
     };
-    let told = killed_with_many_sockets(65_534, untraced);
-    assert!(matches!(told, Some(Ended::Signal(9) | Ended::Killed)), "{told:?}");
+    let status = killed_with_many_sockets(65_534, untraced);
+    assert!(matches!(status, Some(ExitReason::Signal(9) | ExitReason::Killed)), "{status:?}");
 }
 
-/// What is told of a process of a user that is killed, as its end begins.
-fn killed_with_many_sockets(user: u32, ask: impl Fn(&Process) -> Option<Ended>) -> Option<Ended> {
+/// Kills a process that runs as `user`, and queries its exit reason as soon as the exit begins.
+fn killed_with_many_sockets(user: u32, query: impl Fn(&Process) -> Option<ExitReason>) -> Option<ExitReason> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let pair = || (TcpStream::connect(address).unwrap(), listener.accept().unwrap().0);
     let (ours, theirs): (Vec<_>, Vec<_>) = (0..SOCKETS).map(|_| pair()).unzip();
-    let numbers: Vec<_> = theirs.iter().map(AsRawFd::as_raw_fd).collect();
+    let ids: Vec<_> = theirs.iter().map(AsRawFd::as_raw_fd).collect();
     let mut command = Command::new("/bin/sleep");
     command.arg("600").uid(user);
-    // SAFETY: between fork and exec only fcntl(2) is called, on descriptors that are open.
+    // SAFETY: Between fork and exec, only fcntl(2) is called, on open descriptors.
     unsafe {
         command.pre_exec(move || {
-            numbers.iter().for_each(|fd| _ = libc::fcntl(*fd, libc::F_SETFD, 0));
+            ids.iter().for_each(|fd| _ = libc::fcntl(*fd, libc::F_SETFD, 0));
             Ok(())
         });
     }
     let (mut victim, process) = Victim::spawn(&mut command);
-    // From here on they are the victim's alone.
+    // From now on, only the victim holds these sockets.
     drop(theirs);
     let exits = exits();
     let watch = watch(&exits, &process);
     victim.kill();
-    assert!(woken(&watch, PATIENCE), "nobody was woken");
-    let told = ask(&process);
-    wait_until("the end", || process.ended());
+    assert!(woken(&watch, TIMEOUT), "nobody was woken");
+    let status = query(&process);
+    wait_until("the end", || process.has_exited());
     drop(ours);
-    told
+    status
 }
 
 #[test]
-fn the_end_of_a_thread_is_no_end_of_its_process() {
+fn thread_exit_is_not_a_process_exit() {
     let exits = exits();
     let process = Process::open(std::process::id()).unwrap();
     let watch = watch(&exits, &process);
     std::thread::spawn(|| {}).join().unwrap();
-    assert!(woken(&watch, PATIENCE), "it is a hint all the same");
-    assert_eq!(process.ending(), None);
+    assert!(woken(&watch, TIMEOUT), "it is a hint all the same");
+    assert_eq!(process.pending_exit(), None);
 }
 
 #[test]
-fn an_end_in_order_is_told_with_its_code() {
+fn normal_exit_is_reported_with_its_code() {
     let exits = exits();
     let (mut victim, process) =
         Victim::spawn(Command::new("/bin/sh").args(["-c", "read line; exit 3"]).stdin(std::process::Stdio::piped()));
     let watch = watch(&exits, &process);
     drop(victim.0.stdin.take());
-    assert!(woken(&watch, PATIENCE));
-    // Its status is nobody's yet, so it is the same before and after the end.
-    assert_eq!(process.ending(), Some(Ended::Code(3)));
+    assert!(woken(&watch, TIMEOUT));
+    // The process has not been reaped, so the status is the same during and after the exit.
+    assert_eq!(process.pending_exit(), Some(ExitReason::Code(3)));
 }
 
 #[test]
-fn only_what_is_watched_wakes_and_only_as_long_as_it_is() {
+fn only_watched_processes_cause_wakeups() {
     let exits = exits();
     let ((mut first, one), (mut second, two), (mut third, three)) =
         (Victim::sleeping(), Victim::sleeping(), Victim::sleeping());
     let (watched, twice) = (watch(&exits, &one), watch(&exits, &one));
     let other = watch(&exits, &three);
     drop(watch(&exits, &two));
-    let mut numbers = [one.pid(), three.pid()];
-    numbers.sort_unstable();
-    assert_eq!(exits.numbers().unwrap(), numbers, "what is not watched any more is not told of");
+    let mut ids = [one.pid(), three.pid()];
+    ids.sort_unstable();
+    assert_eq!(exits.watched_pids().unwrap(), ids, "what is not watched any more is not told of");
     second.kill();
-    wait_until("the second one's end", || two.ended());
+    wait_until("the second one's end", || two.has_exited());
     third.kill();
-    // The ring keeps its order: what the second one's end could have told came before.
-    assert!(woken(&other, PATIENCE));
+    // The ring buffer preserves order, so any report about the second process would have arrived by
+    // now.
+    assert!(woken(&other, TIMEOUT));
     assert!(!woken(&watched, Duration::ZERO) && !woken(&twice, Duration::ZERO));
     drop(watched);
     first.kill();
-    assert!(woken(&twice, PATIENCE), "the other watch of the same process goes on");
+    assert!(woken(&twice, TIMEOUT), "the other watch of the same process goes on");
     drop((twice, other));
-    assert_eq!(exits.numbers().unwrap(), [0; 0]);
+    assert_eq!(exits.watched_pids().unwrap(), [0; 0]);
 }

@@ -1,5 +1,5 @@
-//! Packets of a VIP that a machine without it only forwards, on real devices: a bridge with a guest behind it, and a router. And those
-//! that look alike as they leave, but are this machine's own. Needs root and nftables; fails where BPF cannot be had.
+//! Tests on real interfaces that a standby forwards another machine's VIP traffic as a bridge and
+//! as a router, but drops similar packets that it originates. Requires nftables.
 
 use std::{
     net::{Ipv4Addr, SocketAddr, UdpSocket},
@@ -12,12 +12,13 @@ use crate::support::{
     namespace::{BpfMount, Namespace, wait_until},
     vip,
 };
-use baton_kernel::{self as kernel, Device, Kernel, KernelConfig};
+use baton_kernel::{self as kernel, Interface, Kernel, KernelConfig};
 
 const SLOT: u32 = 3;
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 66, 0, 100);
 
-/// A standby whose front is a bridge, between the VIP's owner and a guest; and a client in another network, to which it routes.
+/// A standby that bridges between the VIP's owner and a guest, and routes to a client in another
+/// network.
 struct Lab {
     owner: Namespace,
     standby: Namespace,
@@ -48,9 +49,9 @@ impl Lab {
         owner.run(|| echo::start(SocketAddr::from((VIP, 80)), b'o'));
 
         let mount = BpfMount::new();
-        let device = |name: &str| Device { ifindex: standby.ifindex(name), name: name.into() };
+        let device = |name: &str| Interface { ifindex: standby.ifindex(name), name: name.into() };
         let config = KernelConfig {
-            fronts: vec![device("front")],
+            client_interfaces: vec![device("front")],
             others: ["uplink", "tap", "routed"].map(device).to_vec(),
             vips: vec![vip(VIP, SLOT)],
             bpffs: mount.path().to_owned(),
@@ -72,8 +73,8 @@ fn another_machines_packets_pass_a_bridge_and_a_router_without_the_vip() {
     for machine in [&lab.guest, &lab.client] {
         machine.run(|| {
             let vip = SocketAddr::from((VIP, 80));
-            assert_eq!(Datagrams::open(vip).ask(100), 'o');
-            assert_eq!(Stream::open(vip).ask(10_000, 100_000), 'o');
+            assert_eq!(Datagrams::open(vip).request(100), 'o');
+            assert_eq!(Stream::open(vip).request(10_000, 100_000), 'o');
         });
     }
     assert_eq!(lab.dropped(), 0);
@@ -81,20 +82,21 @@ fn another_machines_packets_pass_a_bridge_and_a_router_without_the_vip() {
 }
 
 #[test]
-fn what_this_machine_or_a_container_of_it_sends_from_the_vip_is_held() {
+fn local_and_translated_packets_from_the_vip_are_dropped() {
     let lab = Lab::new();
-    // What the machine makes itself.
+    // Locally generated packets are dropped.
     lab.standby.ip(&format!("addr add {VIP}/32 dev lo"));
     let own = lab.standby.run(|| UdpSocket::bind((VIP, 9)).expect("bound"));
-    let heard = lab.client.run(|| UdpSocket::bind("10.67.0.3:99").expect("bound"));
-    heard.set_nonblocking(true).expect("non-blocking");
+    let receiver = lab.client.run(|| UdpSocket::bind("10.67.0.3:99").expect("bound"));
+    receiver.set_nonblocking(true).expect("non-blocking");
     let before = lab.dropped();
     wait_until("its own packets are held", || {
         own.send_to(b"own", "10.67.0.3:99").ok();
         lab.dropped() > before
     });
     lab.standby.ip(&format!("addr del {VIP}/32 dev lo"));
-    // What comes by the VIP only here: the guest's packets are translated, as a container's answers are.
+    // Packets that get the VIP as their source through local NAT, like a container's replies, are
+    // dropped too.
     lab.standby.run(|| {
         let rules = format!(
             "add table ip t; add chain ip t post {{ type nat hook postrouting priority 100; }}; \
@@ -109,7 +111,7 @@ fn what_this_machine_or_a_container_of_it_sends_from_the_vip_is_held() {
         guest.send_to(b"translated", "10.67.0.3:99").ok();
         lab.dropped() > before
     });
-    assert!(heard.recv_from(&mut [0; 16]).is_err(), "nothing of it arrived");
+    assert!(receiver.recv_from(&mut [0; 16]).is_err(), "nothing of it arrived");
     drop(lab.owner);
     lab.kernel.unpin_all().expect("everything goes");
 }

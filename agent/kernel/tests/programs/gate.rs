@@ -1,4 +1,4 @@
-//! The gate's programs on crafted packets, by BPF_PROG_TEST_RUN. Needs root; fails where BPF cannot be had.
+//! Tests the gate programs on crafted packets with BPF_PROG_TEST_RUN.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -7,7 +7,7 @@ use baton_cluster::command::GateRole;
 use baton_host::clock;
 use baton_kernel::{
     Tables,
-    run::{GATE_EGRESS, GATE_INGRESS, GATE_OTHER, Programs, TC_DROP, TC_NEXT},
+    test_run::{GATE_EGRESS, GATE_INGRESS, GATE_OTHER, Programs, TC_DROP, TC_NEXT},
 };
 use etherparse::{IpFragOffset, IpNumber, Ipv4Header, Ipv6FragmentHeader, PacketBuilder};
 
@@ -22,7 +22,7 @@ fn vip6() -> [u8; 16] {
     address6(0x10)
 }
 
-/// Programs whose gate knows both VIPs, closed.
+/// Loads the programs with both VIPs behind a closed gate.
 fn gated() -> Programs {
     let mut programs = programs();
     let vips = [vip(Ipv4Addr::from(VIP), SLOT), vip(Ipv6Addr::from(vip6()), SLOT)];
@@ -46,7 +46,6 @@ fn vlan(mut frame: Vec<u8>, tags: usize) -> Vec<u8> {
     frame
 }
 
-/// A TCP segment with these flags.
 fn tcp(source: [u8; 4], destination: [u8; 4], flags: u8) -> Vec<u8> {
     let mut frame = Vec::new();
     let builder = PacketBuilder::ethernet2(PEER_MAC, OUR_MAC).ipv4(source, destination, 64).tcp(1234, 80, 1, 1000);
@@ -62,7 +61,7 @@ fn udp(source: [u8; 4], destination: [u8; 4]) -> Vec<u8> {
     frame
 }
 
-/// A later fragment.
+/// Builds a non-initial fragment.
 fn fragment(source: [u8; 4], destination: [u8; 4]) -> Vec<u8> {
     let mut header = Ipv4Header::new(64, 64, IpNumber::UDP, source, destination).expect("small");
     header.fragment_offset = IpFragOffset::try_new(100).expect("small");
@@ -78,7 +77,8 @@ fn arp(operation: u8, sender: [u8; 4], target: [u8; 4]) -> Vec<u8> {
     ethernet(0x0806, &body)
 }
 
-/// IPv6 with a raw payload, behind extension headers given as (next header of the previous, bytes).
+/// Builds an IPv6 frame. `next` is the next-header value, and the payload may start with extension
+/// headers.
 fn ipv6(source: [u8; 16], destination: [u8; 16], next: u8, payload: &[u8]) -> Vec<u8> {
     let mut packet = vec![0x60, 0, 0, 0];
     packet.extend((payload.len() as u16).to_be_bytes());
@@ -101,8 +101,8 @@ fn discovery(kind: u8, source: [u8; 16], target: [u8; 16]) -> Vec<u8> {
     ipv6(source, address6(0xff), 58, &body)
 }
 
-/// The same behind a hop-by-hop and a destination options header.
-fn hidden(kind: u8, source: [u8; 16], target: [u8; 16]) -> Vec<u8> {
+/// Builds a neighbor discovery message behind a hop-by-hop and a destination options header.
+fn discovery_behind_options(kind: u8, source: [u8; 16], target: [u8; 16]) -> Vec<u8> {
     let options = [&[60, 0, 1, 4, 0, 0, 0, 0][..], &[58, 1, 1, 12], &[0; 12]].concat();
     let body = [&options[..], &[kind, 0, 0, 0, 0, 0, 0, 0], &target].concat();
     ipv6(source, address6(0xff), 0, &body)
@@ -114,7 +114,7 @@ fn fragment6(source: [u8; 16], destination: [u8; 16]) -> Vec<u8> {
 }
 
 #[test]
-fn a_closed_gate_lets_out_only_the_end_of_a_connection() {
+fn closed_gate_passes_only_fin_and_rst() {
     const FIN: u8 = 0x01;
     const RST: u8 = 0x04;
     let programs = gated();
@@ -138,7 +138,7 @@ fn a_closed_gate_lets_out_only_the_end_of_a_connection() {
     }
 }
 
-/// What concerns the VIPs at ingress.
+/// Returns the kinds of VIP traffic at ingress.
 fn to_vip() -> Vec<(&'static str, Vec<u8>)> {
     let client = address6(0x77);
     vec![
@@ -154,11 +154,11 @@ fn to_vip() -> Vec<(&'static str, Vec<u8>)> {
         ("echo request over IPv6", ipv6(client, vip6(), 58, &[128, 0, 0, 0, 0, 0, 0, 0])),
         ("solicitation", discovery(135, client, vip6())),
         ("DAD", discovery(135, [0; 16], vip6())),
-        ("hidden solicitation", hidden(135, client, vip6())),
+        ("hidden solicitation", discovery_behind_options(135, client, vip6())),
     ]
 }
 
-/// What concerns the VIPs at egress.
+/// Returns the kinds of VIP traffic at egress.
 fn from_vip() -> Vec<(&'static str, Vec<u8>)> {
     let client = address6(0x77);
     vec![
@@ -173,13 +173,13 @@ fn from_vip() -> Vec<(&'static str, Vec<u8>)> {
         ("fragment over IPv6", fragment6(vip6(), client)),
         ("advertisement", discovery(136, vip6(), vip6())),
         ("advertisement from another address", discovery(136, address6(9), vip6())),
-        ("hidden advertisement", hidden(136, address6(9), vip6())),
+        ("hidden advertisement", discovery_behind_options(136, address6(9), vip6())),
         ("solicitation from the VIP", discovery(135, vip6(), client)),
         ("DAD", discovery(135, [0; 16], vip6())),
     ]
 }
 
-/// What concerns no VIP, whatever the gate's state.
+/// Returns traffic that is unrelated to any VIP.
 fn foreign() -> Vec<(&'static str, Vec<u8>)> {
     let (client, other) = (address6(0x77), address6(0x11));
     vec![
@@ -190,7 +190,7 @@ fn foreign() -> Vec<(&'static str, Vec<u8>)> {
         ("ARP reply", arp(2, OTHER, CLIENT)),
         ("TCP over IPv6", tcp6(client, other, SYN)),
         ("solicitation", discovery(135, client, other)),
-        ("hidden advertisement", hidden(136, other, other)),
+        ("hidden advertisement", discovery_behind_options(136, other, other)),
         ("LLDP", ethernet(0x88cc, &[0; 40])),
         ("a bare header", ethernet(0x88cc, &[])),
         ("cut IPv6", ipv6(client, other, 0, &[60])),
@@ -204,13 +204,13 @@ fn foreign() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn run(programs: &Programs, program: &'static str, frame: &[u8]) -> u32 {
-    let ran = programs.run(program, frame, 1).expect("it runs");
-    assert_eq!(ran.packet, frame, "the gate changes nothing");
-    ran.action
+    let result = programs.run(program, frame, 1).expect("it runs");
+    assert_eq!(result.packet, frame, "the gate changes nothing");
+    result.action
 }
 
 #[test]
-fn a_closed_gate_drops_and_counts_all_that_concerns_the_vip() {
+fn closed_gate_drops_and_counts_vip_traffic() {
     let programs = gated();
     let tables = programs.tables();
     let group = || tables.gate(SLOT).expect("the slot");
@@ -251,12 +251,12 @@ fn role_without_lease_and_lease_without_role_are_closed() {
 }
 
 #[test]
-fn an_open_gate_passes_all_of_it_and_notes_the_tenure() {
+fn open_gate_passes_vip_traffic_and_records_the_tenure() {
     let programs = gated();
     let tables = programs.tables();
     open(&tables, 6);
     let tenure = |epoch| tables.tenure(SLOT, epoch);
-    // Neither of these opens a flow or answers for the VIP.
+    // None of these packets opens a flow or answers for the VIP.
     for (program, frame) in [
         (GATE_INGRESS, tcp(CLIENT, VIP, ACK)),
         (GATE_INGRESS, fragment(CLIENT, VIP)),
@@ -284,13 +284,14 @@ fn an_open_gate_passes_all_of_it_and_notes_the_tenure() {
     }
     let second = tenure(6).expect("noted");
     assert!(second.first_flow > first.first_answer && second.last_flow > second.first_flow);
-    for answer in [arp(1, VIP, VIP), discovery(136, vip6(), vip6()), hidden(136, address6(9), vip6())] {
+    for answer in [arp(1, VIP, VIP), discovery(136, vip6(), vip6()), discovery_behind_options(136, address6(9), vip6())]
+    {
         let before = tenure(6).expect("noted");
         assert_eq!(run(&programs, GATE_EGRESS, &answer), TC_NEXT);
         assert!(tenure(6).expect("noted").last_answer > before.last_answer);
     }
 
-    // Everything passes, tagged or not; another epoch has a tenure of its own.
+    // Everything passes, tagged or not, and a new epoch gets its own tenure.
     open(&tables, 7);
     for (packets, program) in [(to_vip(), GATE_INGRESS), (from_vip(), GATE_EGRESS), (from_vip(), GATE_OTHER)] {
         for (name, frame) in packets {
@@ -305,14 +306,14 @@ fn an_open_gate_passes_all_of_it_and_notes_the_tenure() {
 }
 
 #[test]
-fn what_concerns_no_vip_passes_untouched() {
+fn non_vip_traffic_passes_unchanged() {
     let programs = gated();
     for program in [GATE_INGRESS, GATE_EGRESS, GATE_OTHER] {
         for (name, frame) in foreign() {
             assert_eq!(run(&programs, program, &frame), TC_NEXT, "{program} {name}");
         }
     }
-    // A standby may ask for the VIP, and must hear its owner.
+    // A standby may send to the VIP, and must receive its owner's packets.
     for (program, frame) in [
         (GATE_EGRESS, arp(1, OTHER, VIP)),
         (GATE_EGRESS, udp(OTHER, VIP)),
@@ -333,7 +334,7 @@ fn vips_are_replaced_as_a_whole() {
     programs.set_vips(&[vip(Ipv4Addr::from(OTHER), 0)]).expect("one VIP");
     assert_eq!(run(&programs, GATE_INGRESS, &udp(CLIENT, VIP)), TC_NEXT);
     assert_eq!(run(&programs, GATE_INGRESS, &udp(CLIENT, OTHER)), TC_DROP);
-    // A slot beyond the table is nobody's: held.
+    // A VIP whose slot is out of range is dropped.
     programs.set_vips(&[vip(Ipv4Addr::from(OTHER), 100_000)]).expect("one VIP");
     assert_eq!(run(&programs, GATE_INGRESS, &udp(CLIENT, OTHER)), TC_DROP);
 }

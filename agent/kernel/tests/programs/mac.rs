@@ -1,4 +1,4 @@
-//! The program by which groups speak with a MAC address of their own, on crafted packets. Needs root; fails where BPF cannot be had.
+//! Tests the virtual MAC egress program on crafted packets.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_host::clock;
 use baton_kernel::{
     GroupMac,
-    run::{MAC_EGRESS, Programs, TC_NEXT},
+    test_run::{MAC_EGRESS, Programs, TC_NEXT},
 };
 use baton_netlink::{frame::Frame, link::Mac};
 use etherparse::PacketBuilder;
@@ -20,8 +20,8 @@ fn vips() -> [IpAddr; 3] {
     VIPS.map(|text| text.parse().expect("an address"))
 }
 
-/// Programs whose group speaks by [`GROUP_MAC`], in a role.
-fn speaking(role: GateRole) -> Programs {
+/// Loads the programs with a group that uses [`GROUP_MAC`] and has the given role.
+fn programs_with_role(role: GateRole) -> Programs {
     let mut programs = programs();
     programs.set_vips(&vips().map(|address| vip(address, SLOT))).expect("three VIPs");
     programs.set_macs(&[GroupMac { slot: SLOT, mac: GROUP_MAC }]).expect("a MAC address");
@@ -30,49 +30,50 @@ fn speaking(role: GateRole) -> Programs {
     programs
 }
 
-/// What leaves, with these addresses in it.
-fn leaving(mac: [u8; 6]) -> Vec<Vec<u8>> {
+/// Builds outgoing frames that contain the given MAC address.
+fn outgoing_frames(mac: [u8; 6]) -> Vec<Vec<u8>> {
     let announced = vips().map(|address| Frame::announcement(address, Mac(mac), false).as_bytes().to_vec());
     let mut datagram = Vec::new();
     let builder = PacketBuilder::ethernet2(mac, PEER_MAC).ipv4([192, 0, 2, 10], [198, 51, 100, 1], 64).udp(53, 1234);
     builder.write(&mut datagram, b"data").expect("built");
-    // Who asks names itself as well.
-    let asking = Frame::question(
+    // A solicitation contains the sender's MAC address too.
+    let solicitation = Frame::probe(
         "2001:db8::99".parse().expect("an address"),
         Mac(mac),
         "2001:db8::10".parse().expect("an address"),
     );
-    announced.into_iter().chain([datagram, asking.as_bytes().to_vec()]).collect()
+    announced.into_iter().chain([datagram, solicitation.as_bytes().to_vec()]).collect()
 }
 
-fn sent(programs: &Programs, frame: &[u8]) -> Vec<u8> {
-    let ran = programs.run(MAC_EGRESS, frame, 1).expect("it runs");
-    assert_eq!(ran.action, TC_NEXT);
-    ran.packet
+fn run_egress(programs: &Programs, frame: &[u8]) -> Vec<u8> {
+    let result = programs.run(MAC_EGRESS, frame, 1).expect("it runs");
+    assert_eq!(result.action, TC_NEXT);
+    result.packet
 }
 
 #[test]
-fn the_owner_speaks_by_the_groups_address() {
-    let programs = speaking(OWNER);
-    for (own, groups) in leaving(OUR_MAC).iter().zip(leaving(GROUP_MAC)) {
-        // With the checksum that such a frame has when it is made so.
-        assert_eq!(sent(&programs, own), groups);
+fn owner_sends_from_the_group_mac() {
+    let programs = programs_with_role(OWNER);
+    for (own, groups) in outgoing_frames(OUR_MAC).iter().zip(outgoing_frames(GROUP_MAC)) {
+        // The rewritten frame must equal one built with the group's address, including the
+        // checksum.
+        assert_eq!(run_egress(&programs, own), groups);
     }
 }
 
 #[test]
-fn nobody_else_does_and_nothing_else_is_touched() {
+fn other_roles_and_other_frames_are_unchanged() {
     for role in [GateRole::Closed, GateRole::Drain { to: VoterId(2) }, GateRole::Receive { from: VoterId(2) }] {
-        let programs = speaking(role);
-        for own in leaving(OUR_MAC) {
-            assert_eq!(sent(&programs, &own), own, "{role:?}");
+        let programs = programs_with_role(role);
+        for own in outgoing_frames(OUR_MAC) {
+            assert_eq!(run_egress(&programs, &own), own, "{role:?}");
         }
     }
-    let mut programs = speaking(OWNER);
+    let mut programs = programs_with_role(OWNER);
     let other = Frame::announcement("192.0.2.99".parse().expect("an address"), Mac(OUR_MAC), false);
-    assert_eq!(sent(&programs, other.as_bytes()), other.as_bytes());
+    assert_eq!(run_egress(&programs, other.as_bytes()), other.as_bytes());
     programs.set_macs(&[]).expect("none");
-    for own in leaving(OUR_MAC) {
-        assert_eq!(sent(&programs, &own), own);
+    for own in outgoing_frames(OUR_MAC) {
+        assert_eq!(run_egress(&programs, &own), own);
     }
 }

@@ -1,16 +1,17 @@
-//! The BPF programs on the running kernel, packet by packet and on real devices. Needs root; fails where BPF cannot be had.
+//! Tests of the BPF programs on the running kernel, with crafted packets and on real interfaces.
+//! They require root and BPF.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
-mod beats;
 mod displaced;
 mod exits;
+mod foreign_program;
 mod forwarded;
 mod gate;
+mod heartbeats;
 mod mac;
 mod speed;
 mod steer;
 mod steer_sockets;
 mod steer_veth;
-mod stranger;
 mod support;

@@ -1,5 +1,6 @@
-//! Flows that are known by their TCP sockets alone: established ones, half-open ones, SYN cookies; and copies of fragments. In a
-//! network namespace, whose loopback is the device of a test run. Needs root; fails where BPF cannot be had.
+//! Tests flows that are known only through their TCP sockets (established, half-open and SYN
+//! cookies), and the copying of fragments. The tests run in a network namespace, whose loopback is
+//! the interface of a test run.
 
 use std::{
     io::Read,
@@ -12,16 +13,16 @@ use crate::support::{
     OUR_MAC, OWNER, PEER_MAC,
     namespace::{Namespace, wait_until},
     packets::*,
-    steered::{Fate::*, *},
+    steered::{Outcome::*, *},
 };
-use baton_ebpf::steering::LOOKED_UP_NS;
+use baton_ebpf::steering::SOCKET_LOOKUP_TTL_NS;
 use baton_kernel::{
-    Path,
-    run::{GATE_EGRESS, GATE_OTHER, TC_NEXT},
+    PeerPath,
+    test_run::{GATE_EGRESS, GATE_OTHER, TC_NEXT},
 };
 use etherparse::{PacketBuilder, TcpHeader};
 
-/// A namespace whose loopback has the client and the VIP.
+/// Creates a namespace with the client's address and the VIP on loopback.
 fn machine() -> Namespace {
     let machine = Namespace::new();
     for address in [Ipv4Addr::from(CLIENT), Ipv4Addr::from(VIP)] {
@@ -44,12 +45,12 @@ fn client(family: Family) -> SocketAddr {
     SocketAddr::from((address, 0))
 }
 
-/// A connection from the client's address.
+/// Connects from the client's address.
 fn connect(family: Family) -> TcpStream {
     connect_from(family, 0)
 }
 
-/// The same from a port; 0 is any.
+/// Connects from the given client port, or from any port if it is 0.
 fn connect_from(family: Family, port: u16) -> TcpStream {
     let socket = socket2::Socket::new(socket2::Domain::for_address(vip(family)), socket2::Type::STREAM, None);
     let socket = socket.expect("a socket");
@@ -68,117 +69,124 @@ fn an_established_connection_is_known_by_its_socket() {
             let port = stream.local_addr().expect("bound").port();
             let (server, _) = listener.accept().expect("accepted");
             let node = Node::new(OWNER);
-            for (role, from_front) in [(NEW_OWNER, true), (DRAIN, true), (NEW_OWNER, false), (RECEIVE, false)] {
-                node.take(role);
-                let fate = |frame: &[u8]| if from_front { node.front(frame) } else { node.taken(frame) };
-                let elsewhere = if from_front { ToPeer } else { Back };
+            for (role, from_client_side) in [(NEW_OWNER, true), (DRAIN, true), (NEW_OWNER, false), (RECEIVE, false)] {
+                node.set_role(role);
+                let outcome = |frame: &[u8]| {
+                    if from_client_side { node.via_client_side(frame) } else { node.via_backplane(frame) }
+                };
+                let elsewhere = if from_client_side { ToPeer } else { Bounced };
                 for flags in [ACK, FIN | ACK, RST] {
-                    assert_eq!(fate(&to_vip(family, port, flags)), Pass, "{family:?} {role:?}");
+                    assert_eq!(outcome(&to_vip(family, port, flags)), Pass, "{family:?} {role:?}");
                 }
-                assert_eq!(fate(&segment_error(family, port)), Pass);
-                // The listening socket alone knows nothing of a flow.
+                assert_eq!(outcome(&segment_error(family, port)), Pass);
+                // A listening socket does not identify a flow.
                 let other = if port == 9 { 10 } else { 9 };
-                assert_eq!(fate(&to_vip(family, other, ACK)), elsewhere);
-                assert_eq!(fate(&segment_error(family, other)), elsewhere);
+                assert_eq!(outcome(&to_vip(family, other, ACK)), elsewhere);
+                assert_eq!(outcome(&segment_error(family, other)), elsewhere);
             }
-            // A drain ends with its sockets: no segment of one moves the instant of those without.
+            // A drain tracks these flows through their sockets, so they do not update `drained_at`.
             assert_eq!(node.counters().drained_at, 0);
-            // A new flow from a port that is still in use here, or waits here for its end (TIME_WAIT).
-            node.take(DRAIN);
-            assert_eq!(node.front(&to_vip(family, port, SYN)), ToPeer);
-            assert_eq!(node.front(&to_vip(family, port, ACK)), ToPeer, "it is the peer's from now on");
+            // A new flow may reuse a port that is still in use or in TIME_WAIT here.
+            node.set_role(DRAIN);
+            assert_eq!(node.via_client_side(&to_vip(family, port, SYN)), ToPeer);
+            assert_eq!(node.via_client_side(&to_vip(family, port, ACK)), ToPeer, "it is the peer's from now on");
             let node = Node::new(DRAIN);
             drop(server);
             let mut stream = stream;
             assert_eq!(stream.read(&mut [0; 1]).expect("closed"), 0);
             drop(stream);
-            // Found by moves under load: the socket in TIME_WAIT was of an earlier flow, and its client had used the port again at
-            // the other node.
+            // A socket in TIME_WAIT belongs to an earlier flow. Under load, its client may have
+            // reused the port on the other node.
             for role in [DRAIN, NEW_OWNER] {
-                node.take(role);
-                assert_eq!(node.front(&to_vip(family, port, ACK)), ToPeer, "TIME_WAIT claims no flow");
+                node.set_role(role);
+                assert_eq!(node.via_client_side(&to_vip(family, port, ACK)), ToPeer, "TIME_WAIT claims no flow");
             }
-            node.take(DRAIN);
+            node.set_role(DRAIN);
             assert_eq!(
-                node.taken(&to_vip(family, port, ACK)),
+                node.via_backplane(&to_vip(family, port, ACK)),
                 Pass,
                 "but what the peer does not know either is told that it ended"
             );
-            assert_eq!(node.front(&to_vip(family, port, SYN)), ToPeer);
+            assert_eq!(node.via_client_side(&to_vip(family, port, SYN)), ToPeer);
         }
     });
 }
 
-/// Whether what was looked up at an instant still counts: on a machine that stood still it may not.
-fn counts(looked: Instant) -> bool {
-    looked.elapsed() < Duration::from_nanos(LOOKED_UP_NS)
+/// Returns whether a lookup at the given time is still cached. It may have expired if the machine
+/// stalled.
+fn is_cache_valid(looked_up_at: Instant) -> bool {
+    looked_up_at.elapsed() < Duration::from_nanos(SOCKET_LOOKUP_TTL_NS)
 }
 
-/// Ends a connection without a trace: no socket of it is left.
+/// Resets a connection, so that no socket remains.
 fn abort(server: TcpStream, client: TcpStream) {
     socket2::SockRef::from(&server).set_linger(Some(Duration::ZERO)).expect("an option");
     drop((server, client));
 }
 
 #[test]
-fn what_was_found_out_about_a_flow_counts_for_a_time() {
+fn socket_lookup_is_cached_for_a_limited_time() {
     machine().run(|| {
         for family in FAMILIES {
             let listener = TcpListener::bind(vip(family)).expect("bound");
             let (port, other) = (4_000, 4_001);
             let node = Node::new(NEW_OWNER);
-            let segment = || node.front(&to_vip(family, port, ACK));
-            let mut looked = Instant::now();
+            let segment = || node.via_client_side(&to_vip(family, port, ACK));
+            let mut looked_up_at = Instant::now();
             assert_eq!(segment(), ToPeer);
-            // It was opened here meanwhile, past the gate.
+            // Open the connection locally, bypassing the gate.
             let stream = connect_from(family, port);
             let (server, _) = listener.accept().expect("accepted");
-            let fate = segment();
-            assert!(fate == ToPeer || !counts(looked), "looked for at each packet: {fate:?}");
+            let outcome = segment();
+            assert!(outcome == ToPeer || !is_cache_valid(looked_up_at), "looked for at each packet: {outcome:?}");
             wait_until("it is looked for again", || {
-                looked = Instant::now();
+                looked_up_at = Instant::now();
                 segment() == Pass
             });
             abort(server, stream);
-            let fate = segment();
-            assert!(fate == Pass || !counts(looked), "looked for at each packet: {fate:?}");
-            // The client may have used the port again at the other node.
+            let outcome = segment();
+            assert!(outcome == Pass || !is_cache_valid(looked_up_at), "looked for at each packet: {outcome:?}");
+            // The client may have reused the port on the other node.
             wait_until("it is found to have ended", || segment() == ToPeer);
 
             let stream = connect_from(family, other);
             let (server, _) = listener.accept().expect("accepted");
-            assert_eq!(node.front(&to_vip(family, other, ACK)), Pass);
+            assert_eq!(node.via_client_side(&to_vip(family, other, ACK)), Pass);
             abort(server, stream);
-            node.take(DRAIN);
-            assert_eq!(node.front(&to_vip(family, other, ACK)), ToPeer, "a socket of an earlier role says nothing");
+            node.set_role(DRAIN);
+            assert_eq!(
+                node.via_client_side(&to_vip(family, other, ACK)),
+                ToPeer,
+                "a socket of an earlier role says nothing"
+            );
         }
     });
 }
 
 #[test]
-fn the_answer_to_what_is_opened_from_the_vip_comes_here() {
+fn reply_to_an_outgoing_connection_stays_local() {
     for family in [Family::V4, Family::V6] {
         let node = Node::new(NEW_OWNER);
-        assert_eq!(node.front(&to_vip(family, 5, ACK)), ToPeer);
+        assert_eq!(node.via_client_side(&to_vip(family, 5, ACK)), ToPeer);
         for program in [GATE_EGRESS, GATE_OTHER] {
-            let sent = node.0.run(program, &tcp(family, Way::FromVip, 5, SYN), 1).expect("it runs");
+            let sent = node.0.run(program, &tcp(family, Direction::FromVip, 5, SYN), 1).expect("it runs");
             assert_eq!(sent.action, TC_NEXT);
         }
-        assert_eq!(node.front(&to_vip(family, 5, SYN | ACK)), Pass);
-        assert_eq!(node.front(&to_vip(family, 6, SYN | ACK)), ToPeer);
+        assert_eq!(node.via_client_side(&to_vip(family, 5, SYN | ACK)), Pass);
+        assert_eq!(node.via_client_side(&to_vip(family, 6, SYN | ACK)), ToPeer);
     }
 }
 
-/// A raw socket by which whole IPv4 packets are sent.
+/// Opens a raw IPv4 socket.
 fn raw(protocol: i32) -> socket2::Socket {
-    // SAFETY: plain integers; the descriptor is this socket's alone.
+    // SAFETY: The call takes only integers.
     let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, protocol) };
     assert!(fd >= 0, "a raw socket: run as root");
-    // SAFETY: a fresh descriptor.
+    // SAFETY: The descriptor is new and has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }.into()
 }
 
-/// A SYN from a client's port, as an IPv4 packet with checksums.
+/// Builds an IPv4 SYN packet with valid checksums.
 fn syn(source: [u8; 4], port: u16) -> Vec<u8> {
     let mut packet = Vec::new();
     let builder = PacketBuilder::ipv4(source, VIP, 64).tcp(port, 80, 1, 1000).syn();
@@ -192,9 +200,9 @@ fn send(packet: &[u8]) {
 }
 
 #[test]
-fn a_handshake_ends_where_it_began() {
+fn handshake_completes_on_the_node_where_it_began() {
     let machine = machine();
-    // A client that never answers: its packets come from loopback, and answers to it go there.
+    // Route the replies to loopback, where no client answers them.
     machine.ip("route add 198.51.100.0/24 dev lo");
     machine.run(|| {
         let _listener = TcpListener::bind(vip(Family::V4)).expect("bound");
@@ -205,12 +213,12 @@ fn a_handshake_ends_where_it_began() {
             frame
         };
         let node = Node::new(DRAIN);
-        assert_eq!(node.front(&frame(SYN)), ToPeer, "nothing is half open yet");
+        assert_eq!(node.via_client_side(&frame(SYN)), ToPeer, "nothing is half open yet");
         let node = Node::new(DRAIN);
         send(&syn(source, 4000));
-        wait_until("it is half open", || node.front(&frame(ACK)) == Pass);
-        assert_eq!(node.front(&frame(SYN)), Pass, "the answer was lost, the question is repeated");
-        assert_eq!(node.front(&frame(ACK)), Pass);
+        wait_until("it is half open", || node.via_client_side(&frame(ACK)) == Pass);
+        assert_eq!(node.via_client_side(&frame(SYN)), Pass, "the answer was lost, the question is repeated");
+        assert_eq!(node.via_client_side(&frame(ACK)), Pass);
     });
 }
 
@@ -218,7 +226,7 @@ fn a_handshake_ends_where_it_began() {
 fn a_syn_cookie_that_comes_back_is_known() {
     let machine = machine();
     machine.run(|| {
-        // Always cookies: no socket remembers the SYN.
+        // Always use SYN cookies, so that no socket records the SYN.
         std::fs::write("/proc/sys/net/ipv4/tcp_syncookies", "2").expect("written");
         let _listener = TcpListener::bind(vip(Family::V4)).expect("bound");
         let answers = raw(libc::IPPROTO_TCP);
@@ -240,13 +248,13 @@ fn a_syn_cookie_that_comes_back_is_known() {
                 frame
             };
             let node = Node::new(role);
-            let looked = Instant::now();
-            assert_eq!(node.front(&acknowledgement(cookie.wrapping_add(1), ACK)), Pass);
-            // What comes with it in one batch, before there is a socket.
-            let fate = node.front(&acknowledgement(cookie ^ 0x80_0000, ACK));
-            assert!(fate == Pass || !counts(looked), "{fate:?}");
-            assert_eq!(Node::new(role).front(&acknowledgement(cookie ^ 0x80_0000, ACK)), unknown);
-            assert_eq!(Node::new(role).front(&acknowledgement(cookie.wrapping_add(1), RST)), unknown);
+            let looked_up_at = Instant::now();
+            assert_eq!(node.via_client_side(&acknowledgement(cookie.wrapping_add(1), ACK)), Pass);
+            // A segment in the same batch arrives before the socket exists.
+            let outcome = node.via_client_side(&acknowledgement(cookie ^ 0x80_0000, ACK));
+            assert!(outcome == Pass || !is_cache_valid(looked_up_at), "{outcome:?}");
+            assert_eq!(Node::new(role).via_client_side(&acknowledgement(cookie ^ 0x80_0000, ACK)), unknown);
+            assert_eq!(Node::new(role).via_client_side(&acknowledgement(cookie.wrapping_add(1), RST)), unknown);
         }
     });
 }
@@ -259,31 +267,30 @@ fn a_later_fragment_without_a_first_one_goes_both_ways() {
     machine.ip("link set in up");
     let ifindex = machine.ifindex("out");
     machine.run(move || {
-        // What comes out of the other end, whatever it is.
-        // SAFETY: plain integers; the descriptor is this socket's alone.
+        // Capture everything that leaves the other end. SAFETY: The call takes only integers.
         let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, i32::from(3u16.to_be())) };
         assert!(fd >= 0, "a packet socket: run as root");
-        // SAFETY: a fresh descriptor.
-        let ends: socket2::Socket = unsafe { OwnedFd::from_raw_fd(fd) }.into();
-        ends.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
+        // SAFETY: The descriptor is new and has no other owner.
+        let capture: socket2::Socket = unsafe { OwnedFd::from_raw_fd(fd) }.into();
+        capture.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
         for role in [NEW_OWNER, DRAIN] {
             for family in FAMILIES {
                 let node = Node::new(role);
-                node.0.tables().set_path(PEER, Some(Path { ifindex, peer_mac: PEER_MAC, own_mac: OUR_MAC }));
+                node.0.tables().set_path(PEER, Some(PeerPath { ifindex, peer_mac: PEER_MAC, own_mac: OUR_MAC }));
                 let frame = fragment(family, 6, 80, true);
-                assert_eq!(node.front(&frame), Pass);
+                assert_eq!(node.via_client_side(&frame), Pass);
                 assert_eq!(node.counters().steered, 1);
                 let expected = [&PEER_MAC[..], &OUR_MAC, &frame[12..]].concat();
                 loop {
                     let mut packet = [0; 2048];
-                    let length = (&ends).read(&mut packet).expect("a copy");
+                    let length = (&capture).read(&mut packet).expect("a copy");
                     if packet[..length] == expected {
                         break;
                     }
                 }
-                // Without a way it stays here.
+                // Without a path, the fragment is not copied.
                 node.0.tables().set_path(PEER, None);
-                assert_eq!(node.front(&frame), Pass);
+                assert_eq!(node.via_client_side(&frame), Pass);
                 assert_eq!(node.counters().steered, 1);
             }
         }

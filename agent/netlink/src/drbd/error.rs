@@ -1,32 +1,28 @@
-//! Why DRBD did not do what it was asked: its return codes in words, and the next step.
+//! DRBD errors and the descriptions of its return codes.
 
 use crate::NetlinkError;
 
-/// An error of DRBD, or on the way to it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DrbdError {
-    /// The kernel has no DRBD.
     #[error("the DRBD kernel module is not loaded; run `modprobe drbd`")]
     Missing,
-    /// It refused.
     #[error("DRBD failed to {action} {object}: {cause}")]
     Refused {
-        /// What was asked, as a verb.
+        /// The operation, as a verb.
         action: &'static str,
-        /// The resource.
+        /// The resource name.
         object: String,
-        /// Its return code: below 0 a state that may not be, above 100 a request that makes no sense.
+        /// DRBD's return code. Negative codes are refused state changes, and codes above 100 are
+        /// invalid requests.
         code: i32,
-        /// Why, in words.
         cause: String,
     },
-    /// The kernel could not be asked.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
 }
 
 impl DrbdError {
-    /// DRBD's return code.
+    /// Returns DRBD's return code, if it refused a request.
     pub fn code(&self) -> Option<i32> {
         match self {
             Self::Refused { code, .. } => Some(*code),
@@ -35,21 +31,21 @@ impl DrbdError {
     }
 }
 
-/// Both would be primary.
+/// Both nodes would be primary.
 pub const TWO_PRIMARIES: i32 = -1;
-/// The data here is not new, and no peer has any that is.
+/// Neither the local disk nor a peer has up-to-date data.
 pub const NO_UP_TO_DATE_DISK: i32 = -2;
-/// The peer is lost, and nobody says that it is fenced.
+/// The peer is lost and has not been confirmed as fenced.
 pub const NOT_FENCED: i32 = -7;
-/// Somebody has it open.
+/// The device is open.
 pub const IN_USE: i32 = -12;
-/// Another change of state is under way.
+/// Another state change is in progress.
 pub const TRANSIENT: i32 = -18;
-/// The same, at the peer.
+/// Another state change is in progress on the peer.
 pub const CONCURRENT: i32 = -19;
 
-/// A return code in words (`enum drbd_state_rv` and `enum drbd_ret_code` of linux/drbd.h).
-pub(super) fn words(code: i32) -> String {
+/// Describes a return code (`enum drbd_state_rv` and `enum drbd_ret_code` in linux/drbd.h).
+pub(super) fn describe_code(code: i32) -> String {
     let known = match code {
         TWO_PRIMARIES | -20 => "the peer is primary",
         NO_UP_TO_DATE_DISK => "the local data is not up to date, and no connected peer has up-to-date data",

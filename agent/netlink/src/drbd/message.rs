@@ -1,7 +1,8 @@
-//! DRBD's messages: commands, what is said of a resource, and what the kernel answers (linux/drbd_genl.h, drbd_genl_api.h).
+//! Encodes DRBD's commands and decodes its replies and notifications (linux/drbd_genl.h,
+//! drbd_genl_api.h).
 
 use super::{
-    error::words,
+    error::describe_code,
     state::{Connection, Device, Disk, Path, Peer, Replication, Resource, Role, Suspended},
     watch::Event,
 };
@@ -10,7 +11,7 @@ use crate::{
     wire::{attributes, text, u32_at},
 };
 
-/// What the kernel is asked to do (`DRBD_ADM_…`).
+/// The administrative commands (`DRBD_ADM_*`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Disconnect = 11,
@@ -21,18 +22,18 @@ pub(super) enum Command {
     Down = 27,
     Devices = 31,
     Connections = 32,
-    /// All states, as the notifications that would lead to them.
+    /// Dumps the current state as a series of notifications.
     States = 38,
 }
 
-/// Notifications: states of a resource, a volume, a connection, a volume at a peer; and a handler that the kernel calls.
+/// The notifications about a resource, a volume, a connection, a peer's volume, and a handler call.
 const RESOURCE_STATE: u8 = 34;
 const DEVICE_STATE: u8 = 35;
 const CONNECTION_STATE: u8 = 36;
 const PEER_DEVICE_STATE: u8 = 37;
 const HANDLER: u8 = 40;
 
-/// Attributes (`DRBD_NLA_…`); each holds a list of its own.
+/// The top-level attributes (`DRBD_NLA_*`), all of which are nested.
 const REPLY: u16 = 1;
 const CONTEXT: u16 = 2;
 const DISK_CONF: u16 = 3;
@@ -45,42 +46,44 @@ const CONNECTION_INFO: u16 = 17;
 const PEER_DEVICE_INFO: u16 = 18;
 const NOTIFICATION: u16 = 23;
 const HANDLER_INFO: u16 = 24;
-/// The addresses of a connection's paths, one after the other: own, peer's, own, … Version 9 tells them here and not in [`CONTEXT`].
+/// The addresses of a connection's paths, alternating between local and peer. Version 9 reports
+/// them here instead of in [`CONTEXT`].
 const PATHS: u16 = 28;
 
-/// Of [`CONTEXT`].
+/// The attributes in [`CONTEXT`].
 const VOLUME: u16 = 1;
 const NAME: u16 = 2;
 const OWN_ADDRESS: u16 = 3;
 const PEER_ADDRESS: u16 = 4;
 const PEER_NODE: u16 = 6;
 
-/// drbd_genlmsghdr: the minor, or none; flags in a request, the return code in an answer.
+/// `struct drbd_genlmsghdr` holds the minor number, followed by flags in a request or the return
+/// code in a reply.
 const FAMILY_HEADER_LEN: usize = 8;
 const NO_MINOR: u32 = u32::MAX;
 const HEADERS_LEN: usize = generic::HEADER_LEN + FAMILY_HEADER_LEN;
 
-/// Of a notification's type: what it tells of is gone.
+/// The notification type for an object that was destroyed.
 const DESTROYED: u32 = 3;
-/// Of a notification's type: a handler is about to be called.
+/// The notification type for a handler that is about to be called.
 const CALLED: u32 = 4;
-/// More notifications of the same change follow.
+/// A flag that more notifications about the same change follow.
 const CONTINUES: u32 = 0x8000;
 
-/// What a command is about.
+/// The object that a message refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Context {
     pub resource: String,
     pub minor: Option<u32>,
     pub volume: Option<u32>,
-    /// The peer's number; version 9 has one.
+    /// The peer's node ID (version 9 only).
     pub node: Option<u32>,
     pub own_address: Vec<u8>,
     pub peer_address: Vec<u8>,
 }
 
 impl Context {
-    /// A command about this, in the words of a family's version.
+    /// Encodes a command for this object and the given family version.
     pub fn command(&self, command: Command, version: u8) -> Message {
         let mut header = self.minor.unwrap_or(NO_MINOR).to_ne_bytes().to_vec();
         header.extend([0; 4]);
@@ -116,8 +119,8 @@ impl Context {
     }
 }
 
-/// A message with the only parameter that this crate sends with a command: that it is meant.
-pub(super) fn forced(message: Message, command: Command) -> Message {
+/// Adds the force flag to commands that take one. It is the only parameter that this crate sends.
+pub(super) fn with_force_flag(message: Message, command: Command) -> Message {
     let parms = match command {
         Command::Disconnect => DISCONNECT_PARMS,
         Command::Detach => DETACH_PARMS,
@@ -128,50 +131,51 @@ pub(super) fn forced(message: Message, command: Command) -> Message {
     message.with(parms | NESTED, &list)
 }
 
-/// What the kernel tells, asked or not.
+/// A reply or notification from the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Notification<'a> {
     pub command: u8,
     pub context: Context,
-    /// The return code of a command.
+    /// The return code, in a reply.
     pub code: i32,
     payload: &'a [u8],
 }
 
 impl<'a> Notification<'a> {
-    /// Reads the payload of a message of the family.
+    /// Parses the payload of a DRBD message.
     pub fn read(payload: &'a [u8]) -> Option<Self> {
         let minor = u32_at(payload, generic::HEADER_LEN)?;
         let code = u32_at(payload, generic::HEADER_LEN + 4)?.cast_signed();
-        let mut told = Self { command: *payload.first()?, context: Context::default(), code, payload };
-        told.context = told.list(CONTEXT).map(Context::read).unwrap_or_default();
-        told.context.minor = (minor != NO_MINOR).then_some(minor);
-        Some(told)
+        let mut notification = Self { command: *payload.first()?, context: Context::default(), code, payload };
+        notification.context = notification.list(CONTEXT).map(Context::read).unwrap_or_default();
+        notification.context.minor = (minor != NO_MINOR).then_some(minor);
+        Some(notification)
     }
 
     fn list(&self, wanted: u16) -> Option<&'a [u8]> {
         attributes(self.payload, HEADERS_LEN).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
     }
 
-    /// What a primary does without its peer: the number of its policy `fencing`.
+    /// Returns the numeric value of the `fencing` policy.
     pub fn fencing(&self, version: u8) -> Option<u32> {
         let (list, key) = if version < 2 { (DISK_CONF, 7) } else { (NET_CONF, 30) };
         number(self.list(list)?, key)
     }
 
-    /// Why a command was refused; `None`: it was not.
+    /// Returns the reason why a command was refused, or `None` if it succeeded.
     pub fn refusal(&self) -> Option<String> {
-        // 101 says that there is no error, and what is above 0 and below 100 that the state changed, or is so already.
+        // 101 is NO_ERROR, and 1 to 99 mean that the state changed or was already as requested.
         if self.code == 101 || (1..100).contains(&self.code) {
             return None;
         }
-        let said: Vec<String> =
+        let messages: Vec<String> =
             self.list(REPLY).into_iter().flat_map(|list| attributes(list, 0)).map(|(_, v)| text(v)).collect();
-        let words = words(self.code);
-        Some(if said.is_empty() { words } else { format!("{words} ({})", said.join("; ")) })
+        let description = describe_code(self.code);
+        Some(if messages.is_empty() { description } else { format!("{description} ({})", messages.join("; ")) })
     }
 
-    /// What a notification means to whoever watches; `None`: nothing, such as progress.
+    /// Converts a notification to an event. Returns `None` for irrelevant ones, such as progress
+    /// reports.
     pub fn event(&self) -> Option<Event> {
         let resource = self.context.resource.clone();
         match self.command {
@@ -185,7 +189,7 @@ impl<'a> Notification<'a> {
         }
     }
 
-    /// The paths of a connection.
+    /// Returns the paths of a connection.
     fn paths(&self) -> Vec<Path> {
         let Context { own_address, peer_address, .. } = &self.context;
         let mut paths = Vec::new();
@@ -207,7 +211,7 @@ impl<'a> Notification<'a> {
         Some(number(self.list(NOTIFICATION)?, 1)? & !CONTINUES)
     }
 
-    /// Puts a state into what is known of its resource.
+    /// Applies a state notification to its resource.
     pub fn apply(&self, resource: &mut Resource, version: u8) {
         if self.notification() == Some(DESTROYED) {
             return;
@@ -218,7 +222,7 @@ impl<'a> Notification<'a> {
         match self.command {
             RESOURCE_STATE => {
                 let info = info(RESOURCE_INFO);
-                resource.role = Role::of(number(info, 1).unwrap_or_default());
+                resource.role = Role::from_code(number(info, 1).unwrap_or_default());
                 resource.suspended = Suspended {
                     user: flag(info, 2),
                     no_data: flag(info, 3),
@@ -227,7 +231,7 @@ impl<'a> Notification<'a> {
                 };
             }
             DEVICE_STATE => {
-                let disk = number(info(DEVICE_INFO), 1).and_then(|n| Disk::of(n, version));
+                let disk = number(info(DEVICE_INFO), 1).and_then(|n| Disk::from_code(n, version));
                 if let (Some(volume), Some(minor), Some(disk)) = (volume, minor, disk) {
                     resource.devices.insert(*volume, Device { minor: *minor, disk });
                 }
@@ -235,14 +239,14 @@ impl<'a> Notification<'a> {
             CONNECTION_STATE => {
                 let info = info(CONNECTION_INFO);
                 let peer: &mut Peer = resource.peers.entry(node).or_default();
-                peer.connection = Connection::of(number(info, 1).unwrap_or_default());
-                peer.role = Role::of(number(info, 2).unwrap_or_default());
+                peer.connection = Connection::from_code(number(info, 1).unwrap_or_default());
+                peer.role = Role::from_code(number(info, 2).unwrap_or_default());
                 peer.paths = self.paths();
             }
             PEER_DEVICE_STATE => {
                 let info = info(PEER_DEVICE_INFO);
-                let replication = Replication::of(number(info, 1).unwrap_or_default());
-                let disk = number(info, 2).and_then(|n| Disk::of(n, version)).unwrap_or_default();
+                let replication = Replication::from_code(number(info, 1).unwrap_or_default());
+                let disk = number(info, 2).and_then(|n| Disk::from_code(n, version)).unwrap_or_default();
                 if let Some(volume) = volume {
                     resource.peers.entry(node).or_default().volumes.insert(*volume, (replication, disk));
                 }
@@ -252,12 +256,12 @@ impl<'a> Notification<'a> {
     }
 }
 
-/// A number of a list.
+/// Returns a `u32` attribute from a nested list.
 fn number(list: &[u8], key: u16) -> Option<u32> {
     attributes(list, 0).find(|(kind, _)| *kind == key).and_then(|(_, value)| u32_at(value, 0))
 }
 
-/// A flag of a list: one byte.
+/// Returns a one-byte flag from a nested list.
 fn flag(list: &[u8], key: u16) -> bool {
     attributes(list, 0).any(|(kind, value)| kind == key && value.first().is_some_and(|byte| *byte != 0))
 }
@@ -265,10 +269,10 @@ fn flag(list: &[u8], key: u16) -> bool {
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("drbd", |bytes| {
     for version in [1, 2] {
-        if let Some(told) = Notification::read(bytes) {
+        if let Some(notification) = Notification::read(bytes) {
             let mut resource = Resource::default();
-            told.apply(&mut resource, version);
-            drop((resource.to_string(), told.refusal(), told.event(), told.fencing(version)));
+            notification.apply(&mut resource, version);
+            drop((resource.to_string(), notification.refusal(), notification.event(), notification.fencing(version)));
         }
     }
 });
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_is_put_together_from_its_states() {
+    fn resource_is_assembled_from_state_notifications() {
         let of = |volume| {
             let mut context = list(&[(VOLUME, volume)]);
             put(&mut context, NAME, b"r0\0");
@@ -318,27 +322,27 @@ mod tests {
         let named = "r0".to_owned();
         for message in &messages {
             let bytes = bytes(message);
-            let told = Notification::read(&bytes).unwrap();
-            let of_disk = told.command == DEVICE_STATE;
+            let notification = Notification::read(&bytes).unwrap();
+            let of_disk = notification.command == DEVICE_STATE;
             assert_eq!(
-                told.event(),
+                notification.event(),
                 Some(if of_disk { Event::Disk(named.clone()) } else { Event::Changed(named.clone()) })
             );
-            assert_eq!((told.context.resource.as_str(), told.refusal()), ("r0", None));
-            told.apply(&mut resource, 1);
+            assert_eq!((notification.context.resource.as_str(), notification.refusal()), ("r0", None));
+            notification.apply(&mut resource, 1);
         }
         assert_eq!(resource.to_string(), "Primary UpToDate, I/O suspended; peer Connecting");
         assert!(resource.suspended.fence && !resource.connected() && resource.devices[&0].minor == 7);
     }
 
     #[test]
-    fn a_peer_is_known_by_the_addresses_of_all_its_paths() {
+    fn peer_has_the_addresses_of_all_paths() {
         let address = |last: u8| {
             let mut address = vec![2, 0, 0x1e, 0x6c, 10, 0, 0, last];
             address.resize(16, 0);
             address
         };
-        // Version 9 still sets the bit for "mandatory" there.
+        // Version 9 still sets the "mandatory" bit on these attributes.
         let mut paths = Vec::new();
         for (kind, last) in [(1, 1), (2, 2), (1, 11), (2, 12)] {
             put(&mut paths, kind | 0x4000, &address(last));
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_told_with_the_kernels_own_text() {
+    fn refusal_includes_the_kernel_message() {
         let mut reply = Vec::new();
         put(&mut reply, 1 | 0x4000, b"unknown minor\0");
         let refused = bytes(&told(14, 9, 127).with(REPLY, &reply));
@@ -381,17 +385,18 @@ mod tests {
             if let Some(first) = bytes.first_mut() {
                 *first = command;
             }
-            if let Some(told) = Notification::read(&bytes) {
+            if let Some(notification) = Notification::read(&bytes) {
                 let mut resource = Resource::default();
-                told.apply(&mut resource, version);
+                notification.apply(&mut resource, version);
                 resource.to_string();
-                told.refusal();
-                told.event();
-                told.fencing(version);
+                notification.refusal();
+                notification.event();
+                notification.fencing(version);
             }
         }
 
-        /// Bytes at random are seldom attributes; these are, with values at random.
+        /// Random bytes rarely form valid attributes, so this test generates attributes with random
+        /// values.
         #[test]
         fn any_attributes_are_read_without_panic(
             lists in proptest::collection::vec((1u16..30, proptest::collection::vec((1u16..8, proptest::collection::vec(any::<u8>(), 0..24)), 0..6)), 0..6),
@@ -407,13 +412,13 @@ mod tests {
                 message = message.with(*kind, &list);
             }
             let bytes = bytes(&message);
-            let told = Notification::read(&bytes).unwrap();
+            let notification = Notification::read(&bytes).unwrap();
             let mut resource = Resource::default();
-            told.apply(&mut resource, version);
+            notification.apply(&mut resource, version);
             resource.to_string();
-            told.refusal();
-            told.event();
-            told.fencing(version);
+            notification.refusal();
+            notification.event();
+            notification.fencing(version);
         }
     }
 }

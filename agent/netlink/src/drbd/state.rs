@@ -1,6 +1,8 @@
-//! What DRBD says of a resource: roles, disks, connections, in its own words (linux/drbd.h).
+//! The state of a DRBD resource: roles, disks and connections, under DRBD's own names
+//! (linux/drbd.h).
 //!
-//! Connections and replication have the same numbers in versions 8.4 and 9. Disks have not: 9 knows one state more.
+//! Connection and replication states have the same codes in versions 8.4 and 9. Disk states differ,
+//! because version 9 adds one.
 
 use std::{
     collections::BTreeMap,
@@ -8,78 +10,69 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// A role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// That of a peer that is not connected.
+    /// The role of a disconnected peer.
     #[default]
     Unknown,
-    /// It may be written to here.
     Primary,
-    /// It only takes what the primary writes.
     Secondary,
 }
 
-/// The state of a disk, the worst first.
+/// The state of a disk, ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Disk {
-    /// There is none.
     Diskless,
-    /// Its meta-data is being read.
+    /// The metadata is being read.
     Attaching,
-    /// It is being detached.
     Detaching,
-    /// It gave errors.
+    /// The disk has reported I/O errors.
     Failed,
-    /// The peer is asked what it is worth.
+    /// The disk's state is being negotiated with the peer.
     Negotiating,
-    /// A mixture of old and new blocks.
+    /// The disk has a mixture of old and new blocks.
     Inconsistent,
-    /// Whole, and known to be old.
+    /// The data is consistent but known to be stale.
     Outdated,
-    /// That of a peer that is not connected.
+    /// The state of a disconnected peer's disk.
     #[default]
     Unknown,
-    /// Whole; whether it is old only the peer, or the fence, can tell.
+    /// The data is consistent. Only the peer or fencing can establish whether it is current.
     Consistent,
-    /// Whole and new.
     UpToDate,
 }
 
-/// The state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Connection {
-    /// None is wanted: it was ended by hand, by a refusal of the peer, or after a split brain.
+    /// DRBD is not trying to connect, after a manual disconnect, a refusal by the peer, or a split
+    /// brain.
     #[default]
     StandAlone,
-    /// One is wanted, and there is none.
     Connecting,
-    /// The peer answers.
     Connected,
 }
 
 /// The state of replication to a peer's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Replication {
-    /// Nothing is replicated.
     #[default]
     Off,
-    /// Each write goes there.
+    /// Every write is replicated.
     Established,
-    /// This disk gets what it misses from the peer's.
+    /// The local disk is being resynchronized from the peer.
     Target,
-    /// The peer's disk gets what it misses from this one.
+    /// The peer's disk is being resynchronized from the local disk.
     Source,
-    /// The disks are compared.
+    /// The disks are being compared.
     Verifying,
-    /// The peer's disk is behind on purpose (congestion).
+    /// The peer's disk lags intentionally because of congestion.
     Ahead,
-    /// This disk is behind on purpose.
+    /// The local disk lags intentionally because of congestion.
     Behind,
 }
 
 impl Role {
-    pub(super) fn of(number: u32) -> Self {
+    pub(super) fn from_code(number: u32) -> Self {
         match number {
             1 => Self::Primary,
             2 => Self::Secondary,
@@ -89,8 +82,8 @@ impl Role {
 }
 
 impl Disk {
-    /// By its number in a family of this version; `None` for one that is not known.
-    pub(super) fn of(number: u32, version: u8) -> Option<Self> {
+    /// Decodes a disk state for a family version. Returns `None` for an unknown code.
+    pub(super) fn from_code(number: u32, version: u8) -> Option<Self> {
         const ALL: [Disk; 10] = [
             Disk::Diskless,
             Disk::Attaching,
@@ -110,7 +103,7 @@ impl Disk {
 }
 
 impl Connection {
-    pub(super) fn of(number: u32) -> Self {
+    pub(super) fn from_code(number: u32) -> Self {
         match number {
             0 | 1 => Self::StandAlone,
             2..=8 => Self::Connecting,
@@ -120,7 +113,7 @@ impl Connection {
 }
 
 impl Replication {
-    pub(super) fn of(number: u32) -> Self {
+    pub(super) fn from_code(number: u32) -> Self {
         match number {
             10 => Self::Established,
             11 | 13 | 16 | 20 => Self::Source,
@@ -133,21 +126,20 @@ impl Replication {
     }
 }
 
-/// Why writes wait.
+/// The reasons why I/O is suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Suspended {
-    /// Somebody asked for it.
+    /// An administrator suspended I/O.
     pub user: bool,
-    /// No disk that is whole can be reached.
+    /// No consistent disk is reachable.
     pub no_data: bool,
-    /// The peer is lost, and not known to be fenced.
+    /// The peer is lost and not known to be fenced.
     pub fence: bool,
-    /// Too few nodes are left (version 9).
+    /// Quorum is lost (version 9).
     pub quorum: bool,
 }
 
 impl Suspended {
-    /// Whether writes wait for any reason.
     pub fn any(self) -> bool {
         self.user || self.no_data || self.fence || self.quorum
     }
@@ -156,83 +148,74 @@ impl Suspended {
 /// A volume of a resource on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Device {
-    /// The number of its device, `/dev/drbdMINOR`.
+    /// The minor number, as in `/dev/drbdMINOR`.
     pub minor: u32,
-    /// Its disk.
     pub disk: Disk,
 }
 
-/// A way to a peer: both ends, as the kernel writes them (a sockaddr).
+/// A network path to a peer. Both ends are raw `sockaddr` structures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Path {
-    /// This machine's end.
     pub own: Vec<u8>,
-    /// The peer's.
     pub peer: Vec<u8>,
 }
 
-/// A peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// The connection to it.
     pub connection: Connection,
-    /// Its role.
     pub role: Role,
-    /// The ways to it; none while there is no connection.
+    /// The paths to the peer. Empty while there is no connection.
     pub paths: Vec<Path>,
-    /// By volume: replication, and the peer's disk.
+    /// The replication state and the peer's disk state, by volume.
     pub volumes: BTreeMap<u32, (Replication, Disk)>,
 }
 
-/// A resource as this machine sees it.
+/// A resource as seen from this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resource {
-    /// Its role here.
     pub role: Role,
-    /// Whether writes wait.
     pub suspended: Suspended,
-    /// Its volumes.
+    /// The local volumes, by volume number.
     pub devices: BTreeMap<u32, Device>,
-    /// Its peers, by their number (version 9), or the only one.
+    /// The peers by node ID. Version 8.4 has only one.
     pub peers: BTreeMap<u32, Peer>,
 }
 
 impl Resource {
-    /// The worst of its disks here. Without a volume there is none.
+    /// Returns the worst local disk state, or `Diskless` if there are no volumes.
     pub fn disk(&self) -> Disk {
         self.devices.values().map(|device| device.disk).min().unwrap_or(Disk::Diskless)
     }
 
-    /// Whether a peer is connected.
     pub fn connected(&self) -> bool {
         self.peers.values().any(Peer::replicates)
     }
 
-    /// Whether a peer that is connected is primary.
+    /// Returns whether a connected peer is primary.
     pub fn peer_is_primary(&self) -> bool {
         self.peers.values().any(|peer| peer.connection == Connection::Connected && peer.role == Role::Primary)
     }
 }
 
 impl Peer {
-    /// Whether the two have agreed on what their disks are worth: a socket alone is not enough.
+    /// Returns whether the nodes have negotiated their disk states. An open socket alone is not
+    /// enough.
     pub fn replicates(&self) -> bool {
         self.connection == Connection::Connected
             && self.volumes.values().any(|(replication, _)| *replication != Replication::Off)
     }
 
-    /// Whether it has all writes, and gets the next ones.
+    /// Returns whether the peer has all writes so far and receives new ones.
     pub fn is_up_to_date(&self) -> bool {
         self.replicates() && self.volumes.values().all(|v| *v == (Replication::Established, Disk::UpToDate))
     }
 
-    /// Its addresses, without the ports.
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
         self.paths.iter().filter_map(|path| socket_address(&path.peer)).map(|address| address.ip())
     }
 }
 
-/// What a sockaddr_in or sockaddr_in6 holds (linux/in.h, linux/in6.h).
+/// Parses a `sockaddr_in` or `sockaddr_in6`.
 pub(super) fn socket_address(bytes: &[u8]) -> Option<SocketAddr> {
     const AF_INET: u16 = 2;
     const AF_INET6: u16 = 10;
@@ -246,7 +229,8 @@ pub(super) fn socket_address(bytes: &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// As `drbdadm status` has it: "Primary UpToDate; peer 10.0.0.2 Connected Secondary UpToDate".
+/// Formats the state with the terms of `drbdadm status`: "Primary UpToDate; peer 10.0.0.2 Connected
+/// Secondary UpToDate".
 impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} {:?}", self.role, self.disk())?;
@@ -275,7 +259,7 @@ mod tests {
     #[test]
     fn disks_are_numbered_by_version() {
         assert_eq!(
-            [0, 1, 2, 4, 8, 9].map(|n| Disk::of(n, 1)),
+            [0, 1, 2, 4, 8, 9].map(|n| Disk::from_code(n, 1)),
             [
                 Some(Disk::Diskless),
                 Some(Disk::Attaching),
@@ -285,11 +269,11 @@ mod tests {
                 None
             ]
         );
-        assert_eq!([2, 9, 10].map(|n| Disk::of(n, 2)), [Some(Disk::Detaching), Some(Disk::UpToDate), None]);
+        assert_eq!([2, 9, 10].map(|n| Disk::from_code(n, 2)), [Some(Disk::Detaching), Some(Disk::UpToDate), None]);
     }
 
     #[test]
-    fn a_state_is_told_in_drbds_own_words() {
+    fn display_uses_drbd_state_names() {
         let mut address = vec![2, 0, 0x1e, 0x6c, 10, 0, 0, 2];
         address.resize(16, 0);
         let peer = Peer {

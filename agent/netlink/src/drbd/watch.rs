@@ -37,7 +37,7 @@ pub enum Event {
         handler: String,
     },
     /// More happened than the queue holds: everything may have changed.
-    Missed,
+    Overrun,
 }
 
 /// The watch over all resources.
@@ -75,12 +75,13 @@ impl Watch {
             match recv(&guard.get_inner().0, &mut self.buffer[..], RecvFlags::empty()) {
                 Ok((length, _)) => {
                     let messages = wire::messages(self.buffer.get(..length).unwrap_or_default());
-                    let told = messages.filter(|m| m.kind == self.family).filter_map(|m| Notification::read(m.payload));
-                    self.queue.extend(told.filter_map(|told| told.event()));
+                    let notification =
+                        messages.filter(|m| m.kind == self.family).filter_map(|m| Notification::read(m.payload));
+                    self.queue.extend(notification.filter_map(|notification| notification.event()));
                 }
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => guard.clear_ready(),
-                Err(Errno::NOBUFS) => return Ok(Event::Missed),
+                Err(Errno::NOBUFS) => return Ok(Event::Overrun),
                 Err(errno) => return Err(NetlinkError::Transport { action: "receive", errno }),
             }
         }

@@ -1,4 +1,4 @@
-//! Batches of addresses, routes and rules.
+//! Tests of address batches, links, routes and rules.
 
 use std::net::IpAddr;
 
@@ -31,13 +31,13 @@ fn adding_and_deleting_twice_is_success() {
         let mut set = AddressSet::new(vips(index)).unwrap();
         assert_eq!(set.add(&mut socket).unwrap(), Outcome::default());
         assert_eq!(set.add(&mut socket).unwrap(), Outcome { unchanged: 3, failures: vec![] });
-        let there = present(&mut socket, index);
-        assert!(set.addresses().iter().all(|a| there.contains(&a.ip)), "{there:?}");
+        let assigned = present(&mut socket, index);
+        assert!(set.addresses().iter().all(|a| assigned.contains(&a.ip)), "{assigned:?}");
 
         assert_eq!(set.delete(&mut socket).unwrap(), Outcome::default());
         assert_eq!(set.delete(&mut socket).unwrap(), Outcome { unchanged: 3, failures: vec![] });
-        let there = present(&mut socket, index);
-        assert!(!set.addresses().iter().any(|a| there.contains(&a.ip)), "{there:?}");
+        let assigned = present(&mut socket, index);
+        assert!(!set.addresses().iter().any(|a| assigned.contains(&a.ip)), "{assigned:?}");
     });
 }
 
@@ -48,19 +48,21 @@ fn a_refused_address_is_named_and_the_others_are_added() {
         let index = lab::link().index;
         let mut all = vips(index);
         all[1].index = 4_000;
-        all[1].device = "ghost".into();
+        all[1].interface = "ghost".into();
         let outcome = AddressSet::new(all).unwrap().add(&mut socket).unwrap();
         let [failure] = &outcome.failures[..] else { panic!("{outcome:?}") };
         assert_eq!(failure.errno(), Some(Errno::NODEV));
         let text = failure.to_string();
         assert!(text.contains("192.0.2.11/32 on ghost") && text.contains("ip link"), "{text}");
-        let there = present(&mut socket, index);
-        assert!(there.contains(&"192.0.2.10".parse().unwrap()) && there.contains(&"2001:db8::ff:10".parse().unwrap()));
+        let assigned = present(&mut socket, index);
+        assert!(
+            assigned.contains(&"192.0.2.10".parse().unwrap()) && assigned.contains(&"2001:db8::ff:10".parse().unwrap())
+        );
     });
 }
 
 #[test]
-fn what_cannot_be_an_address_is_refused_before_the_kernel_sees_it() {
+fn invalid_addresses_are_rejected_before_sending() {
     for (ip, prefix) in [("192.0.2.10", 33), ("2001:db8::1", 129), ("0.0.0.0", 32), ("ff02::1", 128)] {
         let refused = AddressSet::new(vec![Address::vip(ip.parse().unwrap(), prefix, "front", 1)]);
         assert!(matches!(refused, Err(NetlinkError::Invalid { .. })), "{ip}/{prefix}");
@@ -73,7 +75,8 @@ fn what_cannot_be_an_address_is_refused_before_the_kernel_sees_it() {
 #[test]
 fn ipv6_works_when_the_batch_is_done() {
     lab::run(|_| {
-        // The device would look for duplicates; the VIP must not wait for that.
+        // The VIP must not wait for duplicate address detection, even if the interface has it
+        // enabled.
         lab::write_sysctl("ipv6/conf/front/accept_dad", "1");
         lab::write_sysctl("ipv6/conf/front/dad_transmits", "10");
         let mut socket = RequestSocket::open().unwrap();
@@ -81,29 +84,30 @@ fn ipv6_works_when_the_batch_is_done() {
         let vip: IpAddr = "2001:db8::ff:10".parse().unwrap();
         let mut set = AddressSet::new(vec![Address::vip(vip, 128, "front", index)]).unwrap();
         assert!(set.add(&mut socket).unwrap().failures.is_empty());
-        let there = address::list(&mut socket, index).unwrap();
-        assert!(there.iter().any(|p| p.ip == vip && !p.unusable), "{there:?}");
+        let assigned = address::list(&mut socket, index).unwrap();
+        assert!(assigned.iter().any(|p| p.ip == vip && !p.unusable), "{assigned:?}");
         assert!(lab::ip("-6 route show table local").contains("local 2001:db8::ff:10 "));
 
         assert!(set.delete(&mut socket).unwrap().failures.is_empty());
-        let left = lab::ip("-6 route show table local");
-        assert!(!left.contains("2001:db8::ff:10"), "{left}");
+        let remaining = lab::ip("-6 route show table local");
+        assert!(!remaining.contains("2001:db8::ff:10"), "{remaining}");
     });
 }
 
 #[test]
-fn an_address_goes_from_one_device_to_another_without_a_gap() {
+fn address_moves_between_interfaces_without_a_gap() {
     lab::run(|_| {
         let mut socket = RequestSocket::open().unwrap();
         let vip: IpAddr = "2001:db8::ff:10".parse().unwrap();
         let on = |device, index| AddressSet::new(vec![Address::vip(vip, 128, device, index)]).unwrap();
-        let (mut front, mut loopback) = (on("front", lab::link().index), on("lo", 1));
-        assert!(front.add(&mut socket).unwrap().failures.is_empty());
-        // The address's own route comes late, from a workqueue: this one bridges the time until then.
-        assert!(loopback.accept(&mut socket).unwrap().failures.is_empty());
-        assert!(front.delete(&mut socket).unwrap().failures.is_empty());
-        let left = lab::ip("-6 route show table local");
-        assert!(left.contains("local 2001:db8::ff:10 dev lo "), "{left}");
+        let (mut interface, mut loopback) = (on("front", lab::link().index), on("lo", 1));
+        assert!(interface.add(&mut socket).unwrap().failures.is_empty());
+        // The kernel adds the address's own route later, from a workqueue. This route covers the
+        // gap.
+        assert!(loopback.add_ipv6_routes(&mut socket).unwrap().failures.is_empty());
+        assert!(interface.delete(&mut socket).unwrap().failures.is_empty());
+        let remaining = lab::ip("-6 route show table local");
+        assert!(remaining.contains("local 2001:db8::ff:10 dev lo "), "{remaining}");
     });
 }
 
@@ -140,9 +144,12 @@ fn a_thousand_addresses_in_one_batch() {
             .collect();
         let mut set = AddressSet::new(all).unwrap();
         assert_eq!(set.add(&mut socket).unwrap(), Outcome::default());
-        let there = address::list(&mut socket, index).unwrap();
-        assert_eq!(there.iter().filter(|p| set.addresses().iter().any(|a| a.ip == p.ip) && !p.unusable).count(), 1_500);
-        // All of them refused: the queue must hold 1,500 refusals.
+        let assigned = address::list(&mut socket, index).unwrap();
+        assert_eq!(
+            assigned.iter().filter(|p| set.addresses().iter().any(|a| a.ip == p.ip) && !p.unusable).count(),
+            1_500
+        );
+        // The kernel refuses every request, so the receive queue must hold 1,500 errors.
         assert_eq!(set.add(&mut socket).unwrap(), Outcome { unchanged: 1_500, failures: vec![] });
         assert_eq!(set.delete(&mut socket).unwrap(), Outcome::default());
         assert_eq!(set.delete(&mut socket).unwrap(), Outcome { unchanged: 1_500, failures: vec![] });
@@ -150,9 +157,10 @@ fn a_thousand_addresses_in_one_batch() {
 }
 
 #[test]
-fn thousands_of_addresses_of_one_network_leave_at_once() {
+fn deleting_thousands_of_addresses_of_one_subnet_is_fast() {
     lab::run(|_| {
-        // With this the kernel makes the next address the first of the network when the first one goes.
+        // This makes the kernel promote the next address when a subnet's primary address is
+        // deleted.
         lab::write_sysctl("ipv4/conf/front/promote_secondaries", "1");
         let mut socket = RequestSocket::open().unwrap();
         let index = lab::link().index;
@@ -162,7 +170,7 @@ fn thousands_of_addresses_of_one_network_leave_at_once() {
         assert_eq!(set.add(&mut socket).unwrap(), Outcome::default());
         let begin = std::time::Instant::now();
         assert_eq!(set.delete(&mut socket).unwrap(), Outcome::default());
-        // The first one first, it takes 15 s.
+        // Deleting in forward order takes 15 s.
         assert!(begin.elapsed() < std::time::Duration::from_secs(3), "{:?}", begin.elapsed());
     });
 }
@@ -171,20 +179,20 @@ fn thousands_of_addresses_of_one_network_leave_at_once() {
 fn links_are_found_by_name_index_and_mac() {
     lab::run(|_| {
         let mut socket = RequestSocket::open().unwrap();
-        let front = lab::link();
-        assert!(front.ready() && front.mac.is_some() && front.complaint().is_none());
-        assert_eq!(link::by_index(&mut socket, front.index).unwrap().name, "front");
-        assert_eq!(link::by_mac(&mut socket, front.mac.unwrap()).unwrap(), [front]);
+        let interface = lab::link();
+        assert!(interface.ready() && interface.mac.is_some() && interface.problem().is_none());
+        assert_eq!(link::by_index(&mut socket, interface.index).unwrap().name, "front");
+        assert_eq!(link::by_mac(&mut socket, interface.mac.unwrap()).unwrap(), [interface]);
         let missing = link::by_name(&mut socket, "nosuch").unwrap_err();
         assert_eq!(missing.errno(), Some(Errno::NODEV));
         assert!(missing.to_string().contains("interface nosuch"), "{missing}");
         lab::ip("link set front down");
-        assert!(lab::link().complaint().unwrap().contains("administratively down"));
+        assert!(lab::link().problem().unwrap().contains("administratively down"));
     });
 }
 
 #[test]
-fn routes_and_rules_come_and_go() {
+fn routes_and_rules_are_added_and_deleted() {
     lab::run(|_| {
         let mut socket = RequestSocket::open().unwrap();
         for (net, prefix, gateway) in [("203.0.113.0", 24, "192.0.2.2"), ("2001:db8:1::", 48, "2001:db8::2")] {
@@ -209,7 +217,7 @@ fn routes_and_rules_come_and_go() {
                 table: 1_000,
                 from: Some((net.parse().unwrap(), prefix)),
                 to: None,
-                device: Some("front".into()),
+                interface: Some("front".into()),
                 mark: Some(5),
             };
             for _ in 0..2 {

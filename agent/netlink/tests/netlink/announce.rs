@@ -1,11 +1,11 @@
-//! Announcements as the other end of the wire sees them, and what its neighbour cache makes of them.
+//! Tests announcements as the peer receives them, and their effect on its neighbor cache.
 
 use std::net::{IpAddr, Ipv6Addr};
 
 use baton_netlink::{
     RequestSocket,
     address::{Address, AddressSet},
-    announce::{Announced, Announcer},
+    announce::{Announcer, SendReport},
     link::{self, Mac},
     membership::{Membership, solicited_node},
 };
@@ -13,7 +13,7 @@ use etherparse::{Icmpv6Type, NetSlice, SlicedPacket, TransportSlice};
 
 use crate::lab;
 
-/// The address and Ethernet address that a frame announces.
+/// Returns the IP and MAC address that a frame announces.
 fn announced(frame: &[u8]) -> Option<(IpAddr, Mac)> {
     let packet = SlicedPacket::from_ethernet(frame).ok()?;
     match (packet.net?, packet.transport) {
@@ -41,12 +41,12 @@ fn announced(frame: &[u8]) -> Option<(IpAddr, Mac)> {
 #[test]
 fn the_other_end_sees_every_announcement() {
     lab::run(|lab| {
-        let peer = lab.there(|| {
+        let peer = lab.in_peer(|| {
             let index = link::by_name(&mut RequestSocket::open().unwrap(), "peer").unwrap().index;
             lab::listen(index)
         });
-        let front = lab::link();
-        // More than one system call's worth.
+        let interface = lab::link();
+        // Use more addresses than fit in one system call.
         let ips: Vec<IpAddr> = (0..300u16)
             .map(|i| {
                 if i.is_multiple_of(2) {
@@ -56,21 +56,23 @@ fn the_other_end_sees_every_announcement() {
                 }
             })
             .collect();
-        let announcer = Announcer::new(&front, &ips).unwrap();
-        assert_eq!(announcer.send(), Announced { sent: 300, unsent: 0, failures: vec![] });
+        let announcer = Announcer::new(&interface, &ips).unwrap();
+        assert_eq!(announcer.send(), SendReport { sent: 300, unsent: 0, failures: vec![] });
         for ip in ips {
-            // In order, each with our Ethernet address.
-            let heard = lab::hear(&peer, |frame| announced(frame).filter(|(heard, _)| !heard.is_loopback()));
-            assert_eq!(heard, (ip, front.mac.unwrap()));
+            // The frames arrive in order, each with our MAC address.
+            let received =
+                lab::receive_frame(&peer, |frame| announced(frame).filter(|(received, _)| !received.is_loopback()));
+            assert_eq!(received, (ip, interface.mac.unwrap()));
         }
     });
 }
 
 #[test]
-fn a_neighbour_follows_at_once_even_within_its_locktime() {
+fn neighbor_cache_is_updated_even_within_locktime() {
     lab::run(|lab| {
-        // A minute instead of a second, so that a slow machine cannot leave it by accident. In hundredths of a second.
-        lab.there(|| lab::write_sysctl("ipv4/neigh/peer/locktime", "6000"));
+        // Raise the locktime (in hundredths of a second) to a minute, so that it cannot expire on a
+        // slow machine.
+        lab.in_peer(|| lab::write_sysctl("ipv4/neigh/peer/locktime", "6000"));
         let ips: [IpAddr; 2] = ["192.0.2.10".parse().unwrap(), "2001:db8::ff:10".parse().unwrap()];
         let before = lab::link();
         let all = ips.map(|ip| Address::vip(ip, if ip.is_ipv4() { 32 } else { 128 }, "front", before.index));
@@ -80,7 +82,7 @@ fn a_neighbour_follows_at_once_even_within_its_locktime() {
             lab.resolve(ip, before.mac.unwrap());
         }
 
-        // An ordinary reply is ignored within the locktime, which shows that it is in force.
+        // An ordinary reply is ignored, which shows that the locktime is in effect.
         let new = Mac([2, 0, 0, 0, 0xba, 0x10]);
         reply_that_is_not_gratuitous(&before, new, lab);
         assert!(lab.neighbour(ips[0]).contains(&before.mac.unwrap().to_string()), "{}", lab.neighbour(ips[0]));
@@ -90,14 +92,14 @@ fn a_neighbour_follows_at_once_even_within_its_locktime() {
         assert_eq!(announcer.mac(), new);
         assert_eq!(announcer.send().sent, 2);
         for ip in ips {
-            lab::until("the neighbour learns the new place", || lab.neighbour(ip).contains(&new.to_string()));
+            lab::wait_until("the neighbour learns the new place", || lab.neighbour(ip).contains(&new.to_string()));
         }
     });
 }
 
-/// An ARP reply for 192.0.2.10 to the peer alone, whose target is the peer: what a plain answer looks like.
-fn reply_that_is_not_gratuitous(front: &link::Link, mac: Mac, lab: &lab::Lab) {
-    let (there, heard) = lab.there(|| {
+/// Sends an ordinary unicast ARP reply for 192.0.2.10 to the peer.
+fn reply_that_is_not_gratuitous(interface: &link::Link, mac: Mac, lab: &lab::Lab) {
+    let (there, received) = lab.in_peer(|| {
         let link = link::by_name(&mut RequestSocket::open().unwrap(), "peer").unwrap();
         (link.mac.unwrap(), lab::listen(link.index))
     });
@@ -109,13 +111,13 @@ fn reply_that_is_not_gratuitous(front: &link::Link, mac: Mac, lab: &lab::Lab) {
     frame.extend([192, 0, 2, 10]);
     frame.extend(there.0);
     frame.extend([192, 0, 2, 2]);
-    let socket = lab::listen(front.index);
+    let socket = lab::listen(interface.index);
     rustix::net::send(&socket, &frame, rustix::net::SendFlags::empty()).unwrap();
-    lab::hear(&heard, |f| (f == frame).then_some(()));
+    lab::receive_frame(&received, |f| (f == frame).then_some(()));
 }
 
 #[test]
-fn a_device_without_ethernet_is_refused_by_name() {
+fn non_ethernet_interface_is_rejected() {
     lab::run(|_| {
         let lo = link::by_name(&mut RequestSocket::open().unwrap(), "lo").unwrap();
         let refused = Announcer::new(&lo, &["192.0.2.10".parse().unwrap()]).unwrap_err().to_string();
@@ -124,7 +126,7 @@ fn a_device_without_ethernet_is_refused_by_name() {
 }
 
 #[test]
-fn a_device_that_is_down_says_so() {
+fn sending_on_a_down_interface_reports_enetdown() {
     lab::run(|_| {
         let announcer = Announcer::new(&lab::link(), &["192.0.2.10".parse().unwrap()]).unwrap();
         lab::ip("link set front down");
@@ -146,7 +148,7 @@ fn solicited_node_groups_are_joined_in_advance() {
         assert_eq!(membership.groups(), 300);
         assert_eq!(joined(), 300);
         drop(membership);
-        lab::until("the groups are left", || joined() == 0);
+        lab::wait_until("the groups are left", || joined() == 0);
         assert!(Membership::join("ghost", 4_000, &all).unwrap_err().to_string().contains("on ghost"));
     });
 }

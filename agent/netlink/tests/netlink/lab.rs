@@ -1,4 +1,5 @@
-//! Two network namespaces joined by a veth pair: `front` here, `peer` there. They live as long as their threads.
+//! Two network namespaces connected by a veth pair, named `front` locally and `peer` on the other
+//! side. Each namespace lives as long as its thread.
 
 use std::{
     io,
@@ -15,28 +16,28 @@ use baton_netlink::{
     link::{self, Link, Mac},
 };
 
-/// How long a condition is waited for before a test fails.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The far namespace; dropping it ends its thread and with it the namespace.
+/// The peer namespace, which is destroyed on drop.
 pub struct Lab {
     jobs: mpsc::Sender<Job>,
 }
 
-/// Run a test in a fresh namespace, joined to another one. Addresses: 192.0.2.1 and 2001:db8::1 here, .2 and ::2 there.
+/// Runs a test in a new namespace with 192.0.2.1 and 2001:db8::1. The peer namespace has 192.0.2.2
+/// and 2001:db8::2.
 pub fn run(test: impl FnOnce(&Lab) + Send + 'static) {
     let here = thread::spawn(move || {
         isolate();
         let (jobs, queue) = mpsc::channel::<Job>();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let there = thread::spawn(move || {
             isolate();
-            tell.send(rustix::thread::gettid().as_raw_nonzero()).unwrap();
+            sender.send(rustix::thread::gettid().as_raw_nonzero()).unwrap();
             queue.into_iter().for_each(|job| job());
         });
-        let tid = told.recv().unwrap();
+        let tid = receiver.recv().unwrap();
         ip("link add front type veth peer name peer");
         ip(&format!("link set peer netns {tid}"));
         let lab = Lab { jobs };
@@ -47,9 +48,9 @@ pub fn run(test: impl FnOnce(&Lab) + Send + 'static) {
                 ip(&format!("address add 192.0.2.{last}/24 dev {device}"));
                 ip(&format!("address add 2001:db8::{last}/64 dev {device} nodad"));
             };
-            if device == "front" { configure() } else { lab.there(configure) }
+            if device == "front" { configure() } else { lab.in_peer(configure) }
         }
-        until("the link is ready", || link().ready());
+        wait_until("the link is ready", || link().ready());
         test(&lab);
         drop(lab);
         there.join().expect("the far namespace's thread");
@@ -60,22 +61,22 @@ pub fn run(test: impl FnOnce(&Lab) + Send + 'static) {
 }
 
 impl Lab {
-    /// Run a closure in the far namespace and wait for its result.
-    pub fn there<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let (tell, told) = mpsc::channel();
-        self.jobs.send(Box::new(move || drop(tell.send(job())))).unwrap();
-        told.recv().expect("the job in the far namespace panicked")
+    /// Runs a closure in the peer namespace and returns its result.
+    pub fn in_peer<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let (sender, receiver) = mpsc::channel();
+        self.jobs.send(Box::new(move || drop(sender.send(job())))).unwrap();
+        receiver.recv().expect("the job in the far namespace panicked")
     }
 
-    /// What the far namespace's neighbour cache says of an address, as `ip neigh` prints it.
+    /// Returns the peer's neighbor cache entry for an address, as `ip neigh` prints it.
     pub fn neighbour(&self, address: IpAddr) -> String {
-        self.there(move || ip(&format!("neigh show to {address} dev peer")))
+        self.in_peer(move || ip(&format!("neigh show to {address} dev peer")))
     }
 
-    /// Let the far namespace learn the address in the ordinary way, by sending something to it.
+    /// Makes the peer resolve an address by sending a packet to it.
     pub fn resolve(&self, address: IpAddr, expect: Mac) {
-        until("the peer resolves the address", || {
-            self.there(move || {
+        wait_until("the peer resolves the address", || {
+            self.in_peer(move || {
                 let any: IpAddr = if address.is_ipv4() { "0.0.0.0".parse() } else { "::".parse() }.unwrap();
                 let socket = std::net::UdpSocket::bind((any, 0)).unwrap();
                 drop(socket.send_to(b"who are you", (address, 9)));
@@ -85,40 +86,40 @@ impl Lab {
     }
 }
 
-/// The front device as it is now.
+/// Returns the current state of the local interface.
 pub fn link() -> Link {
     link::by_name(&mut RequestSocket::open().unwrap(), "front").unwrap()
 }
 
-/// A packet socket on a device that hears everything, all protocols.
+/// Opens a packet socket that receives all protocols on an interface.
 pub fn listen(index: u32) -> OwnedFd {
     let protocol = (libc::ETH_P_ALL as u16).to_be();
     // SAFETY: socket(2) takes no pointers.
     let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, i32::from(protocol)) };
     assert!(fd >= 0, "{}", io::Error::last_os_error());
-    // SAFETY: the descriptor is new and ours alone.
+    // SAFETY: The descriptor is new and has no other owner.
     let socket = unsafe { OwnedFd::from_raw_fd(fd) };
-    // SAFETY: all-zero is a valid sockaddr_ll.
+    // SAFETY: All-zero bytes are a valid `sockaddr_ll`.
     let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     address.sll_family = libc::AF_PACKET as u16;
     address.sll_protocol = protocol;
     address.sll_ifindex = index as i32;
-    // SAFETY: pointer and length describe a live sockaddr_ll.
+    // SAFETY: The pointer and length describe a live `sockaddr_ll`.
     let bound = unsafe {
         libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size_of_val(&address) as libc::socklen_t)
     };
     assert_eq!(bound, 0, "{}", io::Error::last_os_error());
     rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, 16 << 20).unwrap();
-    rustix::net::sockopt::set_socket_timeout(&socket, rustix::net::sockopt::Timeout::Recv, Some(PATIENCE)).unwrap();
+    rustix::net::sockopt::set_socket_timeout(&socket, rustix::net::sockopt::Timeout::Recv, Some(TIMEOUT)).unwrap();
     socket
 }
 
-/// The next frame for which `wanted` gives something.
-pub fn hear<T>(socket: &OwnedFd, mut wanted: impl FnMut(&[u8]) -> Option<T>) -> T {
-    let limit = Instant::now() + PATIENCE;
+/// Receives frames until `wanted` returns a value.
+pub fn receive_frame<T>(socket: &OwnedFd, mut wanted: impl FnMut(&[u8]) -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     let mut buffer = [0; 2048];
-    while Instant::now() < limit {
-        // The kernel may end a wait with a limit early.
+    while Instant::now() < deadline {
+        // The kernel does not restart an interrupted receive on a socket with a timeout.
         let received =
             rustix::io::retry_on_intr(|| rustix::net::recv(socket, &mut buffer[..], rustix::net::RecvFlags::empty()));
         let (length, _) = received.expect("a frame");
@@ -129,23 +130,22 @@ pub fn hear<T>(socket: &OwnedFd, mut wanted: impl FnMut(&[u8]) -> Option<T>) -> 
     panic!("the frame did not come");
 }
 
-/// Run ip(8) in the calling thread's namespace; it must succeed.
+/// Runs ip(8) in the calling thread's namespace, and panics if it fails.
 pub fn ip(arguments: &str) -> String {
     let output = Command::new("ip").args(arguments.split_whitespace()).output().expect("ip(8) is installed");
     assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Write a setting below /proc/sys/net of the calling thread's namespace.
+/// Writes a sysctl below /proc/sys/net in the calling thread's namespace.
 pub fn write_sysctl(path: &str, value: &str) {
     std::fs::write(format!("/proc/sys/net/{path}"), value).unwrap_or_else(|e| panic!("{path}: {e}"));
 }
 
-/// Wait until a condition holds.
-pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let limit = Instant::now() + PATIENCE;
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < limit, "timed out: {what}");
+        assert!(Instant::now() < deadline, "timed out: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

@@ -1,10 +1,11 @@
-//! The netlink layer on the real kernel, in network namespaces that each test makes for itself. Needs root.
+//! Tests of the netlink layer against the running kernel. Each test creates its own network
+//! namespaces, which requires root.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod address;
 mod announce;
-mod ends;
+mod guest_ports;
 mod lab;
-mod settings;
+mod sysctls;
 mod watch;

@@ -1,15 +1,22 @@
-//! The durable log: entries, vote, committed and purged positions in checksummed, preallocated segment files.
+//! The durable Raft log: entries, the vote, and the committed and purged positions, in checksummed
+//! and preallocated segment files.
 //!
-//! One thread writes and calls fdatasync. A *leader's* append is reported to raft at once, before it is on disk, so that
-//! its own disk and the followers' work at the same time. That is safe because of four things together:
-//! 1. nothing tells anybody of a commit before the entry is durable here: [`Log::durable`] is awaited by `save_committed`
-//!    (which raft awaits before it applies) and by the network before it sends a `leader_commit`;
-//! 2. a vote found at the start is never taken for a leadership that goes on, so a term's log ids are never given twice;
-//! 3. only entries of the term that this voter leads are reported early: nobody else can have promised them;
-//! 4. a failed write or sync is final: the thread ends, and every wait fails.
+//! One thread writes and calls fdatasync. A *leader's* append is reported to Raft before it is on
+//! disk, so that the leader and the followers write concurrently. Four rules together make that
+//! safe:
 //!
-//! A *candidate's* vote for itself is likewise written while the others are asked: (5) it is awaited before this voter
-//! takes the leadership, and a candidate that forgot a vote for itself has led nobody in that term.
+//! 1. A commit is not revealed until the entry is durable here. [`Log::wait_durable`] is awaited by
+//!    `save_committed`, which Raft awaits before it applies, and by the network before it sends a
+//!    `leader_commit`.
+//! 2. A vote that is recovered at startup never continues a leadership, so the log IDs of a term
+//!    are never assigned twice.
+//! 3. Only entries of the term that this voter leads are reported early. No other voter can have
+//!    been promised them.
+//! 4. A failed write or sync is final. The thread exits, and every wait fails.
+//!
+//! Similarly, a *candidate* writes its vote for itself while it requests the other votes. This is
+//! safe because of a fifth rule: the write is awaited before the voter becomes the leader. A
+//! candidate that lost its own vote in a crash has therefore never led in that term.
 
 mod purge;
 mod record;
@@ -34,82 +41,64 @@ use tokio::sync::watch;
 use self::{
     purge::Tail,
     record::Record,
-    writer::{Done, Job, Progress, Writer},
+    writer::{Completion, Job, Progress, Writer},
 };
 use super::{
     disk::DiskHealth,
     types::{LogEntry, LogId, Vote},
 };
 use baton_cluster::ids::VoterId;
-use baton_cluster::state::{Seating, State};
+use baton_cluster::state::{State, TieBreakerState};
 
-/// Why the log could not be opened.
+/// An error from opening the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// A file could not be read or written.
     #[error("cannot read or write the Raft log at {}", path.display())]
-    Io {
-        /// The file or folder.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// Another process has the folder open.
+    Io { path: PathBuf, source: io::Error },
     #[error("another agent is using {}; stop it first, or give this agent a separate data directory", path.display())]
-    InUse {
-        /// The folder.
-        path: PathBuf,
-    },
-    /// Records that this voter once acknowledged are unreadable.
+    InUse { path: PathBuf },
+    /// Records that this voter has acknowledged are unreadable.
     #[error(
         "the Raft log {} is corrupt at byte {offset}: {what}. This member may have lost acknowledged \
                  entries and must not vote again with its current ID. To rejoin, stop the agent, move the data \
                  directory away, check the disk, and add this machine again with a new member ID (see \
                  docs/operations/replace-a-failed-node.md)", path.display()
     )]
-    Damaged {
-        /// The segment.
-        path: PathBuf,
-        /// Where.
-        offset: u64,
-        /// What is wrong.
-        what: &'static str,
-    },
+    Corrupt { path: PathBuf, offset: u64, what: &'static str },
 }
 
-/// How to open a log.
 pub struct LogConfig {
-    /// The folder; made when missing.
-    pub folder: PathBuf,
-    /// This voter.
+    /// The directory of the log. It is created if it is missing.
+    pub dir: PathBuf,
     pub me: VoterId,
-    /// Bytes of a segment file; also the bound of one record.
+    /// The size of a segment file, which also limits the size of a record.
     pub segment_bytes: u64,
-    /// Runs first on the log's thread, to set its scheduling. A realtime class should come with SCHED_RESET_ON_FORK
-    /// (sched(7)): the log's helper thread, which makes and removes files, is started from there.
+    /// Runs first on the log thread, to set its scheduling. A real-time policy should be combined
+    /// with `SCHED_RESET_ON_FORK` (sched(7)), because this thread starts the helper thread that
+    /// creates and removes files.
     pub on_thread: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// The usual [`LogConfig::segment_bytes`].
+/// The default for [`LogConfig::segment_bytes`].
 pub const SEGMENT_BYTES: u64 = 4 << 20;
-/// Jobs that may wait for the disk before an append waits too.
-const BEHIND_MAX: u64 = 256;
+/// The number of unsynced jobs beyond which a leader's append also waits for the disk.
+const UNSYNCED_JOBS_MAX: u64 = 256;
 
-/// The log; clones share it.
+/// A handle to the log. Clones share the same log.
 #[derive(Clone)]
 pub struct Log {
-    shared: Arc<Shared>,
+    shared: Arc<LogShared>,
 }
 
-struct Shared {
+struct LogShared {
     me: u64,
-    memory: Mutex<Memory>,
+    memory: Mutex<LogCache>,
     progress: watch::Receiver<Progress>,
     disk: Arc<DiskHealth>,
 }
 
-/// What the log holds, in memory: it is bounded by the snapshots.
-struct Memory {
+/// The contents of the log in memory. Snapshots limit its size.
+struct LogCache {
     /// Each entry with the ticket of the job that writes it.
     entries: BTreeMap<u64, (LogEntry, u64)>,
     vote: Option<Vote>,
@@ -117,56 +106,57 @@ struct Memory {
     purged: Option<LogId>,
     ticket: u64,
     /// The ticket of this voter's last vote for itself.
-    candidacy: u64,
+    self_vote_ticket: u64,
     jobs: mpsc::Sender<Job>,
 }
 
 impl Log {
-    /// Opens or makes the log in a folder, and starts its thread.
+    /// Opens or creates the log, and starts its thread.
     pub fn open(config: LogConfig) -> Result<Self, LogError> {
-        let folder = config.folder;
-        let io = |source| LogError::Io { path: folder.clone(), source };
-        fs::create_dir_all(&folder).map_err(io)?;
-        let lock = lock(&folder)?;
-        segment::remove_unfinished(&folder).map_err(io)?;
-        let mut recovered = recover::recover(&folder, config.segment_bytes)?;
+        let dir = config.dir;
+        let io = |source| LogError::Io { path: dir.clone(), source };
+        fs::create_dir_all(&dir).map_err(io)?;
+        let lock = lock(&dir)?;
+        segment::remove_unfinished(&dir).map_err(io)?;
+        let mut recovered = recover::recover(&dir, config.segment_bytes)?;
         if recovered.torn {
             tracing::warn!(
-                directory = %folder.display(),
+                directory = %dir.display(),
                 "discarded an incomplete, unacknowledged write from the Raft log"
             );
         }
-        segment::create(&folder, recovered.segment, config.segment_bytes).map_err(io)?;
-        let file = segment::open(&folder, recovered.segment).map_err(io)?;
+        segment::create(&dir, recovered.segment, config.segment_bytes).map_err(io)?;
+        let file = segment::open(&dir, recovered.segment).map_err(io)?;
         segment::clear(&file, recovered.end).map_err(io)?;
         if recovered.torn {
-            // The torn write may have begun the next segment.
+            // The torn write may have reached the next segment.
             let next = recovered.segment + 1;
-            if segment::path(&folder, next).try_exists().map_err(io)? {
-                segment::clear(&segment::open(&folder, next).map_err(io)?, 0).map_err(io)?;
+            if segment::path(&dir, next).try_exists().map_err(io)? {
+                segment::clear(&segment::open(&dir, next).map_err(io)?, 0).map_err(io)?;
             }
         }
-        // What was read may still be in the page cache alone: make it durable before anything is built on it.
+        // The recovered records may exist only in the page cache. Sync them before anything depends
+        // on them.
         file.sync_data().map_err(io)?;
         let me = super::types::node_id(config.me);
-        // See point 2 above: this voter led that term, but no longer does.
+        // Rule 2 of the module documentation: this voter led that term, but no longer does.
         if let Some(vote) = recovered.vote.as_mut()
             && vote.leader_id().voted_for() == Some(me)
         {
             vote.committed = false;
         }
         let (progress, watcher) = watch::channel(Progress::default());
-        let disk = Arc::new(DiskHealth::new(&folder));
+        let disk = Arc::new(DiskHealth::new(&dir));
         let mut writer = Writer {
             disk: Arc::clone(&disk),
-            folder: folder.clone(),
+            dir: dir.clone(),
             segment_bytes: config.segment_bytes,
             segment: recovered.segment,
             file,
             offset: recovered.end,
             previous_end: recovered.previous_end,
             sealed: recovered.sealed,
-            largest: recovered.largest,
+            max_index: recovered.max_index,
             vote: recovered.vote,
             committed: recovered.committed,
             purged: recovered.purged,
@@ -174,7 +164,7 @@ impl Log {
             lock,
         };
         if recovered.end == 0 {
-            writer.begin().map_err(io)?;
+            writer.write_segment_header().map_err(io)?;
         }
         let (jobs, todo) = mpsc::channel();
         let on_thread = config.on_thread;
@@ -185,64 +175,64 @@ impl Log {
             writer.run(todo);
         });
         thread.map_err(io)?;
-        let memory = Memory {
+        let memory = LogCache {
             entries: recovered.entries.into_iter().map(|(index, entry)| (index, (entry, 0))).collect(),
             vote: recovered.vote,
             committed: recovered.committed,
             purged: recovered.purged,
             ticket: 0,
-            candidacy: 0,
+            self_vote_ticket: 0,
             jobs,
         };
-        let shared = Shared { me, memory: Mutex::new(memory), progress: watcher, disk };
+        let shared = LogShared { me, memory: Mutex::new(memory), progress: watcher, disk };
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// How the disk under the log does.
     pub fn disk(&self) -> Arc<DiskHealth> {
         Arc::clone(&self.shared.disk)
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, LogCache> {
         self.shared.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this voter has never voted or taken an entry.
-    pub fn is_pristine(&self) -> bool {
+    /// Returns whether this voter has never voted or stored an entry.
+    pub fn is_empty(&self) -> bool {
         let memory = self.memory();
         memory.vote.is_none() && memory.purged.is_none() && memory.entries.is_empty()
     }
 
-    /// The last entry, or the last that was purged.
+    /// Returns the ID of the last entry, or of the last purged entry if there is none.
     pub fn last(&self) -> Option<LogId> {
         let memory = self.memory();
         memory.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(memory.purged)
     }
 
-    /// Looks at every entry behind `index`, or at all.
-    pub fn entries_behind(&self, index: Option<u64>, mut look: impl FnMut(&LogEntry)) {
+    /// Calls `visit` for every entry after `index`, or for all entries.
+    pub fn for_each_entry_after(&self, index: Option<u64>, mut visit: impl FnMut(&LogEntry)) {
         for (entry, _) in self.memory().entries.range(index.map_or(0, |index| index + 1)..).map(|(_, entry)| entry) {
-            look(entry);
+            visit(entry);
         }
     }
 
-    /// Who answers for the third seat by the end of the log, where `state` has all up to `applied`.
-    pub fn seating(&self, state: &State, applied: Option<u64>) -> Seating {
+    /// Returns the tie-breaker state as of the end of the log. `state` must contain all entries up
+    /// to `applied`.
+    pub fn pair_state(&self, state: &State, applied: Option<u64>) -> TieBreakerState {
         let memory = self.memory();
-        let behind = memory.entries.range(applied.map_or(0, |index| index + 1)..);
-        state.seating_after(behind.filter_map(|(index, (entry, _))| match &entry.payload {
+        let unapplied = memory.entries.range(applied.map_or(0, |index| index + 1)..);
+        state.tie_breaker_after(unapplied.filter_map(|(index, (entry, _))| match &entry.payload {
             openraft::EntryPayload::Normal(entry) => Some((*index, entry)),
             _ => None,
         }))
     }
 
-    /// Waits until the entry at `index` is on disk (at once when a snapshot covers it).
-    pub async fn durable(&self, index: u64) -> io::Result<()> {
+    /// Waits until the entry at `index` is on disk. Returns immediately if a snapshot covers it.
+    pub async fn wait_durable(&self, index: u64) -> io::Result<()> {
         let ticket = self.memory().entries.get(&index).map_or(0, |(_, ticket)| *ticket);
-        self.reached(ticket).await
+        self.wait_for_ticket(ticket).await
     }
 
-    async fn reached(&self, ticket: u64) -> io::Result<()> {
+    async fn wait_for_ticket(&self, ticket: u64) -> io::Result<()> {
         let mut progress = self.shared.progress.clone();
         let progress = progress.wait_for(|now| now.durable >= ticket || now.failed.is_some()).await;
         match progress.map(|now| now.failed.clone()) {
@@ -255,29 +245,31 @@ impl Log {
     /// Writes records and waits until they are durable.
     async fn write(&self, records: Vec<Record>) -> io::Result<()> {
         let (waiter, written) = tokio::sync::oneshot::channel();
-        self.memory().submit(records, true, Done::Waiter(waiter))?;
+        self.memory().submit(records, true, Completion::Waiter(waiter))?;
         written.await.map_err(|_| io::Error::other("the Raft log thread has exited"))?
     }
 
-    /// Lets go of the entries that a snapshot covers, and of those that contradict it.
+    /// Removes the entries that a snapshot covers, and those that conflict with it.
     async fn purge_upto(&self, upto: LogId) -> io::Result<()> {
         let records = {
             let mut memory = self.memory();
-            let Memory { entries, purged, .. } = &mut *memory;
+            let LogCache { entries, purged, .. } = &mut *memory;
             match purge::purge(entries, purged, upto, |(entry, _)| entry.log_id) {
-                Tail::Follows => vec![Record::Purge(upto)],
-                // Earlier versions read the log too, and drop no more than a record says.
-                Tail::Contradicts => vec![Record::Truncate(upto.index + 1), Record::Purge(upto)],
+                Tail::Consistent => vec![Record::Purge(upto)],
+                // Earlier versions may read this log, and they remove only what a record explicitly
+                // specifies.
+                Tail::Conflicting => vec![Record::Truncate(upto.index + 1), Record::Purge(upto)],
             }
         };
         self.write(records).await
     }
 
-    /// Makes the log agree with the snapshot that was found beside it.
+    /// Makes the log consistent with the snapshot that was found at startup.
     ///
-    /// A snapshot from another voter is on disk before raft truncates the log that contradicts it, so an agent that ended in between left
-    /// both. raft itself would take the contradicting entries behind the snapshot's index for ones that follow it.
-    pub(super) async fn agree_with(&self, snapshot: LogId) -> io::Result<()> {
+    /// A received snapshot is stored before Raft truncates the entries that conflict with it, so a
+    /// crash in between leaves both. Raft would treat the conflicting entries after the snapshot's
+    /// index as its successors.
+    pub(super) async fn reconcile_with_snapshot(&self, snapshot: LogId) -> io::Result<()> {
         let agrees = {
             let memory = self.memory();
             memory.purged >= Some(snapshot)
@@ -290,21 +282,22 @@ impl Log {
         self.purge_upto(snapshot).await
     }
 
-    /// Puts the first entry into an empty log, as openraft's `initialize` does, but without standing for election.
+    /// Writes the first entry of an empty log, like openraft's `initialize` but without starting an
+    /// election.
     pub async fn seed(&self, entry: LogEntry) -> io::Result<()> {
         let (waiter, written) = tokio::sync::oneshot::channel();
         {
             let mut memory = self.memory();
-            let ticket = memory.submit(vec![Record::Entry(entry.clone())], true, Done::Waiter(waiter))?;
+            let ticket = memory.submit(vec![Record::Entry(entry.clone())], true, Completion::Waiter(waiter))?;
             memory.entries.insert(entry.log_id.index, (entry, ticket));
         }
         written.await.map_err(|_| io::Error::other("the Raft log thread has exited"))?
     }
 }
 
-impl Memory {
-    /// Hands a job to the thread; returns its ticket.
-    fn submit(&mut self, records: Vec<Record>, sync: bool, done: Done) -> io::Result<u64> {
+impl LogCache {
+    /// Sends a job to the log thread and returns its ticket.
+    fn submit(&mut self, records: Vec<Record>, sync: bool, done: Completion) -> io::Result<u64> {
         self.ticket += 1;
         let job = Job { records, ticket: self.ticket, sync, done };
         self.jobs.send(job).map_err(|_| io::Error::other("the Raft log thread has exited"))?;
@@ -312,9 +305,9 @@ impl Memory {
     }
 }
 
-fn lock(folder: &Path) -> Result<File, LogError> {
-    let path = folder.join("lock");
+fn lock(dir: &Path) -> Result<File, LogError> {
+    let path = dir.join("lock");
     let file = File::create(&path).map_err(|source| LogError::Io { path, source })?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| LogError::InUse { path: folder.to_owned() })?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| LogError::InUse { path: dir.to_owned() })?;
     Ok(file)
 }

@@ -1,19 +1,20 @@
-//! Which entries a snapshot leaves in the log.
+//! Decides which entries remain in the log after a snapshot.
 
 use std::collections::BTreeMap;
 
 use crate::types::LogId;
 
-/// What stood behind the end of a snapshot.
+/// How the entries after a snapshot's index relate to the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tail {
-    /// Entries that follow it, or none: they stay.
-    Follows,
-    /// Entries that follow another one in its place: they went too.
-    Contradicts,
+    /// The entries, if any, continue the snapshot and were kept.
+    Consistent,
+    /// The entries continue a different entry at the snapshot's index, and were removed.
+    Conflicting,
 }
 
-/// Removes the entries up to `upto`, which a snapshot covers, and those behind it that contradict it. `id` says which one an entry is.
+/// Removes the entries up to `upto`, which a snapshot covers, and any later ones that conflict with
+/// it. `id` returns the log ID of an entry.
 pub(super) fn purge<T>(
     entries: &mut BTreeMap<u64, T>,
     purged: &mut Option<LogId>,
@@ -21,20 +22,21 @@ pub(super) fn purge<T>(
     id: impl Fn(&T) -> LogId,
 ) -> Tail {
     if *purged >= Some(upto) {
-        return Tail::Follows;
+        return Tail::Consistent;
     }
     *purged = Some(upto);
     let mut tail = entries.split_off(&upto.index);
-    // The entry in the snapshot's place may be gone with its segment already. Terms never fall in a log.
+    // The entry at the snapshot's index may have been removed with its segment. In that case, rely
+    // on terms never decreasing within a log.
     let contradicts = tail.first_key_value().is_some_and(|(index, entry)| match *index == upto.index {
         true => id(entry) != upto,
         false => id(entry) < upto,
     });
     if contradicts {
         entries.clear();
-        return Tail::Contradicts;
+        return Tail::Conflicting;
     }
     tail.remove(&upto.index);
     *entries = tail;
-    Tail::Follows
+    Tail::Consistent
 }

@@ -1,38 +1,40 @@
-//! The records of the log and their frames on disk.
+//! The records of the log and their format on disk.
 //!
 //! ```text
-//! magic u32 | crc32c u32 | length u32 | 0 u32 | segment u64 | durable u64 | payload (JSON), padded to 8 bytes
+//! magic u32 | crc32c u32 | length u32 | 0 u32 | segment u64 | durable u64 | JSON payload | padding
 //! ```
-//! Little-endian; the checksum covers everything behind it. `durable` is the offset up to which the segment was known to
-//! be on disk when the record was written: it tells a torn tail (never acknowledged) from damage (acknowledged once).
+//!
+//! Integers are little-endian, frames are padded to 8 bytes, and the checksum covers the rest of
+//! the header and the payload. `durable` is the offset up to which the segment was known to be on
+//! disk when the record was written. It distinguishes a torn tail, which was never acknowledged,
+//! from the corruption of acknowledged records.
 
 use serde::{Deserialize, Serialize};
 
 use crate::types::{LogEntry, LogId, Vote};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BTNL");
-/// Bytes before the payload.
 pub(super) const HEADER_BYTES: usize = 32;
-/// Records begin at multiples of this.
+/// Records start at multiples of this many bytes.
 pub(super) const ALIGNMENT: usize = 8;
 
-/// A record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Record {
-    /// The first record of a segment: what the segments before it said, so that they can go.
+    /// The first record of a segment. It summarizes the earlier segments, so that they can be
+    /// removed.
     Head {
         vote: Option<Vote>,
         committed: Option<LogId>,
         purged: Option<LogId>,
-        /// Where the records of the segment before end.
+        /// The offset at which the records of the previous segment end.
         previous_end: u64,
     },
     Vote(Vote),
     Committed(LogId),
     Entry(LogEntry),
-    /// Entries from this index on are gone.
+    /// Removes the entries from this index on.
     Truncate(u64),
-    /// Entries up to this one are gone; a snapshot covers them.
+    /// Removes the entries up to this one, which a snapshot covers.
     Purge(LogId),
 }
 
@@ -54,17 +56,18 @@ pub(super) fn encode(record: &Record, segment: u64, durable: u64, out: &mut Vec<
     Ok(())
 }
 
-/// A frame that was found whole.
-pub(super) struct Found {
+/// A decoded frame.
+pub(super) struct Frame {
     pub record: Record,
-    /// The segment's durable length when it was written.
+    /// The durable length of the segment when the frame was written.
     pub durable: u64,
-    /// Bytes that it takes, padding included.
+    /// The size of the frame in bytes, including padding.
     pub size: usize,
 }
 
-/// The record at the start of `bytes`, if a whole and sound one of this segment stands there.
-pub(super) fn decode(bytes: &[u8], segment: u64) -> Option<Found> {
+/// Decodes the frame at the start of `bytes`. Returns `None` unless it is complete, intact and
+/// belongs to `segment`.
+pub(super) fn decode(bytes: &[u8], segment: u64) -> Option<Frame> {
     let header = bytes.get(..HEADER_BYTES)?;
     let u32_at = |at: usize| Some(u32::from_le_bytes(header.get(at..at + 4)?.try_into().ok()?));
     let u64_at = |at: usize| Some(u64::from_le_bytes(header.get(at..at + 8)?.try_into().ok()?));
@@ -78,12 +81,12 @@ pub(super) fn decode(bytes: &[u8], segment: u64) -> Option<Found> {
         return None;
     }
     let record = serde_json::from_slice(&frame[HEADER_BYTES..]).ok()?;
-    Some(Found { record, durable: u64_at(24)?, size: end.next_multiple_of(ALIGNMENT) })
+    Some(Frame { record, durable: u64_at(24)?, size: end.next_multiple_of(ALIGNMENT) })
 }
 
-/// Gives everything that stands where a frame may stand the head of a sound one, for the fuzzer.
+/// Writes a valid header at every position where a frame could start, for the fuzzer.
 #[cfg(any(test, fuzzing))]
-pub(super) fn mend(mut bytes: &mut [u8], segment: u64) {
+pub(super) fn repair_headers(mut bytes: &mut [u8], segment: u64) {
     while bytes.len() > HEADER_BYTES {
         let length = u32::from_le_bytes([bytes[8], bytes[9], 0, 0]);
         let end = (HEADER_BYTES + length as usize).min(bytes.len());
@@ -103,11 +106,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_flipped_bit_is_noticed() {
+    fn any_flipped_bit_is_detected() {
         let mut frame = Vec::new();
         encode(&Record::Vote(Vote::new(7, 2)), 3, 4096, &mut frame).expect("encodes");
-        let found = decode(&frame, 3).expect("sound");
-        assert_eq!((found.record, found.durable, found.size), (Record::Vote(Vote::new(7, 2)), 4096, frame.len()));
+        let decoded = decode(&frame, 3).expect("sound");
+        assert_eq!((decoded.record, decoded.durable, decoded.size), (Record::Vote(Vote::new(7, 2)), 4096, frame.len()));
         assert!(decode(&frame, 4).is_none());
         let padding =
             frame.len() - (HEADER_BYTES + serde_json::to_vec(&Record::Vote(Vote::new(7, 2))).expect("json").len());
@@ -120,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_are_no_record(bytes: Vec<u8>) {
+        fn random_bytes_are_rejected(bytes: Vec<u8>) {
             prop_assert!(decode(&bytes, 0).is_none());
         }
     }

@@ -1,4 +1,5 @@
-//! The segment files: made of zeros ahead of time, so that a record's write changes no metadata and fdatasync is short.
+//! Segment files. They are filled with zeros in advance, so that writing a record changes no
+//! metadata and fdatasync is fast.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -8,17 +9,17 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use baton_host::files::sync_folder;
+use baton_host::files::sync_dir;
 
-/// The name of a segment.
-pub(super) fn path(folder: &Path, segment: u64) -> PathBuf {
-    folder.join(format!("log-{segment:012}"))
+pub(super) fn path(dir: &Path, segment: u64) -> PathBuf {
+    dir.join(format!("log-{segment:012}"))
 }
 
-/// What is called like a segment in a folder: its path, and its number unless it is the leftover of an interrupted [`create`].
-fn named(folder: &Path) -> io::Result<Vec<(PathBuf, Option<u64>)>> {
+/// Returns the path and number of each segment file. The number is `None` for the temporary file of
+/// an unfinished [`create`].
+fn named(dir: &Path) -> io::Result<Vec<(PathBuf, Option<u64>)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if let Some(number) = entry.file_name().to_str().and_then(|name| name.strip_prefix("log-")) {
             found.push((entry.path(), number.parse().ok()));
@@ -27,44 +28,48 @@ fn named(folder: &Path) -> io::Result<Vec<(PathBuf, Option<u64>)>> {
     Ok(found)
 }
 
-/// The segments in a folder, in order. Changes nothing: another thread may be making one.
-pub(super) fn list(folder: &Path) -> io::Result<Vec<u64>> {
-    let mut segments: Vec<u64> = named(folder)?.into_iter().filter_map(|(_, number)| number).collect();
+/// Returns the segment numbers in ascending order. Removes nothing, because another thread may be
+/// creating a segment.
+pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut segments: Vec<u64> = named(dir)?.into_iter().filter_map(|(_, number)| number).collect();
     segments.sort_unstable();
     Ok(segments)
 }
 
-/// Removes what an interrupted [`create`] left. Only while nobody makes segments: before the log's threads start.
-pub(super) fn remove_unfinished(folder: &Path) -> io::Result<()> {
-    named(folder)?.into_iter().filter(|(_, number)| number.is_none()).try_for_each(|(path, _)| fs::remove_file(path))
+/// Removes the temporary files of interrupted [`create`] calls. Must be called before the log's
+/// threads start.
+pub(super) fn remove_unfinished(dir: &Path) -> io::Result<()> {
+    named(dir)?.into_iter().filter(|(_, number)| number.is_none()).try_for_each(|(path, _)| fs::remove_file(path))
 }
 
-/// Makes a segment of zeros that is durable under its name, unless it exists.
+/// Durably creates a zero-filled segment, unless it exists.
 ///
-/// The writer and its helper may both make the same one: each fills a file of its own, and the first to give it the name wins.
-/// Nobody ever writes zeros to a file that already has its name.
-pub(super) fn create(folder: &Path, segment: u64, bytes: u64) -> io::Result<()> {
-    let path = path(folder, segment);
+/// The writer and its helper may create the same segment concurrently. Each fills a temporary file,
+/// and the first to link it wins. A file that has its final name is never overwritten with zeros.
+pub(super) fn create(dir: &Path, segment: u64, bytes: u64) -> io::Result<()> {
+    let path = path(dir, segment);
     if path.try_exists()? {
         return Ok(());
     }
-    static MADE: AtomicU64 = AtomicU64::new(0);
-    let unfinished = path.with_extension(format!("new{}", MADE.fetch_add(1, Relaxed)));
-    // A link, unlike a rename, never replaces.
-    let named = fill(&unfinished, bytes).and_then(|()| fs::hard_link(&unfinished, &path));
-    // Also where the disk is full: what is left of a file would take the room that it waits for.
+    static TEMP_COUNTER: AtomicU64 = AtomicU64::new(0);
+    let unfinished = path.with_extension(format!("new{}", TEMP_COUNTER.fetch_add(1, Relaxed)));
+    // Unlike a rename, a link never replaces an existing file.
+    let named = write_zeros(&unfinished, bytes).and_then(|()| fs::hard_link(&unfinished, &path));
+    // Remove the file after an error too. On a full disk, it would use the space that the retry
+    // needs.
     let removed = fs::remove_file(&unfinished);
     match named {
-        // It says more than that there was nothing to remove.
+        // This error is more informative than a failure to remove the file.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => removed.and_then(|()| sync_folder(folder)),
+        _ => removed.and_then(|()| sync_dir(dir)),
     }
 }
 
-/// Makes a durable file of zeros.
-fn fill(path: &Path, bytes: u64) -> io::Result<()> {
+/// Creates a file of zeros and syncs it.
+fn write_zeros(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
-    // Real zeros, not fallocate(2): an unwritten extent must be converted in the journal at its first write.
+    // Write real zeros instead of using fallocate(2). The first write to an unwritten extent
+    // requires a journal commit.
     let zeros = vec![0; 1 << 16];
     let mut left = bytes;
     while left > 0 {
@@ -76,11 +81,12 @@ fn fill(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// Opens a segment for writing.
-pub(super) fn open(folder: &Path, segment: u64) -> io::Result<File> {
-    OpenOptions::new().read(true).write(true).open(path(folder, segment))
+pub(super) fn open(dir: &Path, segment: u64) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).open(path(dir, segment))
 }
 
-/// Clears a segment from `offset` to its end, durably: what a torn write left there must never be taken for records.
+/// Durably zeroes a segment from `offset` to its end, so that the remains of a torn write are never
+/// read as records.
 pub(super) fn clear(file: &File, offset: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     let mut tail = vec![0; usize::try_from(length.saturating_sub(offset)).unwrap_or(0)];
@@ -97,36 +103,37 @@ pub(super) fn clear(file: &File, offset: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// The writer needs a segment while its helper is still making it: what is written must not be zeroed again.
+    /// If the writer needs a segment that its helper is still creating, the helper must not zero
+    /// the written records.
     #[test]
-    fn two_makers_of_one_segment_do_not_harm_each_other() {
-        let folder = tempfile::tempdir().unwrap();
+    fn concurrent_creation_does_not_overwrite_records() {
+        let dir = tempfile::tempdir().unwrap();
         for segment in 1..=40 {
             let helper = std::thread::spawn({
-                let folder = folder.path().to_owned();
-                move || create(&folder, segment, 1 << 18)
+                let dir = dir.path().to_owned();
+                move || create(&dir, segment, 1 << 18)
             });
-            create(folder.path(), segment, 1 << 18).unwrap();
-            let file = open(folder.path(), segment).unwrap();
+            create(dir.path(), segment, 1 << 18).unwrap();
+            let file = open(dir.path(), segment).unwrap();
             file.write_all_at(b"record", 0).unwrap();
             helper.join().unwrap().unwrap();
             let mut found = [0; 6];
-            open(folder.path(), segment).unwrap().read_exact_at(&mut found, 0).unwrap();
+            open(dir.path(), segment).unwrap().read_exact_at(&mut found, 0).unwrap();
             assert_eq!(&found, b"record", "segment {segment}");
-            fs::remove_file(path(folder.path(), segment)).unwrap();
+            fs::remove_file(path(dir.path(), segment)).unwrap();
         }
-        assert_eq!(named(folder.path()).unwrap(), [], "nothing unfinished is left");
+        assert_eq!(named(dir.path()).unwrap(), [], "nothing unfinished is left");
     }
 
     #[test]
-    fn what_is_being_made_is_left_alone_until_the_log_is_opened_anew() {
-        let folder = tempfile::tempdir().unwrap();
-        create(folder.path(), 3, 1 << 10).unwrap();
-        let unfinished = path(folder.path(), 4).with_extension("new7");
+    fn unfinished_segments_are_removed_only_on_open() {
+        let dir = tempfile::tempdir().unwrap();
+        create(dir.path(), 3, 1 << 10).unwrap();
+        let unfinished = path(dir.path(), 4).with_extension("new7");
         fs::write(&unfinished, "").unwrap();
-        assert_eq!(list(folder.path()).unwrap(), [3]);
+        assert_eq!(list(dir.path()).unwrap(), [3]);
         assert!(unfinished.exists());
-        remove_unfinished(folder.path()).unwrap();
-        assert_eq!((list(folder.path()).unwrap(), unfinished.exists()), (vec![3], false));
+        remove_unfinished(dir.path()).unwrap();
+        assert_eq!((list(dir.path()).unwrap(), unfinished.exists()), (vec![3], false));
     }
 }

@@ -1,4 +1,4 @@
-//! openraft's view of the log.
+//! Implements openraft's storage traits for the log.
 
 use std::{fmt::Debug, io, ops::RangeBounds};
 
@@ -7,13 +7,13 @@ use openraft::{
     storage::{LogFlushed, RaftLogStorage},
 };
 
-use super::{BEHIND_MAX, Done, Log, Record};
+use super::{Completion, Log, Record, UNSYNCED_JOBS_MAX};
 use crate::types::{LogEntry, LogId, StorageError, TypeConfig, Vote};
 
-/// Entries that one read for an append returns at most; more go with the next one.
+/// The maximum number of entries that are read for one append request.
 const READ_MAX: usize = 256;
 
-fn failed(error: io::Error) -> StorageError {
+fn storage_error(error: io::Error) -> StorageError {
     StorageIOError::write_logs(&error).into()
 }
 
@@ -48,20 +48,21 @@ impl RaftLogStorage<TypeConfig> for Log {
         let record = vec![Record::Vote(*vote)];
         let before = self.memory().vote.replace(*vote);
         if before.is_some_and(|before| before.leader_id() == vote.leader_id()) {
-            // The same leader, now elected: only the vote before that had to be durable, which it is at the others. Here
-            // it is waited for now, because from here on this voter may act as the leader.
-            let candidacy = self.memory().candidacy;
-            self.reached(candidacy).await.map_err(failed)?;
-            self.memory().submit(record, false, Done::Nobody).map_err(failed)?;
+            // The same candidate has been elected. Only the earlier vote must be durable, which it
+            // already is on the other voters. Wait for it here, because this voter may now act as
+            // the leader.
+            let ticket = self.memory().self_vote_ticket;
+            self.wait_for_ticket(ticket).await.map_err(storage_error)?;
+            self.memory().submit(record, false, Completion::None).map_err(storage_error)?;
             return Ok(());
         }
         if vote.leader_id().voted_for() == Some(self.shared.me) && !vote.committed {
-            // Point 5 of the module's text.
+            // See rule 5 in the documentation of the `log` module.
             let mut memory = self.memory();
-            memory.candidacy = memory.submit(record, true, Done::Nobody).map_err(failed)?;
+            memory.self_vote_ticket = memory.submit(record, true, Completion::None).map_err(storage_error)?;
             return Ok(());
         }
-        self.write(record).await.map_err(failed)
+        self.write(record).await.map_err(storage_error)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
@@ -70,11 +71,12 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let Some(id) = committed else { return Ok(()) };
-        self.durable(id.index).await.map_err(failed)?;
+        self.wait_durable(id.index).await.map_err(storage_error)?;
         let mut memory = self.memory();
         memory.committed = committed;
-        // Not awaited: a restart that knows less only waits for its barrier, which comes behind every older entry.
-        memory.submit(vec![Record::Committed(id)], false, Done::Nobody).map_err(failed)?;
+        // This write is not awaited. If it is lost, the restarted agent only waits for its barrier,
+        // which follows all older entries.
+        memory.submit(vec![Record::Committed(id)], false, Completion::None).map_err(storage_error)?;
         Ok(())
     }
 
@@ -91,7 +93,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let mut early = None;
         let ticket = {
             let mut memory = self.memory();
-            // Point 3 of the module's text.
+            // See rule 3 in the documentation of the `log` module.
             let leads = memory.vote.is_some_and(|vote| {
                 vote.committed
                     && vote.leader_id().voted_for() == Some(self.shared.me)
@@ -100,16 +102,16 @@ impl RaftLogStorage<TypeConfig> for Log {
             let records = entries.iter().cloned().map(Record::Entry).collect();
             let done = if leads {
                 early = Some(callback);
-                Done::Nobody
+                Completion::None
             } else {
-                Done::Raft(callback)
+                Completion::Raft(callback)
             };
-            let ticket = memory.submit(records, true, done).map_err(failed)?;
+            let ticket = memory.submit(records, true, done).map_err(storage_error)?;
             memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, (entry, ticket))));
             ticket
         };
         if let Some(callback) = early {
-            self.reached(ticket.saturating_sub(BEHIND_MAX)).await.map_err(failed)?;
+            self.wait_for_ticket(ticket.saturating_sub(UNSYNCED_JOBS_MAX)).await.map_err(storage_error)?;
             callback.log_io_completed(Ok(()));
         }
         Ok(())
@@ -117,10 +119,10 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         self.memory().entries.split_off(&log_id.index);
-        self.write(vec![Record::Truncate(log_id.index)]).await.map_err(failed)
+        self.write(vec![Record::Truncate(log_id.index)]).await.map_err(storage_error)
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.purge_upto(log_id).await.map_err(failed)
+        self.purge_upto(log_id).await.map_err(storage_error)
     }
 }

@@ -1,4 +1,5 @@
-//! The log through restarts: torn tails, damage, truncation, purging, rotation, and a model.
+//! Tests the log across restarts: torn tails, corruption, truncation, purging, rotation, and a
+//! comparison with a model.
 
 use std::{
     fs::{self, OpenOptions},
@@ -28,11 +29,11 @@ fn entry(term: u64, node: u64, index: u64) -> LogEntry {
     LogEntry { log_id: id(term, node, index), payload: EntryPayload::Normal(barrier) }
 }
 
-/// Opens the log, once the thread of the former one has let go of it.
-fn open(folder: &Path) -> Result<Log, LogError> {
+/// Opens the log, waiting until the thread of the previous instance has released the lock.
+fn open(dir: &Path) -> Result<Log, LogError> {
     let start = Instant::now();
     loop {
-        let config = LogConfig { folder: folder.to_owned(), me: ME, segment_bytes: SMALL, on_thread: None };
+        let config = LogConfig { dir: dir.to_owned(), me: ME, segment_bytes: SMALL, on_thread: None };
         match Log::open(config) {
             Err(LogError::InUse { .. }) if start.elapsed() < Duration::from_secs(30) => std::thread::yield_now(),
             other => return other,
@@ -48,9 +49,9 @@ async fn append(log: &mut Log, entries: impl IntoIterator<Item = LogEntry, IntoI
     log.blocking_append(entries).await.expect("appended");
 }
 
-/// Changes one byte of a segment.
-fn flip(folder: &Path, segment: u64, offset: u64) {
-    let mut file = OpenOptions::new().read(true).write(true).open(segment::path(folder, segment)).expect("opened");
+/// Flips one bit in a segment.
+fn flip(dir: &Path, segment: u64, offset: u64) {
+    let mut file = OpenOptions::new().read(true).write(true).open(segment::path(dir, segment)).expect("opened");
     let mut byte = [0];
     file.seek(SeekFrom::Start(offset)).expect("there");
     file.read_exact(&mut byte).expect("read");
@@ -58,9 +59,9 @@ fn flip(folder: &Path, segment: u64, offset: u64) {
     file.write_all(&[byte[0] ^ 0x40]).expect("written");
 }
 
-/// Where each record of a segment begins, and where the last one ends.
-fn offsets(folder: &Path, segment: u64) -> Vec<u64> {
-    let bytes = fs::read(segment::path(folder, segment)).expect("read");
+/// Returns the start offset of each record in a segment, and the end offset of the last.
+fn offsets(dir: &Path, segment: u64) -> Vec<u64> {
+    let bytes = fs::read(segment::path(dir, segment)).expect("read");
     let mut offsets = vec![0];
     while let Some(found) = record::decode(&bytes[offsets[offsets.len() - 1] as usize..], segment) {
         offsets.push(offsets[offsets.len() - 1] + found.size as u64);
@@ -69,10 +70,10 @@ fn offsets(folder: &Path, segment: u64) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_back_after_a_restart() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
-    assert!(log.is_pristine());
+async fn acknowledged_records_survive_a_restart() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
+    assert!(log.is_empty());
     append(&mut log, (0..10).map(|n| entry(1, 2, n))).await;
     log.save_vote(&Vote::new(3, 2)).await.expect("saved");
     log.save_committed(Some(id(1, 2, 7))).await.expect("saved");
@@ -80,8 +81,8 @@ async fn what_was_acknowledged_is_back_after_a_restart() {
     append(&mut log, [entry(3, 2, 8)]).await;
     log.purge(id(1, 2, 4)).await.expect("purged");
     drop(log);
-    let mut log = open(folder.path()).expect("opens");
-    assert!(!log.is_pristine());
+    let mut log = open(dir.path()).expect("opens");
+    assert!(!log.is_empty());
     let expected = [entry(1, 2, 5), entry(1, 2, 6), entry(1, 2, 7), entry(3, 2, 8)];
     assert_eq!(entries(&mut log).await, expected);
     assert_eq!(log.read_vote().await.expect("read"), Some(Vote::new(3, 2)));
@@ -91,188 +92,190 @@ async fn what_was_acknowledged_is_back_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_voter_that_led_does_not_lead_on_after_a_restart() {
-    let folder = tempfile::tempdir().expect("temporary folder");
+async fn leadership_does_not_survive_a_restart() {
+    let dir = tempfile::tempdir().expect("temporary folder");
     for (node, leads_on) in [(2, true), (1, false)] {
-        let mut log = open(folder.path()).expect("opens");
+        let mut log = open(dir.path()).expect("opens");
         log.save_vote(&Vote::new_committed(4 + 2 * (2 - node), node)).await.expect("saved");
-        // The vote of an elected leader is not awaited: something behind it takes it along.
+        // The vote of an elected leader is not synced, so force a sync with another write.
         log.write(vec![]).await.expect("durable");
         drop(log);
-        let mut log = open(folder.path()).expect("opens");
+        let mut log = open(dir.path()).expect("opens");
         let vote = log.read_vote().await.expect("read").expect("there is one");
         assert_eq!((vote.leader_id().voted_for(), vote.committed), (Some(node), leads_on));
     }
 }
 
 #[tokio::test]
-async fn a_leader_is_told_early_but_a_commit_waits_for_the_disk() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+async fn leader_append_returns_early_but_commit_waits_for_sync() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     log.save_vote(&Vote::new_committed(5, 1)).await.expect("saved");
     append(&mut log, [entry(5, 1, 0)]).await;
     log.save_committed(Some(id(5, 1, 0))).await.expect("saved");
-    // Durable by now: it is found by whoever reads the files, without another sync.
-    let found = recover::recover(folder.path(), SMALL).expect("readable");
+    // The entry is durable now, so recovery finds it without another sync.
+    let found = recover::recover(dir.path(), SMALL).expect("readable");
     assert_eq!(found.entries.into_values().collect::<Vec<_>>(), [entry(5, 1, 0)]);
 }
 
 #[tokio::test]
 async fn a_candidate_leads_only_once_its_vote_for_itself_is_on_disk() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     for term in 1..50 {
         log.save_vote(&Vote::new(term, 1)).await.expect("begun");
         log.save_vote(&Vote::new_committed(term, 1)).await.expect("saved");
-        let found = recover::recover(folder.path(), SMALL).expect("readable");
+        let found = recover::recover(dir.path(), SMALL).expect("readable");
         assert_eq!(found.vote.map(|vote| *vote.leader_id()), Some(openraft::LeaderId::new(term, 1)));
     }
 }
 
 #[tokio::test]
-async fn a_torn_tail_is_left_out_and_never_comes_back() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+async fn torn_tail_is_discarded_permanently() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     append(&mut log, [entry(1, 2, 0)]).await;
-    // One write of two records.
+    // These two records are written together.
     append(&mut log, [entry(1, 2, 1), entry(1, 2, 2)]).await;
     drop(log);
-    drop(open(folder.path()).expect("opens"));
-    let at = offsets(folder.path(), 0);
-    // Head, 0, 1, 2: of the last write, the first half did not reach the disk but the second did.
-    flip(folder.path(), 0, at[2] + 20);
-    let mut log = open(folder.path()).expect("a torn write is tolerated");
+    drop(open(dir.path()).expect("opens"));
+    let at = offsets(dir.path(), 0);
+    // The records are the head and entries 0, 1 and 2. Simulate that only the second half of the
+    // last write reached the disk.
+    flip(dir.path(), 0, at[2] + 20);
+    let mut log = open(dir.path()).expect("a torn write is tolerated");
     assert_eq!(entries(&mut log).await, [entry(1, 2, 0)]);
     append(&mut log, [entry(2, 3, 1)]).await;
     drop(log);
-    let mut log = open(folder.path()).expect("opens");
+    let mut log = open(dir.path()).expect("opens");
     assert_eq!(entries(&mut log).await, [entry(1, 2, 0), entry(2, 3, 1)], "the stale record behind it is gone");
 }
 
 #[tokio::test]
-async fn damage_to_what_was_acknowledged_is_refused_with_the_way_out() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+async fn corrupt_acknowledged_record_is_rejected_with_a_remedy() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     for n in 0..4 {
         append(&mut log, [entry(1, 2, n)]).await;
     }
     drop(log);
-    drop(open(folder.path()).expect("opens"));
-    let at = offsets(folder.path(), 0);
+    drop(open(dir.path()).expect("opens"));
+    let at = offsets(dir.path(), 0);
     for damaged in &at[..4] {
-        flip(folder.path(), 0, damaged + 40);
-        let refused = open(folder.path()).err().expect("refused");
-        assert!(matches!(refused, LogError::Damaged { .. }));
+        flip(dir.path(), 0, damaged + 40);
+        let refused = open(dir.path()).err().expect("refused");
+        assert!(matches!(refused, LogError::Corrupt { .. }));
         assert!(refused.to_string().contains("with a new member ID"), "{refused}");
-        flip(folder.path(), 0, damaged + 40);
+        flip(dir.path(), 0, damaged + 40);
     }
-    open(folder.path()).expect("sound again");
+    open(dir.path()).expect("sound again");
 }
 
 #[tokio::test]
-async fn a_snapshot_replaces_what_contradicts_it_and_keeps_what_follows_it() {
-    // This voter led terms 1 and 5; the snapshot ends with an entry of term 2 that it never had.
+async fn snapshot_drops_conflicting_entries_and_keeps_later_ones() {
+    // This voter led term 1 or 5. The snapshot ends with an entry of term 2 that it never had.
     for term in [1, 5] {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let mut log = open(folder.path()).expect("opens");
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let mut log = open(dir.path()).expect("opens");
         append(&mut log, (0..10).map(|n| entry(term, 1, n))).await;
-        log.agree_with(id(2, 2, 4)).await.expect("written");
+        log.reconcile_with_snapshot(id(2, 2, 4)).await.expect("written");
         for _ in 0..2 {
             assert_eq!((entries(&mut log).await, log.last()), (vec![], Some(id(2, 2, 4))));
             drop(log);
-            log = open(folder.path()).expect("opens");
+            log = open(dir.path()).expect("opens");
         }
         append(&mut log, (5..8).map(|n| entry(6, 2, n))).await;
-        log.agree_with(id(2, 2, 4)).await.expect("nothing to do");
-        log.agree_with(id(6, 2, 5)).await.expect("nothing to do");
+        log.reconcile_with_snapshot(id(2, 2, 4)).await.expect("nothing to do");
+        log.reconcile_with_snapshot(id(6, 2, 5)).await.expect("nothing to do");
         drop(log);
-        let mut log = open(folder.path()).expect("opens");
+        let mut log = open(dir.path()).expect("opens");
         assert_eq!(entries(&mut log).await, (5..8).map(|n| entry(6, 2, n)).collect::<Vec<_>>());
     }
 }
 
-/// What versions wrote that purged and left the contradicting entries behind the snapshot's index: they called it damaged themselves.
+/// Earlier versions purged without truncating the conflicting entries, and then rejected their own
+/// log as corrupt.
 #[tokio::test]
-async fn a_log_that_went_on_behind_contradicting_entries_is_read() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+async fn purge_without_truncation_from_older_versions_is_readable() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     append(&mut log, (0..10).map(|n| entry(1, 1, n))).await;
-    let went_on = [Record::Purge(id(2, 2, 4)), Record::Entry(entry(2, 2, 5)), Record::Entry(entry(2, 2, 6))];
-    log.write(went_on.into()).await.expect("written");
+    let records = [Record::Purge(id(2, 2, 4)), Record::Entry(entry(2, 2, 5)), Record::Entry(entry(2, 2, 6))];
+    log.write(records.into()).await.expect("written");
     drop(log);
-    let mut log = open(folder.path()).expect("opens");
+    let mut log = open(dir.path()).expect("opens");
     assert_eq!(entries(&mut log).await, [entry(2, 2, 5), entry(2, 2, 6)]);
 }
 
 #[tokio::test]
-async fn segments_follow_one_another_and_go_once_they_are_purged() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+async fn segments_rotate_and_are_removed_after_a_purge() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     log.save_vote(&Vote::new(1, 2)).await.expect("saved");
     for n in 0..300 {
         append(&mut log, [entry(1, 2, n)]).await;
     }
-    let segments = segment::list(folder.path()).expect("listed");
+    let segments = segment::list(dir.path()).expect("listed");
     assert!(segments.len() > 3, "{segments:?}");
     drop(log);
-    let mut log = open(folder.path()).expect("opens");
+    let mut log = open(dir.path()).expect("opens");
     assert_eq!(entries(&mut log).await, (0..300).map(|n| entry(1, 2, n)).collect::<Vec<_>>());
     log.purge(id(1, 2, 250)).await.expect("purged");
     let start = Instant::now();
-    while segment::list(folder.path()).expect("listed").first() == Some(&0) {
+    while segment::list(dir.path()).expect("listed").first() == Some(&0) {
         assert!(start.elapsed() < Duration::from_secs(30), "the first segment never goes");
         std::thread::yield_now();
     }
     drop(log);
-    let mut log = open(folder.path()).expect("opens");
+    let mut log = open(dir.path()).expect("opens");
     assert_eq!(entries(&mut log).await, (251..300).map(|n| entry(1, 2, n)).collect::<Vec<_>>());
     assert_eq!(log.read_vote().await.expect("read"), Some(Vote::new(1, 2)));
 }
 
 #[tokio::test]
-async fn a_segment_that_lost_its_end_or_its_place_is_refused() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+async fn incomplete_or_missing_segment_is_rejected() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     for n in 0..200 {
         append(&mut log, [entry(1, 2, n)]).await;
     }
     drop(log);
-    drop(open(folder.path()).expect("opens"));
-    let at = offsets(folder.path(), 0);
-    flip(folder.path(), 0, at[at.len() - 2] + 40);
-    assert!(matches!(open(folder.path()), Err(LogError::Damaged { .. })), "the last record of a full segment");
-    flip(folder.path(), 0, at[at.len() - 2] + 40);
-    fs::remove_file(segment::path(folder.path(), 1)).expect("removed");
-    assert!(matches!(open(folder.path()), Err(LogError::Damaged { .. })), "a missing segment");
+    drop(open(dir.path()).expect("opens"));
+    let at = offsets(dir.path(), 0);
+    flip(dir.path(), 0, at[at.len() - 2] + 40);
+    assert!(matches!(open(dir.path()), Err(LogError::Corrupt { .. })), "the last record of a full segment");
+    flip(dir.path(), 0, at[at.len() - 2] + 40);
+    fs::remove_file(segment::path(dir.path(), 1)).expect("removed");
+    assert!(matches!(open(dir.path()), Err(LogError::Corrupt { .. })), "a missing segment");
 }
 
 #[tokio::test]
 async fn a_truncated_segment_is_refused_wherever_it_was_cut() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut log = open(folder.path()).expect("opens");
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut log = open(dir.path()).expect("opens");
     for n in 0..5 {
         append(&mut log, [entry(1, 2, n)]).await;
     }
     drop(log);
-    drop(open(folder.path()).expect("opens"));
-    let at = offsets(folder.path(), 0);
-    let file = segment::open(folder.path(), 0).expect("opened");
+    drop(open(dir.path()).expect("opens"));
+    let at = offsets(dir.path(), 0);
+    let file = segment::open(dir.path(), 0).expect("opened");
     // Inside a record, between two records, and at the start.
     for length in [at[3] + 20, at[2], 0] {
         file.set_len(length).expect("truncated");
-        assert!(matches!(open(folder.path()), Err(LogError::Damaged { offset, .. }) if offset == length), "{length}");
+        assert!(matches!(open(dir.path()), Err(LogError::Corrupt { offset, .. }) if offset == length), "{length}");
     }
 }
 
 #[test]
-fn a_second_agent_on_the_same_folder_is_refused() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let _log = open(folder.path()).expect("opens");
-    let config = LogConfig { folder: folder.path().to_owned(), me: ME, segment_bytes: SMALL, on_thread: None };
+fn a_second_agent_on_the_same_dir_is_refused() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let _log = open(dir.path()).expect("opens");
+    let config = LogConfig { dir: dir.path().to_owned(), me: ME, segment_bytes: SMALL, on_thread: None };
     assert!(matches!(Log::open(config), Err(LogError::InUse { .. })));
 }
 
-/// What may happen to a log.
+/// An operation on the log.
 #[derive(Clone, Debug)]
 enum Step {
     Append(u8),
@@ -295,7 +298,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..40)
 }
 
-/// What the log should hold.
+/// The expected contents of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     entries: BTreeMap<u64, LogEntry>,
@@ -312,8 +315,8 @@ impl Model {
     }
 }
 
-async fn follow(folder: &Path, steps: &[Step]) -> Result<(), TestCaseError> {
-    let mut log = open(folder).expect("opens");
+async fn run_against_model(dir: &Path, steps: &[Step]) -> Result<(), TestCaseError> {
+    let mut log = open(dir).expect("opens");
     let mut model = Model { term: 1, ..Model::default() };
     for step in steps {
         match step {
@@ -325,7 +328,7 @@ async fn follow(folder: &Path, steps: &[Step]) -> Result<(), TestCaseError> {
                 model.entries.extend(new.into_iter().map(|entry| (entry.log_id.index, entry)));
             }
             Step::Truncate(n) => {
-                // raft truncates only what is not committed.
+                // Raft truncates only uncommitted entries.
                 let Some(id) = model.pick(*n).filter(|id| Some(*id) > model.committed) else {
                     continue;
                 };
@@ -351,7 +354,7 @@ async fn follow(folder: &Path, steps: &[Step]) -> Result<(), TestCaseError> {
             }
             Step::Reopen => {
                 drop(log);
-                log = open(folder).expect("opens");
+                log = open(dir).expect("opens");
             }
         }
         let found = Model {
@@ -371,31 +374,31 @@ proptest! {
 
     #[test]
     fn the_log_agrees_with_a_model_through_restarts(steps in steps()) {
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary folder");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("runtime");
-        runtime.block_on(follow(folder.path(), &steps))?;
+        runtime.block_on(run_against_model(dir.path(), &steps))?;
     }
 
     #[test]
-    fn a_flipped_byte_is_noticed_or_only_loses_the_last_write(position in 0..100u64) {
-        let folder = tempfile::tempdir().expect("temporary folder");
+    fn flipped_byte_is_detected_or_loses_only_the_last_write(position in 0..100u64) {
+        let dir = tempfile::tempdir().expect("temporary folder");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("runtime");
         let all: Vec<_> = (0..6).map(|n| entry(1, 2, n)).collect();
         runtime.block_on(async {
-            let mut log = open(folder.path()).expect("opens");
+            let mut log = open(dir.path()).expect("opens");
             for one in &all {
                 append(&mut log, [one.clone()]).await;
             }
         });
-        drop(open(folder.path()).expect("opens"));
-        let at = offsets(folder.path(), 0);
-        flip(folder.path(), 0, position * at[at.len() - 1] / 100);
-        match open(folder.path()) {
+        drop(open(dir.path()).expect("opens"));
+        let at = offsets(dir.path(), 0);
+        flip(dir.path(), 0, position * at[at.len() - 1] / 100);
+        match open(dir.path()) {
             Ok(mut log) => {
                 let found = runtime.block_on(entries(&mut log));
                 prop_assert!(found == all || found == all[..5], "{found:?}");
             }
-            Err(LogError::Damaged { .. }) => {}
+            Err(LogError::Corrupt { .. }) => {}
             Err(error) => prop_assert!(false, "{error}"),
         }
     }

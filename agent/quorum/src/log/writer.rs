@@ -1,4 +1,4 @@
-//! The log's thread: writes records in order, makes them durable, and reports back.
+//! The log thread, which writes records in order, syncs them and reports their completion.
 
 use std::{
     fs::File,
@@ -24,14 +24,14 @@ use crate::{
     types::{LogId, TypeConfig, Vote},
 };
 
-/// Jobs that are written and made durable together, at most.
+/// The maximum number of jobs that share one sync.
 const BATCH_MAX: usize = 64;
-/// Between two looks whether a full disk has room again.
-const ROOM_LOOK: Duration = Duration::from_secs(1);
+/// The delay between attempts to create a segment on a full disk.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// Whom to tell once a job is done.
-pub(super) enum Done {
-    Nobody,
+/// The party to notify when a job is complete.
+pub(super) enum Completion {
+    None,
     Raft(LogFlushed<TypeConfig>),
     Waiter(oneshot::Sender<io::Result<()>>),
 }
@@ -39,31 +39,33 @@ pub(super) enum Done {
 /// Records to write.
 pub(super) struct Job {
     pub records: Vec<Record>,
-    /// Grows with every job; [`Progress::durable`] reaches it once the job is on disk.
+    /// Increases with every job. [`Progress::durable`] reaches it once the job is on disk.
     pub ticket: u64,
-    /// Whether the job must be on disk before it is reported; otherwise the next one takes it along.
+    /// Whether the job must be synced before it is reported. Otherwise, a later job's sync covers
+    /// it.
     pub sync: bool,
-    pub done: Done,
+    pub done: Completion,
 }
 
-/// How far the thread has come.
+/// The progress of the log thread.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     /// Jobs up to this ticket are on disk.
     pub durable: u64,
-    /// The error that ended the thread; after a failed write or sync nothing on disk can be trusted to be what we think.
+    /// The error that stopped the thread. After a failed write or sync, the contents of the disk
+    /// are unknown.
     pub failed: Option<String>,
 }
 
-/// Work for the helper thread: what may take long.
-enum Chore {
+/// A slow file operation on a segment, for the helper thread.
+enum FileTask {
     Prepare(u64),
     Remove(u64),
 }
 
-/// The state of the thread.
+/// The state of the log thread.
 pub(super) struct Writer {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub segment_bytes: u64,
     pub segment: u64,
     pub file: File,
@@ -71,67 +73,67 @@ pub(super) struct Writer {
     pub previous_end: u64,
     /// Every older segment, with its largest entry index.
     pub sealed: Vec<(u64, u64)>,
-    pub largest: u64,
+    pub max_index: u64,
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
     pub progress: watch::Sender<Progress>,
     pub disk: Arc<DiskHealth>,
-    /// Held until the last job is done.
+    /// The lock on the directory, which is held until the last job is complete.
     pub lock: File,
 }
 
 impl Writer {
-    /// Runs until every sender of jobs is gone, or a write fails.
+    /// Runs until all job senders are dropped or a write fails.
     pub fn run(mut self, jobs: mpsc::Receiver<Job>) {
-        let (chores, todo) = mpsc::channel();
-        let (folder, bytes, disk) = (self.folder.clone(), self.segment_bytes, Arc::clone(&self.disk));
+        let (file_tasks, todo) = mpsc::channel();
+        let (dir, bytes, disk) = (self.dir.clone(), self.segment_bytes, Arc::clone(&self.disk));
         let helper = std::thread::Builder::new().name("baton-log-files".into());
-        let helper = helper.spawn(move || help(&folder, bytes, &disk, &todo));
+        let helper = helper.spawn(move || run_file_tasks(&dir, bytes, &disk, &todo));
         if let Err(error) = &helper {
             tracing::warn!(%error, "cannot start the Raft log helper thread; segments will be created on demand");
         }
-        self.work(&jobs, &chores);
-        // Whoever writes from now on hears that nobody does; the helper may wait for a disk that never answers.
+        self.process_jobs(&jobs, &file_tasks);
+        // Make further writes fail before joining the helper, which may be blocked on a hung disk.
         drop(jobs);
-        drop(chores);
+        drop(file_tasks);
         if helper.is_ok_and(|helper| helper.join().is_err()) {
             tracing::error!("Raft log helper thread panicked");
         }
         drop(self.lock);
     }
 
-    fn work(&mut self, jobs: &mpsc::Receiver<Job>, chores: &mpsc::Sender<Chore>) {
-        // A helper that is gone only costs time: segments are then made at the moment of need.
-        let chore = |chore| drop(chores.send(chore));
-        chore(Chore::Prepare(self.segment + 1));
+    fn process_jobs(&mut self, jobs: &mpsc::Receiver<Job>, file_tasks: &mpsc::Sender<FileTask>) {
+        // Without the helper, segments are created on demand, which is only slower.
+        let task = |task| drop(file_tasks.send(task));
+        task(FileTask::Prepare(self.segment + 1));
         let mut durable = self.offset;
         while let Ok(first) = jobs.recv() {
             let mut batch = vec![first];
             batch.extend(jobs.try_iter().take(BATCH_MAX - 1));
             let before = self.segment;
             let disk = Arc::clone(&self.disk);
-            let result = disk.watch(|| self.write(&batch, &mut durable));
+            let result = disk.track_write(|| self.write(&batch, &mut durable));
             if self.segment != before {
-                chore(Chore::Prepare(self.segment + 1));
+                task(FileTask::Prepare(self.segment + 1));
             }
             match &result {
                 Ok(()) => {
                     while self
                         .sealed
                         .first()
-                        .is_some_and(|(_, largest)| self.purged.is_some_and(|p| *largest <= p.index))
+                        .is_some_and(|(_, max_index)| self.purged.is_some_and(|p| *max_index <= p.index))
                     {
-                        chore(Chore::Remove(self.sealed.remove(0).0));
+                        task(FileTask::Remove(self.sealed.remove(0).0));
                     }
                 }
                 Err(error) => {
-                    tracing::error!(directory = %self.folder.display(), %error, "cannot write the Raft log");
+                    tracing::error!(directory = %self.dir.display(), %error, "cannot write the Raft log");
                     self.progress.send_modify(|progress| progress.failed = Some(error.to_string()));
                 }
             }
             for job in batch {
-                report(job.done, &result);
+                complete(job.done, &result);
             }
             if result.is_err() {
                 return;
@@ -146,7 +148,7 @@ impl Writer {
             encode(record, self.segment, *durable, &mut buffer)?;
             if self.offset + buffer.len() as u64 > self.segment_bytes {
                 buffer.truncate(at);
-                self.put(&mut buffer)?;
+                self.write_buffer(&mut buffer)?;
                 self.rotate(durable)?;
                 encode(record, self.segment, *durable, &mut buffer)?;
                 if self.offset + buffer.len() as u64 > self.segment_bytes {
@@ -157,11 +159,11 @@ impl Writer {
                 Record::Vote(vote) => self.vote = Some(*vote),
                 Record::Committed(id) => self.committed = Some(*id),
                 Record::Purge(id) => self.purged = Some(*id),
-                Record::Entry(entry) => self.largest = self.largest.max(entry.log_id.index),
+                Record::Entry(entry) => self.max_index = self.max_index.max(entry.log_id.index),
                 Record::Truncate(_) | Record::Head { .. } => {}
             }
         }
-        self.put(&mut buffer)?;
+        self.write_buffer(&mut buffer)?;
         if batch.iter().any(|job| job.sync) {
             self.file.sync_data()?;
             *durable = self.offset;
@@ -172,27 +174,28 @@ impl Writer {
         Ok(())
     }
 
-    fn put(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+    fn write_buffer(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.file.write_all_at(buffer, self.offset)?;
         self.offset += buffer.len() as u64;
         buffer.clear();
         Ok(())
     }
 
-    /// Goes on in the next segment. The old one is durable first, so that only the last segment can have a torn tail.
+    /// Continues in the next segment. The current one is synced first, so that only the last
+    /// segment can have a torn tail.
     fn rotate(&mut self, durable: &mut u64) -> io::Result<()> {
         self.file.sync_data()?;
         let next = self.segment + 1;
-        segment::create(&self.folder, next, self.segment_bytes)?;
-        self.file = segment::open(&self.folder, next)?;
-        self.sealed.push((self.segment, self.largest));
+        segment::create(&self.dir, next, self.segment_bytes)?;
+        self.file = segment::open(&self.dir, next)?;
+        self.sealed.push((self.segment, self.max_index));
         self.previous_end = self.offset;
-        (self.segment, self.offset, self.largest, *durable) = (next, 0, 0, 0);
-        self.begin()
+        (self.segment, self.offset, self.max_index, *durable) = (next, 0, 0, 0);
+        self.write_segment_header()
     }
 
-    /// Writes the head of an empty segment.
-    pub fn begin(&mut self) -> io::Result<()> {
+    /// Writes the first record of an empty segment.
+    pub fn write_segment_header(&mut self) -> io::Result<()> {
         let head = Record::Head {
             vote: self.vote,
             committed: self.committed,
@@ -201,49 +204,51 @@ impl Writer {
         };
         let mut buffer = Vec::new();
         encode(&head, self.segment, 0, &mut buffer)?;
-        self.put(&mut buffer)
+        self.write_buffer(&mut buffer)
     }
 }
 
-fn report(done: Done, result: &io::Result<()>) {
+fn complete(done: Completion, result: &io::Result<()>) {
     let result = match result {
         Ok(()) => Ok(()),
         Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
     };
     match done {
-        Done::Nobody => {}
-        Done::Raft(flushed) => flushed.log_io_completed(result),
-        // Whoever gave up waiting does not need to know.
-        Done::Waiter(waiter) => drop(waiter.send(result)),
+        Completion::None => {}
+        Completion::Raft(flushed) => flushed.log_io_completed(result),
+        // The waiter may have been canceled.
+        Completion::Waiter(waiter) => drop(waiter.send(result)),
     }
 }
 
-fn help(folder: &Path, bytes: u64, disk: &DiskHealth, todo: &mpsc::Receiver<Chore>) {
-    // A segment that found no room. Whatever is removed meanwhile may make some.
-    let mut waits = None;
+fn run_file_tasks(dir: &Path, bytes: u64, disk: &DiskHealth, todo: &mpsc::Receiver<FileTask>) {
+    // The segment that could not be created because the disk is full. Removing other segments may
+    // free space for it.
+    let mut pending_segment = None;
     loop {
-        let chore = match waits {
+        let task = match pending_segment {
             None => todo.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            Some(_) => todo.recv_timeout(ROOM_LOOK),
+            Some(_) => todo.recv_timeout(DISK_FULL_RETRY),
         };
-        let chore = match (chore, waits) {
-            (Ok(chore), _) => chore,
-            (Err(RecvTimeoutError::Timeout), Some(number)) => Chore::Prepare(number),
+        let task = match (task, pending_segment) {
+            (Ok(task), _) => task,
+            (Err(RecvTimeoutError::Timeout), Some(number)) => FileTask::Prepare(number),
             (Err(_), _) => return,
         };
-        let result = match chore {
-            Chore::Prepare(number) => {
-                let made = segment::create(folder, number, bytes);
-                waits = disk.must_wait("the next Raft log segment", made.as_ref().err()).then_some(number);
-                if waits.is_some() {
+        let result = match task {
+            FileTask::Prepare(number) => {
+                let created = segment::create(dir, number, bytes);
+                pending_segment =
+                    disk.record_if_full("the next Raft log segment", created.as_ref().err()).then_some(number);
+                if pending_segment.is_some() {
                     continue;
                 }
-                made
+                created
             }
-            Chore::Remove(number) => std::fs::remove_file(segment::path(folder, number)),
+            FileTask::Remove(number) => std::fs::remove_file(segment::path(dir, number)),
         };
         if let Err(error) = result {
-            tracing::warn!(directory = %folder.display(), %error, "cannot create or remove a Raft log segment");
+            tracing::warn!(directory = %dir.display(), %error, "cannot create or remove a Raft log segment");
         }
     }
 }

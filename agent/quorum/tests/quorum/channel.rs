@@ -1,4 +1,4 @@
-//! The RPC channel between voters, over two loopback links.
+//! Tests the RPC channel between two voters on two loopback links.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -14,7 +14,7 @@ use baton_cluster::ids::VoterId;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-const LONG: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ONE: VoterId = VoterId(1);
 const TWO: VoterId = VoterId(2);
 
@@ -66,8 +66,8 @@ impl Pair {
     async fn connected(&self) -> ((Arc<Channel>, Incoming), (Arc<Channel>, Incoming)) {
         let one = self.start(ONE, 1, "key", "cluster");
         let two = self.start(TWO, 1, "key", "cluster");
-        both_links(&one.0, TWO).await;
-        both_links(&two.0, ONE).await;
+        wait_for_both_links(&one.0, TWO).await;
+        wait_for_both_links(&two.0, ONE).await;
         (one, two)
     }
 }
@@ -75,20 +75,21 @@ impl Pair {
 async fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < LONG, "never: {what}");
+        assert!(start.elapsed() < TEST_TIMEOUT, "never: {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-async fn both_links(channel: &Channel, peer: VoterId) {
+async fn wait_for_both_links(channel: &Channel, peer: VoterId) {
     wait("both links connect", || channel.connected(peer) == [true, true]).await;
 }
 
-fn counted(channel: &Channel, name: &str) -> u64 {
+fn counter(channel: &Channel, name: &str) -> u64 {
     channel.counters().all().iter().find(|(of, _)| *of == name).expect("a counter").1
 }
 
-/// Answers with the request, counts, and waits for the gate if there is one.
+/// Installs a handler that echoes each request, after waiting for `gate` if there is one. Returns
+/// the number of calls.
 fn echo(channel: &Channel, gate: Option<Arc<Semaphore>>) -> Arc<AtomicU64> {
     let calls = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&calls);
@@ -106,49 +107,50 @@ fn echo(channel: &Channel, gate: Option<Arc<Semaphore>>) -> Arc<AtomicU64> {
 }
 
 #[tokio::test]
-async fn each_request_is_carried_out_once_though_it_goes_over_both_links() {
+async fn request_sent_on_both_links_is_handled_once() {
     let ((one, _), (two, _)) = Pair::new().connected().await;
     let calls = echo(&two, None);
     for n in 0..500u64 {
         let body = Bytes::from(n.to_string());
-        assert_eq!(one.call(TWO, 1, body.clone(), LONG).await, Ok(body));
+        assert_eq!(one.call(TWO, 1, body.clone(), TEST_TIMEOUT).await, Ok(body));
     }
-    wait("the copies are counted", || counted(&two, "duplicates") == 500).await;
+    wait("the copies are counted", || counter(&two, "duplicates") == 500).await;
     assert_eq!(calls.load(Relaxed), 500);
-    let refused = one.call(TWO, 9, Bytes::new(), LONG).await;
+    let refused = one.call(TWO, 9, Bytes::new(), TEST_TIMEOUT).await;
     assert_eq!(refused, Err(RpcError::Failed { peer: TWO, reason: "no".to_owned() }));
 }
 
 #[tokio::test]
-async fn a_large_message_goes_in_many_frames() {
+async fn large_message_is_split_into_frames() {
     let ((one, _), (two, _)) = Pair::new().connected().await;
     echo(&two, None);
     let body: Bytes = (0..3_000_000u32).map(|n| (n / 7) as u8).collect();
-    assert_eq!(one.call(TWO, 1, body.clone(), LONG).await, Ok(body));
+    assert_eq!(one.call(TWO, 1, body.clone(), TEST_TIMEOUT).await, Ok(body));
     let oversized = Bytes::from(vec![0; MESSAGE_BYTES_MAX]);
-    assert_eq!(one.call(TWO, 1, oversized, LONG).await, Err(RpcError::TooLarge(MESSAGE_BYTES_MAX)));
+    assert_eq!(one.call(TWO, 1, oversized, TEST_TIMEOUT).await, Err(RpcError::TooLarge(MESSAGE_BYTES_MAX)));
 }
 
 #[tokio::test]
-async fn a_call_survives_the_loss_of_every_connection_and_is_carried_out_once() {
+async fn call_survives_losing_all_connections_and_is_handled_once() {
     let ((one, _), (two, _)) = Pair::new().connected().await;
     let gate = Arc::new(Semaphore::new(0));
     let calls = echo(&two, Some(Arc::clone(&gate)));
-    // The connections are lost while the request is worked on; the reply is made before, or after, they are back.
+    // The connections are lost while the request is being handled. The reply is sent either before
+    // or after they are restored.
     for (n, reply_first) in [(1, false), (2, true), (3, false), (4, true)] {
         let body = Bytes::from(n.to_string());
-        let call = one.call(TWO, 1, body.clone(), LONG);
+        let call = one.call(TWO, 1, body.clone(), TEST_TIMEOUT);
         let faults = async {
             wait("the request arrives", || calls.load(Relaxed) == n).await;
             for link in 0..2 {
-                one.cut(TWO, link);
-                two.cut(ONE, link);
+                one.disconnect(TWO, link);
+                two.disconnect(ONE, link);
             }
             if reply_first {
                 gate.add_permits(1);
             }
-            wait("both ends notice", || counted(&two, "disconnections") >= 2 * n).await;
-            both_links(&two, ONE).await;
+            wait("both ends notice", || counter(&two, "disconnections") >= 2 * n).await;
+            wait_for_both_links(&two, ONE).await;
             if !reply_first {
                 gate.add_permits(1);
             }
@@ -156,23 +158,23 @@ async fn a_call_survives_the_loss_of_every_connection_and_is_carried_out_once() 
         let (reply, ()) = tokio::join!(call, faults);
         assert_eq!(reply, Ok(body));
         assert_eq!(calls.load(Relaxed), n);
-        both_links(&one, TWO).await;
+        wait_for_both_links(&one, TWO).await;
     }
 }
 
 #[tokio::test]
-async fn a_peer_that_is_away_costs_no_time_and_one_that_is_silent_the_deadline() {
+async fn disconnected_peer_fails_fast_and_unresponsive_peer_times_out() {
     let pair = Pair::new();
     let (one, _incoming) = pair.start(ONE, 1, "key", "cluster");
-    assert_eq!(one.call(TWO, 1, Bytes::new(), LONG).await, Err(RpcError::NotConnected(TWO)));
-    assert_eq!(one.call(ONE, 1, Bytes::new(), LONG).await, Err(RpcError::Unknown(ONE)));
+    assert_eq!(one.call(TWO, 1, Bytes::new(), TEST_TIMEOUT).await, Err(RpcError::NotConnected(TWO)));
+    assert_eq!(one.call(ONE, 1, Bytes::new(), TEST_TIMEOUT).await, Err(RpcError::UnknownPeer(ONE)));
     let (two, _incoming) = pair.start(TWO, 1, "key", "cluster");
-    both_links(&one, TWO).await;
-    let unready = one.call(TWO, 1, Bytes::new(), LONG).await;
+    wait_for_both_links(&one, TWO).await;
+    let unready = one.call(TWO, 1, Bytes::new(), TEST_TIMEOUT).await;
     assert!(matches!(unready, Err(RpcError::Failed { .. })), "{unready:?}");
     echo(&two, Some(Arc::new(Semaphore::new(0))));
     let late = one.call(TWO, 1, Bytes::new(), Duration::from_millis(30)).await;
-    assert_eq!(late, Err(RpcError::Deadline(TWO)));
+    assert_eq!(late, Err(RpcError::Timeout(TWO)));
 }
 
 #[tokio::test]
@@ -180,35 +182,35 @@ async fn another_key_or_cluster_never_connects() {
     let pair = Pair::new();
     let (one, _incoming) = pair.start(ONE, 1, "key", "cluster");
     for (key, cluster) in [("other key", "cluster"), ("key", "other cluster")] {
-        let before = counted(&one, "bad_handshakes");
+        let before = counter(&one, "bad_handshakes");
         let (two, _incoming) = pair.start(TWO, 1, key, cluster);
-        wait("both refuse", || counted(&two, "bad_handshakes") > 3 && counted(&one, "bad_handshakes") > before + 3)
+        wait("both refuse", || counter(&two, "bad_handshakes") > 3 && counter(&one, "bad_handshakes") > before + 3)
             .await;
         assert_eq!((one.connected(TWO), two.connected(ONE)), (vec![false, false], vec![false, false]));
-        assert_eq!(counted(&one, "connections") + counted(&two, "connections"), 0);
+        assert_eq!(counter(&one, "connections") + counter(&two, "connections"), 0);
     }
 }
 
 #[tokio::test]
-async fn while_the_key_changes_peers_one_step_apart_connect() {
+async fn peers_one_key_rotation_step_apart_connect() {
     let steps = [("old", None), ("old", Some("new")), ("new", Some("old")), ("new", None)];
     for pair_of_steps in steps.windows(2) {
         for (mine, theirs) in [(0, 1), (1, 0), (1, 1)] {
             let pair = Pair::new();
             let (one, _incoming) = pair.start_with(ONE, 1, pair_of_steps[mine], "cluster");
             let (two, _incoming) = pair.start_with(TWO, 1, pair_of_steps[theirs], "cluster");
-            both_links(&one, TWO).await;
-            both_links(&two, ONE).await;
+            wait_for_both_links(&one, TWO).await;
+            wait_for_both_links(&two, ONE).await;
         }
     }
 }
 
 #[tokio::test]
-async fn a_restarted_peer_is_told_apart_and_its_former_self_is_refused() {
+async fn peer_restart_is_detected_and_older_incarnations_are_rejected() {
     let pair = Pair::new();
     let ((one, _in_one), (two, in_two)) = pair.connected().await;
     echo(&two, Some(Arc::new(Semaphore::new(0))));
-    let call = one.call(TWO, 1, Bytes::new(), LONG);
+    let call = one.call(TWO, 1, Bytes::new(), TEST_TIMEOUT);
     let restart = async {
         tokio::task::yield_now().await;
         drop((two, in_two));
@@ -218,35 +220,37 @@ async fn a_restarted_peer_is_told_apart_and_its_former_self_is_refused() {
     let (reply, (two, in_two)) = tokio::join!(call, restart);
     assert_eq!(reply, Err(RpcError::Restarted(TWO)));
     assert_eq!(one.incarnation(TWO), 7);
-    both_links(&one, TWO).await;
-    // Message ids begin anew: nothing of the new incarnation may be taken for a copy.
+    wait_for_both_links(&one, TWO).await;
+    // Message IDs restart, and no message of the new incarnation may be treated as a duplicate.
     let calls = echo(&two, None);
-    assert_eq!(one.call(TWO, 1, Bytes::from("x"), LONG).await, Ok(Bytes::from("x")));
+    assert_eq!(one.call(TWO, 1, Bytes::from("x"), TEST_TIMEOUT).await, Ok(Bytes::from("x")));
     assert_eq!(calls.load(Relaxed), 1);
     drop((two, in_two));
     wait("the loss is noticed", || one.connected(TWO) == [false, false]).await;
     let (former, _incoming) = pair.start(TWO, 3, "key", "cluster");
-    wait("the former self is refused", || counted(&one, "former_starts") > 3).await;
+    wait("the former self is refused", || counter(&one, "former_starts") > 3).await;
     assert_eq!(one.connected(TWO), [false, false]);
-    wait("the former self is told", || former.outlived() == Some((ONE, 7))).await;
-    assert_eq!(one.outlived(), None);
+    wait("the former self is told", || former.superseded_by() == Some((ONE, 7))).await;
+    assert_eq!(one.superseded_by(), None);
 }
 
-/// As where the log is the first to tell of a later start: the peer could not be reached then, and is an old copy by now.
+/// The Raft log may be the only source of a newer incarnation, if the peer was unreachable then and
+/// has since been restored from a stale copy.
 #[tokio::test]
-async fn a_later_start_that_others_tell_of_ends_the_connections_of_the_former() {
+async fn recording_a_newer_incarnation_closes_older_connections() {
     let pair = Pair::new();
     let ((one, _in_one), (two, _in_two)) = pair.connected().await;
-    one.know(TWO, 1);
+    one.record_incarnation(TWO, 1);
     assert_eq!(one.connected(TWO), [true, true]);
-    one.know(TWO, 2);
-    wait("the former self is told", || two.outlived() == Some((ONE, 2))).await;
+    one.record_incarnation(TWO, 2);
+    wait("the former self is told", || two.superseded_by() == Some((ONE, 2))).await;
     assert_eq!(one.connected(TWO), [false, false]);
 }
 
-/// As after the loss of the disk that counted the starts: an answer to its former self would say that nobody knows it yet.
+/// This happens after the loss of the incarnation file. A cached reply would wrongly state that no
+/// peer knows the voter.
 #[tokio::test]
-async fn a_peer_that_starts_twice_in_one_incarnation_gets_answers_of_its_own() {
+async fn peer_reusing_an_incarnation_gets_no_cached_replies() {
     let pair = Pair::new();
     let ((one, in_one), (two, _in_two)) = pair.connected().await;
     let calls = Arc::new(AtomicU64::new(0));
@@ -256,17 +260,18 @@ async fn a_peer_that_starts_twice_in_one_incarnation_gets_answers_of_its_own() {
         Box::pin(async move { Ok(Bytes::from(number.to_string())) })
     }));
     for n in 1..=10u64 {
-        assert_eq!(one.call(TWO, 1, Bytes::new(), LONG).await, Ok(Bytes::from(n.to_string())));
+        assert_eq!(one.call(TWO, 1, Bytes::new(), TEST_TIMEOUT).await, Ok(Bytes::from(n.to_string())));
     }
     drop((one, in_one));
     wait("the loss is noticed", || two.connected(ONE) == [false, false]).await;
     let (one, _in_one) = pair.start(ONE, 1, "key", "cluster");
-    both_links(&one, TWO).await;
-    let call = one.call(TWO, 1, Bytes::new(), LONG);
+    wait_for_both_links(&one, TWO).await;
+    let call = one.call(TWO, 1, Bytes::new(), TEST_TIMEOUT);
     let cut = async {
         tokio::task::yield_now().await;
-        // Over the next connection a call that waits goes out again, and what was answered already is answered from memory.
-        one.cut(TWO, 0);
+        // A pending call is resent on the next connection, and a request that was already answered
+        // gets the cached reply.
+        one.disconnect(TWO, 0);
     };
     assert_eq!(tokio::join!(call, cut).0, Ok(Bytes::from_static(b"11")));
 }
@@ -286,15 +291,15 @@ async fn one_way_messages_arrive_once_and_in_order_and_a_full_queue_drops() {
             tokio::task::yield_now().await;
         }
     }
-    wait("too many are dropped", || counted(&two, "one_way_dropped") + in_two.len() as u64 == 3000).await;
-    assert!(counted(&two, "one_way_dropped") > 0);
+    wait("too many are dropped", || counter(&two, "one_way_dropped") + in_two.len() as u64 == 3000).await;
+    assert!(counter(&two, "one_way_dropped") > 0);
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_is_dropped_and_comes_back() {
+async fn peer_that_stops_reading_is_dropped_and_reconnects() {
     let pair = Pair::new();
     let (one, _incoming) = pair.start(ONE, 1, "key", "cluster");
-    let (release, wall) = std::sync::mpsc::channel::<()>();
+    let (release, blocker) = std::sync::mpsc::channel::<()>();
     let (go, stop) = (Arc::new(Semaphore::new(0)), tokio::sync::oneshot::channel::<()>());
     let (block, may_stop) = (Arc::clone(&go), stop.1);
     let peer = std::thread::spawn(move || {
@@ -302,77 +307,80 @@ async fn a_peer_that_takes_nothing_is_dropped_and_comes_back() {
         runtime.block_on(async {
             let (_two, _incoming) = pair.start(TWO, 1, "key", "cluster");
             drop(block.acquire().await);
-            // The whole runtime stands still, as in a stopped process.
-            assert!(wall.recv().is_err());
+            // Block the whole runtime, as if the process were stopped.
+            assert!(blocker.recv().is_err());
             drop(may_stop.await);
         });
     });
-    both_links(&one, TWO).await;
+    wait_for_both_links(&one, TWO).await;
     go.add_permits(1);
-    let (start, before) = (Instant::now(), counted(&one, "disconnections"));
-    // By the agent, or by the kernel, which waits as long (TCP_USER_TIMEOUT).
-    while counted(&one, "disconnections") < before + 2 {
-        assert!(start.elapsed() < LONG, "never dropped");
-        // Refused once both are dropped; what counts is that it never waits.
+    let (start, before) = (Instant::now(), counter(&one, "disconnections"));
+    // The connections are closed by the agent or by the kernel, which has the same timeout
+    // (`TCP_USER_TIMEOUT`).
+    while counter(&one, "disconnections") < before + 2 {
+        assert!(start.elapsed() < TEST_TIMEOUT, "never dropped");
+        // Sending fails once both connections are dropped. The point is that it never blocks.
         drop(one.send(TWO, &[0; 60_000]));
         tokio::task::yield_now().await;
     }
     wait("both are gone", || one.connected(TWO) == [false, false]).await;
     drop(release);
-    both_links(&one, TWO).await;
+    wait_for_both_links(&one, TWO).await;
     drop(stop.0);
     peer.join().expect("ended");
 }
 
 #[tokio::test]
-async fn a_link_follows_its_heartbeats_and_calls_in_flight_are_answered() {
+async fn connections_track_heartbeats_and_pending_calls_complete() {
     let ((one, _in_one), (two, _in_two)) = Pair::new().connected().await;
     let gate = Arc::new(Semaphore::new(0));
     let calls = echo(&two, Some(Arc::clone(&gate)));
     for round in 1..=3 {
         let body = Bytes::from(round.to_string());
-        let call = one.call(TWO, 1, body.clone(), LONG);
+        let call = one.call(TWO, 1, body.clone(), TEST_TIMEOUT);
         let faults = async {
             wait("the request arrives", || calls.load(Relaxed) == round).await;
-            let (made, lost) = (counted(&one, "connections"), counted(&one, "disconnections"));
+            let (made, lost) = (counter(&one, "connections"), counter(&one, "disconnections"));
             for link in 0..2 {
-                one.heartbeats(TWO, link, false);
+                one.set_link_alive(TWO, link, false);
             }
-            wait("both connections are closed", || counted(&one, "disconnections") >= lost + 2).await;
+            wait("both connections are closed", || counter(&one, "disconnections") >= lost + 2).await;
             for link in 0..2 {
-                one.heartbeats(TWO, link, true);
+                one.set_link_alive(TWO, link, true);
             }
-            wait("both links are connected anew", || counted(&one, "connections") >= made + 2).await;
-            both_links(&two, ONE).await;
+            wait("both links are connected anew", || counter(&one, "connections") >= made + 2).await;
+            wait_for_both_links(&two, ONE).await;
             gate.add_permits(1);
         };
         let (reply, ()) = tokio::join!(call, faults);
         assert_eq!(reply, Ok(body));
         assert_eq!(calls.load(Relaxed), round, "carried out once");
-        both_links(&one, TWO).await;
+        wait_for_both_links(&one, TWO).await;
     }
-    // Of links and voters that there are not, nothing is known.
-    one.heartbeats(TWO, 7, false);
-    one.heartbeats(TWO, 7, true);
-    one.heartbeats(VoterId(8), 0, true);
+    // Unknown links and voters are ignored.
+    one.set_link_alive(TWO, 7, false);
+    one.set_link_alive(TWO, 7, true);
+    one.set_link_alive(VoterId(8), 0, true);
     assert_eq!(one.connected(TWO), [true, true]);
 }
 
 #[tokio::test]
-async fn an_attempt_that_began_on_a_dead_link_is_given_up_when_the_heartbeats_are_back() {
+async fn pending_connect_restarts_when_heartbeats_return() {
     let pair = Pair::new();
-    // Something accepts in the peer's place and says nothing, as a dead link does: each attempt lasts until its time is over.
+    // This listener accepts but never responds, so each attempt lasts until its timeout, as on a
+    // dead link.
     let silent = tokio::net::TcpListener::bind((pair.links(TWO)[0], pair.port)).await.expect("bound");
     let (one, _incoming) = pair.start(ONE, 1, "key", "cluster");
     let start = Instant::now();
     loop {
-        assert!(start.elapsed() < LONG, "every attempt lasted to its end");
+        assert!(start.elapsed() < TEST_TIMEOUT, "every attempt lasted to its end");
         let attempt = silent.accept().await.expect("an attempt");
-        let slow = counted(&one, "slow_handshakes");
-        one.heartbeats(TWO, 0, true);
+        let slow = counter(&one, "slow_handshakes");
+        one.set_link_alive(TWO, 0, true);
         let again = silent.accept().await.expect("another attempt");
-        // No attempt ran out of time between the two; on a stalled machine one may, and then it is tried again.
-        if counted(&one, "slow_handshakes") == slow {
+        // No attempt may time out between the two accepts. On a stalled machine one can, and then
+        // the test retries.
+        if counter(&one, "slow_handshakes") == slow {
             drop((attempt, again));
             break;
         }

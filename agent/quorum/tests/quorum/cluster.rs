@@ -1,8 +1,8 @@
-//! Three quorums in one process, over two loopback links with the real channel and the real log.
+//! Tests three quorums in one process, with the real channel and log on two loopback links.
 
 use std::time::Duration;
 
-use crate::support::{COUNTER, Cluster, barrier, wait};
+use crate::support::{COUNTER_VOTER, Cluster, barrier, wait};
 use baton_cluster::{
     entry::Entry,
     ids::{GroupId, VoterId},
@@ -19,7 +19,7 @@ async fn a_leader_is_elected_and_every_voter_applies_what_a_follower_proposed() 
     assert!(refused.outcome.is_err());
     assert!(refused.index > applied.index);
     for id in 1..=3 {
-        cluster.applied(id, refused.index).await;
+        cluster.wait_applied(id, refused.index).await;
         assert_eq!(cluster.voter(id).quorum.state().0.newest_incarnation(VoterId(3)), Some(1));
         let mut entries = Vec::new();
         while let Some(event) = cluster.voter_mut(id).events.try_recv() {
@@ -34,47 +34,47 @@ async fn a_leader_is_elected_and_every_voter_applies_what_a_follower_proposed() 
 }
 
 #[tokio::test]
-async fn another_voter_is_elected_when_the_leader_is_gone_and_the_old_one_follows_when_it_is_back() {
+async fn old_leader_rejoins_as_a_follower() {
     let mut cluster = Cluster::start(3).await;
     cluster.form(1).await;
     let first = cluster.voter(1).quorum.propose(barrier(1, 1)).await.expect("applied");
-    // Who lacks it is not elected.
-    cluster.applied(2, first.index).await;
+    // A voter without this entry could not be elected.
+    cluster.wait_applied(2, first.index).await;
     cluster.stop(1).await;
     cluster.elect(2).await;
     let second = cluster.voter(3).quorum.propose(barrier(2, 1)).await.expect("applied");
     assert!(second.index > first.index);
     cluster.restart(1).await;
     wait("the old leader follows", || cluster.voter(1).quorum.view().leader == Some(VoterId(2))).await;
-    cluster.applied(1, second.index).await;
+    cluster.wait_applied(1, second.index).await;
     assert_eq!(cluster.voter(1).quorum.state().0, cluster.voter(2).quorum.state().0);
 }
 
 #[tokio::test]
-async fn a_link_that_dies_under_appends_costs_nobody_an_error_and_nothing_is_committed_twice() {
+async fn link_failure_during_appends_causes_no_errors_or_duplicates() {
     let mut cluster = Cluster::start(3).await;
     cluster.form(1).await;
-    let whole =
+    let all_links_up =
         |cluster: &Cluster| [2, 3].iter().all(|id| cluster.voter(1).channel.connected(VoterId(*id)) == [true, true]);
-    wait("all links are up", || whole(&cluster)).await;
+    wait("all links are up", || all_links_up(&cluster)).await;
     let mut last = 0;
     for n in 1..=60 {
         let proposal = cluster.voter(2).quorum.propose(barrier(2, n));
         let cut = async {
             tokio::task::yield_now().await;
-            // Now one link, now the other, of the proposer and of the leader, while the entry is on its way.
-            cluster.voter(1).channel.cut(VoterId(2), (n % 2) as usize);
-            cluster.voter(1).channel.cut(VoterId(3), (n % 2) as usize);
+            // Cut the leader's links alternately while the entry is in flight.
+            cluster.voter(1).channel.disconnect(VoterId(2), (n % 2) as usize);
+            cluster.voter(1).channel.disconnect(VoterId(3), (n % 2) as usize);
         };
         let (applied, ()) = tokio::join!(proposal, cut);
         let applied = applied.expect("the caller sees no error");
         assert_eq!(applied.outcome, Ok(()), "a second copy would have been refused");
         assert!(applied.index > last);
         last = applied.index;
-        wait("links come back", || whole(&cluster)).await;
+        wait("links come back", || all_links_up(&cluster)).await;
     }
     for id in 1..=3 {
-        cluster.applied(id, last).await;
+        cluster.wait_applied(id, last).await;
         let mut barriers = 0;
         while let Some(event) = cluster.voter_mut(id).events.try_recv() {
             barriers += usize::from(matches!(event, AppliedEvent::Entry { entry: Some(Entry::Barrier { .. }), .. }));
@@ -84,17 +84,17 @@ async fn a_link_that_dies_under_appends_costs_nobody_an_error_and_nothing_is_com
 }
 
 #[tokio::test]
-async fn the_state_is_back_after_a_restart_of_all_voters_also_from_a_snapshot() {
+async fn full_restart_restores_the_state_from_a_snapshot() {
     let mut cluster = Cluster::start(3).await;
     cluster.form(1).await;
     let (mut last, mut n) = (0, 0);
     while cluster.voter(1).quorum.metrics().purged.is_none() {
         n += 1;
         assert!(n < 20_000, "the log is never shortened");
-        last = cluster.voter(1).quorum.propose(barrier(COUNTER, n)).await.expect("applied").index;
+        last = cluster.voter(1).quorum.propose(barrier(COUNTER_VOTER, n)).await.expect("applied").index;
     }
     for id in 1..=3 {
-        cluster.applied(id, last).await;
+        cluster.wait_applied(id, last).await;
     }
     for id in 1..=3 {
         cluster.stop(id).await;
@@ -104,29 +104,29 @@ async fn the_state_is_back_after_a_restart_of_all_voters_also_from_a_snapshot() 
     }
     assert!(matches!(cluster.voter_mut(1).events.try_recv(), Some(AppliedEvent::Restored { .. })));
     cluster.elect(2).await;
-    let applied = cluster.voter(2).quorum.propose(barrier(COUNTER, n + 1)).await.expect("applied");
+    let applied = cluster.voter(2).quorum.propose(barrier(COUNTER_VOTER, n + 1)).await.expect("applied");
     assert_eq!(applied.outcome, Ok(()));
     assert!(applied.index > last);
     for id in 1..=3 {
-        cluster.applied(id, applied.index).await;
-        assert_eq!(cluster.voter(id).quorum.state().0.newest_incarnation(VoterId(COUNTER)), Some(n + 1));
+        cluster.wait_applied(id, applied.index).await;
+        assert_eq!(cluster.voter(id).quorum.state().0.newest_incarnation(VoterId(COUNTER_VOTER)), Some(n + 1));
     }
 }
 
 #[tokio::test]
-async fn a_voter_that_was_away_for_long_is_brought_back_by_a_snapshot() {
+async fn lagging_voter_catches_up_from_a_snapshot() {
     let mut cluster = Cluster::start(3).await;
     cluster.form(1).await;
     cluster.stop(3).await;
     let (mut last, mut n) = (0, 0);
-    // A snapshot is written beside the proposals, and purges what stood before it.
+    // Snapshots are written concurrently with the proposals, and purge the earlier entries.
     while cluster.voter(1).quorum.metrics().purged.is_none_or(|id| id.index <= 50) {
         n += 1;
         assert!(n < 20_000, "the log is never shortened");
         last = cluster.voter(2).quorum.propose(barrier(1, n)).await.expect("applied").index;
     }
     cluster.restart(3).await;
-    cluster.applied(3, last).await;
+    cluster.wait_applied(3, last).await;
     assert_eq!(cluster.voter(3).quorum.state().0, cluster.voter(1).quorum.state().0);
     let mut restored = false;
     while let Some(event) = cluster.voter_mut(3).events.try_recv() {
@@ -136,7 +136,7 @@ async fn a_voter_that_was_away_for_long_is_brought_back_by_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_voter_that_missed_large_entries_gets_them_in_pieces() {
+async fn large_entries_are_replicated_in_several_appends() {
     let mut cluster = Cluster::start(3).await;
     cluster.elect(1).await;
     cluster.stop(3).await;
@@ -149,7 +149,7 @@ async fn a_voter_that_missed_large_entries_gets_them_in_pieces() {
     let refused = cluster.voter(2).quorum.propose(large(300_000)).await;
     assert!(matches!(refused, Err(ProposeError::TooLarge(_))), "{refused:?}");
     cluster.restart(3).await;
-    cluster.applied(3, last).await;
+    cluster.wait_applied(3, last).await;
     let mut entries = 0;
     while let Some(event) = cluster.voter_mut(3).events.try_recv() {
         entries += usize::from(matches!(event, AppliedEvent::Entry { entry: Some(_), .. }));
@@ -158,30 +158,31 @@ async fn a_voter_that_missed_large_entries_gets_them_in_pieces() {
 }
 
 #[tokio::test]
-async fn an_incarnation_that_went_back_is_refused() {
+async fn decreased_incarnation_is_rejected() {
     let mut cluster = Cluster::start(3).await;
     cluster.elect(1).await;
     let applied = cluster.voter(1).quorum.propose(barrier(3, 5)).await.expect("applied");
-    cluster.applied(3, applied.index).await;
+    cluster.wait_applied(3, applied.index).await;
     cluster.stop(3).await;
     wait("the log is closed", || cluster.is_closed(3)).await;
     let refused = cluster.try_start(3).await.expect_err("refused");
-    assert!(matches!(refused, QuorumError::OldIncarnation { recorded: 5, own: 2 }), "{refused}");
+    assert!(matches!(refused, QuorumError::StaleIncarnation { recorded: 5, own: 2 }), "{refused}");
 }
 
 #[tokio::test]
-async fn a_leader_that_steps_aside_hands_over_and_leads_with_heartbeats_again_later() {
+async fn heartbeats_resume_after_a_leadership_transfer() {
     let cluster = Cluster::start(3).await;
     cluster.elect(1).await;
     cluster.voter(1).quorum.propose(barrier(1, 1)).await.expect("applied");
     for next in [2, 1, 3, 1] {
         let leader = cluster.leader().expect("there is one");
-        cluster.voter(leader).quorum.step_aside();
+        cluster.voter(leader).quorum.pause_heartbeats();
         cluster.elect(next).await;
     }
-    // Voter 1 stepped aside twice and leads again: heartbeats come back without anybody proposing something.
+    // Voter 1 has paused its heartbeats twice and leads again. They must resume without further
+    // proposals.
     let applied = cluster.voter(1).quorum.propose(barrier(1, 2)).await.expect("applied");
-    cluster.applied(2, applied.index).await;
+    cluster.wait_applied(2, applied.index).await;
     for _ in 0..3 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         wait("the followers acknowledge heartbeats", || {
@@ -192,7 +193,7 @@ async fn a_leader_that_steps_aside_hands_over_and_leads_with_heartbeats_again_la
 }
 
 #[tokio::test]
-async fn a_voter_that_nobody_answers_spends_no_term() {
+async fn isolated_voter_does_not_increase_its_term() {
     let mut cluster = Cluster::start(3).await;
     cluster.elect(1).await;
     cluster.stop(1).await;
@@ -203,7 +204,7 @@ async fn a_voter_that_nobody_answers_spends_no_term() {
 }
 
 #[tokio::test]
-async fn a_voter_whose_raft_has_stopped_promises_no_vote() {
+async fn stopped_raft_grants_no_pre_vote() {
     let mut cluster = Cluster::start(3).await;
     cluster.elect(1).await;
     cluster.stop(1).await;
@@ -221,12 +222,12 @@ async fn a_voter_whose_disk_was_wiped_is_refused() {
     cluster.stop(3).await;
     cluster.wipe(3);
     let refused = cluster.try_start(3).await.expect_err("refused");
-    assert!(matches!(refused, QuorumError::Forgotten { me: VoterId(3), incarnation: 1, .. }), "{refused}");
+    assert!(matches!(refused, QuorumError::DataLost { me: VoterId(3), incarnation: 1, .. }), "{refused}");
 }
 
-/// Its peers know it from a later start than the first one, by memory or by the log alone.
+/// The peers know an incarnation above 1, either from memory or only from their logs.
 #[tokio::test]
-async fn a_voter_that_was_started_often_is_refused_when_its_disk_was_wiped() {
+async fn wiped_voter_with_a_high_incarnation_is_rejected() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(3).await;
     cluster.restart(3).await;
@@ -234,7 +235,7 @@ async fn a_voter_that_was_started_often_is_refused_when_its_disk_was_wiped() {
     let newest = cluster.voter(3).channel.own_incarnation();
     assert!(newest > 1);
     let last = cluster.voter(1).quorum.propose(barrier(3, newest)).await.expect("applied").index;
-    cluster.applied(2, last).await;
+    cluster.wait_applied(2, last).await;
     cluster.stop(3).await;
     cluster.wipe(3);
     for peers_forget in [false, true] {
@@ -245,13 +246,13 @@ async fn a_voter_that_was_started_often_is_refused_when_its_disk_was_wiped() {
             }
         }
         let refused = cluster.try_start(3).await.expect_err("refused");
-        assert!(matches!(refused, QuorumError::Forgotten { incarnation, .. } if incarnation == newest), "{refused}");
+        assert!(matches!(refused, QuorumError::DataLost { incarnation, .. } if incarnation == newest), "{refused}");
         cluster.wipe(3);
     }
 }
 
 #[tokio::test]
-async fn an_old_copy_of_the_data_folder_votes_for_nobody() {
+async fn stale_data_dir_cannot_vote() {
     let mut cluster = Cluster::start(3).await;
     cluster.form(1).await;
     cluster.stop(3).await;
@@ -261,23 +262,23 @@ async fn an_old_copy_of_the_data_folder_votes_for_nobody() {
         cluster.restart(3).await;
         newest = cluster.voter(3).channel.own_incarnation();
         let last = cluster.voter(1).quorum.propose(barrier(3, newest)).await.expect("applied").index;
-        cluster.applied(2, last).await;
+        cluster.wait_applied(2, last).await;
         cluster.stop(3).await;
     }
-    cluster.put_back(3, &copy);
+    cluster.restore(3, &copy);
     cluster.stop(1).await;
-    // What it remembered of the others is gone: its log has it still.
+    // After a restart, voter 2 knows the incarnations of its peers only from its log.
     cluster.stop(2).await;
     cluster.restart(2).await;
     cluster.restart(3).await;
     assert_eq!(cluster.voter(2).channel.incarnation(VoterId(3)), newest);
-    // On a busy machine what is left of the stopped voter 1 may tell it first, of an earlier start.
-    wait("the old copy is told", || cluster.voter(3).channel.outlived().is_some()).await;
+    // On a busy machine, a leftover task of voter 1 may report an older incarnation first.
+    wait("the old copy is told", || cluster.voter(3).channel.superseded_by().is_some()).await;
     assert_eq!(cluster.voter(2).quorum.elect().await, Err(ElectError::NoMajority { granted: 1 }));
 }
 
 #[tokio::test]
-async fn a_machine_that_joins_learns_first_then_votes_and_does_not_come_back_with_an_empty_disk() {
+async fn new_member_learns_then_votes_and_is_rejected_after_a_wipe() {
     let mut cluster = Cluster::start(3).await;
     cluster.form(1).await;
     cluster.voters.push(VoterId(4));
@@ -288,37 +289,38 @@ async fn a_machine_that_joins_learns_first_then_votes_and_does_not_come_back_wit
     cluster.elect(1).await;
     cluster.try_start(4).await.expect("it joins");
     let last = cluster.voter(1).quorum.propose(barrier(1, 3)).await.expect("applied").index;
-    cluster.follow(1, &[1, 2, 3]).await;
-    cluster.applied(4, last).await;
-    assert_eq!(cluster.voter(4).quorum.elect().await, Err(ElectError::NoVoter));
+    cluster.set_voters(1, &[1, 2, 3]).await;
+    cluster.wait_applied(4, last).await;
+    assert_eq!(cluster.voter(4).quorum.elect().await, Err(ElectError::NotAVoter));
 
-    cluster.follow(1, &[1, 2, 3, 4]).await;
-    cluster.follow(1, &[1, 2, 4]).await;
+    cluster.set_voters(1, &[1, 2, 3, 4]).await;
+    cluster.set_voters(1, &[1, 2, 4]).await;
     cluster.stop(3).await;
-    cluster.voter(1).quorum.step_aside();
+    cluster.voter(1).quorum.pause_heartbeats();
     cluster.elect(4).await;
     cluster.stop(2).await;
-    // Two of the three that vote now.
+    // Two of the three current voters are running.
     let applied = cluster.voter(1).quorum.propose(barrier(1, 4)).await.expect("applied");
     assert_eq!(applied.outcome, Ok(()));
 
     cluster.restart(2).await;
-    cluster.applied(2, applied.index).await;
+    cluster.wait_applied(2, applied.index).await;
     cluster.stop(4).await;
     cluster.wipe(4);
     let refused = cluster.try_start(4).await.expect_err("refused");
-    assert!(matches!(refused, QuorumError::Forgotten { me: VoterId(4), .. }), "{refused}");
+    assert!(matches!(refused, QuorumError::DataLost { me: VoterId(4), .. }), "{refused}");
 }
 
 #[tokio::test]
-async fn random_bytes_on_the_rpc_port_are_counted_and_harm_nobody() {
+async fn random_bytes_on_the_rpc_port_are_counted_and_ignored() {
     use tokio::io::AsyncWriteExt;
     let cluster = Cluster::start(3).await;
     cluster.form(1).await;
     let target = cluster.address(2, 1);
     let mut random: u64 = 0x9e37_79b9_7f4a_7c15;
     for n in 0..200u64 {
-        // From a peer's address, so that the bytes come as far as the handshake; and from a stranger's.
+        // Most connections come from a peer's address, so that they reach the handshake. The rest
+        // come from an unknown address.
         let from = if n % 4 == 0 { "127.0.0.1:0".parse().expect("address") } else { cluster.source(1, 1) };
         let socket = tokio::net::TcpSocket::new_v4().expect("socket");
         socket.bind(from).expect("bound");
@@ -331,7 +333,7 @@ async fn random_bytes_on_the_rpc_port_are_counted_and_harm_nobody() {
             bytes.push(random as u8);
         }
         if n % 3 == 0 && bytes.len() > 1 {
-            // The right length of a handshake, and garbage in it.
+            // Send garbage with the correct length prefix for a handshake.
             bytes[..2].copy_from_slice(&69u16.to_be_bytes());
         }
         // The other side may have closed already.

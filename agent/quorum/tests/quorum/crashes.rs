@@ -1,4 +1,4 @@
-//! Agents that end between two steps on the disk.
+//! Tests recovery from a crash between two disk operations.
 
 use std::fs;
 
@@ -12,41 +12,42 @@ use openraft::{
     storage::{RaftLogStorage, RaftLogStorageExt},
 };
 
-use crate::support::{COUNTER, Cluster, barrier, wait};
+use crate::support::{COUNTER_VOTER, Cluster, barrier, wait};
 
-/// The last thing that the agent did with a snapshot from another voter.
+/// The last step of a snapshot installation that completed before the crash.
 #[derive(Clone, Copy, Debug)]
-enum After {
+enum CrashPoint {
     Stored,
     Truncated,
     Purged,
 }
 
-/// A voter that led, appended what nobody else has, and was away until the others had a snapshot: it ends while it takes that in.
+/// A former leader has unreplicated entries and was offline until the others took a snapshot. It
+/// crashes while it installs that snapshot.
 #[tokio::test]
-async fn a_voter_that_ends_while_it_takes_a_snapshot_in_comes_back() {
+async fn voter_recovers_from_a_crash_during_snapshot_install() {
     let mut cluster = Cluster::start(3).await;
     let mut n = 0;
-    for after in [After::Stored, After::Truncated, After::Purged] {
+    for after in [CrashPoint::Stored, CrashPoint::Truncated, CrashPoint::Purged] {
         cluster.form(3).await;
         n += 1;
-        let common = cluster.voter(3).quorum.propose(barrier(COUNTER, n)).await.expect("applied").index;
+        let common = cluster.voter(3).quorum.propose(barrier(COUNTER_VOTER, n)).await.expect("applied").index;
         let term = cluster.voter(3).quorum.view().term;
-        // Who lacks it is not elected.
-        cluster.applied(1, common).await;
+        // A voter without this entry could not be elected.
+        cluster.wait_applied(1, common).await;
         close(&mut cluster, 3).await;
         cluster.elect(1).await;
         while cluster.voter(1).quorum.metrics().purged.is_none_or(|purged| purged.index <= common) {
             n += 1;
-            cluster.voter(1).quorum.propose(barrier(COUNTER, n)).await.expect("applied");
+            cluster.voter(1).quorum.propose(barrier(COUNTER_VOTER, n)).await.expect("applied");
         }
-        end_while_taking_in(&cluster, term, after).await;
-        // The second start reads what the first one made of it.
+        simulate_crash_during_install(&cluster, term, after).await;
+        // The second start reads the files that the first one repaired.
         for _ in 0..2 {
             cluster.restart(3).await;
             n += 1;
-            let last = cluster.voter(1).quorum.propose(barrier(COUNTER, n)).await.expect("applied").index;
-            cluster.applied(3, last).await;
+            let last = cluster.voter(1).quorum.propose(barrier(COUNTER_VOTER, n)).await.expect("applied").index;
+            cluster.wait_applied(3, last).await;
             assert_eq!(cluster.voter(3).quorum.state().0, cluster.voter(1).quorum.state().0, "{after:?}");
             close(&mut cluster, 3).await;
         }
@@ -59,22 +60,23 @@ async fn close(cluster: &mut Cluster, id: u8) {
     wait("the log is closed", || cluster.is_closed(id)).await;
 }
 
-/// Makes the folder of voter 3 what it is when the agent ends after a step: it holds entries of its own beyond the snapshot of voter 1.
-async fn end_while_taking_in(cluster: &Cluster, term: u64, after: After) {
+/// Puts the directory of voter 3 into the state after a crash, with its own entries beyond the
+/// snapshot of voter 1.
+async fn simulate_crash_during_install(cluster: &Cluster, term: u64, after: CrashPoint) {
     let covered = cluster.voter(1).quorum.metrics().snapshot.expect("there is one");
-    let folder = cluster.data_dir(3).join("quorum");
-    let config = LogConfig { folder: folder.clone(), me: VoterId(3), segment_bytes: SEGMENT_BYTES, on_thread: None };
+    let dir = cluster.data_dir(3).join("quorum");
+    let config = LogConfig { dir: dir.clone(), me: VoterId(3), segment_bytes: SEGMENT_BYTES, on_thread: None };
     let mut log = Log::open(config).expect("opens");
     let own = |index| LogId::new(CommittedLeaderId::new(term, 3), index);
     let first = log.last().expect("it has entries").index + 1;
-    let alone = (first..covered.index + 100)
+    let uncommitted = (first..covered.index + 100)
         .map(|index| LogEntry { log_id: own(index), payload: EntryPayload::Normal(barrier(8, index)) });
-    log.blocking_append(alone.collect::<Vec<_>>()).await.expect("appended");
-    fs::copy(cluster.data_dir(1).join("quorum/snapshot"), folder.join("snapshot")).expect("copied");
-    if !matches!(after, After::Stored) {
+    log.blocking_append(uncommitted.collect::<Vec<_>>()).await.expect("appended");
+    fs::copy(cluster.data_dir(1).join("quorum/snapshot"), dir.join("snapshot")).expect("copied");
+    if !matches!(after, CrashPoint::Stored) {
         log.truncate(own(first)).await.expect("truncated");
     }
-    if matches!(after, After::Purged) {
+    if matches!(after, CrashPoint::Purged) {
         log.purge(covered).await.expect("purged");
     }
 }

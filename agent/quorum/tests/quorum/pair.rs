@@ -1,13 +1,14 @@
-//! Two machines without an arbiter: an entry needs both, or the one that has fenced the other (docs/internals/safety.md, rule 12).
+//! Tests two-node clusters, in which a commit needs both nodes or the one that has fenced the other
+//! (docs/internals/safety.md, rule 12).
 
 use std::time::Duration;
 
 use baton_cluster::{
-    entry::{Entry, SeatEntry},
+    entry::{Entry, TieBreakerEntry},
     ids::{GroupId, Role, VoterId},
     pair::ThirdVote,
 };
-use baton_quorum::{ElectError, QuorumError, SeatError, learn_anew};
+use baton_quorum::{ElectError, QuorumError, TieBreakerError, prepare_resync};
 use tokio::time::timeout;
 
 use super::support::{Cluster, barrier, wait};
@@ -16,20 +17,20 @@ const ONE: VoterId = VoterId(1);
 const TWO: VoterId = VoterId(2);
 
 fn alone(node: VoterId, other: VoterId, incarnation: u64) -> Entry {
-    Entry::Seat(SeatEntry::Alone { node, other, incarnation, left: false, forced: false })
+    Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: false, forced: false })
 }
 
-/// An entry that forms the cluster, or leaves it with this group alone.
+/// Returns an entry that configures the cluster with only this group.
 fn group(name: &str) -> Entry {
     let voters = vec![(ONE, Role::Node), (TWO, Role::Node)];
     Entry::Configure { voters, groups: vec![GroupId::new(name)], lease_ns: 1 }
 }
 
-fn has(cluster: &Cluster, at: u8, group: &str) -> bool {
+fn has_group(cluster: &Cluster, at: u8, group: &str) -> bool {
     cluster.voter(at).quorum.state().0.groups.contains_key(&GroupId::new(group))
 }
 
-/// Whether an entry is committed soon.
+/// Returns whether an entry is committed within 500 ms.
 async fn commits(cluster: &Cluster, at: u8, entry: Entry) -> bool {
     let proposed = timeout(Duration::from_millis(500), cluster.voter(at).quorum.propose(entry)).await;
     matches!(proposed, Ok(Ok(applied)) if applied.outcome.is_ok())
@@ -39,8 +40,8 @@ async fn pair() -> Cluster {
     let mut cluster = Cluster::new(2);
     cluster.two_nodes = true;
     let (first, second) = futures::future::join(cluster.launcher(1).start(), cluster.launcher(2).start()).await;
-    cluster.take(1, first.expect("started"));
-    cluster.take(2, second.expect("started"));
+    cluster.insert(1, first.expect("started"));
+    cluster.insert(2, second.expect("started"));
     cluster.elect(1).await;
     assert!(commits(&cluster, 1, group("first")).await);
     for id in [1, 2] {
@@ -51,17 +52,17 @@ async fn pair() -> Cluster {
 }
 
 #[tokio::test]
-async fn one_of_two_commits_nothing_before_it_has_fenced_the_other() {
+async fn node_commits_alone_only_after_fencing_its_peer() {
     let mut cluster = pair().await;
     let started = cluster.voter(2).channel.own_incarnation();
     cluster.stop(2).await;
     assert!(!commits(&cluster, 1, group("open")).await, "both are needed");
 
     let quorum = &cluster.voter(1).quorum;
-    assert_eq!(quorum.take_seat(TWO, started + 1, false).await, Err(SeatError::Started));
-    assert!(!quorum.has_seat());
-    quorum.take_seat(TWO, started, false).await.expect("taken");
-    // The other boots: nothing of it comes into the log before that says who is alone.
+    assert_eq!(quorum.take_tie_breaker(TWO, started + 1, false).await, Err(TieBreakerError::PeerRestarted));
+    assert!(!quorum.holds_tie_breaker());
+    quorum.take_tie_breaker(TWO, started, false).await.expect("taken");
+    // The other node boots. None of its entries may enter the log before the `alone` entry.
     let again = cluster.launcher(2);
     let other = tokio::spawn(async move { again.start().await });
     wait("it is connected", || cluster.voter(1).channel.incarnation(TWO) > started).await;
@@ -71,38 +72,39 @@ async fn one_of_two_commits_nothing_before_it_has_fenced_the_other() {
     assert!(!matches!(refused, Ok(Ok(_))), "{refused:?}");
     other.quorum.stop().await;
     drop(other.channel);
-    wait("the open entry is committed", || has(&cluster, 1, "open")).await;
+    wait("the open entry is committed", || has_group(&cluster, 1, "open")).await;
     assert!(commits(&cluster, 1, alone(ONE, TWO, started)).await);
-    assert_eq!(cluster.voter(1).quorum.take_seat(TWO, started, false).await, Err(SeatError::Taken));
+    assert_eq!(cluster.voter(1).quorum.take_tie_breaker(TWO, started, false).await, Err(TieBreakerError::AlreadyAlone));
 
-    // It goes on alone after a restart, too.
+    // The node is still alone after a restart.
     cluster.stop(1).await;
     cluster.restart(1).await;
     cluster.elect(1).await;
     assert!(commits(&cluster, 1, group("alone")).await);
 
-    // The other is back, and follows until both are a pair again.
+    // The other node returns, and is only a follower until both are a pair again.
     cluster.restart(2).await;
     let back = cluster.voter(2).channel.own_incarnation();
     assert!(commits(&cluster, 1, barrier(2, back)).await);
     let last = cluster.voter(1).quorum.state().1;
-    cluster.applied(2, last).await;
-    assert!(!cluster.voter(2).quorum.has_seat());
+    cluster.wait_applied(2, last).await;
+    assert!(!cluster.voter(2).quorum.holds_tie_breaker());
     assert_eq!(cluster.voter(2).quorum.elect().await, Err(ElectError::NoMajority { granted: 1 }));
-    // From the moment when `pair` is in its log it commits nothing without the other, which may have applied it already.
+    // Once `pair` is in its log, the node commits nothing without the other, which may already have
+    // applied that entry.
     cluster.stop(2).await;
-    assert!(!commits(&cluster, 1, Entry::Seat(SeatEntry::Pair)).await);
-    assert!(!cluster.voter(1).quorum.has_seat());
+    assert!(!commits(&cluster, 1, Entry::TieBreaker(TieBreakerEntry::Pair)).await);
+    assert!(!cluster.voter(1).quorum.holds_tie_breaker());
     cluster.restart(2).await;
-    wait("both are a pair", || cluster.voter(2).quorum.seating().alone().is_none()).await;
+    wait("both are a pair", || cluster.voter(2).quorum.pair_state().alone().is_none()).await;
     cluster.stop(2).await;
     assert!(!commits(&cluster, 1, group("late")).await, "both are needed again");
 }
 
 #[tokio::test]
-async fn a_third_machine_takes_the_place_of_the_seat() {
+async fn third_member_replaces_the_tie_breaker() {
     let mut cluster = pair().await;
-    // The new configuration names three, and the log still says that they are a pair.
+    // The new configuration names three members, but the log still describes a pair.
     cluster.voters.push(VoterId(3));
     cluster.two_nodes = false;
     for id in [1, 2] {
@@ -110,29 +112,29 @@ async fn a_third_machine_takes_the_place_of_the_seat() {
         cluster.restart(id).await;
         cluster.elect(id).await;
         let quorum = &cluster.voter(id).quorum;
-        assert_eq!((quorum.partner(), quorum.third_vote()), (Some(VoterId(3 - id)), ThirdVote::Seat));
+        assert_eq!((quorum.partner(), quorum.third_vote()), (Some(VoterId(3 - id)), ThirdVote::TieBreaker));
         let own = cluster.voter(id).channel.own_incarnation();
         assert!(commits(&cluster, id, barrier(id, own)).await);
     }
     cluster.restart(3).await;
-    cluster.follow_with(2, &[1, 2], true).await;
+    cluster.set_voters_with(2, &[1, 2], true).await;
     let last = cluster.voter(2).quorum.state().1;
-    cluster.applied(3, last).await;
+    cluster.wait_applied(3, last).await;
     let started = cluster.voter(1).channel.own_incarnation();
     cluster.stop(1).await;
     assert!(!commits(&cluster, 2, group("learns")).await, "it only learns");
 
-    // It comes while one of them is alone.
-    cluster.voter(2).quorum.take_seat(ONE, started, false).await.expect("taken");
+    // The third member is added while one node is alone.
+    cluster.voter(2).quorum.take_tie_breaker(ONE, started, false).await.expect("taken");
     assert!(commits(&cluster, 2, alone(TWO, ONE, started)).await);
-    cluster.follow_with(2, &[1, 2, 3], false).await;
+    cluster.set_voters_with(2, &[1, 2, 3], false).await;
     assert_eq!(cluster.voter(2).quorum.third_vote(), ThirdVote::Machine);
     assert!(commits(&cluster, 2, group("third")).await);
     cluster.restart(1).await;
     cluster.elect(2).await;
     let last = cluster.voter(2).quorum.state().1;
-    cluster.applied(1, last).await;
-    // From now on any two are enough, and nobody is fenced.
+    cluster.wait_applied(1, last).await;
+    // From now on, any two members can commit without fencing.
     cluster.stop(2).await;
     cluster.elect(1).await;
     assert!(commits(&cluster, 1, group("two")).await);
@@ -141,7 +143,7 @@ async fn a_third_machine_takes_the_place_of_the_seat() {
 }
 
 #[tokio::test]
-async fn who_has_fenced_and_is_behind_the_third_machine_lets_the_other_in_again() {
+async fn lagging_node_gives_up_the_tie_breaker_once_a_third_member_votes() {
     let mut cluster = pair().await;
     cluster.voters.push(VoterId(3));
     cluster.two_nodes = false;
@@ -151,8 +153,8 @@ async fn who_has_fenced_and_is_behind_the_third_machine_lets_the_other_in_again(
     }
     cluster.elect(2).await;
     cluster.restart(3).await;
-    cluster.follow_with(2, &[1, 2, 3], false).await;
-    cluster.applied(1, cluster.voter(2).quorum.state().1).await;
+    cluster.set_voters_with(2, &[1, 2, 3], false).await;
+    cluster.wait_applied(1, cluster.voter(2).quorum.state().1).await;
     cluster.stop(1).await;
     assert!(commits(&cluster, 2, group("ahead")).await);
     let last = cluster.voter(2).quorum.state().1;
@@ -160,73 +162,75 @@ async fn who_has_fenced_and_is_behind_the_third_machine_lets_the_other_in_again(
 
     cluster.restart(1).await;
     let quorum = &cluster.voter(1).quorum;
-    quorum.take_seat(TWO, quorum.seating().start(TWO), false).await.expect("taken");
+    quorum.take_tie_breaker(TWO, quorum.pair_state().incarnation(TWO), false).await.expect("taken");
     assert!(quorum.elect().await.is_err());
     cluster.restart(2).await;
     cluster.elect(2).await;
-    cluster.applied(1, last).await;
-    assert!(!cluster.voter(1).quorum.has_seat());
+    cluster.wait_applied(1, last).await;
+    assert!(!cluster.voter(1).quorum.holds_tie_breaker());
 }
 
 #[tokio::test]
-async fn who_is_alone_says_so_in_its_own_log_first() {
+async fn alone_entry_is_appended_only_by_the_surviving_node() {
     let cluster = pair().await;
     let started = cluster.voter(1).channel.own_incarnation();
-    // The leader leaves: the other must say that it is alone, and does not lead yet.
+    // The leader is leaving. Only the other node may append that it is alone, and it is not the
+    // leader yet.
     assert!(!commits(&cluster, 1, alone(TWO, ONE, started)).await);
-    cluster.voter(1).quorum.step_aside();
+    cluster.voter(1).quorum.pause_heartbeats();
     cluster.elect(2).await;
     assert!(commits(&cluster, 1, alone(TWO, ONE, started)).await);
-    assert!(cluster.voter(2).quorum.has_seat() && !cluster.voter(1).quorum.has_seat());
+    assert!(cluster.voter(2).quorum.holds_tie_breaker() && !cluster.voter(1).quorum.holds_tie_breaker());
 }
 
-/// Starts a voter whose start was refused for its log, as the next start of its agent does.
-async fn learns(cluster: &mut Cluster, id: u8) {
+/// Expects a start to be refused because of its log, then resyncs and restarts the voter as the
+/// agent would.
+async fn resync_and_restart(cluster: &mut Cluster, id: u8) {
     let refused = cluster.try_start(id).await.expect_err("refused");
-    let (QuorumError::Forgotten { incarnation, .. } | QuorumError::Overruled { incarnation, .. }) = refused else {
+    let (QuorumError::DataLost { incarnation, .. } | QuorumError::Overruled { incarnation, .. }) = refused else {
         panic!("{refused}");
     };
-    // An agent has both in one folder.
-    learn_anew(&cluster.data(id).join("quorum"), incarnation).expect("its log is aside");
-    baton_quorum::incarnation::resume(&cluster.data(id), incarnation).expect("written");
+    // The agent keeps the log and the incarnation file in one directory, but these tests do not.
+    prepare_resync(&cluster.data(id).join("quorum"), incarnation).expect("its log is aside");
+    baton_quorum::incarnation::skip_past(&cluster.data(id), incarnation).expect("written");
     cluster.restart(id).await;
 }
 
 #[tokio::test]
-async fn a_machine_of_two_with_an_empty_disk_learns_from_the_one_that_is_alone() {
+async fn wiped_node_resyncs_from_the_node_running_alone() {
     let mut cluster = pair().await;
     let started = cluster.voter(2).channel.own_incarnation();
     cluster.stop(2).await;
     cluster.wipe(2);
-    cluster.voter(1).quorum.take_seat(TWO, started, false).await.expect("taken");
+    cluster.voter(1).quorum.take_tie_breaker(TWO, started, false).await.expect("taken");
     assert!(commits(&cluster, 1, alone(ONE, TWO, started)).await);
-    learns(&mut cluster, 2).await;
+    resync_and_restart(&mut cluster, 2).await;
     let own = cluster.voter(2).channel.own_incarnation();
     assert!(own > started && commits(&cluster, 1, barrier(2, own)).await);
     let last = cluster.voter(1).quorum.state().1;
-    cluster.applied(2, last).await;
-    assert!(commits(&cluster, 1, Entry::Seat(SeatEntry::Pair)).await);
+    cluster.wait_applied(2, last).await;
+    assert!(commits(&cluster, 1, Entry::TieBreaker(TieBreakerEntry::Pair)).await);
 }
 
 #[tokio::test]
-async fn a_machine_that_an_operator_has_overruled_gives_up_what_it_wrote_alone() {
+async fn overruled_node_discards_its_own_entries() {
     let mut cluster = pair().await;
     let [one, two] = [1, 2].map(|id| cluster.voter(id).channel.own_incarnation());
     cluster.stop(2).await;
-    cluster.voter(1).quorum.take_seat(TWO, two, false).await.expect("taken");
+    cluster.voter(1).quorum.take_tie_breaker(TWO, two, false).await.expect("taken");
     assert!(commits(&cluster, 1, alone(ONE, TWO, two)).await && commits(&cluster, 1, group("overruled")).await);
     cluster.stop(1).await;
 
     cluster.restart(2).await;
-    cluster.voter(2).quorum.take_seat(ONE, one, true).await.expect("taken");
+    cluster.voter(2).quorum.take_tie_breaker(ONE, one, true).await.expect("taken");
     cluster.elect(2).await;
-    let word = SeatEntry::Alone { node: TWO, other: ONE, incarnation: one, left: false, forced: true };
-    assert!(commits(&cluster, 2, Entry::Seat(word)).await);
+    let confirmation = TieBreakerEntry::Alone { node: TWO, other: ONE, incarnation: one, left: false, forced: true };
+    assert!(commits(&cluster, 2, Entry::TieBreaker(confirmation)).await);
 
-    learns(&mut cluster, 1).await;
+    resync_and_restart(&mut cluster, 1).await;
     let own = cluster.voter(1).channel.own_incarnation();
     assert!(commits(&cluster, 2, barrier(1, own)).await);
     let last = cluster.voter(2).quorum.state().1;
-    cluster.applied(1, last).await;
-    assert!(!has(&cluster, 1, "overruled"));
+    cluster.wait_applied(1, last).await;
+    assert!(!has_group(&cluster, 1, "overruled"));
 }

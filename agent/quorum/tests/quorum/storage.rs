@@ -1,9 +1,9 @@
-//! openraft's own test suite for storages, run against the durable log and the state machine.
+//! Runs openraft's storage test suite against the log and the state machine.
 
 use baton_cluster::ids::VoterId;
 use baton_quorum::{
     log::{Log, LogConfig, SEGMENT_BYTES},
-    state_machine::Machine,
+    state_machine::StateMachine,
     types::{StorageError, TypeConfig},
 };
 use openraft::{
@@ -12,25 +12,25 @@ use openraft::{
 };
 use tempfile::TempDir;
 
-struct Folders;
+struct TempStoreBuilder;
 
-impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Folders {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for TempStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError> {
         let failed = |error: &dyn std::error::Error| StorageIOError::write(&std::io::Error::other(error.to_string()));
-        let folder = tempfile::tempdir().map_err(|error| failed(&error))?;
+        let dir = tempfile::tempdir().map_err(|error| failed(&error))?;
         let log = Log::open(LogConfig {
-            folder: folder.path().to_owned(),
+            dir: dir.path().to_owned(),
             me: VoterId(1),
             segment_bytes: SEGMENT_BYTES / 64,
             on_thread: None,
         })
         .map_err(|error| failed(&error))?;
-        let (machine, _events) = Machine::open(folder.path(), log.disk()).map_err(|error| failed(&error))?;
-        Ok((folder, log, machine))
+        let (machine, _events) = StateMachine::open(dir.path(), log.disk()).map_err(|error| failed(&error))?;
+        Ok((dir, log, machine))
     }
 }
 
 #[test]
 fn the_storage_passes_the_suite() {
-    Suite::test_all(Folders).expect("passes");
+    Suite::test_all(TempStoreBuilder).expect("passes");
 }

@@ -5,15 +5,15 @@ use std::{net::IpAddr, path::PathBuf};
 
 use crate::{
     cluster::check_duration,
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     haproxy::{absolute, choice},
     kinds::{
         account,
-        keys::{Keys, SECOND, Times, USUAL},
+        keys::{DEFAULT_TIMEOUTS, DefaultTimeouts, Keys, SECOND},
     },
-    reader::{At, Table},
+    reader::{Located, Table},
     resources,
-    voters::check_device,
+    voters::check_interface_name,
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
@@ -25,17 +25,16 @@ const COUNT_MAX: i64 = 100;
 pub(crate) const INTERVAL: Nanos = SECOND;
 const PRIMARY_INTERVAL: Nanos = 200 * MILLISECOND;
 const TIMEOUT: Nanos = SECOND;
-/// Of one attempt, and between two of them.
-const TIMES: (Nanos, Nanos) = (10 * MILLISECOND, 3_600 * SECOND);
+/// The allowed range of `interval` and `timeout`.
+const DURATION_RANGE: (Nanos, Nanos) = (10 * MILLISECOND, 3_600 * SECOND);
 /// TASK_COMM_LEN (linux/sched.h) without the final zero.
 const COMM_MAX: usize = 15;
-/// What a page is looked through for.
+/// The maximum length of `contains`, in bytes.
 const CONTAINS_BYTES_MAX: usize = 1 << 10;
 
 /// The keys of a check. Keys that released versions lack are serialized only when set, which keeps the digest unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What to probe.
     pub probe: Probe,
     /// The number of consecutive failed probes that fail the check.
     #[serde(rename = "attempts")]
@@ -50,7 +49,6 @@ pub struct Check {
     pub has_monitor_interval: bool,
     /// The timeout of a probe, in nanoseconds.
     pub timeout_ns: Nanos,
-    /// Where the check runs, and what its result means.
     pub scope: Scope,
     /// The user that runs a command, if not root.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -61,38 +59,38 @@ fn is_default_rise(rise: &u32) -> bool {
     *rise == RISE
 }
 
-/// What a check probes.
+/// The target of a check, and the condition under which it passes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Probe {
-    /// An echo request is answered.
+    /// The host replies to an ICMP echo request.
     Ping(IpAddr),
-    /// A connection is accepted, "host:port".
+    /// The server at "host:port" accepts a connection.
     Tcp(String),
-    /// A page is there.
+    /// An HTTP request gets the expected response.
     Http(Http),
     /// A command exits with 0.
     Command(Vec<String>),
-    /// A network device is up and has a carrier.
+    /// A network interface is up and has a carrier.
     Link(String),
-    /// A process of this name runs.
+    /// A process with this name is running.
     Process(String),
-    /// A file is there.
+    /// A file exists.
     File(PathBuf),
 }
 
-/// What is asked by HTTP.
+/// An HTTP request and the expected response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Http {
-    /// "host:port", with the port.
+    /// The server as "host:port". The port is always present.
     pub address: String,
-    /// What the header `Host` says: as in the URL.
+    /// The value of the `Host` header. Defaults to the host in the URL.
     pub host: String,
-    /// The path, and what follows it.
+    /// The path and the query string.
     pub path: String,
-    /// The status that is well; none: 200 to 399.
+    /// The expected status. `None` accepts 200 to 399.
     pub status: Option<u16>,
-    /// What the page must have in it.
+    /// Text that the response body must contain.
     pub contains: Option<String>,
     /// The TLS settings of an `https` URL.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,17 +113,18 @@ pub enum Tls {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// It runs on the owner. A failure moves the group.
+    /// The check runs on the owner. A failure moves the group.
     #[default]
     Group,
-    /// It runs on every node. A node where it fails cannot own the group.
+    /// The check runs on every node. A node where it fails cannot own the group.
     Node,
-    /// It runs on every node and passes on one. The group follows that node, and the others have not failed.
+    /// The check runs on every node and passes on one, where the group is then placed. The other
+    /// nodes do not count as failed.
     Primary,
 }
 
 /// Reads the keys that describe the probe.
-pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Probe> {
+pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Probe> {
     let known = ["ping", "tcp", "http", "https", "command", "link", "process", "file"];
     let given: Vec<(&str, std::ops::Range<usize>)> =
         known.iter().filter_map(|key| Some((*key, t.any(key)?.span))).collect();
@@ -143,7 +142,7 @@ pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<
     }
     let key = given.first().map(|(key, _)| *key);
     if !matches!(key, Some("http" | "https")) {
-        refuse_keys(t, &["status", "contains", "host", "ca_file", "verify"], "an `http` check", m);
+        reject_keys(t, &["status", "contains", "host", "ca_file", "verify"], "an `http` check", m);
     }
     match key? {
         "ping" => t.string(m, "ping").and_then(|a| ping(&a, m)).map(Probe::Ping),
@@ -151,7 +150,7 @@ pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<
         "http" => read_http(t, "http", m).map(Probe::Http),
         "https" => read_http(t, "https", m).map(Probe::Http),
         "link" => t.string(m, "link").map(|device| {
-            check_device(&device, m);
+            check_interface_name(&device, m);
             Probe::Link(device.value)
         }),
         "process" => t.string(m, "process").and_then(|name| process(&name, m)).map(Probe::Process),
@@ -160,8 +159,8 @@ pub(crate) fn read_probe(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<
     }
 }
 
-/// The key `user`, which is for commands.
-pub(crate) fn read_user(t: &mut Table<'_, '_>, probe: Option<&Probe>, m: &mut Mistakes<'_>) -> Option<String> {
+/// Reads the key `user`, which applies only to command probes.
+pub(crate) fn read_user(t: &mut Table<'_, '_>, probe: Option<&Probe>, m: &mut Diagnostics<'_>) -> Option<String> {
     let at = t.any("user").map(|v| v.span.clone())?;
     let user = account(t, "user", "nobody", m);
     if probe.is_some_and(|probe| !matches!(probe, Probe::Command(_))) {
@@ -171,18 +170,19 @@ pub(crate) fn read_user(t: &mut Table<'_, '_>, probe: Option<&Probe>, m: &mut Mi
 }
 
 /// Reads `interval`, which has the given default, and `timeout`, in nanoseconds.
-pub(crate) fn read_times(t: &mut Table<'_, '_>, interval: Nanos, m: &mut Mistakes<'_>) -> (Nanos, Nanos) {
-    let mut time = |key, m: &mut Mistakes<'_>| t.string(m, key).and_then(|d| check_duration(&d, key, TIMES, m));
+pub(crate) fn read_times(t: &mut Table<'_, '_>, interval: Nanos, m: &mut Diagnostics<'_>) -> (Nanos, Nanos) {
+    let mut time =
+        |key, m: &mut Diagnostics<'_>| t.string(m, key).and_then(|d| check_duration(&d, key, DURATION_RANGE, m));
     (time("interval", m).unwrap_or(interval), time("timeout", m).unwrap_or(TIMEOUT))
 }
 
 /// Reads a number of consecutive probes, such as `fall`.
-pub(crate) fn read_count(t: &mut Table<'_, '_>, key: &'static str, m: &mut Mistakes<'_>) -> Option<u32> {
+pub(crate) fn read_count(t: &mut Table<'_, '_>, key: &'static str, m: &mut Diagnostics<'_>) -> Option<u32> {
     t.integer(m, key, 1, COUNT_MAX).and_then(|count| u32::try_from(count.value).ok())
 }
 
 impl Keys for Check {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let probe = read_probe(t, m);
         let scopes = [("group", Scope::Group), ("node", Scope::Node), ("primary", Scope::Primary)];
         let scope = choice(&t.string(m, "scope"), "scope", &scopes, m);
@@ -203,7 +203,7 @@ impl Keys for Check {
         })
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -211,20 +211,25 @@ impl Keys for Check {
         None
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         None
     }
 
     /// The timeouts cover `fall` probes and the pauses between them.
-    fn times(&self) -> Times {
+    fn default_timeouts(&self) -> DefaultTimeouts {
         let attempts = Nanos::from(self.fall);
         let longest = attempts.saturating_mul(self.timeout_ns.saturating_add(self.interval_ns)).saturating_add(SECOND);
-        Times { start: longest, stop: USUAL.stop, monitor: longest, interval: USUAL.interval }
+        DefaultTimeouts {
+            start: longest,
+            stop: DEFAULT_TIMEOUTS.stop,
+            monitor: longest,
+            interval: DEFAULT_TIMEOUTS.interval,
+        }
     }
 }
 
-/// A process is known by the name of its program, as `ps -o comm` shows it.
-fn process(given: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
+/// Validates a process name, as `ps -o comm` shows it.
+fn process(given: &Located<String>, m: &mut Diagnostics<'_>) -> Option<String> {
     let name = &given.value;
     if name.is_empty() || name.len() > COMM_MAX || name.contains(['/', '\n']) {
         let message = format!("invalid process name \"{}\"", name.escape_debug());
@@ -234,7 +239,7 @@ fn process(given: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
     Some(name.clone())
 }
 
-fn ping(given: &At<String>, m: &mut Mistakes<'_>) -> Option<IpAddr> {
+fn ping(given: &Located<String>, m: &mut Diagnostics<'_>) -> Option<IpAddr> {
     let parsed: Option<IpAddr> = given.value.parse().ok();
     if parsed.is_none_or(|a| a.is_unspecified() || a.is_multicast()) {
         let message = format!("invalid host address \"{}\" for `ping`", given.value.escape_debug());
@@ -244,17 +249,17 @@ fn ping(given: &At<String>, m: &mut Mistakes<'_>) -> Option<IpAddr> {
     parsed
 }
 
-/// Reports each of these keys that is set, because they apply only to `what`.
-fn refuse_keys(t: &mut Table<'_, '_>, keys: &[&'static str], what: &str, m: &mut Mistakes<'_>) {
+/// Reports each of these keys that is set, because they are valid only for `applies_to`.
+fn reject_keys(t: &mut Table<'_, '_>, keys: &[&'static str], applies_to: &str, m: &mut Diagnostics<'_>) {
     for key in keys {
         if let Some(given) = t.any(key) {
-            m.error(&given.span, format!("`{key}` applies only to {what}"), "remove it");
+            m.error(&given.span, format!("`{key}` applies only to {applies_to}"), "remove it");
         }
     }
 }
 
 /// Reads an HTTP probe whose URL is in `key`.
-fn read_http(t: &mut Table<'_, '_>, key: &'static str, m: &mut Mistakes<'_>) -> Option<Http> {
+fn read_http(t: &mut Table<'_, '_>, key: &'static str, m: &mut Diagnostics<'_>) -> Option<Http> {
     let status = t.integer(m, "status", 100, 599).and_then(|status| u16::try_from(status.value).ok());
     let contains = t.string(m, "contains");
     if let Some(given) = contains.as_ref().filter(|c| c.value.is_empty() || c.value.len() > CONTAINS_BYTES_MAX) {
@@ -269,18 +274,18 @@ fn read_http(t: &mut Table<'_, '_>, key: &'static str, m: &mut Mistakes<'_>) -> 
     let help = format!("use the form `{key} = \"{key}://192.0.2.1:8080/health\"`");
     // The message omits the URL, which may contain a secret.
     let url = parse_url(&given.value, key);
-    let mut page = url.map_err(|why| m.error(&given.span, format!("the URL in `{key}` {why}"), help)).ok()?;
-    match (&page.tls, ca_file, verify.is_none_or(|verify| verify.value)) {
-        (None, ..) => refuse_keys(t, &["ca_file", "verify"], "an https:// URL", m),
-        (_, Some(file), true) => page.tls = Some(Tls::CaFile(absolute(&file, "ca_file", "/etc/ssl/ca.pem", m))),
+    let mut request = url.map_err(|reason| m.error(&given.span, format!("the URL in `{key}` {reason}"), help)).ok()?;
+    match (&request.tls, ca_file, verify.is_none_or(|verify| verify.value)) {
+        (None, ..) => reject_keys(t, &["ca_file", "verify"], "an https:// URL", m),
+        (_, Some(file), true) => request.tls = Some(Tls::CaFile(absolute(&file, "ca_file", "/etc/ssl/ca.pem", m))),
         (_, Some(file), false) => {
             m.error(&file.span, "`ca_file` has no effect with `verify = false`", "remove one of them")
         }
         (_, None, true) => {}
-        (_, None, false) => page.tls = Some(Tls::Unverified),
+        (_, None, false) => request.tls = Some(Tls::Unverified),
     }
-    let host = host.map_or(page.host, |host| host.value);
-    Some(Http { host, status, contains: contains.map(|contains| contains.value), ..page })
+    let host = host.map_or(request.host, |host| host.value);
+    Some(Http { host, status, contains: contains.map(|contains| contains.value), ..request })
 }
 
 /// Splits a URL. The key `http` accepts both schemes, and `https` only its own.

@@ -1,28 +1,30 @@
-//! What a machine can say about itself: a link, a process, a file. On threads of their own: a lock of the kernel's or a dead disk may
-//! hold any of them up.
+//! Probes of this machine: an interface, a process or a file.
+//!
+//! They run on blocking threads, because a kernel lock or an unresponsive disk can stall any of
+//! them.
 
 use std::{fs, io, path::Path};
 
 use baton_netlink::{RequestSocket, link};
 
-/// Whether a network device can carry traffic.
-pub(super) async fn link(device: &str) -> Result<(), String> {
-    let device = device.to_owned();
-    aside(move || {
-        let found = RequestSocket::open().and_then(|mut requests| link::by_name(&mut requests, &device));
+/// Checks that a network interface can carry traffic.
+pub(super) async fn link(interface: &str) -> Result<(), String> {
+    let interface = interface.to_owned();
+    run_blocking(move || {
+        let found = RequestSocket::open().and_then(|mut requests| link::by_name(&mut requests, &interface));
         let found = found.map_err(|error| error.to_string())?;
-        found.complaint().map_or(Ok(()), |why| Err(why.to_owned()))
+        found.problem().map_or(Ok(()), |reason| Err(reason.to_owned()))
     })
     .await
 }
 
-/// Whether a process of this name runs (the second field of /proc/PID/stat, as `ps -o comm` shows it).
+/// Checks that a process with this name is running. The name is the one that `ps -o comm` shows.
 pub(super) async fn process(name: &str) -> Result<(), String> {
     let name = name.to_owned();
-    aside(move || {
+    run_blocking(move || {
         let all = fs::read_dir("/proc").map_err(|error| format!("cannot read /proc: {error}"))?;
         let runs = |pid: &Path| {
-            // One that has ended meanwhile, or is a zombie, does not run.
+            // A zombie, or a process that has exited since the directory was read, does not count.
             let zombie = || fs::read_to_string(pid.join("stat")).is_ok_and(|stat| stat.contains(") Z "));
             fs::read_to_string(pid.join("comm")).is_ok_and(|comm| comm.trim_end() == name) && !zombie()
         };
@@ -33,14 +35,14 @@ pub(super) async fn process(name: &str) -> Result<(), String> {
     .await
 }
 
-/// Whether a file is there.
+/// Checks that a file exists.
 pub(super) async fn file(path: &Path) -> Result<(), String> {
     let path = path.to_owned();
-    aside(move || fs::metadata(&path).map(drop).map_err(|error: io::Error| error.to_string())).await
+    run_blocking(move || fs::metadata(&path).map(drop).map_err(|error: io::Error| error.to_string())).await
 }
 
-async fn aside(look: impl FnOnce() -> Result<(), String> + Send + 'static) -> Result<(), String> {
-    tokio::task::spawn_blocking(look).await.unwrap_or_else(|error| Err(error.to_string()))
+async fn run_blocking(probe: impl FnOnce() -> Result<(), String> + Send + 'static) -> Result<(), String> {
+    tokio::task::spawn_blocking(probe).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 #[cfg(test)]
@@ -49,7 +51,7 @@ mod tests {
     use crate::common::tests::block_on;
 
     #[test]
-    fn what_is_there_is_found_and_what_is_not_is_told() {
+    fn local_probes_pass_for_existing_targets_and_report_missing_ones() {
         block_on(async {
             let me = fs::read_to_string("/proc/self/comm").unwrap();
             process(me.trim_end()).await.unwrap();

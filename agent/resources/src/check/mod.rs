@@ -30,23 +30,24 @@ pub use self::{
     state::{CheckState, RiseFall},
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, What, Work,
-    process::{OWN_PART, part},
+    Build, Context, Health, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo,
+    Timeouts, Work,
+    process::{INNER_TIMEOUT_PERCENT, percent_of},
 };
 use baton_config::kinds::{self, Scope};
 
-/// A health check.
+/// A health check as a resource.
 #[derive(Debug)]
 pub struct Check {
     label: String,
-    shared: Arc<Shared>,
+    shared: Arc<CheckMonitor>,
     /// The task that probes in the background.
     task: Option<JoinHandle<()>>,
 }
 
-/// What the resource shares with its task.
+/// The state that the resource shares with its background task.
 #[derive(Debug)]
-struct Shared {
+struct CheckMonitor {
     prober: Prober,
     notifier: Notifier,
     status: Mutex<Status>,
@@ -59,7 +60,7 @@ struct Status {
     started: bool,
 }
 
-impl Shared {
+impl CheckMonitor {
     fn status(&self) -> MutexGuard<'_, Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -67,18 +68,19 @@ impl Shared {
     fn set_state(&self, state: CheckState) {
         let before = std::mem::replace(&mut self.status().state, state.clone());
         if std::mem::discriminant(&before) != std::mem::discriminant(&state) {
-            self.notifier.tell(self.prober.common.event(What::Checked(state)));
+            self.notifier.report(self.prober.common.event(HealthEvent::Checked(state)));
         }
     }
 
-    /// Whether probes are needed. A check of the group continues after a failure, to find out when the node has recovered.
+    /// Returns whether probes are needed. A check with group scope continues after a failure, to
+    /// detect when the node has recovered.
     fn is_needed(&self) -> bool {
         let status = self.status();
         self.prober.spec.scope != Scope::Group || status.started || matches!(status.state, CheckState::Failing(_))
     }
 
-    /// The pause after a probe.
-    fn pause(&self, healthy: bool) -> Duration {
+    /// Returns the delay before the next probe.
+    fn probe_interval(&self, healthy: bool) -> Duration {
         let Prober { common, spec, .. } = &self.prober;
         let relaxed = common.monitor_interval.filter(|_| healthy && spec.has_monitor_interval);
         relaxed.unwrap_or(Duration::from_nanos(spec.interval_ns))
@@ -87,26 +89,26 @@ impl Shared {
     async fn probe_while_needed(self: Arc<Self>) {
         let (spec, state) = (&self.prober.spec, self.status().state.clone());
         if state != CheckState::Pending {
-            sleep(self.pause(state == CheckState::Passing)).await;
+            sleep(self.probe_interval(state == CheckState::Passing)).await;
         }
         let mut counter = RiseFall::new(spec.rise, spec.fall, state);
         while self.is_needed() {
-            let result = self.prober.probe().await.map_err(|why| self.prober.describe_failure(spec.fall, &why));
+            let result = self.prober.probe().await.map_err(|reason| self.prober.describe_failure(spec.fall, &reason));
             let succeeded = result.is_ok();
             counter.record(result);
             self.set_state(counter.state().clone());
-            sleep(self.pause(succeeded && *counter.state() == CheckState::Passing)).await;
+            sleep(self.probe_interval(succeeded && *counter.state() == CheckState::Passing)).await;
         }
     }
 
     /// Probes until one succeeds or the start timeout is nearly over: the checked service may still be starting.
     async fn wait_for_success(&self) -> Result<(), String> {
-        let deadline = Instant::now() + part(self.prober.common.timeouts.start, OWN_PART);
+        let deadline = Instant::now() + percent_of(self.prober.common.timeouts.start, INNER_TIMEOUT_PERCENT);
         let (mut failures, mut last) = (0, "no response within `start_timeout`".to_owned());
         let probes = async {
-            while let Err(why) = self.prober.probe().await {
-                (failures, last) = (failures + 1, why);
-                sleep(self.pause(false)).await;
+            while let Err(reason) = self.prober.probe().await {
+                (failures, last) = (failures + 1, reason);
+                sleep(self.probe_interval(false)).await;
             }
         };
         let outcome = timeout_at(deadline, probes).await;
@@ -116,8 +118,8 @@ impl Shared {
 
 impl Check {
     /// Creates the check. It does not probe yet.
-    pub fn new(common: &Common, spec: kinds::Check, notifier: &Notifier) -> Self {
-        let shared = Shared {
+    pub fn new(common: &ResourceInfo, spec: kinds::Check, notifier: &Notifier) -> Self {
+        let shared = CheckMonitor {
             prober: Prober::for_resource(common.clone(), spec),
             notifier: notifier.clone(),
             status: Mutex::new(Status { state: CheckState::Pending, started: false }),
@@ -129,7 +131,7 @@ impl Check {
         self.shared.prober.spec.scope
     }
 
-    /// Starts the background task if it is needed and does not run.
+    /// Starts the background task if it is needed and is not running.
     fn resume_probing(&mut self) {
         if self.shared.is_needed() && self.task.as_ref().is_none_or(JoinHandle::is_finished) {
             self.task = Some(tokio::spawn(Arc::clone(&self.shared).probe_while_needed()));
@@ -151,7 +153,7 @@ impl Check {
         self.shared.set_state(result.clone().map_or_else(CheckState::Failing, |()| CheckState::Passing));
         self.resume_probing();
         let remedy = "check the service, or raise `start_timeout` if it starts slowly";
-        result.map_err(|why| self.shared.prober.common.failed(Operation::Start, "health check", why, remedy))
+        result.map_err(|reason| self.shared.prober.common.failed(Operation::Start, "health check", reason, remedy))
     }
 }
 
@@ -164,7 +166,7 @@ impl Drop for Check {
 }
 
 impl Build for kinds::Check {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Check::new(common, self.clone(), notifier))
     }
 }
@@ -183,9 +185,9 @@ impl Resource for Check {
         Work::ok(if self.shared.status().started { Health::Running } else { Health::Stopped })
     }
 
-    fn attend(&mut self) -> Work<'_, ()> {
+    fn start_standby(&mut self) -> Work<'_, ()> {
         if self.scope() != Scope::Group && self.task.is_none() {
-            self.shared.notifier.tell(self.shared.prober.common.event(What::Checked(CheckState::Pending)));
+            self.shared.notifier.report(self.shared.prober.common.event(HealthEvent::Checked(CheckState::Pending)));
             self.resume_probing();
         }
         Work::ok(())
@@ -211,8 +213,9 @@ impl Resource for Check {
             self.suspend_probing().await;
             let Prober { caller, common, .. } = &self.shared.prober;
             let remedy = "find out what is blocking the command";
-            let cleared = caller.clear().await;
-            cleared.map_err(|e| common.refused(Operation::Stop, "check command", "cannot kill the command", &e, remedy))
+            let cleared = caller.kill_leftover().await;
+            cleared
+                .map_err(|e| common.io_error(Operation::Stop, "check command", "cannot kill the command", &e, remedy))
         })
     }
 
@@ -220,20 +223,20 @@ impl Resource for Check {
         let status = self.shared.status();
         Work::ok(match &status.state {
             _ if !status.started => Health::Stopped,
-            CheckState::Failing(why) if self.scope() != Scope::Primary => Health::Failed(why.clone()),
+            CheckState::Failing(reason) if self.scope() != Scope::Primary => Health::Failed(reason.clone()),
             _ => Health::Running,
         })
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
         Work::ok(match &self.shared.status().state {
-            CheckState::Failing(why) if self.scope() == Scope::Node => Readiness::NotReady(why.clone()),
+            CheckState::Failing(reason) if self.scope() == Scope::Node => Readiness::NotReady(reason.clone()),
             _ => Readiness::Ready,
         })
     }
 
-    /// Monitoring only reads the state, so it can follow every probe.
+    /// Monitoring only reads the cached state, so it can run as often as the probes.
     fn monitor_interval(&self) -> Option<Duration> {
-        Some(self.shared.pause(true).max(Duration::from_secs(1)))
+        Some(self.shared.probe_interval(true).max(Duration::from_secs(1)))
     }
 }

@@ -1,5 +1,7 @@
-//! One echo request (RFC 792, RFC 4443) and its answer, without a program: by a raw socket, or a datagram one where that is not
-//! allowed (icmp(7), `ping_group_range`).
+//! Sends an ICMP echo request (RFC 792, RFC 4443) and waits for the reply.
+//!
+//! This uses a raw socket, or a datagram socket if raw sockets are not permitted (see
+//! `ping_group_range` in icmp(7)).
 
 use std::{
     io,
@@ -12,13 +14,14 @@ use socket2::{Domain, Protocol, Socket, Type};
 use baton_host::clock;
 
 const PAYLOAD_BYTES: usize = 16;
-/// What an answer has at most of what was asked: an IPv4 header with options, the ICMP header, and the payload.
-const ANSWER_BYTES_MAX: usize = 60 + 8 + PAYLOAD_BYTES;
+/// The maximum size of a reply: an IPv4 header with options, the ICMP header and the payload.
+const REPLY_BYTES_MAX: usize = 60 + 8 + PAYLOAD_BYTES;
 
-/// Sends one echo request, through `interface` if one is given, and waits for the reply without a timeout.
+/// Sends one echo request, through `interface` if one is given, and waits for the reply without a
+/// timeout.
 ///
 /// # Errors
-/// The kernel's.
+/// Fails if the socket cannot be opened, or if sending or receiving fails.
 pub async fn ping(address: IpAddr, interface: Option<&str>) -> io::Result<()> {
     static SEQUENCE: AtomicU16 = AtomicU16::new(0);
     let sequence = SEQUENCE.fetch_add(1, Relaxed);
@@ -27,14 +30,14 @@ pub async fn ping(address: IpAddr, interface: Option<&str>) -> io::Result<()> {
     payload[..8].copy_from_slice(&clock::now().to_ne_bytes());
     payload[8..12].copy_from_slice(&std::process::id().to_ne_bytes());
     payload[12..14].copy_from_slice(&sequence.to_ne_bytes());
-    // tokio's word for a socket that sends and receives whole messages.
+    // tokio's `UdpSocket` works with any message-oriented socket.
     let socket = tokio::net::UdpSocket::from_std(socket)?;
-    socket.send(&request(address, sequence, &payload)).await?;
-    let mut bytes = [0; ANSWER_BYTES_MAX];
+    socket.send(&echo_request(address, sequence, &payload)).await?;
+    let mut bytes = [0; REPLY_BYTES_MAX];
     loop {
         let length = socket.recv(&mut bytes).await?;
         let message = bytes.get(..length).unwrap_or_default();
-        if is_answer(message, address, raw, &payload) {
+        if is_echo_reply(message, address, raw, &payload) {
             return Ok(());
         }
     }
@@ -60,13 +63,13 @@ fn open(address: IpAddr, interface: Option<&str>) -> io::Result<(UdpSocket, bool
     Ok((socket.into(), raw))
 }
 
-fn request(address: IpAddr, sequence: u16, payload: &[u8; PAYLOAD_BYTES]) -> Vec<u8> {
+fn echo_request(address: IpAddr, sequence: u16, payload: &[u8; PAYLOAD_BYTES]) -> Vec<u8> {
     let mut message = vec![if address.is_ipv4() { 8 } else { 128 }, 0, 0, 0];
-    // A datagram socket sets its own identifier; the payload tells answers apart.
+    // A datagram socket overwrites the identifier, so replies are matched by their payload.
     message.extend([0xba, 0x70]);
     message.extend(sequence.to_be_bytes());
     message.extend(payload);
-    // The kernel computes that of IPv6, which covers addresses.
+    // The kernel computes the ICMPv6 checksum, which includes the addresses.
     if address.is_ipv4() {
         let sum = checksum(&message).to_be_bytes();
         message[2..4].copy_from_slice(&sum);
@@ -74,15 +77,15 @@ fn request(address: IpAddr, sequence: u16, payload: &[u8; PAYLOAD_BYTES]) -> Vec
     message
 }
 
-fn is_answer(message: &[u8], address: IpAddr, raw: bool, payload: &[u8; PAYLOAD_BYTES]) -> bool {
-    // A raw socket of IPv4 hands over the IP header, too.
+fn is_echo_reply(message: &[u8], address: IpAddr, raw: bool, payload: &[u8; PAYLOAD_BYTES]) -> bool {
+    // A raw IPv4 socket also returns the IP header.
     let header = if raw && address.is_ipv4() { message.first().map_or(0, |b| usize::from(b & 0xf) * 4) } else { 0 };
     let Some(message) = message.get(header..) else { return false };
-    let wanted = if address.is_ipv4() { 0 } else { 129 };
-    message.first() == Some(&wanted) && message.get(8..) == Some(payload)
+    let reply_type = if address.is_ipv4() { 0 } else { 129 };
+    message.first() == Some(&reply_type) && message.get(8..) == Some(payload)
 }
 
-/// The Internet checksum (RFC 1071).
+/// Computes the Internet checksum (RFC 1071).
 fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair.get(1).copied().unwrap_or(0)));
     let mut sum: u32 = words.sum();
@@ -95,7 +98,7 @@ fn checksum(bytes: &[u8]) -> u16 {
 #[cfg(any(test, fuzzing))]
 baton_parsers::parser!("ping", |bytes| {
     for address in [IpAddr::from([127, 0, 0, 1]), IpAddr::from([0; 16])] {
-        is_answer(bytes, address, true, &[0; PAYLOAD_BYTES]);
+        is_echo_reply(bytes, address, true, &[0; PAYLOAD_BYTES]);
     }
 });
 
@@ -104,24 +107,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_sums_up_to_nothing_and_only_its_answer_is_one() {
+    fn request_checksum_is_valid_and_only_the_matching_reply_is_accepted() {
         let (v4, v6): (IpAddr, IpAddr) = ("127.0.0.1".parse().unwrap(), "::1".parse().unwrap());
         let payload = *b"sixteen bytes of";
-        let sent = request(v4, 7, &payload);
+        let sent = echo_request(v4, 7, &payload);
         assert_eq!(checksum(&sent), 0);
-        let mut answer = sent.clone();
-        answer[0] = 0;
-        assert!(is_answer(&answer, v4, false, &payload));
-        assert!(!is_answer(&sent, v4, false, &payload), "loopback shows the request, too");
+        let mut reply = sent.clone();
+        reply[0] = 0;
+        assert!(is_echo_reply(&reply, v4, false, &payload));
+        assert!(!is_echo_reply(&sent, v4, false, &payload), "loopback shows the request, too");
         let mut with_header = vec![0x45; 20];
-        with_header.extend(&answer);
-        assert!(is_answer(&with_header, v4, true, &payload) && !is_answer(&with_header, v4, false, &payload));
-        assert!(!is_answer(&answer, v4, false, b"of another asker"));
-        let mut answer = request(v6, 7, &payload);
-        answer[0] = 129;
-        assert!(is_answer(&answer, v6, true, &payload));
+        with_header.extend(&reply);
+        assert!(is_echo_reply(&with_header, v4, true, &payload) && !is_echo_reply(&with_header, v4, false, &payload));
+        assert!(!is_echo_reply(&reply, v4, false, b"of another asker"));
+        let mut reply = echo_request(v6, 7, &payload);
+        reply[0] = 129;
+        assert!(is_echo_reply(&reply, v6, true, &payload));
         for short in [&[][..], &[0], &[0x4f; 3]] {
-            assert!(!is_answer(short, v4, true, &payload));
+            assert!(!is_echo_reply(short, v4, true, &payload));
         }
     }
 }

@@ -5,7 +5,6 @@
 pub enum CheckState {
     /// No probe has succeeded yet, and fewer than `fall` have failed.
     Pending,
-    /// The check passes.
     Passing,
     /// The check fails for this reason.
     Failing(String),
@@ -27,7 +26,6 @@ impl RiseFall {
         Self { rise, fall, state, streak: 0 }
     }
 
-    /// The current state.
     pub fn state(&self) -> &CheckState {
         &self.state
     }
@@ -41,7 +39,7 @@ impl RiseFall {
             }
             (CheckState::Pending, Ok(())) => (CheckState::Passing, 1),
             (CheckState::Failing(_), Ok(())) => (CheckState::Passing, self.rise),
-            (_, Err(why)) => (CheckState::Failing(why), self.fall),
+            (_, Err(reason)) => (CheckState::Failing(reason), self.fall),
         };
         self.streak += 1;
         let changed = self.streak >= needed;
@@ -56,7 +54,7 @@ impl RiseFall {
 mod tests {
     use super::*;
 
-    /// The positions at which the state changes, for results written as `+` and `-`.
+    /// Returns the positions at which the state changes, for results written as `+` and `-`.
     fn changes(state: CheckState, results: &str) -> Vec<usize> {
         let mut counter = RiseFall::new(2, 3, state);
         let results = results.chars().map(|result| if result == '+' { Ok(()) } else { Err(String::new()) });

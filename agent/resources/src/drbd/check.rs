@@ -1,4 +1,5 @@
-//! Whether DRBD's own configuration is what a group needs whose fence is DRBD, as `drbdadm dump-xml` has it.
+//! Validates DRBD's configuration, as `drbdadm dump-xml` prints it, for groups that use DRBD as
+//! their fence.
 
 use std::{path::Path, time::Duration};
 
@@ -8,39 +9,41 @@ use super::DRBDADM;
 use baton_config::{Config, Fence, Kind};
 use baton_host::process;
 
-/// For reading some files.
-const LIMIT: Duration = Duration::from_secs(10);
-/// What the handler must call.
+/// `drbdadm dump-xml` only reads a few files.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The subcommand that the `fence-peer` handler must run.
 const HANDLER: &str = "drbd-fence-peer";
 
-/// Checks the resources that this machine may run: mistakes, and doubts, which are configurations that cannot be read here. Runs
-/// `drbdadm`, and blocks until it answers.
-pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
+/// Validates the DRBD resources that this machine may run, and returns errors and warnings. A
+/// configuration that cannot be read causes a warning. Blocks while `drbdadm` runs.
+pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     let mut dump: Option<Result<String, String>> = None;
-    let mine = |g: &&baton_config::Group| g.nodes.contains(&config.this.id) && g.fence.contains(&Fence::Drbd);
-    for group in config.shared.groups.values().filter(mine) {
+    let is_local = |g: &&baton_config::Group| g.nodes.contains(&config.this.id) && g.fence.contains(&Fence::Drbd);
+    for group in config.shared.groups.values().filter(is_local) {
         for resource in &group.resources {
             let Kind::Drbd(spec) = &resource.kind else { continue };
             let name = format!("{}/{}", group.id, resource.name);
-            match dump.get_or_insert_with(read) {
-                Ok(text) => mistakes.extend(wrong(text, &spec.resource).into_iter().map(|m| format!("{name}: {m}"))),
-                Err(why) => doubts.push(format!("{name}: could not check the DRBD configuration ({why})")),
+            match dump.get_or_insert_with(dump_config) {
+                Ok(text) => {
+                    errors.extend(config_errors(text, &spec.resource).into_iter().map(|m| format!("{name}: {m}")))
+                }
+                Err(reason) => warnings.push(format!("{name}: could not check the DRBD configuration ({reason})")),
             }
         }
     }
-    (mistakes, doubts)
+    (errors, warnings)
 }
 
-/// All of DRBD's configuration.
-fn read() -> Result<String, String> {
-    let done = process::run(Path::new(DRBDADM), &["dump-xml"], LIMIT).map_err(|e| format!("{DRBDADM}: {e}"))?;
+/// Returns the complete DRBD configuration as XML.
+fn dump_config() -> Result<String, String> {
+    let done = process::run(Path::new(DRBDADM), &["dump-xml"], DUMP_TIMEOUT).map_err(|e| format!("{DRBDADM}: {e}"))?;
     if done.success { Ok(done.output) } else { Err(format!("`{DRBDADM} dump-xml` failed: {}", done.output.trim())) }
 }
 
-/// What is wrong with a resource.
-fn wrong(dump: &str, name: &str) -> Vec<String> {
-    // Warnings come on the same output.
+/// Returns the errors in the configuration of the named resource.
+fn config_errors(dump: &str, name: &str) -> Vec<String> {
+    // The output may also contain warnings.
     let body = dump.find("<config").and_then(|at| dump.get(at..)).unwrap_or_default();
     let end = "</config>";
     let body = body.rfind(end).and_then(|at| body.get(..at + end.len())).unwrap_or_default();
@@ -53,46 +56,46 @@ fn wrong(dump: &str, name: &str) -> Vec<String> {
     };
     let common = tagged("common").next();
     let option = |key: &str| option(resource, key).or_else(|| option(common?, key));
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     if option("fencing") != Some("resource-and-stonith") {
         let now = option("fencing").unwrap_or("dont-care");
-        wrong.push(format!(
+        errors.push(format!(
             "the primary of \"{name}\" keeps writing after it loses its peer (`fencing {now};`); set `fencing \
              resource-and-stonith;`"
         ));
     }
     if !option("fence-peer").is_some_and(|handler| handler.contains(HANDLER)) {
-        wrong.push(format!(
+        errors.push(format!(
             "\"{name}\" does not consult the cluster when it loses its peer; set `fence-peer \"/usr/bin/baton \
              {HANDLER}\";`"
         ));
     }
     if let Some(protocol) = option("protocol").filter(|p| *p != "C") {
-        wrong.push(format!(
+        errors.push(format!(
             "\"{name}\" acknowledges writes before both nodes have stored them (`protocol {protocol};`); set \
              `protocol C;`"
         ));
     }
     for policy in ["after-sb-0pri", "after-sb-1pri", "after-sb-2pri"] {
         if let Some(value) = option(policy).filter(|value| *value != "disconnect") {
-            wrong.push(format!(
+            errors.push(format!(
                 "\"{name}\" discards data automatically after a split brain (`{policy} {value};`); remove this setting"
             ));
         }
     }
-    wrong
+    errors
 }
 
-/// An option in any section.
-fn option<'d>(of: Node<'d, 'd>, key: &str) -> Option<&'d str> {
-    of.descendants().find(|n| n.has_tag_name("option") && n.attribute("name") == Some(key))?.attribute("value")
+/// Finds an option in any section below a node.
+fn option<'d>(section: Node<'d, 'd>, key: &str) -> Option<&'d str> {
+    section.descendants().find(|n| n.has_tag_name("option") && n.attribute("name") == Some(key))?.attribute("value")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// As drbdadm 9.22 prints it for DRBD 8.4.
+    /// Builds a dump in the format that drbdadm 9.22 prints for DRBD 8.4.
     fn dump(common: &str, sections: &str) -> String {
         format!(
             "\n/etc/drbd.conf:3: a warning\n<config file=\"/etc/drbd.conf\">\n    <common>\n{common}    </common>\n    \
@@ -102,27 +105,27 @@ mod tests {
     }
 
     #[test]
-    fn what_a_fence_needs_is_found_in_the_resource_or_in_common() {
+    fn fencing_options_are_accepted_in_the_resource_or_common_section() {
         let handlers = "<section name=\"handlers\"><option name=\"fence-peer\" value=\"/usr/bin/baton drbd-fence-peer\"/></section>";
         let disk = "<section name=\"disk\"><option name=\"fencing\" value=\"resource-and-stonith\"/></section>";
-        assert_eq!(wrong(&dump(handlers, disk), "r0"), Vec::<String>::new());
-        assert_eq!(wrong(&dump("", &format!("{handlers}{disk}")), "r0"), Vec::<String>::new());
-        assert!(wrong(&dump(handlers, disk), "r1")[0].contains("resource \"r1\" is not configured"));
+        assert_eq!(config_errors(&dump(handlers, disk), "r0"), Vec::<String>::new());
+        assert_eq!(config_errors(&dump("", &format!("{handlers}{disk}")), "r0"), Vec::<String>::new());
+        assert!(config_errors(&dump(handlers, disk), "r1")[0].contains("resource \"r1\" is not configured"));
     }
 
     #[test]
-    fn each_mistake_is_told_with_its_remedy() {
+    fn each_error_includes_its_remedy() {
         let net = "<section name=\"net\"><option name=\"protocol\" value=\"A\"/><option name=\"after-sb-0pri\" value=\"discard-zero-changes\"/></section>";
-        let found = wrong(&dump("", net), "r0");
+        let found = config_errors(&dump("", net), "r0");
         let expected = ["fencing resource-and-stonith", "baton drbd-fence-peer", "protocol C", "remove this setting"];
         assert_eq!(found.len(), expected.len(), "{found:?}");
-        assert!(found.iter().zip(expected).all(|(said, part)| said.contains(part)), "{found:?}");
+        assert!(found.iter().zip(expected).all(|(error, part)| error.contains(part)), "{found:?}");
     }
 
     #[test]
-    fn what_is_no_xml_is_told() {
+    fn invalid_xml_is_reported() {
         for text in ["", "<config>", "</config><config", "<config><config></config>"] {
-            assert_eq!(wrong(text, "r0").len(), 1, "{text}");
+            assert_eq!(config_errors(text, "r0").len(), 1, "{text}");
         }
     }
 }

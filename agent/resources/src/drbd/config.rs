@@ -1,31 +1,31 @@
-//! `kind = "drbd"`: a replicated device that is primary on the owner alone.
+//! `kind = "drbd"`: a replicated block device that is primary only on the owner.
 
 use serde::Serialize;
 
 use crate::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     kinds::keys::Keys,
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
-/// The kernel's own bound (`ctx_resource_name` in linux/drbd_genl.h), the zero at the end included.
+/// The kernel's limit (`ctx_resource_name` in linux/drbd_genl.h), including the final NUL.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The keys of a resource of DRBD.
+/// The configuration keys of a DRBD resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Drbd {
-    /// Its name in DRBD's own configuration.
+    /// The name of the resource in DRBD's configuration.
     pub resource: String,
 }
 
 impl Keys for Drbd {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let resource =
             t.required(m, "resource", "set the resource name from drbd.conf(5), such as `resource = \"r0\"`")?;
         check(&resource, m).then_some(Self { resource: resource.value })
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -33,7 +33,7 @@ impl Keys for Drbd {
         Some(self.resource.clone())
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         Some(format!("DRBD resource \"{}\"", self.resource))
     }
 
@@ -42,9 +42,10 @@ impl Keys for Drbd {
     }
 }
 
-fn check(resource: &At<String>, m: &mut Mistakes<'_>) -> bool {
+fn check(resource: &Located<String>, m: &mut Diagnostics<'_>) -> bool {
     let name = resource.value.as_str();
-    // What drbdadm(8) takes for a name, and not for a list, a volume or an option.
+    // Accept only what drbdadm(8) parses as a single resource, not as a list, a volume or an
+    // option.
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if !name.is_empty()
         && name != "all"

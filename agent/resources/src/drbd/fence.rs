@@ -1,64 +1,70 @@
-//! How DRBD keeps a node that lost the group from writing: the connection to it is ended. A write counts only when both replicas have
-//! it, and without its peer a primary freezes until the log lets it write alone, which it does not for a node that lost the group.
+//! Fences a node that lost the group by disconnecting DRBD from it.
+//!
+//! A write completes only when both replicas have it. A primary that loses its peer suspends I/O
+//! until the Raft log permits it to write alone, and the log never permits that for a node that
+//! lost the group.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{Shared, Trouble, lock, role, upkeep::ADJUST_LIMIT};
+use super::{CallError, DrbdHandle, lock, role, supervisor::ADJUST_TIMEOUT};
 use crate::fencing::{DRBD, Fence, FenceError, Target};
 use baton_netlink::drbd::{
     Drbd, DrbdError, Fencing,
     state::{Connection, Resource},
 };
 
-/// Two or three calls to the kernel; the peer is not asked.
-const LIMIT: Duration = Duration::from_secs(10);
+/// A disconnect takes two or three kernel calls and does not wait for the peer.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The fence of one resource.
-pub(super) struct Cut(pub(super) Arc<Shared>);
+/// The fence of one DRBD resource.
+pub(super) struct DisconnectFence(pub(super) Arc<DrbdHandle>);
 
-impl Fence for Cut {
-    fn word(&self) -> &'static str {
+impl Fence for DisconnectFence {
+    fn name(&self) -> &'static str {
         DRBD
     }
 
     fn limit(&self) -> Duration {
-        ADJUST_LIMIT + 2 * LIMIT
+        ADJUST_TIMEOUT + 2 * DISCONNECT_TIMEOUT
     }
 
     fn fence<'f>(&'f mut self, _target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
-        Box::pin(self.cut())
+        Box::pin(self.disconnect_and_verify())
     }
 }
 
-impl Cut {
-    async fn cut(&mut self) -> Result<(), FenceError> {
+impl DisconnectFence {
+    async fn disconnect_and_verify(&mut self) -> Result<(), FenceError> {
         let shared = &self.0;
-        // It is connected again once it is primary here, or the group has gone.
-        shared.sever(true);
-        // A `drbdadm adjust` that began before that could connect it again afterwards.
-        drop(shared.adjusts.lock().await);
-        let mut done = self.leave().await;
-        let missing = matches!(done, Ok((_, None)) | Err(Trouble::Refused(DrbdError::Missing)));
-        if missing && !lock(&shared.seen).left_alone {
-            // Nobody else brings up what is severed. It begins to connect by that, and is cut off before it has.
+        // The resource reconnects once it is primary on this node, or once the group has moved
+        // away.
+        shared.set_fenced(true);
+        // Wait for a running `drbdadm adjust`, which could otherwise reconnect after the
+        // disconnect.
+        drop(shared.adjust_lock.lock().await);
+        let mut done = self.disconnect_peers().await;
+        let missing = matches!(done, Ok((_, None)) | Err(CallError::Refused(DrbdError::Missing)));
+        if missing && !lock(&shared.cached).unmanaged {
+            // The supervisor does not bring up a fenced resource, so do it here. `adjust` starts to
+            // connect, and the disconnect interrupts that.
             shared.adjust().await;
-            done = self.leave().await;
+            done = self.disconnect_peers().await;
         }
         let failed = |cause: String, remedy: &str| {
             let object = format!("DRBD resource {}", shared.side.name);
             Err(FenceError::Failed { object, cause, remedy: remedy.to_owned() })
         };
         match done {
-            Ok((_, None)) | Err(Trouble::Refused(DrbdError::Missing)) => {
-                let why = lock(&shared.seen).adjusting.clone();
-                let why = why.map_or_else(
+            Ok((_, None)) | Err(CallError::Refused(DrbdError::Missing)) => {
+                let reason = lock(&shared.cached).adjust_error.clone();
+                let reason = reason.map_or_else(
                     || "it is in maintenance or unmanaged".to_owned(),
-                    |why| format!("`drbdadm adjust` failed ({why})"),
+                    |reason| format!("`drbdadm adjust` failed ({reason})"),
                 );
-                failed(format!("not up on this node, and {why}"), "bring it up, and Baton will retry")
+                failed(format!("not up on this node, and {reason}"), "bring it up, and Baton will retry")
             }
             Ok((Some(Fencing::DontCare | Fencing::ResourceOnly), _)) => failed(
                 "the primary keeps writing after it loses its peer".to_owned(),
@@ -69,22 +75,23 @@ impl Cut {
                 failed(format!("could not disconnect from the peer ({resource})"), "Baton will retry")
             }
             Ok(_) => Ok(()),
-            Err(trouble) => failed(trouble.to_string(), "check dmesg; Baton will retry"),
+            Err(error) => failed(error.to_string(), "check dmesg; Baton will retry"),
         }
     }
 
-    /// Ends its connections. Returns what a primary does that loses its peer, and how the resource is afterwards; `None`: it is not up.
-    async fn leave(&self) -> Result<(Option<Fencing>, Option<Resource>), Trouble<DrbdError>> {
+    /// Disconnects from all peers. Returns the fencing policy and the resulting state, which is
+    /// `None` if the resource is not up.
+    async fn disconnect_peers(&self) -> Result<(Option<Fencing>, Option<Resource>), CallError<DrbdError>> {
         let side = Arc::clone(&self.0.side);
-        let leave = move |drbd: &mut Drbd| {
-            if side.look(drbd)?.is_none() {
+        let disconnect = move |drbd: &mut Drbd| {
+            if side.query(drbd)?.is_none() {
                 return Ok((None, None));
             }
-            // All nodes have one configuration of DRBD: as it is here, it is there.
+            // All nodes share one DRBD configuration, so the local policy is also the peer's.
             let fencing = drbd.fencing(&side.name)?;
-            role::leave(drbd, &side)?;
-            Ok((fencing, side.look(drbd)?))
+            role::disconnect_peers(drbd, &side)?;
+            Ok((fencing, side.query(drbd)?))
         };
-        self.0.call("the disconnect request", Instant::now() + LIMIT, leave).await
+        self.0.call("the disconnect request", Instant::now() + DISCONNECT_TIMEOUT, disconnect).await
     }
 }

@@ -1,19 +1,20 @@
-//! `kind = "drbd"`: a replicated device that is primary on the owner, and secondary elsewhere. Roles change by netlink; DRBD's own
-//! program only brings it up.
+//! `kind = "drbd"`: a replicated block device that is primary on the owner and secondary elsewhere.
+//!
+//! Role changes use netlink. `drbdadm` is used only to bring the resource up.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
 mod config;
 
 mod check;
+mod eligibility;
 mod fence;
-mod fitness;
+mod handle;
+mod local_replica;
 mod role;
-mod shared;
-mod side;
+mod supervisor;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 
 use std::{
     sync::{Arc, Mutex},
@@ -22,175 +23,179 @@ use std::{
 
 use tokio::{task::JoinHandle, time::Instant};
 
-pub use self::check::check_here;
+pub use self::check::validate_local;
 use self::{
-    fence::Cut,
-    fitness::{Unfit, unfit},
-    role::Refusal,
-    shared::{ALONE, SEVERED, Shared, Trouble, lock},
-    side::Side,
+    eligibility::{PromotionBlocker, promotion_blocker},
+    fence::DisconnectFence,
+    handle::{CallError, DrbdHandle, FENCED_MARKER, UNMANAGED_MARKER, lock},
+    local_replica::LocalReplica,
+    role::PromoteError,
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Replica, Resource, ResourceError, Timeouts, Work,
-    blocking_calls::{self, Calls},
-    program_call::Caller,
+    Build, Context, Health, Notifier, Operation, Readiness, Replica, Resource, ResourceError, ResourceInfo, Timeouts,
+    Work,
+    blocking_calls::{self, BlockingCalls},
+    command_runner::CommandRunner,
 };
 use crate::fencing::Fence;
 use baton_cluster::ids::VoterId;
 use baton_config::kinds;
 use baton_netlink::drbd::{Drbd as Kernel, DrbdError, error, state};
 
-/// DRBD's own program, where the kernel, too, looks for it.
+/// The path of `drbdadm`, which the kernel also uses.
 pub const DRBDADM: &str = "/sbin/drbdadm";
-/// So long an owner's writes may be frozen before it counts as failed. Its handler asks the log for 40 s; nothing lets them go on after that
-/// but the peer.
+/// How long the owner's I/O may be suspended before the resource counts as failed. The `fence-peer`
+/// handler queries the Raft log for 40 s. After that, only the peer's return resumes I/O.
 const FROZEN_MAX: Duration = Duration::from_secs(45);
-/// So long the kernel may give no answer before an owner counts as failed. While another resource waits for the fence of its peer, nobody
-/// gets any.
-const SILENT_MAX: Duration = Duration::from_secs(60);
-/// So long they may be frozen when its group stops: the log may be about to let it write on.
+/// How long state queries may fail before the resource counts as failed on the owner. All queries
+/// block while another DRBD resource waits for its peer to be fenced.
+const UNRESPONSIVE_MAX: Duration = Duration::from_secs(60);
+/// How long I/O may stay suspended when the group stops. The Raft log may be about to permit
+/// writing without the peer.
 const FROZEN_AT_STOP_MAX: Duration = Duration::from_secs(3);
 
-/// A resource of DRBD.
+/// A DRBD resource.
 #[derive(Debug)]
 pub struct Drbd {
-    shared: Arc<Shared>,
+    shared: Arc<DrbdHandle>,
     notifier: Notifier,
-    upkeep: Option<JoinHandle<()>>,
+    supervisor: Option<JoinHandle<()>>,
 }
 
 impl Drop for Drbd {
     fn drop(&mut self) {
-        if let Some(upkeep) = &self.upkeep {
+        if let Some(upkeep) = &self.supervisor {
             upkeep.abort();
         }
     }
 }
 
 impl Drbd {
-    /// Nothing is touched yet. When this is dropped, it stays as it is.
-    pub fn new(common: &Common, spec: kinds::Drbd, notifier: &Notifier) -> Self {
-        let shared = Shared {
+    /// Creates the resource without accessing DRBD. Dropping it leaves DRBD unchanged.
+    pub fn new(common: &ResourceInfo, spec: kinds::Drbd, notifier: &Notifier) -> Self {
+        let shared = DrbdHandle {
             common: common.clone(),
             label: common.name(),
-            side: Arc::new(Side::new(spec.resource, &common.data_dir)),
-            calls: Calls::default(),
+            side: Arc::new(LocalReplica::new(spec.resource, &common.data_dir)),
+            calls: BlockingCalls::default(),
             kernel: Arc::default(),
-            drbdadm: Caller::new(common.file("log"), common.file("json")),
-            adjusts: tokio::sync::Mutex::default(),
-            seen: Mutex::default(),
+            drbdadm: CommandRunner::new(common.file("log"), common.file("json")),
+            adjust_lock: tokio::sync::Mutex::default(),
+            cached: Mutex::default(),
         };
-        Self { shared: Arc::new(shared), notifier: notifier.clone(), upkeep: None }
+        Self { shared: Arc::new(shared), notifier: notifier.clone(), supervisor: None }
     }
 
-    async fn attend_now(&mut self) -> Result<(), ResourceError> {
+    async fn start_replica(&mut self) -> Result<(), ResourceError> {
         let shared = &self.shared;
-        let [severed, left_alone] = [SEVERED, ALONE].map(|word| shared.common.file(word).exists());
+        let [fenced, unmanaged] = [FENCED_MARKER, UNMANAGED_MARKER].map(|suffix| shared.common.file(suffix).exists());
         {
-            let mut seen = lock(&shared.seen);
-            (seen.severed, seen.left_alone) = (severed, left_alone);
+            let mut cached = lock(&shared.cached);
+            (cached.fenced, cached.unmanaged) = (fenced, unmanaged);
         }
-        let mut looked = shared.look().await;
-        if matches!(looked, Ok(None)) && !left_alone {
+        let mut queried = shared.refresh().await;
+        if matches!(queried, Ok(None)) && !unmanaged {
             shared.adjust().await;
-            looked = shared.look().await;
+            queried = shared.refresh().await;
         }
-        if self.upkeep.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.upkeep = Some(tokio::spawn(upkeep::run(Arc::clone(shared), self.notifier.clone())));
+        if self.supervisor.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.supervisor = Some(tokio::spawn(supervisor::run(Arc::clone(shared), self.notifier.clone())));
         }
-        match looked {
+        match queried {
             Ok(Some(_)) => Ok(()),
             Ok(None) => {
-                let why = lock(&shared.seen).adjusting.clone();
-                let why = why.unwrap_or_else(|| "the DRBD resource is not up".to_owned());
+                let reason = lock(&shared.cached).adjust_error.clone();
+                let reason = reason.unwrap_or_else(|| "the DRBD resource is not up".to_owned());
                 let remedy =
                     format!("run `drbdadm adjust {}`, and check that the metadata has been created", shared.side.name);
-                Err(shared.common.failed(Operation::Attend, &shared.side.name, why, remedy))
+                Err(shared.common.failed(Operation::StartStandby, &shared.side.name, reason, remedy))
             }
-            Err(trouble) => Err(shared.silent(Operation::Attend, &trouble)),
+            Err(error) => Err(shared.query_error(Operation::StartStandby, &error)),
         }
     }
 
-    /// Brings it up, where that has not been possible yet.
-    async fn start_now(&mut self) -> Result<(), ResourceError> {
+    /// Brings the resource up if it is not up yet.
+    async fn ensure_up(&mut self) -> Result<(), ResourceError> {
         let shared = &self.shared;
-        lock(&shared.seen).leaving = false;
-        // What was seen last may be of before it was taken down.
-        if matches!(shared.look().await, Ok(None)) {
+        lock(&shared.cached).stopping = false;
+        // The cached state may predate a `drbdadm down`.
+        if matches!(shared.refresh().await, Ok(None)) {
             shared.adjust().await;
         }
         Ok(())
     }
 
-    async fn promote_now(&mut self) -> Result<(), ResourceError> {
+    async fn promote_to_primary(&mut self) -> Result<(), ResourceError> {
         let operation = Operation::Promote;
         let shared = &self.shared;
-        let (until, deadline) = limits(shared.common.timeouts.promote);
-        let split = lock(&shared.seen).split;
+        let (until, deadline) = role_change_deadlines(shared.common.timeouts.promote);
+        let split = lock(&shared.cached).split;
         let side = Arc::clone(&shared.side);
         let promote = move |kernel: &mut Kernel| Ok(role::promote(kernel, &side, split, deadline));
         let refusal = match shared.call("the promotion to primary", until, promote).await {
             Ok(Ok(())) => {
                 {
-                    let mut seen = lock(&shared.seen);
-                    seen.wanted = true;
-                    // Until the next look, which may get no answer.
-                    seen.resource.iter_mut().for_each(|resource| resource.role = state::Role::Primary);
+                    let mut cached = lock(&shared.cached);
+                    cached.expect_primary = true;
+                    // Update the cache now, because the next query may hang.
+                    cached.resource.iter_mut().for_each(|resource| resource.role = state::Role::Primary);
                 }
-                shared.sever(false);
+                shared.set_fenced(false);
                 return Ok(());
             }
             Ok(Err(refusal)) => refusal,
-            Err(Trouble::Refused(error)) => Refusal::Drbd(error),
-            Err(Trouble::Hung(hung)) => {
+            Err(CallError::Refused(error)) => PromoteError::Drbd(error),
+            Err(CallError::Hung(hung)) => {
                 let remedy = "the `fence-peer` handler may be waiting for the cluster; check `baton status` and dmesg";
                 return Err(shared.common.failed(operation, &shared.side.name, hung.to_string(), remedy));
             }
         };
-        let Unfit { cause, remedy } = match refusal {
-            Refusal::Unfit(unfit) => unfit,
-            Refusal::Drbd(error) => Unfit { remedy: remedy(&error, &shared.side.name), cause: error.to_string() },
+        let PromotionBlocker { cause, remedy } = match refusal {
+            PromoteError::Ineligible(unfit) => unfit,
+            PromoteError::Drbd(error) => {
+                PromotionBlocker { remedy: remedy(&error, &shared.side.name), cause: error.to_string() }
+            }
         };
         Err(shared.common.failed(operation, &shared.side.name, cause, remedy))
     }
 
-    async fn lost_now(&mut self) -> Result<(), ResourceError> {
+    async fn abandon_primary(&mut self) -> Result<(), ResourceError> {
         let shared = &self.shared;
-        lock(&shared.seen).wanted = false;
-        let (until, deadline) = limits(shared.common.timeouts.demote);
+        lock(&shared.cached).expect_primary = false;
+        let (until, deadline) = role_change_deadlines(shared.common.timeouts.demote);
         let side = Arc::clone(&shared.side);
-        let give_up = move |kernel: &mut Kernel| role::give_up(kernel, &side, deadline);
-        match shared.call("the disk detach", until, give_up).await {
-            Err(trouble) if !trouble.is_missing() => {
+        let abandon = move |kernel: &mut Kernel| role::abandon_primary(kernel, &side, deadline);
+        match shared.call("the disk detach", until, abandon).await {
+            Err(error) if !error.is_missing() => {
                 let remedy = "check dmesg; suspended writes are aborted after a delay";
-                Err(shared.common.failed(Operation::Stop, &shared.side.name, trouble.to_string(), remedy))
+                Err(shared.common.failed(Operation::Stop, &shared.side.name, error.to_string(), remedy))
             }
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    async fn unblock_now(&mut self) -> Result<(), ResourceError> {
+    async fn abort_suspended_io(&mut self) -> Result<(), ResourceError> {
         {
-            let mut seen = lock(&self.shared.seen);
-            (seen.wanted, seen.leaving) = (false, true);
+            let mut cached = lock(&self.shared.cached);
+            (cached.expect_primary, cached.stopping) = (false, true);
         }
-        self.shared.sever(false);
-        // What fails here is told; the stop says what hangs.
-        self.shared.unfreeze().await;
+        self.shared.set_fenced(false);
+        // A failure is logged there, and the stop reports whatever is still blocked.
+        self.shared.abort_io_if_suspended().await;
         Ok(())
     }
 
-    async fn demote_now(&mut self) -> Result<(), ResourceError> {
+    async fn demote_to_secondary(&mut self) -> Result<(), ResourceError> {
         let shared = &self.shared;
-        let (until, deadline) = limits(shared.common.timeouts.demote);
+        let (until, deadline) = role_change_deadlines(shared.common.timeouts.demote);
         let side = Arc::clone(&shared.side);
         let demote = move |kernel: &mut Kernel| role::demote(kernel, &side, deadline);
         match shared.call("the demotion to secondary", until, demote).await {
-            // What is not in the kernel is nowhere primary.
+            // A resource that is not up cannot be primary.
             Err(trouble) if !trouble.is_missing() => {
                 let remedy = match &trouble {
-                    Trouble::Refused(error) => remedy(error, &shared.side.name),
-                    Trouble::Hung(_) => "check dmesg".to_owned(),
+                    CallError::Refused(error) => remedy(error, &shared.side.name),
+                    CallError::Hung(_) => "check dmesg".to_owned(),
                 };
                 Err(shared.common.failed(Operation::Demote, &shared.side.name, trouble.to_string(), remedy))
             }
@@ -198,35 +203,36 @@ impl Drbd {
         }
     }
 
-    async fn probe_now(&mut self) -> Result<Health, ResourceError> {
-        let looked = self.shared.look().await;
-        let resource = looked.map_err(|trouble| self.shared.silent(Operation::Probe, &trouble))?;
+    async fn probe_role(&mut self) -> Result<Health, ResourceError> {
+        let queried = self.shared.refresh().await;
+        let resource = queried.map_err(|error| self.shared.query_error(Operation::Probe, &error))?;
         Ok(self.health(resource))
     }
 
-    /// Without an answer it counts for a while as it was: the data is served all the same.
-    async fn monitor_now(&mut self) -> Result<Health, ResourceError> {
-        let looked = self.shared.look().await;
-        let resource = match looked {
+    /// If the query fails, the cached state is used for up to [`UNRESPONSIVE_MAX`], because DRBD
+    /// keeps serving data.
+    async fn monitor_role(&mut self) -> Result<Health, ResourceError> {
+        let queried = self.shared.refresh().await;
+        let resource = match queried {
             Ok(resource) => resource,
-            Err(trouble) => {
-                let seen = lock(&self.shared.seen);
-                if seen.silent_since.is_some_and(|since| since.elapsed() >= SILENT_MAX) {
-                    return Err(self.shared.silent(Operation::Monitor, &trouble));
+            Err(error) => {
+                let cached = lock(&self.shared.cached);
+                if cached.unresponsive_since.is_some_and(|since| since.elapsed() >= UNRESPONSIVE_MAX) {
+                    return Err(self.shared.query_error(Operation::Monitor, &error));
                 }
-                seen.resource.clone()
+                cached.resource.clone()
             }
         };
         Ok(self.health(resource))
     }
 
-    async fn replica_now(&mut self, node: VoterId) -> Replica {
-        // What was seen before may be of before the connection broke.
-        let Ok(Some(resource)) = self.shared.look().await else { return Replica::Unknown };
+    async fn replica_state(&mut self, node: VoterId) -> Replica {
+        // The cached state may predate a lost connection.
+        let Ok(Some(resource)) = self.shared.refresh().await else { return Replica::Unknown };
         let mut peers = resource.peers.values();
-        let others = &self.shared.common.others;
-        let is_there = |peer: &&state::Peer| others.at_any(peer.ips()) == Some(node);
-        match peers.find(is_there) {
+        let others = &self.shared.common.peers;
+        let is_target = |peer: &&state::Peer| others.by_any_address(peer.ips()) == Some(node);
+        match peers.find(is_target) {
             Some(peer) if peer.is_up_to_date() => Replica::UpToDate,
             Some(_) => Replica::Behind,
             None => Replica::Unknown,
@@ -238,7 +244,7 @@ impl Drbd {
         if resource.role != state::Role::Primary {
             return Health::Stopped;
         }
-        let frozen = lock(&self.shared.seen).frozen_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let frozen = lock(&self.shared.cached).frozen_since.map_or(Duration::ZERO, |since| since.elapsed());
         if frozen >= FROZEN_MAX {
             let seconds = frozen.as_secs();
             return Health::Failed(format!("writes have been suspended for {seconds} s ({resource})"));
@@ -248,7 +254,7 @@ impl Drbd {
     }
 }
 
-/// The next step after a refusal.
+/// Returns the remedy for an error from DRBD.
 fn remedy(error: &DrbdError, name: &str) -> String {
     match error.code() {
         Some(error::NOT_FENCED) => {
@@ -263,22 +269,23 @@ fn remedy(error: &DrbdError, name: &str) -> String {
     }
 }
 
-/// When a change of role is given up, and until when it may be tried again. A tenth of the time is left to the last attempt: what DRBD
-/// says to it tells more than that a call has not come back.
-fn limits(timeout: Duration) -> (Instant, std::time::Instant) {
-    let until = blocking_calls::limit(timeout);
+/// Returns the deadline of a role change, and the earlier deadline for retries. A tenth of the
+/// timeout is reserved for the last attempt, because DRBD's error is more informative than a
+/// timeout.
+fn role_change_deadlines(timeout: Duration) -> (Instant, std::time::Instant) {
+    let until = blocking_calls::deadline(timeout);
     (until, (until - timeout / 10).into_std())
 }
 
 impl Build for kinds::Drbd {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Drbd::new(common, self.clone(), notifier))
     }
 }
 
 impl Resource for Drbd {
     fn name(&self) -> &str {
-        let Shared { label, .. } = &*self.shared;
+        let DrbdHandle { label, .. } = &*self.shared;
         label
     }
 
@@ -286,12 +293,12 @@ impl Resource for Drbd {
         self.shared.common.timeouts
     }
 
-    fn attend(&mut self) -> Work<'_, ()> {
-        Work::pending(self.attend_now())
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        Work::pending(self.start_replica())
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(self.probe_now())
+        Work::pending(self.probe_role())
     }
 
     fn has_roles(&self) -> bool {
@@ -303,52 +310,52 @@ impl Resource for Drbd {
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.start_now())
+        Work::pending(self.ensure_up())
     }
 
     fn promote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.promote_now())
+        Work::pending(self.promote_to_primary())
     }
 
-    fn lost(&mut self) -> Work<'_, ()> {
-        Work::pending(self.lost_now())
+    fn release_storage(&mut self) -> Work<'_, ()> {
+        Work::pending(self.abandon_primary())
     }
 
     fn unblock(&mut self) -> Work<'_, ()> {
-        Work::pending(self.unblock_now())
+        Work::pending(self.abort_suspended_io())
     }
 
     fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.demote_now())
+        Work::pending(self.demote_to_secondary())
     }
 
-    /// It goes on as the replica of the next owner's.
+    /// The resource stays up as a replica of the next owner.
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::ok(())
     }
 
     fn fence(&self) -> Option<Box<dyn Fence>> {
-        Some(Box::new(Cut(Arc::clone(&self.shared))))
+        Some(Box::new(DisconnectFence(Arc::clone(&self.shared))))
     }
 
     fn replica(&mut self, node: VoterId) -> Work<'_, Replica> {
-        Work::pending(async move { Ok(self.replica_now(node).await) })
+        Work::pending(async move { Ok(self.replica_state(node).await) })
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.monitor_now())
+        Work::pending(self.monitor_role())
     }
 
-    fn leave_alone(&mut self, on: bool) {
-        lock(&self.shared.seen).left_alone = on;
-        self.shared.remember(ALONE, on);
+    fn set_unmanaged(&mut self, on: bool) {
+        lock(&self.shared.cached).unmanaged = on;
+        self.shared.set_marker(UNMANAGED_MARKER, on);
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        let seen = lock(&self.shared.seen);
-        Work::ok(match unfit(&self.shared.side, seen.resource.as_ref(), seen.split) {
+        let cached = lock(&self.shared.cached);
+        Work::ok(match promotion_blocker(&self.shared.side, cached.resource.as_ref(), cached.split) {
             None => Readiness::Ready,
-            Some(Unfit { cause, remedy }) => Readiness::NotReady(format!("{cause}; {remedy}")),
+            Some(PromotionBlocker { cause, remedy }) => Readiness::NotReady(format!("{cause}; {remedy}")),
         })
     }
 

@@ -1,4 +1,4 @@
-//! Taking and leaving the primary role. All of it blocks: it runs on threads that may wait.
+//! Promotion and demotion. These functions block, and run on blocking threads.
 
 use std::{
     thread::sleep,
@@ -8,70 +8,81 @@ use std::{
 use tracing::info;
 
 use super::{
-    fitness::{SplitBrain, Unfit, unfit},
-    side::Side,
+    eligibility::{PromotionBlocker, SplitBrain, promotion_blocker},
+    local_replica::LocalReplica,
 };
 use baton_netlink::drbd::{
     Drbd, DrbdError, error,
     state::{Connection, Disk, Resource, Role},
 };
 
-/// Between two looks at a state that is about to change.
-const AGAIN: Duration = Duration::from_millis(20);
-/// A former owner has left the role before the log gave its group away, and the news of that may be on its way for so long. Who
-/// is primary after that is dead, or has lost the group.
-const LEAVING: Duration = Duration::from_millis(100);
+/// The interval between checks of a state that is about to change.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for the peer's demotion to become visible. A former owner demotes before the
+/// Raft log reassigns its group, so a peer that is still primary after this time is dead or has
+/// lost the group.
+const PEER_DEMOTION_GRACE: Duration = Duration::from_millis(100);
 
-/// Why a change of role did not come about.
+/// The reason why a promotion failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
-    /// The replica may not be promoted.
-    Unfit(Unfit),
-    /// DRBD refused.
+pub(super) enum PromoteError {
+    Ineligible(PromotionBlocker),
+    /// DRBD rejected the request.
     Drbd(DrbdError),
 }
 
-impl From<DrbdError> for Refusal {
+impl From<DrbdError> for PromoteError {
     fn from(error: DrbdError) -> Self {
         Self::Drbd(error)
     }
 }
 
-/// Makes a resource primary. A peer that is primary is left behind: its writes get no answer any more.
-pub(super) fn promote(drbd: &mut Drbd, side: &Side, split: Option<SplitBrain>, until: Instant) -> Result<(), Refusal> {
+/// Promotes a resource. A peer that is still primary is disconnected, so its writes are no longer
+/// acknowledged.
+pub(super) fn promote(
+    drbd: &mut Drbd,
+    side: &LocalReplica,
+    split: Option<SplitBrain>,
+    deadline: Instant,
+) -> Result<(), PromoteError> {
     let begin = Instant::now();
     loop {
-        let resource = fit(side, side.look(drbd)?, split)?;
+        let resource = require_eligible(side, side.query(drbd)?, split)?;
         if resource.peer_is_primary() {
-            if begin.elapsed() < LEAVING {
-                sleep(AGAIN);
+            if begin.elapsed() < PEER_DEMOTION_GRACE {
+                sleep(POLL_INTERVAL);
                 continue;
             }
-            leave(drbd, side)?;
+            disconnect_peers(drbd, side)?;
         }
         match drbd.set_role(&side.name, &resource, Role::Primary) {
             Ok(()) => return Ok(()),
-            Err(error) if may_pass(&error) && Instant::now() + AGAIN < until => sleep(AGAIN),
+            Err(error) if is_transient(&error) && Instant::now() + POLL_INTERVAL < deadline => sleep(POLL_INTERVAL),
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// The resource, if it may become primary, or is that already: then it keeps the role, also where it works on its peer's disk.
-fn fit(side: &Side, resource: Option<Resource>, split: Option<SplitBrain>) -> Result<Resource, Refusal> {
+/// Returns the resource if it may be promoted or is already primary. A primary keeps its role even
+/// if it is diskless and uses its peer's disk.
+fn require_eligible(
+    side: &LocalReplica,
+    resource: Option<Resource>,
+    split: Option<SplitBrain>,
+) -> Result<Resource, PromoteError> {
     let resource = match resource {
         Some(primary) if primary.role == Role::Primary => return Ok(primary),
         other => other,
     };
-    match unfit(side, resource.as_ref(), split) {
-        Some(unfit) => Err(Refusal::Unfit(unfit)),
+    match promotion_blocker(side, resource.as_ref(), split) {
+        Some(unfit) => Err(PromoteError::Ineligible(unfit)),
         None => Ok(resource.unwrap_or_default()),
     }
 }
 
-/// Ends all connections of a resource, whatever the peers say. From then on nothing that they write reaches it.
-pub(super) fn leave(drbd: &mut Drbd, side: &Side) -> Result<(), DrbdError> {
-    let Some(resource) = side.look(drbd)? else { return Ok(()) };
+/// Disconnects from all peers without their consent. None of their later writes reach this replica.
+pub(super) fn disconnect_peers(drbd: &mut Drbd, side: &LocalReplica) -> Result<(), DrbdError> {
+    let Some(resource) = side.query(drbd)? else { return Ok(()) };
     for (node, peer) in resource.peers.iter().filter(|(_, peer)| peer.connection != Connection::StandAlone) {
         info!(resource = side.name, peer = ?peer.ips().next(), "disconnected from DRBD peer");
         drbd.disconnect(&side.name, *node, peer)?;
@@ -79,64 +90,69 @@ pub(super) fn leave(drbd: &mut Drbd, side: &Side) -> Result<(), DrbdError> {
     Ok(())
 }
 
-/// Makes a resource secondary. Who has its device open is waited for.
-pub(super) fn demote(drbd: &mut Drbd, side: &Side, until: Instant) -> Result<(), DrbdError> {
+/// Demotes a resource. Retries until the deadline while the device is open.
+pub(super) fn demote(drbd: &mut Drbd, side: &LocalReplica, deadline: Instant) -> Result<(), DrbdError> {
     let name = &side.name;
     loop {
-        let Some(resource) = side.look(drbd)? else { return Ok(()) };
+        let Some(resource) = side.query(drbd)? else { return Ok(()) };
         let result = match resource.role {
             Role::Primary => drbd.set_role(name, &resource, Role::Secondary),
             Role::Secondary | Role::Unknown => Ok(()),
         };
         match result {
             Ok(()) if resource.disk() == Disk::Diskless => {
-                // It was cut off: DRBD takes neither disk nor peer until it was down once. A disk that was lost otherwise may come back by
-                // that, too: what it missed is written down.
+                // After a forced detach, DRBD accepts neither a disk nor a peer until the resource
+                // has been taken down. This may also bring back a disk that was lost for another
+                // reason, which is safe because the stale-disk marker records that it missed
+                // writes.
                 return drbd.down(name);
             }
             Ok(()) => return Ok(()),
             Err(error)
-                if (may_pass(&error) || error.code() == Some(error::IN_USE)) && Instant::now() + AGAIN < until =>
+                if (is_transient(&error) || error.code() == Some(error::IN_USE))
+                    && Instant::now() + POLL_INTERVAL < deadline =>
             {
-                sleep(AGAIN);
+                sleep(POLL_INTERVAL);
             }
             Err(error) => return Err(error),
         }
     }
 }
 
-/// A primary whose group another node has is left with nothing to write to, before anything on it is stopped. No write from here on
-/// would be acknowledged anyway.
+/// Disconnects a primary whose group another node owns and aborts its I/O, before anything on top
+/// of it is stopped. No later write would be acknowledged anyway.
 ///
-/// Its connections are ended here rather than by chance, while something is unmounted: an empty flush that is under way when DRBD
-/// freezes the writes is never told that they go on, and whoever waits for it hangs for good (`mod_rq_state` and `drbd_send_and_submit`
-/// of drivers/block/drbd/drbd_req.c, Linux 6.1: such a flush is not in the transfer log).
-pub(super) fn give_up(drbd: &mut Drbd, side: &Side, until: Instant) -> Result<(), DrbdError> {
-    if side.look(drbd)?.is_some_and(|r| r.role == Role::Primary) {
-        leave(drbd, side)?;
-        cut_off(drbd, side, until)?;
+/// The connections are closed here so that they cannot drop during an unmount. An empty flush that
+/// is in flight when DRBD suspends I/O is never resumed, and its caller hangs forever. Such a flush
+/// is not in the transfer log; see `mod_rq_state` and `drbd_send_and_submit` in
+/// drivers/block/drbd/drbd_req.c, Linux 6.1.
+pub(super) fn abandon_primary(drbd: &mut Drbd, side: &LocalReplica, deadline: Instant) -> Result<(), DrbdError> {
+    if side.query(drbd)?.is_some_and(|r| r.role == Role::Primary) {
+        disconnect_peers(drbd, side)?;
+        abort_suspended_io(drbd, side, deadline)?;
     }
     Ok(())
 }
 
-/// Ends with errors what waits for a primary whose writes are frozen. Nothing of it was acknowledged, so nothing is lost.
-pub(super) fn cut_off(drbd: &mut Drbd, side: &Side, until: Instant) -> Result<(), DrbdError> {
+/// Fails the pending requests of a primary whose I/O is suspended. None of them was acknowledged,
+/// so no data is lost.
+pub(super) fn abort_suspended_io(drbd: &mut Drbd, side: &LocalReplica, deadline: Instant) -> Result<(), DrbdError> {
     let name = &side.name;
     let frozen = |r: &Resource| r.role == Role::Primary && r.suspended.any();
-    let Some(resource) = side.look(drbd)?.filter(frozen) else { return Ok(()) };
+    let Some(resource) = side.query(drbd)?.filter(frozen) else { return Ok(()) };
     info!(resource = name, "detaching DRBD disk to abort suspended writes");
     drbd.detach(name, &resource)?;
-    while side.look(drbd)?.is_some_and(|r| r.devices.values().any(|d| d.disk != Disk::Diskless)) {
-        if Instant::now() >= until {
+    while side.query(drbd)?.is_some_and(|r| r.devices.values().any(|d| d.disk != Disk::Diskless)) {
+        if Instant::now() >= deadline {
             break;
         }
-        sleep(AGAIN);
+        sleep(POLL_INTERVAL);
     }
     drbd.fail_writes(name)
 }
 
-/// Whether a refusal may be gone soon: something else is under way.
-fn may_pass(error: &DrbdError) -> bool {
+/// Returns whether an error is caused by a concurrent state change, so that a retry may succeed.
+fn is_transient(error: &DrbdError) -> bool {
     const REFUSED_BY_PEER: i32 = -10;
     matches!(error.code(), Some(error::TWO_PRIMARIES | error::TRANSIENT | error::CONCURRENT | REFUSED_BY_PEER))
 }
@@ -149,13 +165,13 @@ mod tests {
     use baton_netlink::drbd::state::Device;
 
     #[test]
-    fn who_is_primary_keeps_the_role_without_a_disk_of_its_own() {
-        let side = Side::new("r0".to_owned(), Path::new("/nowhere"));
+    fn diskless_primary_keeps_its_role() {
+        let side = LocalReplica::new("r0".to_owned(), Path::new("/nowhere"));
         let devices = [(0, Device { minor: 0, disk: Disk::Diskless })].into();
         let primary = Resource { role: Role::Primary, devices, ..Resource::default() };
-        assert_eq!(fit(&side, Some(primary.clone()), None), Ok(primary.clone()));
+        assert_eq!(require_eligible(&side, Some(primary.clone()), None), Ok(primary.clone()));
         let secondary = Resource { role: Role::Secondary, ..primary };
-        assert!(matches!(fit(&side, Some(secondary), None), Err(Refusal::Unfit(_))));
-        assert!(matches!(fit(&side, None, None), Err(Refusal::Unfit(_))));
+        assert!(matches!(require_eligible(&side, Some(secondary), None), Err(PromoteError::Ineligible(_))));
+        assert!(matches!(require_eligible(&side, None, None), Err(PromoteError::Ineligible(_))));
     }
 }

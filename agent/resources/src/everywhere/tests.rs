@@ -1,4 +1,4 @@
-//! A real script as the service; it writes down each call.
+//! Tests with a real script as the service. The script records each call.
 
 use std::{fs, path::Path};
 
@@ -14,7 +14,7 @@ stop) rm -f state;;
 monitor) [ -e state ] || exit 7; [ "$(cat state)" = well ];;
 esac"#;
 
-/// The resource, and the way by which its service would report.
+/// Returns the resource and the notifier through which its service reports.
 fn service(dir: &Path, required: bool) -> (Everywhere, Notifier) {
     let script = format!("cd {}\n{SERVICE}\n", dir.display());
     let command = ["/bin/sh", "-c", &script, "service"].map(str::to_owned).into();
@@ -26,7 +26,7 @@ fn service(dir: &Path, required: bool) -> (Everywhere, Notifier) {
     (resource, reports.unwrap())
 }
 
-/// The calls since this was last asked.
+/// Returns the calls since the last time, and clears them.
 fn calls(dir: &Path) -> String {
     let calls = fs::read_to_string(dir.join("calls")).unwrap_or_default();
     fs::write(dir.join("calls"), "").unwrap();
@@ -34,24 +34,24 @@ fn calls(dir: &Path) -> String {
 }
 
 #[test]
-fn it_runs_on_a_standby_and_neither_a_takeover_nor_a_stop_calls_it() {
+fn runs_on_a_standby_and_is_untouched_by_takeover_and_stop() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     block_on(async {
         let (mut web, _) = service(dir, true);
-        done(web.attend()).await.unwrap();
+        done(web.start_standby()).await.unwrap();
         assert_eq!(calls(dir), "monitor start");
         assert!(matches!(web.start(&context(1)), Work::Done(Ok(()))));
         assert!(matches!(web.stop(&context(1)), Work::Done(Ok(()))));
         assert_eq!(calls(dir), "");
-        // The next agent takes it as it is.
-        done(service(dir, true).0.attend()).await.unwrap();
+        // The next agent adopts the running service.
+        done(service(dir, true).0.start_standby()).await.unwrap();
         assert_eq!(calls(dir), "monitor");
     });
 }
 
 #[test]
-fn what_has_failed_or_shall_restart_is_stopped_and_started() {
+fn failed_or_restarted_service_is_stopped_and_started() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     block_on(async {
@@ -69,21 +69,21 @@ fn what_has_failed_or_shall_restart_is_stopped_and_started() {
 }
 
 #[test]
-fn a_node_where_it_does_not_run_is_not_ready_unless_its_failures_are_ignored() {
+fn node_without_the_service_is_not_ready_unless_failures_are_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     block_on(async {
         let ((mut web, reports), (mut optional, _)) = (service(dir, true), service(dir, false));
         fs::write(dir.join("broken"), "").unwrap();
-        assert!(done(web.attend()).await.is_err() && done(optional.attend()).await.is_err());
+        assert!(done(web.start_standby()).await.is_err() && done(optional.start_standby()).await.is_err());
         assert!(matches!(done(web.readiness()).await, Ok(Readiness::NotReady(why)) if why.contains("start")));
         assert!(done(web.receive(&context(0))).await.is_err(), "a planned move is refused");
         assert_eq!(done(optional.readiness()).await, Ok(Readiness::Ready));
 
         fs::remove_file(dir.join("broken")).unwrap();
-        done(web.attend()).await.unwrap();
+        done(web.start_standby()).await.unwrap();
         assert_eq!(done(web.readiness()).await, Ok(Readiness::Ready));
-        reports.tell(common(dir, "web").event(What::Died { status: "killed".to_owned(), release: false }));
+        reports.report(common(dir, "web").event(HealthEvent::Died { status: "killed".to_owned(), release: false }));
         assert_eq!(done(web.readiness()).await, Ok(Readiness::NotReady("killed".to_owned())));
     });
 }

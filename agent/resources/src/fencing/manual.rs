@@ -1,5 +1,5 @@
-//! `fence = ["manual"]`: people are the fence. The group waits until the node says that it has stopped, or an operator that the
-//! machine is off.
+//! `fence = ["manual"]`: the group waits until the node reports that it has stopped, or until an
+//! operator confirms that the machine is off.
 
 use std::time::Duration;
 
@@ -7,11 +7,12 @@ use futures::future::BoxFuture;
 
 use super::{Fence, FenceError, Target};
 
-/// Has nothing to do, and never succeeds: the log hears from others.
+/// A fence that always fails. The confirmation reaches the Raft log from the node or from an
+/// operator.
 pub(super) struct Manual;
 
 impl Fence for Manual {
-    fn word(&self) -> &'static str {
+    fn name(&self) -> &'static str {
         "manual"
     }
 

@@ -1,6 +1,8 @@
-//! Fences: what keeps a node that lost a group from writing to its storage. One file a kind, behind one trait (docs/how-to/fencing.md).
+//! Fences, which prevent a node that lost a group from writing to the group's storage
+//! (docs/how-to/fencing.md).
 //!
-//! The new owner's executor calls them before it starts anything of the group, and tells the core what they have verified.
+//! The new owner's executor runs them before it starts any resource of the group, and reports the
+//! result to the core.
 
 pub mod device;
 mod manual;
@@ -18,112 +20,114 @@ use baton_cluster::{
 use baton_config::{self as config, Group};
 
 use self::{
-    device::{ByDevice, PowerSwitch},
-    watchdog::{ByWatchdog, Watchdog},
+    device::{DeviceFence, PowerControl},
+    watchdog::{Watchdog, WatchdogFence},
 };
 
-/// The word of the fence that DRBD has itself.
+/// The name of the fence that DRBD resources provide.
 pub const DRBD: &str = "drbd";
 
-/// Who is to be fenced, and all that is known of it.
+/// The node to fence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The group whose storage it may write to.
+    /// The group whose storage the node may still write to.
     pub group: GroupId,
     /// The epoch in which this node owns the group.
     pub epoch: Epoch,
     /// The node, and the epoch in which it had the group.
     pub writer: Writer,
-    /// The node's name in the configuration.
+    /// The name of the node to fence.
     pub name: Arc<str>,
-    /// What the clients of its storage are known by, by resource: each was in the log before it could write.
+    /// The identities of the node's storage clients, by resource name. Each was recorded in the
+    /// Raft log before the client could write.
     pub claims: BTreeMap<String, String>,
 }
 
-/// Why a node could not be fenced, or why nobody knows whether it is.
+/// The reason why fencing failed or could not be confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FenceError {
-    /// It failed.
     #[error("cannot fence {object}: {cause}; {remedy}")]
     Failed {
-        /// What was to be done, and to what.
+        /// The node, client or resource that was to be fenced.
         object: String,
-        /// What happened.
         cause: String,
-        /// What to do.
         remedy: String,
     },
-    /// The time limit ran out.
     #[error(
         "fencing with \"{fence}\" timed out after {limit:?}; check that the device or service it uses is reachable"
     )]
     TimedOut {
-        /// The fence's word.
+        /// The name of the fence.
         fence: &'static str,
-        /// The limit.
         limit: Duration,
     },
-    /// The node could not be switched off.
+    /// The node could not be powered off.
     #[error("{0}; if the machine is off, run `baton fence confirm`")]
     Device(#[from] device::DeviceError),
 }
 
-/// A fence of one group.
+/// A fencing method of one group.
 pub trait Fence: Send {
-    /// Its word in the configuration.
-    fn word(&self) -> &'static str;
+    /// Returns the name of the method in the configuration.
+    fn name(&self) -> &'static str;
 
-    /// How long it may take.
+    /// Returns the timeout of [`Self::fence`].
     fn limit(&self) -> Duration;
 
-    /// Keeps a node from writing to the group's storage, and verifies that it cannot. Success says: nothing that the node began in
-    /// [`Writer::epoch`] reaches the storage any more, whatever it does, also what it begins only now, because it has not heard yet
-    /// that it lost the group. A client that was claimed is shut out by its name; of one that was not, the log refuses the claim.
+    /// Prevents a node from writing to the group's storage, and verifies that it cannot.
     ///
-    /// Idempotent: it is called again after a failure, and by another owner. Dropping the future calls it off.
+    /// After a success, no write that the node issues in [`Writer::epoch`] reaches the storage.
+    /// This includes future writes by a node that does not know yet that it lost the group. A
+    /// client with a recorded claim is blocked by its identity, and the Raft log rejects any later
+    /// claim.
+    ///
+    /// Must be idempotent, because it is called again after a failure and by later owners. Dropping
+    /// the future cancels the operation.
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>>;
 }
 
-/// The fences of a group's configuration. `own` are those that its resources have themselves; `switch` is what switches nodes off. Nothing
-/// is looked at yet.
+/// Builds the fences that a group is configured with, without accessing any device.
+/// `resource_fences` are the fences that the group's resources provide.
 pub fn build(
     group: &Group,
-    own: Vec<Box<dyn Fence>>,
-    switch: &PowerSwitch,
+    resource_fences: Vec<Box<dyn Fence>>,
+    power: &PowerControl,
     watchdog: &Watchdog,
 ) -> Vec<Box<dyn Fence>> {
     let drbd = group.fence.contains(&config::Fence::Drbd);
-    let mut fences: Vec<_> = own.into_iter().filter(|fence| fence.word() == DRBD && drbd).collect();
+    let mut fences: Vec<_> = resource_fences.into_iter().filter(|fence| fence.name() == DRBD && drbd).collect();
     for fence in &group.fence {
         match fence {
             config::Fence::Manual => fences.push(Box::new(manual::Manual)),
             config::Fence::Rbd => fences.push(Box::new(rbd::Rbd::new(group))),
-            config::Fence::Device => fences.push(Box::new(ByDevice::new(group, switch.clone()))),
-            config::Fence::Watchdog => fences.push(Box::new(ByWatchdog::new(watchdog))),
-            // The resource's own; or no other node can reach the storage, or nothing keeps it away.
+            config::Fence::Device => fences.push(Box::new(DeviceFence::new(group, power.clone()))),
+            config::Fence::Watchdog => fences.push(Box::new(WatchdogFence::new(watchdog))),
+            // The DRBD fence comes from the resource. Local storage needs no fence, and `unsafe`
+            // disables fencing.
             config::Fence::Drbd | config::Fence::Local | config::Fence::Unsafe => {}
         }
     }
     fences
 }
 
-/// Calls all fences of a group at once: each covers a part of the storage. Returns their words.
+/// Runs all fences of a group concurrently, because each covers a part of the storage. Returns
+/// their names.
 ///
 /// # Errors
-/// What the first of them says that failed.
+/// Returns the error of the first fence in the list that failed, or an error if the list is empty.
 pub async fn fence_all(fences: &mut [Box<dyn Fence>], target: &Target) -> Result<String, FenceError> {
     let each = fences.iter_mut().map(|fence| async move {
-        let (word, limit) = (fence.word(), fence.limit());
+        let (name, limit) = (fence.name(), fence.limit());
         let done = tokio::time::timeout(limit, fence.fence(target)).await;
-        done.unwrap_or(Err(FenceError::TimedOut { fence: word, limit })).map(|()| word)
+        done.unwrap_or(Err(FenceError::TimedOut { fence: name, limit })).map(|()| name)
     });
-    let words = join_all(each).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    if words.is_empty() {
+    let names = join_all(each).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    if names.is_empty() {
         return Err(FenceError::Failed {
             object: format!("group {}", target.group),
             cause: "no fence method is configured on this node".to_owned(),
             remedy: "use the same configuration on all nodes, then run `baton reload` on each".to_owned(),
         });
     }
-    Ok(words.join(", "))
+    Ok(names.join(", "))
 }

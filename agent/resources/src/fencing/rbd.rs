@@ -1,8 +1,10 @@
-//! `fence = ["rbd"]`: Ceph itself shuts out the clients that the node has of the group's images, and then frees their locks.
+//! `fence = ["rbd"]`: Ceph blocklists the node's clients of the group's images, and then releases
+//! their locks.
 //!
-//! Whoever breaks a lock must have shut out its holder before: a node that hangs comes back and writes on. `rbd lock remove` does
-//! both, in this order, and succeeds only when the monitors have agreed on the first. From then on no storage daemon takes a write of
-//! that client once it has heard of anybody newer; and the next owner maps the image with the newest map of the cluster.
+//! The holder of a lock must be blocklisted before the lock is broken, because a hung node may
+//! resume and keep writing. `rbd lock remove` does both in this order, and succeeds only after the
+//! monitors have committed the blocklist entry. An OSD rejects that client's writes as soon as it
+//! learns of the newer cluster map, and the next owner maps the image with the newest map.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -11,18 +13,19 @@ use tracing::info;
 
 use super::{Fence, FenceError, Target};
 use crate::{
-    output::said,
-    rbd::{Client, MONITORS_SECONDS, TOOL, access, holders},
+    output::summarize,
+    rbd::{Client, MONITORS_SECONDS, TOOL, connection_args, holders},
 };
 use baton_config::{Group, Kind, kinds};
 use baton_host::process::run;
 
-/// How long a client stays shut out, seconds: a year. One that wakes up later could write what it had begun.
-const SHUT_OUT_SECONDS: u64 = 365 * 24 * 3_600;
-/// How long one call of the tool may take.
-const CALL: Duration = Duration::from_secs(15);
+/// How long a client stays blocklisted: one year. A client that resumed later than that could
+/// complete its pending writes.
+const BLOCKLIST_SECONDS: u64 = 365 * 24 * 3_600;
+/// The timeout of one `rbd` command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The images of a group.
+/// The fence for the RBD images of a group.
 pub(super) struct Rbd {
     images: Vec<(String, Arc<kinds::Rbd>)>,
 }
@@ -36,7 +39,8 @@ impl Rbd {
         Self { images: images.collect() }
     }
 
-    /// The claim of a resource, with all that is needed to shut its client out.
+    /// Parses the claim of a resource, and finds the image settings that are needed to blocklist
+    /// its client.
     fn client(&self, resource: &str, claim: &str) -> Result<(Arc<kinds::Rbd>, Client), FenceError> {
         let failed = |cause: String| FenceError::Failed {
             object: format!("Ceph client of \"{resource}\""),
@@ -52,12 +56,12 @@ impl Rbd {
 }
 
 impl Fence for Rbd {
-    fn word(&self) -> &'static str {
+    fn name(&self) -> &'static str {
         "rbd"
     }
 
     fn limit(&self) -> Duration {
-        2 * CALL + Duration::from_secs(1)
+        2 * COMMAND_TIMEOUT + Duration::from_secs(1)
     }
 
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
@@ -65,12 +69,12 @@ impl Fence for Rbd {
             let clients = target.claims.iter().map(|(resource, claim)| self.client(resource, claim));
             let clients = clients.collect::<Result<Vec<_>, _>>()?;
             try_join_all(clients.into_iter().map(|(image, client)| async move {
-                let ended = FenceError::Failed {
+                let shutdown_error = FenceError::Failed {
                     object: client.image.clone(),
                     cause: "the agent is shutting down".to_owned(),
                     remedy: "fencing is repeated when the agent starts again".to_owned(),
                 };
-                tokio::task::spawn_blocking(move || shut_out(&image, &client)).await.unwrap_or(Err(ended))
+                tokio::task::spawn_blocking(move || blocklist(&image, &client)).await.unwrap_or(Err(shutdown_error))
             }))
             .await
             .map(drop)
@@ -78,42 +82,48 @@ impl Fence for Rbd {
     }
 }
 
-/// Shuts a client out if it still holds the lock of its image. Without the lock it has nothing to write any more: it gave the
-/// lock back when it unmapped the image, or an earlier call, or the driver of somebody who took the image over, shut it out.
-fn shut_out(image: &kinds::Rbd, client: &Client) -> Result<(), FenceError> {
+/// Blocklists a client if it still holds the image's lock. A client without the lock cannot write:
+/// either it released the lock when it unmapped the image, or it was blocklisted by an earlier call
+/// or by the driver of a node that took the image over.
+fn blocklist(image: &kinds::Rbd, client: &Client) -> Result<(), FenceError> {
     let name = client.image.as_str();
     let list = call(image, client, &["lock", "list", name, "--format", "json"])?;
     let holders = holders(&list).ok_or_else(|| {
-        refused(image, client, format!("cannot parse the output of `rbd lock list` ({})", said(&list)))
+        fence_error(image, client, format!("cannot parse the output of `rbd lock list` ({})", summarize(&list)))
     })?;
     let Some(holder) = holders.iter().find(|holder| holder.address == client.address) else {
         info!(image = name, client = client.address, "Ceph client no longer holds the image lock");
         return Ok(());
     };
-    let expires = format!("--rbd_blocklist_expire_seconds={SHUT_OUT_SECONDS}");
-    let order = ["--rbd_blocklist_on_break_lock=true", &expires, "lock", "remove", name, &holder.id, &holder.locker];
-    call(image, client, &order)?;
+    let expires = format!("--rbd_blocklist_expire_seconds={BLOCKLIST_SECONDS}");
+    let remove_lock =
+        ["--rbd_blocklist_on_break_lock=true", &expires, "lock", "remove", name, &holder.id, &holder.locker];
+    call(image, client, &remove_lock)?;
     info!(image = name, client = client.address, "Ceph client blocklisted and image lock released");
     Ok(())
 }
 
-/// Calls the tool as the image's user.
-fn call(image: &kinds::Rbd, client: &Client, words: &[&str]) -> Result<String, FenceError> {
-    let mut all = access(image, MONITORS_SECONDS);
-    all.extend(words.iter().map(|word| (*word).to_owned()));
-    match run(Path::new(TOOL), &all, CALL) {
+/// Runs `rbd` as the image's Ceph user.
+fn call(image: &kinds::Rbd, client: &Client, args: &[&str]) -> Result<String, FenceError> {
+    let mut all = connection_args(image, MONITORS_SECONDS);
+    all.extend(args.iter().map(|arg| (*arg).to_owned()));
+    match run(Path::new(TOOL), &all, COMMAND_TIMEOUT) {
         Ok(done) if done.success => Ok(done.output),
-        Ok(done) => {
-            Err(refused(image, client, format!("`rbd {}` {} ({})", words.join(" "), done.status, said(&done.output))))
-        }
-        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            Err(refused(image, client, format!("`rbd` got no response from the Ceph cluster within {CALL:?}")))
-        }
-        Err(error) => Err(refused(image, client, format!("cannot run {TOOL} ({error})"))),
+        Ok(done) => Err(fence_error(
+            image,
+            client,
+            format!("`rbd {}` {} ({})", args.join(" "), done.status, summarize(&done.output)),
+        )),
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(fence_error(
+            image,
+            client,
+            format!("`rbd` got no response from the Ceph cluster within {COMMAND_TIMEOUT:?}"),
+        )),
+        Err(error) => Err(fence_error(image, client, format!("cannot run {TOOL} ({error})"))),
     }
 }
 
-fn refused(image: &kinds::Rbd, client: &Client, cause: String) -> FenceError {
+fn fence_error(image: &kinds::Rbd, client: &Client, cause: String) -> FenceError {
     let monitors: Vec<String> = image.monitors.iter().map(ToString::to_string).collect();
     FenceError::Failed {
         object: format!("Ceph client {} of {}", client.address, client.image),

@@ -5,18 +5,19 @@ use std::path::{Component, Path, PathBuf};
 use serde::Serialize;
 
 use crate::{
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     haproxy::choice,
     kinds::keys::Keys,
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
-/// The filesystems that come over the network and are made for several clients at once: they need no fence here.
-const NETWORK: [&str; 9] = ["nfs", "nfs4", "cifs", "smb3", "glusterfs", "ceph", "9p", "fuse.sshfs", "fuse.glusterfs"];
-/// What a device may be named by, beside its path.
+/// Network filesystems. They support several clients at once, so they need no fence.
+const NETWORK_TYPES: [&str; 9] =
+    ["nfs", "nfs4", "cifs", "smb3", "glusterfs", "ceph", "9p", "fuse.sshfs", "fuse.glusterfs"];
+/// The tags that can identify a device instead of a path.
 const TAGS: [&str; 4] = ["LABEL", "UUID", "PARTUUID", "PARTLABEL"];
-/// Options that make mount(2) do something else than mount a device.
-const FOREIGN: [&str; 12] = [
+/// Options that make a mount do something other than mount a device.
+const UNSUPPORTED_OPTIONS: [&str; 12] = [
     "bind",
     "rbind",
     "move",
@@ -30,75 +31,71 @@ const FOREIGN: [&str; 12] = [
     "rslave",
     "unbindable",
 ];
-/// Filesystems with a fsck that repairs them without asking.
-const CHECKED: [&str; 8] = ["ext2", "ext3", "ext4", "vfat", "msdos", "exfat", "jfs", "f2fs"];
+/// Filesystems whose fsck can repair them non-interactively.
+const FSCK_TYPES: [&str; 8] = ["ext2", "ext3", "ext4", "vfat", "msdos", "exfat", "jfs", "f2fs"];
 
-/// The keys of a filesystem.
+/// The configuration keys of a filesystem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Filesystem {
-    /// A path, "LABEL=…" and the like, or what a network filesystem's helper takes.
+    /// A path, a tag such as "LABEL=…", or the source of a network filesystem.
     pub device: String,
-    /// The folder, a whole path without `.` and `..`.
+    /// The mount point, as an absolute path without `.` or `..`.
     pub mount: PathBuf,
-    /// Its type, as in fstab(5).
+    /// The filesystem type, as in fstab(5).
     #[serde(rename = "type")]
     pub fs_type: String,
-    /// Its mount options.
+    /// The mount options.
     pub options: Vec<String>,
-    /// When it is checked before it is mounted.
     pub fsck: Fsck,
-    /// What happens to those that hold it when it is to be unmounted.
     pub busy: Busy,
-    /// Whether the folder is made when it is not there.
+    /// Whether to create the mount point if it is missing.
     pub create: bool,
-    /// Whether each look at it writes and reads a file.
+    /// Whether each monitor operation writes and reads a test file.
     pub monitor_write: bool,
 }
 
-/// When a filesystem is checked before it is mounted.
+/// How a filesystem is checked before it is mounted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fsck {
-    /// Not at all; such as xfs and btrfs, which do it at each mount.
+    /// No check. xfs and btrfs, for example, recover on every mount.
     #[default]
     Never,
-    /// What its fsck does without asking (`-p`), which is little when it was unmounted cleanly.
+    /// Automatic repair (`-p`), which is quick after a clean unmount.
     Preen,
-    /// In full, each time.
+    /// A full check before every mount.
     Force,
 }
 
-/// What happens to the processes that hold a filesystem which is to be unmounted.
+/// What a stop does to processes that keep the filesystem busy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Busy {
-    /// SIGTERM, then SIGKILL after half of the time.
+    /// Sends SIGTERM, and SIGKILL after half of the stop timeout.
     #[default]
     Kill,
-    /// They are named, and the stop fails.
+    /// Fails the stop and lists the processes.
     Fail,
 }
 
 impl Filesystem {
-    /// Whether it comes over the network, rather than from a block device of this machine.
+    /// Returns whether this is a network filesystem rather than one on a block device.
     pub fn is_network(&self) -> bool {
         Self::is_network_type(&self.fs_type)
     }
 
-    /// Whether filesystems of a type come over the network.
     pub fn is_network_type(fs_type: &str) -> bool {
-        NETWORK.contains(&fs_type)
+        NETWORK_TYPES.contains(&fs_type)
     }
 
-    /// Whether it is mounted to be read only.
     pub fn is_read_only(&self) -> bool {
-        // The last one counts.
+        // The last of these options wins.
         self.options.iter().rev().find(|o| *o == "ro" || *o == "rw").is_some_and(|o| o == "ro")
     }
 }
 
 impl Keys for Filesystem {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let device =
             t.required(m, "device", "set the device to mount, such as `device = \"/dev/vg0/data\"` or \"UUID=…\"");
         let mount = t.required(m, "mount", "set the mount point, such as `mount = \"/srv/data\"`");
@@ -123,13 +120,13 @@ impl Keys for Filesystem {
             create,
             monitor_write: monitor_write.as_ref().is_some_and(|b| b.value),
         };
-        if let Some(place) = monitor_write.filter(|w| w.value && read.is_read_only()) {
-            m.error(&place.span, "`monitor_write` cannot be used with the mount option \"ro\"", "remove one of them");
+        if let Some(setting) = monitor_write.filter(|w| w.value && read.is_read_only()) {
+            m.error(&setting.span, "`monitor_write` cannot be used with the mount option \"ro\"", "remove one of them");
         }
         Some(read)
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         (!self.is_network()).then(|| format!("mounts {}", self.device))
     }
 
@@ -137,12 +134,12 @@ impl Keys for Filesystem {
         Some(format!("{} on {}", self.device, self.mount.display()))
     }
 
-    fn exclusive(&self, local: bool) -> Option<String> {
+    fn exclusive_object(&self, local: bool) -> Option<String> {
         (!local && !self.is_network() && !self.is_read_only()).then(|| format!("the filesystem on {}", self.device))
     }
 }
 
-fn check_type(kind: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
+fn check_type(kind: &Located<String>, m: &mut Diagnostics<'_>) -> Option<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let name = &kind.value;
     let help =
@@ -158,7 +155,7 @@ fn check_type(kind: &At<String>, m: &mut Mistakes<'_>) -> Option<String> {
     Some(name.clone())
 }
 
-fn check_mount(mount: &At<String>, m: &mut Mistakes<'_>) -> Option<PathBuf> {
+fn check_mount(mount: &Located<String>, m: &mut Diagnostics<'_>) -> Option<PathBuf> {
     let path = Path::new(&mount.value);
     let plain = path.components().all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
     if !path.is_absolute() || !plain || path.parent().is_none() || mount.value.contains('\0') {
@@ -166,11 +163,11 @@ fn check_mount(mount: &At<String>, m: &mut Mistakes<'_>) -> Option<PathBuf> {
         m.error(&mount.span, message, "use an absolute path, such as \"/srv/data\"");
         return None;
     }
-    // Without doubled or trailing slashes: the kernel's table has none.
+    // Remove repeated and trailing slashes, to match the kernel's mount table.
     Some(path.components().collect())
 }
 
-fn check_device(device: At<String>, fs_type: Option<&str>, m: &mut Mistakes<'_>) -> Option<String> {
+fn check_device(device: Located<String>, fs_type: Option<&str>, m: &mut Diagnostics<'_>) -> Option<String> {
     let fs_type = fs_type?;
     let name = &device.value;
     if name.is_empty() || name.contains(['\0', '\n']) || name.starts_with('-') {
@@ -181,7 +178,7 @@ fn check_device(device: At<String>, fs_type: Option<&str>, m: &mut Mistakes<'_>)
         );
         return None;
     }
-    if NETWORK.contains(&fs_type) {
+    if NETWORK_TYPES.contains(&fs_type) {
         let fits = match fs_type {
             "cifs" | "smb3" => name.starts_with("//") && name.len() > 4,
             "9p" => true,
@@ -213,11 +210,11 @@ fn check_device(device: At<String>, fs_type: Option<&str>, m: &mut Mistakes<'_>)
     }
 }
 
-fn check_options(options: &At<String>, m: &mut Mistakes<'_>) -> Vec<String> {
+fn check_options(options: &Located<String>, m: &mut Diagnostics<'_>) -> Vec<String> {
     let list: Vec<String> =
         options.value.split(',').map(str::trim).filter(|o| !o.is_empty()).map(str::to_owned).collect();
     for option in &list {
-        if FOREIGN.contains(&option.as_str()) {
+        if UNSUPPORTED_OPTIONS.contains(&option.as_str()) {
             let message = format!("mount option \"{option}\" is not supported");
             let help = if option == "loop" {
                 "attach the loop device beforehand, and set it as `device`"
@@ -232,15 +229,15 @@ fn check_options(options: &At<String>, m: &mut Mistakes<'_>) -> Vec<String> {
     list
 }
 
-fn check_fsck(given: Option<At<String>>, fs_type: Option<&str>, m: &mut Mistakes<'_>) -> Fsck {
-    let usual = if fs_type.is_some_and(|t| t.starts_with("ext")) { Fsck::Preen } else { Fsck::Never };
+fn check_fsck(given: Option<Located<String>>, fs_type: Option<&str>, m: &mut Diagnostics<'_>) -> Fsck {
+    let default = if fs_type.is_some_and(|t| t.starts_with("ext")) { Fsck::Preen } else { Fsck::Never };
     if given.is_none() {
-        return usual;
+        return default;
     }
     let chosen = choice(&given, "fsck", &[("never", Fsck::Never), ("preen", Fsck::Preen), ("force", Fsck::Force)], m);
-    if let (Some(place), Some(fs_type)) = (&given, fs_type)
+    if let (Some(setting), Some(fs_type)) = (&given, fs_type)
         && chosen != Fsck::Never
-        && !CHECKED.contains(&fs_type)
+        && !FSCK_TYPES.contains(&fs_type)
     {
         let help = match fs_type {
             "xfs" => {
@@ -250,8 +247,8 @@ fn check_fsck(given: Option<At<String>>, fs_type: Option<&str>, m: &mut Mistakes
             "btrfs" => "remove `fsck`; btrfs recovers when it is mounted",
             _ => "remove `fsck`",
         };
-        m.error(&place.span, format!("`fsck` is not supported for {fs_type}"), help);
-        return usual;
+        m.error(&setting.span, format!("`fsck` is not supported for {fs_type}"), help);
+        return default;
     }
     chosen
 }

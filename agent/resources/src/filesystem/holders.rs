@@ -1,7 +1,8 @@
-//! Who holds a filesystem: processes with open files, folders or programs on it, and what else the kernel keeps there.
+//! Finds what keeps a filesystem busy: processes with open files, directories or executables on it,
+//! and users in the kernel.
 //!
-//! Open files are found by their mount's number (/proc/PID/fdinfo), which asks no filesystem: another one that hangs does not
-//! matter.
+//! Open files are matched by mount ID (/proc/PID/fdinfo). This accesses no filesystem, so an
+//! unrelated hung mount cannot block the search.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -11,41 +12,42 @@ use std::{
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use super::mountinfo::{Dev, Mount, name_of, processes};
+use super::mountinfo::{Dev, Mount, process_name, processes};
 
-/// So many holders are named.
-const NAMED_MAX: usize = 8;
+/// The maximum number of holders in a message.
+const LISTED_MAX: usize = 8;
 
-/// What is looked for.
+/// The mounts and devices whose holders are searched for.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted {
-    /// The numbers of its mounts.
+pub struct SearchScope {
+    /// The mount IDs.
     ids: HashSet<u64>,
-    /// The devices that its files have.
+    /// The device numbers of the files.
     devs: HashSet<Dev>,
-    /// Where it is mounted.
+    /// The mount points.
     points: HashSet<PathBuf>,
-    /// Also files on mounts that are in no table any more.
-    deep: bool,
+    /// Whether to include files on mounts that are no longer in any mount table.
+    include_detached: bool,
 }
 
-impl Wanted {
-    /// A filesystem by its mounts. One on the network has mounts of others with the same device: they are not meant.
-    pub fn of<'m>(mounts: impl Iterator<Item = &'m Mount>, network: bool) -> Self {
-        let mut wanted = Self::default();
+impl SearchScope {
+    /// Creates the scope for these mounts. The device number of a network filesystem is ignored,
+    /// because unrelated mounts can share it.
+    pub fn of_mounts<'m>(mounts: impl Iterator<Item = &'m Mount>, network: bool) -> Self {
+        let mut scope = Self::default();
         for mount in mounts {
-            wanted.ids.insert(mount.id);
-            wanted.points.insert(mount.point.clone());
+            scope.ids.insert(mount.id);
+            scope.points.insert(mount.point.clone());
             if !network {
-                wanted.devs.insert(mount.dev);
+                scope.devs.insert(mount.dev);
             }
         }
-        wanted
+        scope
     }
 
-    /// A device that is claimed although no mount of it is to be seen.
+    /// Creates the scope for a device that is busy although no mount of it is visible.
     pub fn hidden(dev: Dev) -> Self {
-        Self { devs: HashSet::from([dev]), deep: true, ..Self::default() }
+        Self { devs: HashSet::from([dev]), include_detached: true, ..Self::default() }
     }
 
     fn has(&self, path: &Path) -> bool {
@@ -55,14 +57,15 @@ impl Wanted {
             .is_ok_and(|s| self.ids.contains(&s.stx_mnt_id) || self.devs.contains(&(s.stx_dev_major, s.stx_dev_minor)))
     }
 
-    /// Whether what a link of /proc leads to is on it. Only what may be there by its path is touched.
+    /// Returns whether the target of a link in /proc is in scope. To avoid hung mounts, the target
+    /// is accessed only if its path could match.
     fn has_link(&self, link: &Path) -> bool {
         let Ok(target) = fs::read_link(link) else { return false };
-        (self.deep || self.points.iter().any(|p| target.starts_with(p))) && self.has(link)
+        (self.include_detached || self.points.iter().any(|p| target.starts_with(p))) && self.has(link)
     }
 
     fn has_fd(&self, pid: u32, fd: &str) -> bool {
-        if self.deep {
+        if self.include_detached {
             return self.has(Path::new(&format!("/proc/{pid}/fd/{fd}")));
         }
         let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")).unwrap_or_default();
@@ -73,7 +76,7 @@ impl Wanted {
     fn has_map(&self, pid: u32) -> bool {
         let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
         maps.lines().any(|line| {
-            // Range, rights, offset, device, inode, path.
+            // The fields are address range, permissions, offset, device, inode and path.
             let mut fields = line.split_ascii_whitespace();
             let (Some(range), Some(dev)) = (fields.next(), fields.nth(2)) else { return false };
             let hex = |text: &str| u64::from_str_radix(text, 16).ok();
@@ -86,21 +89,19 @@ impl Wanted {
             let path = fields.nth(1).map(Path::new);
             let near = self.devs.is_empty() && path.is_some_and(|p| self.points.iter().any(|at| p.starts_with(at)));
             let range = range.split_once('-').and_then(|(from, to)| Some((hex(from)?, hex(to)?)));
-            // There the kernel writes the range without leading zeros.
+            // The names in `map_files` have no leading zeros.
             near && range
                 .is_some_and(|(from, to)| self.has(Path::new(&format!("/proc/{pid}/map_files/{from:x}-{to:x}"))))
         })
     }
 }
 
-/// A process that holds it.
+/// A process that keeps the filesystem busy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Its number.
     pub pid: u32,
-    /// Its name.
     pub name: String,
-    /// How.
+    /// How the process uses the filesystem, such as "open files".
     pub uses: Vec<&'static str>,
 }
 
@@ -110,39 +111,40 @@ impl fmt::Display for Holder {
     }
 }
 
-/// All processes that hold it.
+/// Returns all processes that use the filesystem.
 ///
 /// # Errors
-/// The kernel's, when /proc cannot be read.
-pub fn holders(wanted: &Wanted) -> io::Result<Vec<Holder>> {
+/// /proc cannot be read.
+pub fn holders(scope: &SearchScope) -> io::Result<Vec<Holder>> {
     let found = processes()?.filter_map(|pid| {
-        let uses = uses_of(pid, wanted);
-        (!uses.is_empty()).then(|| Holder { pid, name: name_of(pid), uses })
+        let uses = uses_of(pid, scope);
+        (!uses.is_empty()).then(|| Holder { pid, name: process_name(pid), uses })
     });
     Ok(found.collect())
 }
 
-/// How a process holds it; empty if it does not.
-pub fn uses_of(pid: u32, wanted: &Wanted) -> Vec<&'static str> {
+/// Returns the ways in which a process uses the filesystem, if any.
+pub fn uses_of(pid: u32, scope: &SearchScope) -> Vec<&'static str> {
     let mut uses = Vec::new();
     for (link, meaning) in [("cwd", "working directory"), ("root", "root directory"), ("exe", "executable")] {
-        if wanted.has_link(Path::new(&format!("/proc/{pid}/{link}"))) {
+        if scope.has_link(Path::new(&format!("/proc/{pid}/{link}"))) {
             uses.push(meaning);
         }
     }
     let fds = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    if fds.filter_map(|fd| fd.file_name().into_string().ok()).any(|fd| wanted.has_fd(pid, &fd)) {
+    if fds.filter_map(|fd| fd.file_name().into_string().ok()).any(|fd| scope.has_fd(pid, &fd)) {
         uses.push("open files");
     }
-    if wanted.has_map(pid) {
+    if scope.has_map(pid) {
         uses.push("mapped files");
     }
     uses
 }
 
-/// What else holds it: swap files, loop devices and exports of the kernel's NFS server; each with what ends it.
-pub fn others(wanted: &Wanted) -> Vec<String> {
-    let beneath = |path: &Path| wanted.points.iter().any(|p| path.starts_with(p)) && wanted.has(path);
+/// Describes the swap files, loop devices and kernel NFS exports on the filesystem, each with the
+/// command that releases it.
+pub fn kernel_holders(scope: &SearchScope) -> Vec<String> {
+    let beneath = |path: &Path| scope.points.iter().any(|p| path.starts_with(p)) && scope.has(path);
     let mut found = Vec::new();
     for line in fs::read_to_string("/proc/swaps").unwrap_or_default().lines().skip(1) {
         let path = line.split_ascii_whitespace().next().unwrap_or_default();
@@ -160,31 +162,31 @@ pub fn others(wanted: &Wanted) -> Vec<String> {
     }
     for line in fs::read_to_string("/proc/fs/nfsd/exports").unwrap_or_default().lines() {
         let path = line.split_ascii_whitespace().next().unwrap_or_default();
-        if path.starts_with('/') && wanted.points.iter().any(|p| Path::new(path).starts_with(p)) {
+        if path.starts_with('/') && scope.points.iter().any(|p| Path::new(path).starts_with(p)) {
             found.push(format!("the kernel NFS server, which exports {path} (run `exportfs -u`)"));
         }
     }
     found
 }
 
-/// Names them in one line; those of the same name together.
-pub fn named(holders: &[Holder], others: &[String]) -> String {
-    let mut words: Vec<String> = others.to_vec();
+/// Describes the holders in one line. Processes with the same name are grouped.
+pub fn describe_holders(holders: &[Holder], kernel_users: &[String]) -> String {
+    let mut descriptions: Vec<String> = kernel_users.to_vec();
     let mut by_name: BTreeMap<&str, Vec<&Holder>> = BTreeMap::new();
     for holder in holders {
         by_name.entry(&holder.name).or_default().push(holder);
     }
     for (name, same) in by_name {
         match same.as_slice() {
-            [one] => words.push(one.to_string()),
-            [first, ..] => words.push(format!("{name} ({} processes, including {})", same.len(), first.pid)),
+            [one] => descriptions.push(one.to_string()),
+            [first, ..] => descriptions.push(format!("{name} ({} processes, including {})", same.len(), first.pid)),
             [] => {}
         }
     }
-    let more = words.len().saturating_sub(NAMED_MAX);
-    words.truncate(NAMED_MAX);
+    let more = descriptions.len().saturating_sub(LISTED_MAX);
+    descriptions.truncate(LISTED_MAX);
     if more > 0 {
-        words.push(format!("{more} more"));
+        descriptions.push(format!("{more} more"));
     }
-    words.join("; ")
+    descriptions.join("; ")
 }

@@ -1,21 +1,22 @@
-//! A filesystem as a resource: mounted on the owner, and on a stop gone from every mount namespace of the machine.
+//! `kind = "filesystem"`: a filesystem that is mounted on the owner. A stop removes it from every
+//! mount namespace of the machine.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
 mod config;
 
+mod access_test;
 mod holders;
-mod look;
 pub(super) mod mountinfo;
 mod mounting;
-mod named;
+mod namespace;
 mod options;
+mod snapshot;
+mod source_name;
 mod stop;
 pub(super) mod target;
 mod tools;
 mod unmount;
-mod visible;
-mod write;
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,73 +24,78 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use self::{
-    look::{Seen, describe},
-    mounting::{Before, Failure, before, folder, mount_block},
+    mounting::{Failure, Preflight, ensure_mount_point, mount_block, preflight},
+    snapshot::{MountSnapshot, describe},
     target::Target,
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
-    blocking_calls::{Calls, limit},
-    program_call::Caller,
+    Build, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    blocking_calls::{BlockingCalls, deadline},
+    command_runner::CommandRunner,
 };
 use baton_config::kinds;
 
-/// Between two looks whether a device is there.
-const APPEARS: Duration = Duration::from_millis(100);
+/// The interval between checks while waiting for the device to appear.
+const DEVICE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A filesystem.
+/// A filesystem resource.
 #[derive(Debug)]
 pub struct Filesystem {
-    common: Common,
+    common: ResourceInfo,
     label: String,
     spec: kinds::Filesystem,
-    calls: Calls,
-    /// What has to go on while one of those hangs: requests to a server that does not answer are given up here.
-    beside: Calls,
-    /// Its check and its helper.
-    tools: Arc<Caller>,
-    /// The device, once it was found: its node may go away.
-    known: Option<Target>,
-    /// It was mounted, or found mounted, in this agent's life: its copies elsewhere came of that.
-    mine: bool,
-    /// A helper was called to mount it, and what the kernel calls it has not been seen yet.
-    unnamed: bool,
+    calls: BlockingCalls,
+    /// Runs forced unmounts, which must proceed while a call in `calls` is blocked on an
+    /// unresponsive server.
+    forced_calls: BlockingCalls,
+    /// Runs fsck and the mount helper.
+    tools: Arc<CommandRunner>,
+    /// The source, once it has been resolved. Its device node may disappear later.
+    known_target: Option<Target>,
+    /// Whether this agent mounted the filesystem or found it mounted. Copies of the mount then
+    /// belong to the resource.
+    was_mounted: bool,
+    /// Whether a mount helper has run, and the source name in the mount table has not been read
+    /// yet.
+    source_unknown: bool,
 }
 
 impl Filesystem {
-    /// Nothing is touched yet.
-    pub fn new(common: &Common, spec: &kinds::Filesystem) -> Self {
+    /// Creates the resource without accessing the filesystem.
+    pub fn new(common: &ResourceInfo, spec: &kinds::Filesystem) -> Self {
         Self {
             common: common.clone(),
             label: common.name(),
             spec: spec.clone(),
-            calls: Calls::default(),
-            beside: Calls::default(),
-            tools: Arc::new(Caller::new(common.file("log"), common.file("json"))),
-            known: None,
-            mine: false,
-            unnamed: false,
+            calls: BlockingCalls::default(),
+            forced_calls: BlockingCalls::default(),
+            tools: Arc::new(CommandRunner::new(common.file("log"), common.file("json"))),
+            known_target: None,
+            was_mounted: false,
+            source_unknown: false,
         }
     }
 
-    /// What it was when it was found earlier; of a network filesystem at least what the kernel calls it, once this node has mounted it.
-    fn known(&self) -> Option<Target> {
-        self.known.clone().or_else(|| named::recall(&self.common, &self.spec))
+    /// Returns the source as it was resolved earlier. For a network filesystem, falls back to the
+    /// recorded name from the mount table.
+    fn known_target(&self) -> Option<Target> {
+        self.known_target.clone().or_else(|| source_name::load_source(&self.common, &self.spec))
     }
 
-    /// Sees what the kernel calls what a helper has mounted: the folder was free before.
-    async fn learn_name(&mut self, operation: Operation, until: Instant) -> Result<(), ResourceError> {
-        if !self.unnamed {
+    /// Records the source name of the mount that a helper has created. The mount point was unused
+    /// before, so the mount is the resource's.
+    async fn record_source(&mut self, operation: Operation, until: Instant) -> Result<(), ResourceError> {
+        if !self.source_unknown {
             return Ok(());
         }
         let (common, spec) = (self.common.clone(), self.spec.clone());
-        let look = move || named::learn(&common, &spec);
-        let named = self.call(operation, "the mount check", until, look).await?.map_err(|e| {
+        let inspect = move || source_name::record_source(&common, &spec);
+        let named = self.call(operation, "the mount check", until, inspect).await?.map_err(|e| {
             let remedy = "check that /proc is mounted and the run directory is writable";
             self.failed(operation, Failure::kernel(&self.spec.device, "cannot record the mount source", &e, remedy))
         })?;
         if let Some(target) = named {
-            (self.known, self.unnamed) = (Some(target), false);
+            (self.known_target, self.source_unknown) = (Some(target), false);
         }
         Ok(())
     }
@@ -99,71 +105,72 @@ impl Filesystem {
         ResourceError::Failed { resource: self.label.clone(), operation, object, cause, errno, remedy }
     }
 
-    /// The error of a call that does not come back.
-    fn hung(&self, operation: Operation, hung: &super::blocking_calls::Hung) -> ResourceError {
+    /// Builds the error for a call that did not return in time.
+    fn hung_error(&self, operation: Operation, hung: &super::blocking_calls::HungCall) -> ResourceError {
         let object = format!("{} on {}", self.spec.device, self.spec.mount.display());
         let remedy = "check that the server or device responds, and check dmesg";
         self.common.failed(operation, object, hung.to_string(), remedy)
     }
 
-    /// Makes a call on a thread that may wait.
+    /// Runs a call on a blocking thread.
     async fn call<T: Send + 'static>(
         &self,
         operation: Operation,
-        what: &'static str,
+        description: &'static str,
         until: Instant,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ResourceError> {
-        self.calls.run(what, until, call).await.map_err(|hung| self.hung(operation, &hung))
+        self.calls.run(description, until, call).await.map_err(|hung| self.hung_error(operation, &hung))
     }
 
     async fn mount(&mut self) -> Result<(), ResourceError> {
-        let failed = Operation::Start;
-        visible::to_all(&self.spec.mount).map_err(|f| self.failed(failed, f))?;
-        let until = limit(self.common.timeouts.start);
+        let operation = Operation::Start;
+        namespace::require_host_namespace(&self.spec.mount).map_err(|f| self.failed(operation, f))?;
+        let until = deadline(self.common.timeouts.start);
         let mut missing = None;
         let target = loop {
-            let (spec, named) = (self.spec.clone(), named::recall(&self.common, &self.spec));
-            let look = move || before(&spec, named.as_ref());
-            let found = self.call(failed, "the device check", until, look).await;
-            // The last look had little time left: what the one before it found says more.
+            let (spec, named) = (self.spec.clone(), source_name::load_source(&self.common, &self.spec));
+            let inspect = move || preflight(&spec, named.as_ref());
+            let found = self.call(operation, "the device check", until, inspect).await;
+            // The last check had little time left, so the previous error is more informative than
+            // its timeout.
             let found = found.map_err(|hung| missing.take().unwrap_or(hung))?;
-            match found.map_err(|f| self.failed(failed, f))? {
-                Before::Runs(target) => {
-                    self.known = Some(target);
+            match found.map_err(|f| self.failed(operation, f))? {
+                Preflight::Mounted(target) => {
+                    self.known_target = Some(target);
                     return self.verify(until).await;
                 }
-                Before::Free(target) => break target,
-                Before::Wait(path) => {
+                Preflight::Free(target) => break target,
+                Preflight::DeviceMissing(path) => {
                     let cause = format!("the device did not appear within {:?}", self.common.timeouts.start);
                     let remedy = "check that the disk is attached and udev is running, or correct `device`";
-                    let error = self.failed(failed, Failure::new(path, cause, remedy));
-                    if Instant::now() + APPEARS >= until {
+                    let error = self.failed(operation, Failure::new(path, cause, remedy));
+                    if Instant::now() + DEVICE_POLL_INTERVAL >= until {
                         return Err(error);
                     }
                     missing = Some(error);
-                    sleep(APPEARS).await;
+                    sleep(DEVICE_POLL_INTERVAL).await;
                 }
             }
         };
         // From here on something may be mounted, even if this future is dropped.
-        (self.known, self.mine) = (Some(target.clone()), true);
+        (self.known_target, self.was_mounted) = (Some(target.clone()), true);
         let spec = self.spec.clone();
-        let made = self.call(failed, "mkdir(2)", until, move || folder(&spec)).await?;
-        made.map_err(|f| self.failed(failed, f))?;
+        let created = self.call(operation, "mkdir(2)", until, move || ensure_mount_point(&spec)).await?;
+        created.map_err(|f| self.failed(operation, f))?;
         let name = match &target {
             Target::Block { path, .. } => {
-                tools::check(&self.tools, &self.spec, path, until).await.map_err(|f| self.failed(failed, f))?;
+                tools::fsck(&self.tools, &self.spec, path, until).await.map_err(|f| self.failed(operation, f))?;
                 path.display().to_string()
             }
             Target::Network(name) => name.clone(),
         };
-        self.unnamed = self.spec.is_network();
+        self.source_unknown = self.spec.is_network();
         let mounted = match (tools::helper(&self.spec.fs_type), target) {
             (Some(helper), _) => tools::mount_by_helper(&self.tools, &self.spec, &helper, &name, until).await,
             (None, Target::Block { path, .. }) => {
                 let spec = self.spec.clone();
-                self.call(failed, "mount(2)", until, move || mount_block(&spec, &path)).await?
+                self.call(operation, "mount(2)", until, move || mount_block(&spec, &path)).await?
             }
             (None, Target::Network(_)) => {
                 let helper = format!("mount.{}", self.spec.fs_type);
@@ -171,16 +178,16 @@ impl Filesystem {
                 Err(Failure::new(helper, "mount helper not found in /sbin", remedy))
             }
         };
-        mounted.map_err(|f| self.failed(failed, f))?;
-        self.learn_name(failed, until).await?;
+        mounted.map_err(|f| self.failed(operation, f))?;
+        self.record_source(operation, until).await?;
         self.verify(until).await?;
         info!(resource = self.label, device = name, mount = %self.spec.mount.display(), "filesystem mounted");
         Ok(())
     }
 
-    /// The effect, not the intent.
+    /// Verifies that the filesystem is actually mounted and healthy.
     async fn verify(&mut self, until: Instant) -> Result<(), ResourceError> {
-        match self.look(Operation::Start, until).await? {
+        match self.check_mount(Operation::Start, until).await? {
             Health::Running => Ok(()),
             Health::Stopped => {
                 let failure = Failure::new(self.spec.mount.display().to_string(), "nothing is mounted", "check dmesg");
@@ -194,29 +201,30 @@ impl Filesystem {
         }
     }
 
-    /// What is mounted at the folder.
-    async fn look(&mut self, operation: Operation, until: Instant) -> Result<Health, ResourceError> {
-        let (spec, known) = (self.spec.clone(), self.known());
-        let seen = self.call(operation, "the mount check", until, move || Seen::look(&spec, known.as_ref())).await?;
-        let seen = seen.map_err(|e| {
+    /// Derives the health from the mount table.
+    async fn check_mount(&mut self, operation: Operation, until: Instant) -> Result<Health, ResourceError> {
+        let (spec, known) = (self.spec.clone(), self.known_target());
+        let snapshot =
+            self.call(operation, "the mount check", until, move || MountSnapshot::read(&spec, known.as_ref())).await?;
+        let snapshot = snapshot.map_err(|e| {
             self.failed(operation, Failure::kernel("/proc", "cannot read the mount table", &e, "mount proc on /proc"))
         })?;
-        if seen.runs(&self.spec) {
-            self.mine = true;
-            if let Some(target) = seen.found() {
-                self.known = Some(target.clone());
+        if snapshot.is_mounted(&self.spec) {
+            self.was_mounted = true;
+            if let Some(target) = snapshot.mounted_target() {
+                self.known_target = Some(target.clone());
             }
         }
-        Ok(health(&seen, &self.spec))
+        Ok(health(&snapshot, &self.spec))
     }
 
-    async fn probe_now(&mut self) -> Result<Health, ResourceError> {
-        let until = limit(self.common.timeouts.probe);
-        let health = self.look(Operation::Probe, until).await?;
-        if health == Health::Stopped && (self.mine || self.known.is_some()) {
-            let (spec, known) = (self.spec.clone(), self.known());
-            let look = move || unmount::is_gone(&spec, known.as_ref());
-            match self.call(Operation::Probe, "the search for copies of the mount", until, look).await? {
+    async fn probe_mount(&mut self) -> Result<Health, ResourceError> {
+        let until = deadline(self.common.timeouts.probe);
+        let health = self.check_mount(Operation::Probe, until).await?;
+        if health == Health::Stopped && (self.was_mounted || self.known_target.is_some()) {
+            let (spec, known) = (self.spec.clone(), self.known_target());
+            let inspect = move || unmount::is_released(&spec, known.as_ref());
+            match self.call(Operation::Probe, "the search for copies of the mount", until, inspect).await? {
                 Ok(true) => self.forget(),
                 Ok(false) => {
                     let mount = self.spec.mount.display();
@@ -228,39 +236,40 @@ impl Filesystem {
         Ok(health)
     }
 
-    /// Nothing of it is mounted any more: its device's number may be another's from here on.
+    /// Forgets the source after the last unmount, because its device number may be reused.
     fn forget(&mut self) {
-        (self.known, self.mine, self.unnamed) = (None, false, false);
+        (self.known_target, self.was_mounted, self.source_unknown) = (None, false, false);
     }
 
-    async fn monitor_now(&mut self) -> Result<Health, ResourceError> {
-        let until = limit(self.common.timeouts.monitor);
-        let health = self.look(Operation::Monitor, until).await?;
+    async fn monitor_mount(&mut self) -> Result<Health, ResourceError> {
+        let until = deadline(self.common.timeouts.monitor);
+        let health = self.check_mount(Operation::Monitor, until).await?;
         if health != Health::Running || self.spec.is_network() && !self.spec.monitor_write {
             return Ok(health);
         }
-        let (folder, write) = (self.spec.mount.clone(), self.spec.monitor_write);
+        let (dir, write) = (self.spec.mount.clone(), self.spec.monitor_write);
         let name = format!(".baton-{}-{}", self.common.group, self.common.name);
-        let what = if write { "the write test" } else { "the mount point check" };
-        let tried = self.calls.run(what, until, move || write::touch(&folder, write.then_some(&name))).await;
+        let description = if write { "the write test" } else { "the mount point check" };
+        let tried =
+            self.calls.run(description, until, move || access_test::check_access(&dir, write.then_some(&name))).await;
         Ok(match tried {
             Ok(Ok(())) => Health::Running,
-            Ok(Err(words)) => Health::Failed(words),
+            Ok(Err(reason)) => Health::Failed(reason),
             Err(hung) => Health::Failed(hung.to_string()),
         })
     }
 }
 
-/// What the mount table says.
-fn health(seen: &Seen, spec: &kinds::Filesystem) -> Health {
-    let Some(top) = &seen.top else { return Health::Stopped };
-    if !seen.is_ours(top, spec) {
+/// Derives the health from a snapshot.
+fn health(snapshot: &MountSnapshot, spec: &kinds::Filesystem) -> Health {
+    let Some(top) = &snapshot.top else { return Health::Stopped };
+    if !snapshot.is_ours(top, spec) {
         return Health::Failed(format!("{} is mounted on {}", describe(top), spec.mount.display()));
     }
     if spec.is_read_only() {
         return Health::Running;
     }
-    match ["ro", "emergency_ro", "shutdown"].iter().find(|o| top.has(o)) {
+    match ["ro", "emergency_ro", "shutdown"].iter().find(|o| top.has_option(o)) {
         Some(option) => Health::Failed(format!(
             "{} on {} is read-only ({option}) because the kernel found errors; check dmesg",
             describe(top),
@@ -271,7 +280,7 @@ fn health(seen: &Seen, spec: &kinds::Filesystem) -> Health {
 }
 
 impl Build for kinds::Filesystem {
-    fn build(&self, common: &Common, _notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, _notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Filesystem::new(common, self))
     }
 }
@@ -286,7 +295,7 @@ impl Resource for Filesystem {
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(self.probe_now())
+        Work::pending(self.probe_mount())
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
@@ -298,12 +307,13 @@ impl Resource for Filesystem {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.monitor_now())
+        Work::pending(self.monitor_mount())
     }
 
-    /// A database that starts on the empty folder beneath would be worse than none.
+    /// Reports the node as not ready if other processes would not see the mount. A database must
+    /// not start on the empty directory underneath.
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        let hidden = visible::to_all(&self.spec.mount).err();
+        let hidden = namespace::require_host_namespace(&self.spec.mount).err();
         Work::ok(hidden.map_or(Readiness::Ready, |f| Readiness::NotReady(format!("{}; {}", f.cause, f.remedy))))
     }
 

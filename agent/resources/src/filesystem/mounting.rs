@@ -1,4 +1,4 @@
-//! The steps of a mount that call the kernel, and what its refusals mean.
+//! The blocking steps of a mount, and explanations of their errors.
 
 use std::{fs, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
@@ -8,120 +8,117 @@ use rustix::{
 };
 
 use super::{
-    holders::{Wanted, holders, named},
-    look::{Seen, describe},
+    holders::{SearchScope, describe_holders, holders},
     mountinfo,
     options::Options,
-    target::{Target, Unusable},
+    snapshot::{MountSnapshot, describe},
+    target::{Target, TargetError},
 };
 use baton_config::kinds::Filesystem;
 
-/// A failure: what it is about, what happened, the kernel's number, and what to do.
+/// A failed step, with the fields of a `ResourceError::Failed`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The object.
+    /// The device or path that the failure concerns.
     pub object: String,
-    /// What happened to it.
     pub cause: String,
-    /// The kernel's error, if there is one.
     pub errno: Option<i32>,
-    /// What to do.
     pub remedy: String,
 }
 
 impl Failure {
-    /// A failure that is no error of the kernel.
+    /// Creates a failure without an errno.
     pub fn new(object: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { object: object.into(), cause: cause.into(), errno: None, remedy: remedy.into() }
     }
 
-    /// An error of the kernel.
+    /// Creates a failure from the error of a system call.
     pub fn kernel(object: impl Into<String>, call: &str, error: &io::Error, remedy: impl Into<String>) -> Self {
         Self { errno: error.raw_os_error(), ..Self::new(object, format!("{call}: {error}"), remedy) }
     }
 }
 
-/// What is the case before a mount.
+/// The result of the checks before a mount.
 #[derive(Clone, Debug)]
-pub enum Before {
-    /// It is mounted already.
-    Runs(Target),
-    /// It can be mounted, the device being this.
+pub enum Preflight {
+    /// The filesystem is already mounted.
+    Mounted(Target),
+    /// The source can be mounted.
     Free(Target),
-    /// The device is not there yet.
-    Wait(String),
+    /// The device at this path does not exist yet.
+    DeviceMissing(String),
 }
 
-/// Looks whether it can be mounted: nothing else stands there, and the device is mounted and claimed nowhere. `named`: what the kernel
-/// calls it, where that is not its name in the configuration.
+/// Checks that the mount point is unused, and that the device is neither mounted nor claimed.
+/// `named` is the source name in the mount table, if it differs from the configured one.
 ///
 /// # Errors
-/// [`Failure`].
-pub fn before(spec: &Filesystem, named: Option<&Target>) -> Result<Before, Failure> {
+/// The device or the mount point is in use, or cannot be inspected.
+pub fn preflight(spec: &Filesystem, named: Option<&Target>) -> Result<Preflight, Failure> {
     let point = spec.mount.display().to_string();
-    let tables = |e: io::Error| Failure::kernel("/proc", "cannot read the mount table", &e, "mount proc on /proc");
-    let seen = Seen::look(spec, named).map_err(tables)?;
-    let target = match &seen.target {
+    let table_error = |e: io::Error| Failure::kernel("/proc", "cannot read the mount table", &e, "mount proc on /proc");
+    let snapshot = MountSnapshot::read(spec, named).map_err(table_error)?;
+    let target = match &snapshot.target {
         Ok(target) => target.clone(),
-        Err(Unusable::Missing(path)) => return Ok(Before::Wait(path.display().to_string())),
-        Err(Unusable::NoDevice(path)) => {
+        Err(TargetError::Missing(path)) => return Ok(Preflight::DeviceMissing(path.display().to_string())),
+        Err(TargetError::NotBlockDevice(path)) => {
             let help = "specify a block device; attach an image file to a loop device first (losetup)";
             return Err(Failure::new(path.display().to_string(), "not a block device", help));
         }
-        Err(Unusable::Unreadable(path, cause, errno)) => {
+        Err(TargetError::Unreadable(path, cause, errno)) => {
             let failure = Failure::new(path.display().to_string(), cause, "correct the permissions or `device`");
             return Err(Failure { errno: *errno, ..failure });
         }
     };
-    if let Some(top) = &seen.top {
-        if let Some(found) = seen.found() {
-            return Ok(Before::Runs(found.clone()));
+    if let Some(top) = &snapshot.top {
+        if let Some(found) = snapshot.mounted_target() {
+            return Ok(Preflight::Mounted(found.clone()));
         }
         let remedy = format!("run `umount {point}`, or choose another mount point");
         return Err(Failure::new(&point, format!("{} is already mounted there", describe(top)), remedy));
     }
     let device = match &target {
         Target::Block { path, .. } => path.display().to_string(),
-        Target::Network(_) => return Ok(Before::Free(target)),
+        Target::Network(_) => return Ok(Preflight::Free(target)),
     };
-    let namespaces = mountinfo::elsewhere().map_err(tables)?;
-    if let Some(mount) = seen.copies(spec).next() {
+    let namespaces = mountinfo::other_namespaces().map_err(table_error)?;
+    if let Some(mount) = snapshot.copies(spec).next() {
         let at = mount.point.display();
         let cause = format!("already mounted on {at}");
         return Err(Failure::new(device, cause, format!("run `umount {at}`")));
     }
-    if let Some((namespace, mount)) = seen.abroad(spec, &namespaces).next() {
+    if let Some((namespace, mount)) = snapshot.in_other_namespaces(spec, &namespaces).next() {
         let (at, pid) = (mount.point.display(), namespace.pid);
         let cause = format!("already mounted on {at} in the mount namespace of {} (process {pid})", namespace.name);
         return Err(Failure::new(device, cause, format!("run `nsenter -m -t {pid} umount {at}`")));
     }
     match target.is_claimed() {
-        Ok(false) => Ok(Before::Free(target)),
-        Ok(true) => Err(claimed(&target, &device)),
-        Err(e) => Err(Failure::kernel(device, "open(2)", &e, unopened(&e))),
+        Ok(false) => Ok(Preflight::Free(target)),
+        Ok(true) => Err(busy_device_failure(&target, &device)),
+        Err(e) => Err(Failure::kernel(device, "open(2)", &e, open_remedy(&e))),
     }
 }
 
-fn claimed(target: &Target, device: &str) -> Failure {
+fn busy_device_failure(target: &Target, device: &str) -> Failure {
     let claimants = target.claimants();
     if !claimants.is_empty() {
         let cause = format!("the device is part of {}", claimants.join(", "));
         return Failure::new(device, cause, "mount that device instead, or remove it");
     }
     let hidden = match target {
-        Target::Block { dev, .. } => holders(&Wanted::hidden(*dev)).unwrap_or_default(),
+        Target::Block { dev, .. } => holders(&SearchScope::hidden(*dev)).unwrap_or_default(),
         Target::Network(_) => Vec::new(),
     };
     let cause = "the device is busy but no mount is visible, which suggests a lazy unmount, an exclusive open, or a \
         mount namespace without a process";
     let remedy = match hidden.as_slice() {
         [] => "find what has it open (`lsof`), or reboot the machine".to_owned(),
-        found => format!("stop {}", named(found, &[])),
+        found => format!("stop {}", describe_holders(found, &[])),
     };
     Failure::new(device, cause, remedy)
 }
 
-fn unopened(error: &io::Error) -> String {
+fn open_remedy(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(libc::EMEDIUMTYPE) => "promote the DRBD resource to primary first".to_owned(),
         Some(libc::ENOMEDIUM | libc::ENXIO | libc::ENODEV) => "the device has no medium or was removed".to_owned(),
@@ -129,11 +126,11 @@ fn unopened(error: &io::Error) -> String {
     }
 }
 
-/// Sees to it that there is a folder to mount on.
+/// Checks that the mount point is a directory, and creates it if the configuration allows.
 ///
 /// # Errors
-/// [`Failure`].
-pub fn folder(spec: &Filesystem) -> Result<(), Failure> {
+/// The mount point is missing, is inaccessible, or is not a directory.
+pub fn ensure_mount_point(spec: &Filesystem) -> Result<(), Failure> {
     let point = spec.mount.display().to_string();
     match fs::symlink_metadata(&spec.mount) {
         Ok(metadata) if metadata.is_dir() => Ok(()),
@@ -143,8 +140,8 @@ pub fn folder(spec: &Filesystem) -> Result<(), Failure> {
         }
         Ok(_) => Err(Failure::new(point, "the mount point is not a directory", "choose another mount point")),
         Err(e) if e.kind() == io::ErrorKind::NotFound && spec.create => {
-            let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(&spec.mount);
-            made.map_err(|e| Failure::kernel(&point, "cannot create the mount point", &e, "create it manually"))
+            let created = fs::DirBuilder::new().recursive(true).mode(0o755).create(&spec.mount);
+            created.map_err(|e| Failure::kernel(&point, "cannot create the mount point", &e, "create it manually"))
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             let remedy = format!("run `mkdir -p {point}` on every node, or set `create = true`");
@@ -154,10 +151,10 @@ pub fn folder(spec: &Filesystem) -> Result<(), Failure> {
     }
 }
 
-/// mount(2).
+/// Mounts a block device with mount(2).
 ///
 /// # Errors
-/// [`Failure`], in words.
+/// An option is invalid, or the kernel rejects the mount.
 pub fn mount_block(spec: &Filesystem, device: &Path) -> Result<(), Failure> {
     let object = format!("{} on {}", device.display(), spec.mount.display());
     let options = Options::read(&spec.options)

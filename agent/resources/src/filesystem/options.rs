@@ -1,19 +1,18 @@
-//! Mount options: those that mount(2) takes as flags, those that are for mount(8) alone, and the filesystem's own.
+//! Splits mount options into mount(2) flags, options for mount(8), and filesystem-specific data.
 
 use std::ffi::{CString, NulError};
 
 use rustix::mount::MountFlags;
 
-/// Options as mount(2) takes them.
+/// The options in the form that mount(2) takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The flags.
     pub flags: MountFlags,
-    /// What the filesystem reads itself.
+    /// The filesystem-specific options.
     pub data: Option<CString>,
 }
 
-/// Flags that an option sets, and those that it clears.
+/// Each option with the flags that it sets and the flags that it clears.
 const FLAGS: [(&str, MountFlags, MountFlags); 25] = {
     const NONE: MountFlags = MountFlags::empty();
     const ATIMES: MountFlags = MountFlags::NOATIME.union(MountFlags::RELATIME).union(MountFlags::STRICTATIME);
@@ -46,21 +45,21 @@ const FLAGS: [(&str, MountFlags, MountFlags); 25] = {
     ]
 };
 
-/// For fstab(5) and mount(8): nothing that mount(2) knows.
-const OUTSIDE: [&str; 8] = ["auto", "noauto", "user", "nouser", "users", "nofail", "_netdev", "owner"];
+/// Options for fstab(5) and mount(8) that mount(2) does not know.
+const USERSPACE_OPTIONS: [&str; 8] = ["auto", "noauto", "user", "nouser", "users", "nofail", "_netdev", "owner"];
 
 impl Options {
-    /// Reads a list of options.
+    /// Parses a list of options.
     ///
     /// # Errors
-    /// One holds a zero byte, which the configuration refuses.
+    /// An option contains a NUL byte, which the configuration parser rejects.
     pub fn read(list: &[String]) -> Result<Self, NulError> {
         let mut flags = MountFlags::empty();
         let mut data: Vec<&str> = Vec::new();
         for option in list {
             if let Some((_, set, clear)) = FLAGS.iter().find(|(name, ..)| name == option) {
                 flags = flags.difference(*clear).union(*set);
-            } else if !outside(option) {
+            } else if !is_userspace_option(option) {
                 data.push(option);
             }
         }
@@ -69,14 +68,15 @@ impl Options {
     }
 }
 
-fn outside(option: &str) -> bool {
-    OUTSIDE.contains(&option) || option.starts_with("x-") || option.starts_with("comment=")
+fn is_userspace_option(option: &str) -> bool {
+    USERSPACE_OPTIONS.contains(&option) || option.starts_with("x-") || option.starts_with("comment=")
 }
 
-/// The options for a helper (`mount.TYPE -o …`), which reads flags by their names.
+/// Formats the options for a mount helper (`mount.TYPE -o …`), which takes flags by name.
 pub fn for_helper(list: &[String]) -> String {
-    let told: Vec<&str> = list.iter().map(String::as_str).filter(|o| !outside(o) && *o != "defaults").collect();
-    told.join(",")
+    let passed: Vec<&str> =
+        list.iter().map(String::as_str).filter(|o| !is_userspace_option(o) && *o != "defaults").collect();
+    passed.join(",")
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_sorted_into_flags_and_data_and_the_last_one_counts() {
+    fn options_split_into_flags_and_data_and_the_last_one_wins() {
         let read =
             Options::read(&list("defaults,ro,noatime,data=ordered,nofail,x-systemd.automount,rw,barrier=1")).unwrap();
         assert_eq!(read.flags, MountFlags::NOATIME);

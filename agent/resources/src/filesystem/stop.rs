@@ -1,4 +1,5 @@
-//! Stopping: unmounts until nothing of it is left, and ends those who stand in the way if the configuration says so.
+//! Stops a filesystem: retries the unmount until no mount is left, and terminates its holders if
+//! the configuration allows.
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
@@ -11,77 +12,85 @@ use tracing::{info, warn};
 
 use super::{
     Filesystem,
-    holders::{Holder, named, uses_of},
+    holders::{Holder, describe_holders, uses_of},
     mounting::Failure,
-    unmount::{Attempt, Report, attempt},
+    unmount::{BusyReport, UnmountOutcome, try_unmount},
 };
-use crate::{Operation, ResourceError, blocking_calls::limit};
+use crate::{Operation, ResourceError, blocking_calls::deadline};
 use baton_config::kinds::Busy;
 use baton_host::process::Process;
 
-/// Between two attempts.
-const AGAIN: Duration = Duration::from_millis(100);
-/// A filesystem is often busy for a moment: who has just ended, or looks at it in passing (udev), is waited for.
-const PASSING: Duration = Duration::from_secs(2);
-/// Between two times that requests to a server are given up.
-const FORCE_EVERY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to tolerate a busy filesystem. A process that is exiting, or udev, often holds it
+/// briefly.
+const BUSY_GRACE: Duration = Duration::from_secs(2);
+/// The interval between forced unmounts of a network filesystem.
+const FORCE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Filesystem {
     pub(super) async fn unmount(&mut self) -> Result<(), ResourceError> {
         let stop = Operation::Stop;
         let timeout = self.common.timeouts.stop;
-        let (begin, until) = (Instant::now(), limit(timeout));
-        let passing = PASSING.min(timeout / 4);
-        let mut told = BTreeSet::new();
-        let mut in_the_way = None;
-        // A start may have been given up while a check or a helper ran: it was killed, and must have ended.
-        let cleared = timeout_at(until, self.tools.clear()).await.unwrap_or(Err(std::io::ErrorKind::TimedOut.into()));
+        let (begin, until) = (Instant::now(), deadline(timeout));
+        let busy_grace = BUSY_GRACE.min(timeout / 4);
+        let mut signaled = BTreeSet::new();
+        let mut busy_error = None;
+        // A cancelled start may have left a killed fsck or mount helper, which must exit first.
+        let cleared =
+            timeout_at(until, self.tools.kill_leftover()).await.unwrap_or(Err(std::io::ErrorKind::TimedOut.into()));
         cleared.map_err(|e| {
             let failure =
                 Failure::kernel(&self.spec.device, "an earlier fsck or mount helper did not exit", &e, "check dmesg");
             self.failed(stop, failure)
         })?;
-        // Its helper may have mounted it before it was killed.
-        self.learn_name(stop, until).await?;
+        // The helper may have mounted the filesystem before it was killed.
+        self.record_source(stop, until).await?;
         loop {
             let waited = begin.elapsed();
-            let (spec, known, mine) = (self.spec.clone(), self.known(), self.mine);
-            // A dead server keeps umount(2) waiting, and earlier looks at the folder; whom it serves has had half of the time to end.
+            let (spec, known, was_mounted) = (self.spec.clone(), self.known_target(), self.was_mounted);
+            // A dead server blocks umount(2) and earlier accesses to the mount point. Force the
+            // unmount after half of the timeout, which gives processes time to exit.
             let half = begin + timeout / 2;
             let force = spec.is_network() && Instant::now() >= half;
-            let patience = if spec.is_network() && !force { half.min(until) } else { until };
-            let trial = self.calls.run("umount(2)", patience, move || attempt(&spec, known.as_ref(), mine, force));
+            let attempt_deadline = if spec.is_network() && !force { half.min(until) } else { until };
+            let trial = self
+                .calls
+                .run("umount(2)", attempt_deadline, move || try_unmount(&spec, known.as_ref(), was_mounted, force));
             let tried = tokio::select! {
                 tried = trial => tried,
-                never = self.give_up_requests(), if force => match never {},
+                never = self.force_unmount_repeatedly(), if force => match never {},
             };
             let tried = match tried {
                 Ok(tried) => tried,
-                Err(_) if patience < until => continue,
-                // The last attempt had little time left: what the one before it found says more.
-                Err(hung) => return Err(in_the_way.unwrap_or_else(|| self.hung(stop, &hung))),
+                Err(_) if attempt_deadline < until => continue,
+                // The last attempt had little time left, so the previous error is more informative
+                // than its timeout.
+                Err(hung) => return Err(busy_error.unwrap_or_else(|| self.hung_error(stop, &hung))),
             };
             let report = match tried {
-                Ok(Attempt::Gone) => {
-                    // The forced one may have unmounted it, and still be writing what was left.
-                    self.beside.run("umount(2)", until, || ()).await.map_err(|hung| self.hung(stop, &hung))?;
-                    if self.mine {
+                Ok(UnmountOutcome::Unmounted) => {
+                    // A forced unmount may have removed the mount and still be flushing data.
+                    self.forced_calls
+                        .run("umount(2)", until, || ())
+                        .await
+                        .map_err(|hung| self.hung_error(stop, &hung))?;
+                    if self.was_mounted {
                         info!(resource = self.label, mount = %self.spec.mount.display(), "filesystem unmounted");
                     }
                     self.forget();
                     return Ok(());
                 }
-                Ok(Attempt::InUse(report)) => report,
-                Ok(Attempt::Foreign(cause)) => {
+                Ok(UnmountOutcome::InUse(report)) => report,
+                Ok(UnmountOutcome::Foreign(cause)) => {
                     let remedy = "Baton did not mount it, so unmount it manually";
                     return Err(self.failed(stop, Failure::new(&self.spec.device, cause, remedy)));
                 }
-                Ok(Attempt::Other(cause)) => {
+                Ok(UnmountOutcome::OtherDevice(cause)) => {
                     let remedy =
                         "this may be the group's mount from before `device` was changed, so unmount it manually";
                     return Err(self.failed(stop, Failure::new(&self.spec.device, cause, remedy)));
                 }
-                Ok(Attempt::Refused { what, errno }) => {
+                Ok(UnmountOutcome::Refused { what, errno }) => {
                     let failure = Failure::new(&self.spec.device, what, "check dmesg");
                     return Err(self.failed(stop, Failure { errno: Some(errno), ..failure }));
                 }
@@ -91,70 +100,76 @@ impl Filesystem {
                 }
             };
             let refusal = self.failed(stop, in_use(&self.spec.mount.display().to_string(), &report));
-            let out_of_time = Instant::now() + AGAIN >= until;
-            if out_of_time || (self.spec.busy == Busy::Fail && waited >= passing) {
+            let out_of_time = Instant::now() + RETRY_INTERVAL >= until;
+            if out_of_time || (self.spec.busy == Busy::Fail && waited >= busy_grace) {
                 return Err(refusal);
             }
-            in_the_way = Some(refusal);
-            if self.spec.busy == Busy::Kill && waited >= PASSING.min(timeout / 20) {
+            busy_error = Some(refusal);
+            if self.spec.busy == Busy::Kill && waited >= BUSY_GRACE.min(timeout / 20) {
                 let signal = if waited >= timeout / 2 { Signal::KILL } else { Signal::TERM };
-                self.end(report, signal, &mut told).await?;
+                self.signal_holders(report, signal, &mut signaled).await?;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Has the kernel end, again and again, what waits for the server (MNT_FORCE): processes and calls of our own get errors.
-    async fn give_up_requests(&self) -> Infallible {
+    /// Repeatedly aborts the requests that are waiting for the server (`MNT_FORCE`), so that
+    /// blocked processes and the agent's own calls fail.
+    async fn force_unmount_repeatedly(&self) -> Infallible {
         loop {
-            let folder = self.spec.mount.clone();
-            let force = move || unmount(&folder, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW);
-            // Whether it is unmounted by that, the next attempt finds out.
-            drop(self.beside.run("the forced unmount", Instant::now() + FORCE_EVERY, force).await);
-            sleep(FORCE_EVERY).await;
+            let dir = self.spec.mount.clone();
+            let force = move || unmount(&dir, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW);
+            // The next attempt detects whether this unmounted the filesystem.
+            drop(self.forced_calls.run("the forced unmount", Instant::now() + FORCE_INTERVAL, force).await);
+            sleep(FORCE_INTERVAL).await;
         }
     }
 
-    /// Sends a signal to those who hold it, once each.
-    async fn end(&self, report: Report, signal: Signal, told: &mut BTreeSet<(u32, i32)>) -> Result<(), ResourceError> {
+    /// Sends a signal to each holder that has not received it yet.
+    async fn signal_holders(
+        &self,
+        report: BusyReport,
+        signal: Signal,
+        signaled: &mut BTreeSet<(u32, i32)>,
+    ) -> Result<(), ResourceError> {
         let number = signal.as_raw();
         let fresh: Vec<Holder> =
-            report.holders.into_iter().filter(|h| may_end(h.pid) && !told.contains(&(h.pid, number))).collect();
+            report.holders.into_iter().filter(|h| may_signal(h.pid) && !signaled.contains(&(h.pid, number))).collect();
         if fresh.is_empty() {
             return Ok(());
         }
-        told.extend(fresh.iter().map(|h| (h.pid, number)));
+        signaled.extend(fresh.iter().map(|h| (h.pid, number)));
         warn!(
             resource = self.label,
             mount = %self.spec.mount.display(),
-            processes = named(&fresh, &[]),
+            processes = describe_holders(&fresh, &[]),
             signal = if signal == Signal::KILL { "SIGKILL" } else { "SIGTERM" },
             "filesystem busy; terminating the processes that use it"
         );
-        let wanted = report.wanted;
+        let scope = report.scope;
         let send = move || {
             for holder in fresh {
-                // Asked again once the process is held, so that a number that was used anew is not taken for it. One that has
-                // ended meanwhile needs no signal.
+                // Check again after opening the pidfd, in case the PID was reused. A process that
+                // has exited needs no signal.
                 if let Ok(process) = Process::open(holder.pid)
-                    && !uses_of(holder.pid, &wanted).is_empty()
+                    && !uses_of(holder.pid, &scope).is_empty()
                 {
                     drop(process.signal(signal));
                 }
             }
         };
-        let until = limit(self.common.timeouts.stop);
+        let until = deadline(self.common.timeouts.stop);
         self.call(Operation::Stop, "the search for processes using the filesystem", until, send).await
     }
 }
 
-/// Neither the first process nor the agent itself.
-fn may_end(pid: u32) -> bool {
+/// Excludes process 1 and the agent itself.
+fn may_signal(pid: u32) -> bool {
     pid > 1 && pid != std::process::id()
 }
 
-fn in_use(mount: &str, report: &Report) -> Failure {
-    let who = named(&report.holders, &report.others);
+fn in_use(mount: &str, report: &BusyReport) -> Failure {
+    let who = describe_holders(&report.holders, &report.others);
     let (cause, remedy) = if who.is_empty() {
         (
             "in use by an unknown holder".to_owned(),

@@ -1,4 +1,5 @@
-//! What is to be mounted: a block device by its number, however it is named, or something on the network by its name.
+//! Identifies the source of a mount: a block device by its device number, or a network filesystem
+//! by its name.
 
 use std::{
     fs, io,
@@ -11,69 +12,66 @@ use rustix::fs::{Mode, OFlags, major, minor, open};
 use super::mountinfo::{Dev, Mount};
 use baton_config::kinds::Filesystem;
 
-/// What is to be mounted.
+/// The source of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A block device.
     Block {
-        /// Where its node is.
+        /// The path of the device node.
         path: PathBuf,
-        /// Its number.
         dev: Dev,
     },
-    /// Something on the network.
+    /// The source of a network filesystem, such as "host:/export".
     Network(String),
 }
 
-/// Why a device is none.
+/// The reason why a device cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unusable {
-    /// It is not there (yet).
+pub enum TargetError {
+    /// The path does not exist, or does not exist yet.
     Missing(PathBuf),
-    /// It is something else than a block device.
-    NoDevice(PathBuf),
-    /// It cannot be looked at.
+    NotBlockDevice(PathBuf),
+    /// The path cannot be inspected. Contains the error message and the errno.
     Unreadable(PathBuf, String, Option<i32>),
 }
 
 impl Target {
-    /// Finds it.
+    /// Resolves the configured device.
     ///
     /// # Errors
-    /// [`Unusable`].
-    pub fn find(spec: &Filesystem) -> Result<Self, Unusable> {
+    /// The path is missing, is unreadable, or is not a block device.
+    pub fn find(spec: &Filesystem) -> Result<Self, TargetError> {
         if spec.is_network() {
             return Ok(Self::Network(spec.device.clone()));
         }
-        let named = node(&spec.device);
+        let named = device_path(&spec.device);
         let missing = |e: &io::Error| e.kind() == io::ErrorKind::NotFound;
-        let wrong = |e: io::Error| match missing(&e) {
-            true => Unusable::Missing(named.clone()),
-            false => Unusable::Unreadable(named.clone(), e.to_string(), e.raw_os_error()),
+        let to_error = |e: io::Error| match missing(&e) {
+            true => TargetError::Missing(named.clone()),
+            false => TargetError::Unreadable(named.clone(), e.to_string(), e.raw_os_error()),
         };
-        let path = fs::canonicalize(&named).map_err(wrong)?;
-        let metadata = fs::metadata(&path).map_err(wrong)?;
+        let path = fs::canonicalize(&named).map_err(to_error)?;
+        let metadata = fs::metadata(&path).map_err(to_error)?;
         if !metadata.file_type().is_block_device() {
-            return Err(Unusable::NoDevice(path));
+            return Err(TargetError::NotBlockDevice(path));
         }
-        Ok(Self::Block { path, dev: number(metadata.rdev()) })
+        Ok(Self::Block { path, dev: split_dev(metadata.rdev()) })
     }
 
-    /// Whether a mount is one of it.
-    pub fn is_of(&self, mount: &Mount) -> bool {
+    /// Returns whether a mount has this source.
+    pub fn matches_mount(&self, mount: &Mount) -> bool {
         match self {
             Self::Block { dev, .. } => mount.dev == *dev || by_source(mount) == Some(*dev),
             Self::Network(name) => mount.source.trim_end_matches('/') == name.trim_end_matches('/'),
         }
     }
 
-    /// Whether the kernel lets nobody else claim the device: a filesystem on it is mounted somewhere, or it is in other use.
+    /// Returns whether the device is held exclusively, by a mounted filesystem or by another user.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The device cannot be opened.
     pub fn is_claimed(&self) -> io::Result<bool> {
         let Self::Block { path, .. } = self else { return Ok(false) };
-        // O_EXCL of a block device: open(2).
+        // See `O_EXCL` for block devices in open(2).
         match open(path, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty()) {
             Ok(_) => Ok(false),
             Err(rustix::io::Errno::BUSY) => Ok(true),
@@ -81,13 +79,13 @@ impl Target {
         }
     }
 
-    /// What has claimed the device, as far as the kernel tells: devices on top of it, and swap.
+    /// Returns the users of the device that the kernel exposes: stacked devices and swap.
     pub fn claimants(&self) -> Vec<String> {
         let Self::Block { path, dev: (major, minor) } = self else { return Vec::new() };
         let holders = fs::read_dir(format!("/sys/dev/block/{major}:{minor}/holders"));
         let named = |e: io::Result<fs::DirEntry>| {
             let name = e.ok()?.file_name().to_string_lossy().into_owned();
-            // Of the device mapper: a volume of LVM, say.
+            // Add the device-mapper name, such as that of an LVM volume.
             let mapped = fs::read_to_string(format!("/sys/block/{name}/dm/name"));
             Some(mapped.map_or(name.clone(), |mapped| format!("{name} ({})", mapped.trim_end())))
         };
@@ -100,38 +98,38 @@ impl Target {
     }
 }
 
-/// Where a device's node is, or will be once udev has seen the device.
-fn node(device: &str) -> PathBuf {
-    let folder = |tag: &str| match tag {
+/// Returns the path of a device. For a tag, this is the link that udev creates.
+fn device_path(device: &str) -> PathBuf {
+    let dir = |tag: &str| match tag {
         "LABEL" => Some("by-label"),
         "UUID" => Some("by-uuid"),
         "PARTUUID" => Some("by-partuuid"),
         "PARTLABEL" => Some("by-partlabel"),
         _ => None,
     };
-    let tagged = device.split_once('=').and_then(|(tag, value)| Some((folder(tag)?, tag, value)));
+    let tagged = device.split_once('=').and_then(|(tag, value)| Some((dir(tag)?, tag, value)));
     match tagged {
-        // udev writes UUIDs of these in lower case, as blkid prints them; volume numbers of vfat are in upper case.
-        Some((folder, _, value)) => Path::new("/dev/disk").join(folder).join(encode(value)),
+        // udev writes UUIDs as blkid prints them: in lower case, except for vfat volume IDs.
+        Some((dir, _, value)) => Path::new("/dev/disk").join(dir).join(udev_encode(value)),
         None => PathBuf::from(device),
     }
 }
 
-/// A tag as udev writes it into a file's name: what is not plain as "\x" and two hexadecimal digits.
-fn encode(value: &str) -> String {
+/// Encodes a tag as udev does in file names: a special character becomes "\x" and two hex digits.
+fn udev_encode(value: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "#+-.:=@_".contains(c) || !c.is_ascii();
     value.chars().map(|c| if plain(c) { c.to_string() } else { format!("\\x{:02x}", u32::from(c)) }).collect()
 }
 
-/// The device that a mount was made from, where its number is an invented one (btrfs).
+/// Returns the source device of a mount that has an anonymous device number, as btrfs does.
 fn by_source(mount: &Mount) -> Option<Dev> {
     let invented = mount.dev.0 == 0 && mount.source.starts_with("/dev/");
     let metadata = invented.then(|| fs::metadata(&mount.source).ok()).flatten()?;
-    metadata.file_type().is_block_device().then(|| number(metadata.rdev()))
+    metadata.file_type().is_block_device().then(|| split_dev(metadata.rdev()))
 }
 
-/// A device's number in its two parts.
-pub fn number(dev: u64) -> Dev {
+/// Splits a device number into major and minor.
+pub fn split_dev(dev: u64) -> Dev {
     (major(dev), minor(dev))
 }
 
@@ -140,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_lead_to_the_links_that_udev_makes() {
+    fn tags_resolve_to_udev_links() {
         for (device, expected) in [
             ("/dev/vg0/data", "/dev/vg0/data"),
             ("LABEL=my data/1", "/dev/disk/by-label/my\\x20data\\x2f1"),
@@ -150,7 +148,7 @@ mod tests {
             ("PARTLABEL=x", "/dev/disk/by-partlabel/x"),
             ("/dev/disk/by-id/a=b", "/dev/disk/by-id/a=b"),
         ] {
-            assert_eq!(node(device), Path::new(expected));
+            assert_eq!(device_path(device), Path::new(expected));
         }
     }
 }

@@ -1,40 +1,40 @@
-//! Programs around a mount: the check before it, and the helpers of filesystems that are not mounted by mount(2) alone.
+//! Runs fsck, and the mount helpers of filesystems that need more than mount(2).
 
 use std::path::{Path, PathBuf};
 
 use tokio::time::{Instant, timeout_at};
 
 use super::{mounting::Failure, options::for_helper};
-use crate::program_call::{Answer, Caller};
+use crate::command_runner::{CommandResult, CommandRunner};
 use baton_config::kinds::{Filesystem, Fsck};
-use baton_host::process::Ended;
+use baton_host::process::ExitReason;
 
-/// Where such programs are.
-const FOLDERS: [&str; 3] = ["/sbin", "/usr/sbin", "/usr/local/sbin"];
+/// The directories that are searched for these commands.
+const DIRS: [&str; 3] = ["/sbin", "/usr/sbin", "/usr/local/sbin"];
 
-/// The program that mounts this type, if it has one.
+/// Returns the mount helper for a filesystem type, if one is installed.
 pub fn helper(fs_type: &str) -> Option<PathBuf> {
     find(&format!("mount.{fs_type}"))
 }
 
 fn find(name: &str) -> Option<PathBuf> {
-    FOLDERS.iter().map(|folder| Path::new(folder).join(name)).find(|path| path.is_file())
+    DIRS.iter().map(|dir| Path::new(dir).join(name)).find(|path| path.is_file())
 }
 
-/// Runs one of them, at the latest until then.
-async fn run(tools: &Caller, words: Vec<String>, until: Instant) -> Result<Answer, String> {
-    match timeout_at(until, tools.call(words, Vec::new())).await {
+/// Runs a command, and kills it at the deadline.
+async fn run(tools: &CommandRunner, argv: Vec<String>, until: Instant) -> Result<CommandResult, String> {
+    match timeout_at(until, tools.call(argv, Vec::new())).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(e)) => Err(e.to_string()),
         Err(_) => Err(format!("timed out and was killed (output in {})", tools.output().display())),
     }
 }
 
-/// Checks a filesystem as it is configured.
+/// Runs fsck as configured.
 ///
 /// # Errors
-/// [`Failure`]: what fsck(8) says in its exit code.
-pub async fn check(tools: &Caller, spec: &Filesystem, device: &Path, until: Instant) -> Result<(), Failure> {
+/// fsck is missing, times out, or exits with a code that does not allow mounting.
+pub async fn fsck(tools: &CommandRunner, spec: &Filesystem, device: &Path, until: Instant) -> Result<(), Failure> {
     if spec.fsck == Fsck::Never {
         return Ok(());
     }
@@ -45,23 +45,24 @@ pub async fn check(tools: &Caller, spec: &Filesystem, device: &Path, until: Inst
         let remedy = "install it (for example e2fsprogs or dosfstools), or set `fsck = \"never\"`";
         return Err(Failure::new(name, "command not found", remedy));
     };
-    let mut words = vec![path.display().to_string(), "-p".to_owned()];
-    // The others look at everything anyway.
+    let mut argv = vec![path.display().to_string(), "-p".to_owned()];
+    // The other implementations always run a full check.
     if spec.fsck == Fsck::Force && (ext || matches!(spec.fs_type.as_str(), "jfs" | "f2fs")) {
-        words.push("-f".to_owned());
+        argv.push("-f".to_owned());
     }
-    words.push(object.clone());
-    let answer = run(tools, words, until).await.map_err(|cause| {
+    argv.push(object.clone());
+    let answer = run(tools, argv, until).await.map_err(|cause| {
         let remedy = format!("increase `start_timeout`, or run `{name} {object}` manually");
         Failure::new(&object, format!("{name}: {cause}"), remedy)
     })?;
-    let Some((cause, remedy)) = meaning(answer.ended, &name, &object) else { return Ok(()) };
-    Err(Failure::new(&object, format!("{name} {cause} ({})", answer.words()), remedy))
+    let Some((cause, remedy)) = explain_fsck_exit(answer.ended, &name, &object) else { return Ok(()) };
+    Err(Failure::new(&object, format!("{name} {cause} ({})", answer.describe()), remedy))
 }
 
-/// What an exit code of fsck(8) means, and what to do; `None`: it may be mounted.
-fn meaning(ended: Ended, name: &str, device: &str) -> Option<(&'static str, String)> {
-    let Ended::Code(bits) = ended else { return Some(("was killed", "find out what killed it".to_owned())) };
+/// Returns the cause and remedy for an exit code of fsck(8), or `None` if the filesystem may be
+/// mounted.
+fn explain_fsck_exit(ended: ExitReason, name: &str, device: &str) -> Option<(&'static str, String)> {
+    let ExitReason::Code(bits) = ended else { return Some(("was killed", "find out what killed it".to_owned())) };
     Some(match bits {
         0 | 1 => return None,
         _ if bits & 4 != 0 => {
@@ -75,36 +76,36 @@ fn meaning(ended: Ended, name: &str, device: &str) -> Option<(&'static str, Stri
     })
 }
 
-/// Mounts by a helper: `mount.TYPE DEVICE FOLDER -o OPTIONS`.
+/// Mounts with a helper: `mount.TYPE DEVICE DIR -o OPTIONS`.
 ///
 /// # Errors
-/// [`Failure`]: what mount(8) says in its exit code.
+/// The helper times out or fails. Its exit codes are those of mount(8).
 pub async fn mount_by_helper(
-    tools: &Caller,
+    tools: &CommandRunner,
     spec: &Filesystem,
     helper: &Path,
     device: &str,
     until: Instant,
 ) -> Result<(), Failure> {
     let name = helper.display().to_string();
-    let mut words = vec![name.clone(), device.to_owned(), spec.mount.display().to_string()];
+    let mut argv = vec![name.clone(), device.to_owned(), spec.mount.display().to_string()];
     let options = for_helper(&spec.options);
     if !options.is_empty() {
-        words.extend(["-o".to_owned(), options]);
+        argv.extend(["-o".to_owned(), options]);
     }
     let object = format!("{device} on {}", spec.mount.display());
-    let answer = run(tools, words, until).await.map_err(|cause| {
+    let answer = run(tools, argv, until).await.map_err(|cause| {
         let remedy = "check that the server is reachable, or increase `start_timeout`";
         Failure::new(&object, format!("{name}: {cause}"), remedy)
     })?;
     let remedy = match answer.ended {
-        Ended::Code(0) => return Ok(()),
-        Ended::Code(1) => "correct `device` or `options`, or the agent's permissions",
-        Ended::Code(2) => "check the mount helper's output for the system error",
-        Ended::Code(32) => "check that the server is reachable and exports the filesystem to this node",
+        ExitReason::Code(0) => return Ok(()),
+        ExitReason::Code(1) => "correct `device` or `options`, or the agent's permissions",
+        ExitReason::Code(2) => "check the mount helper's output for the system error",
+        ExitReason::Code(32) => "check that the server is reachable and exports the filesystem to this node",
         _ => "check the mount helper's output",
     };
-    Err(Failure::new(object, format!("{name} {}", answer.words()), remedy))
+    Err(Failure::new(object, format!("{name} {}", answer.describe()), remedy))
 }
 
 #[cfg(test)]
@@ -112,15 +113,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_of_a_check_are_told_in_the_order_of_their_weight() {
-        for (code, words) in
+    fn most_severe_fsck_exit_bit_is_reported() {
+        for (code, argv) in
             [(2, "reboot"), (3, "reboot"), (6, "cannot repair"), (8, "could not check"), (32, "canceled")]
         {
-            let (cause, _) = meaning(Ended::Code(code), "e2fsck", "/dev/x").unwrap();
-            assert!(cause.contains(words), "{code}: {cause}");
+            let (cause, _) = explain_fsck_exit(ExitReason::Code(code), "e2fsck", "/dev/x").unwrap();
+            assert!(cause.contains(argv), "{code}: {cause}");
         }
-        assert_eq!(meaning(Ended::Code(0), "e2fsck", "/dev/x"), None);
-        assert_eq!(meaning(Ended::Code(1), "e2fsck", "/dev/x"), None);
-        assert!(meaning(Ended::Signal(9), "e2fsck", "/dev/x").is_some());
+        assert_eq!(explain_fsck_exit(ExitReason::Code(0), "e2fsck", "/dev/x"), None);
+        assert_eq!(explain_fsck_exit(ExitReason::Code(1), "e2fsck", "/dev/x"), None);
+        assert!(explain_fsck_exit(ExitReason::Signal(9), "e2fsck", "/dev/x").is_some());
     }
 }

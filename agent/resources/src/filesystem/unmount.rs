@@ -1,5 +1,8 @@
-//! One attempt to unmount: all copies of the mount first, in all namespaces, then the mount itself; and whether it is really
-//! gone. A lazy unmount is never done: the device stays claimed until the last file is closed.
+//! One unmount attempt: removes the copies of the mount in all namespaces, then the mount itself,
+//! and verifies the result.
+//!
+//! Lazy unmounts are never used, because the device would stay in use until the last file is
+//! closed.
 
 use std::{fs::File, io, path::PathBuf};
 
@@ -11,97 +14,105 @@ use rustix::{
 use std::os::fd::AsFd as _;
 
 use super::{
-    holders::{Holder, Wanted, holders, others},
-    look::{self, Seen, describe},
+    holders::{Holder, SearchScope, holders, kernel_holders},
     mountinfo::{self, Mount},
-    target::{Target, Unusable},
+    snapshot::{self, MountSnapshot, describe},
+    target::{Target, TargetError},
 };
 use baton_config::kinds::{Busy, Filesystem};
 
-/// What an attempt came to.
+/// The result of an unmount attempt.
 #[derive(Clone, Debug)]
-pub enum Attempt {
-    /// Nothing of it is mounted anywhere on this machine.
-    Gone,
-    /// It is still in use.
-    InUse(Report),
-    /// What is there is not this resource's.
+pub enum UnmountOutcome {
+    /// The filesystem is not mounted anywhere on this machine.
+    Unmounted,
+    InUse(BusyReport),
+    /// A mount that does not belong to this resource is in the way.
     Foreign(String),
-    /// Another filesystem stands at the folder, and this agent has not seen it come: it may be the group's, by an earlier `device`.
-    Other(String),
-    /// The kernel refuses.
+    /// Another filesystem was already at the mount point when this agent started. It may be the
+    /// group's own, from an earlier value of `device`.
+    OtherDevice(String),
+    /// The kernel rejected the unmount.
     Refused {
-        /// What could not be done.
+        /// A description of the failed call.
         what: String,
-        /// Why.
         errno: i32,
     },
 }
 
-/// Who stands in the way.
+/// The users that keep a filesystem busy.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
-    /// What was looked for, to look again before a signal is sent.
-    pub wanted: Wanted,
-    /// Processes.
+pub struct BusyReport {
+    /// The scope of the search, for checking each process again before it is signaled.
+    pub scope: SearchScope,
     pub holders: Vec<Holder>,
-    /// Anything else.
+    /// Descriptions of the users that are not processes, such as swap files or other mounts.
     pub others: Vec<String>,
 }
 
-/// What opening a device gives that nobody can have mounted.
-const ABSENT: [i32; 5] = [libc::ENOENT, libc::ENXIO, libc::ENODEV, libc::ENOMEDIUM, libc::EMEDIUMTYPE];
+/// The errors from opening a device that imply that it cannot be mounted.
+const ABSENT_ERRNOS: [i32; 5] = [libc::ENOENT, libc::ENXIO, libc::ENODEV, libc::ENOMEDIUM, libc::EMEDIUMTYPE];
 
-/// Tries once. `mine`: it was mounted by this agent, so all its copies go too. `force`: requests to a server that does not
-/// answer are given up (MNT_FORCE).
+/// Makes one unmount attempt. If `was_mounted` is set, the copies of the mount belong to the
+/// resource and are removed too. `force` aborts requests to an unresponsive server (`MNT_FORCE`).
 ///
 /// # Errors
-/// The kernel's, when its tables cannot be read.
-pub fn attempt(spec: &Filesystem, known: Option<&Target>, mine: bool, force: bool) -> io::Result<Attempt> {
-    let seen = Seen::look(spec, known)?;
-    let namespaces = mountinfo::elsewhere()?;
-    let runs = seen.runs(spec);
-    if seen.is_root(spec) {
-        return Ok(Attempt::Foreign("this is the machine's root filesystem".to_owned()));
+/// The mount tables cannot be read, or the device cannot be inspected.
+pub fn try_unmount(
+    spec: &Filesystem,
+    known: Option<&Target>,
+    was_mounted: bool,
+    force: bool,
+) -> io::Result<UnmountOutcome> {
+    let snapshot = MountSnapshot::read(spec, known)?;
+    let namespaces = mountinfo::other_namespaces()?;
+    let mounted = snapshot.is_mounted(spec);
+    if snapshot.is_root(spec) {
+        return Ok(UnmountOutcome::Foreign("this is the machine's root filesystem".to_owned()));
     }
-    if let (Err(Unusable::NoDevice(path)), Some(_)) = (&seen.target, &seen.top) {
-        return Ok(Attempt::Foreign(format!(
+    if let (Err(TargetError::NotBlockDevice(path)), Some(_)) = (&snapshot.target, &snapshot.top) {
+        return Ok(UnmountOutcome::Foreign(format!(
             "cannot identify the mount because {} is not a block device",
             path.display()
         )));
     }
-    if let Some(top) = seen.top.as_ref().filter(|_| !runs)
-        && seen.target.is_ok()
-        && seen.mounts.iter().any(|m| m.point == seen.point && seen.is_ours(m, spec))
+    if let Some(top) = snapshot.top.as_ref().filter(|_| !mounted)
+        && snapshot.target.is_ok()
+        && snapshot.mounts.iter().any(|m| m.point == snapshot.point && snapshot.is_ours(m, spec))
     {
-        return Ok(Attempt::Foreign(format!("{} is mounted over it", describe(top))));
+        return Ok(UnmountOutcome::Foreign(format!("{} is mounted over it", describe(top))));
     }
-    if !runs && !mine && seen.target.is_ok() {
-        let places = seen.copies(spec).map(|m| (None, m));
-        if let Some((namespace, mount)) = places.chain(seen.abroad(spec, &namespaces).map(|(n, m)| (Some(n), m))).next()
+    if !mounted && !was_mounted && snapshot.target.is_ok() {
+        let places = snapshot.copies(spec).map(|m| (None, m));
+        if let Some((namespace, mount)) =
+            places.chain(snapshot.in_other_namespaces(spec, &namespaces).map(|(n, m)| (Some(n), m))).next()
         {
             let at = mount.point.display();
-            return Ok(Attempt::Foreign(match namespace {
+            return Ok(UnmountOutcome::Foreign(match namespace {
                 Some(n) => format!("mounted on {at} in the mount namespace of {} (process {})", n.name, n.pid),
                 None => format!("mounted on {at}"),
             }));
         }
     }
-    let stores = |top: &&Mount| top.is_on_device() || Filesystem::is_network_type(&top.fs_type);
-    if let Some(other) = seen.top.as_ref().filter(|_| !runs && !mine).filter(stores) {
-        return Ok(Attempt::Other(format!("{} is mounted on {}", describe(other), seen.point.display())));
+    let is_storage = |top: &&Mount| top.is_on_device() || Filesystem::is_network_type(&top.fs_type);
+    if let Some(other) = snapshot.top.as_ref().filter(|_| !mounted && !was_mounted).filter(is_storage) {
+        return Ok(UnmountOutcome::OtherDevice(format!(
+            "{} is mounted on {}",
+            describe(other),
+            snapshot.point.display()
+        )));
     }
-    // Without its device, what is not ours at the folder cannot be told from ours elsewhere; there is nothing to take away.
-    if seen.target.is_err() && !runs {
-        return Ok(Attempt::Gone);
+    // Without the device, mounts elsewhere cannot be identified, so there is nothing to unmount.
+    if snapshot.target.is_err() && !mounted {
+        return Ok(UnmountOutcome::Unmounted);
     }
-    let mut report = Report::default();
-    let take = spec.busy == Busy::Kill;
-    for (namespace, mount) in seen.abroad(spec, &namespaces) {
-        let beneath = look::beneath(&namespace.mounts, &mount.point).into_iter().filter(|_| take);
+    let mut report = BusyReport::default();
+    let unmount_extra = spec.busy == Busy::Kill;
+    for (namespace, mount) in snapshot.in_other_namespaces(spec, &namespaces) {
+        let beneath = snapshot::submounts(&namespace.mounts, &mount.point).into_iter().filter(|_| unmount_extra);
         let mut points: Vec<PathBuf> = beneath.map(|m| m.point.clone()).collect();
         points.push(mount.point.clone());
-        if let Err(error) = unmount_abroad(namespace.pid, points) {
+        if let Err(error) = unmount_in_namespace(namespace.pid, points) {
             let at = mount.point.display();
             report.others.push(format!(
                 "{} (process {}), which has it mounted on {at} in its mount namespace ({error})",
@@ -109,96 +120,105 @@ pub fn attempt(spec: &Filesystem, known: Option<&Target>, mine: bool, force: boo
             ));
         }
     }
-    let more: Vec<&Mount> =
-        look::beneath(&seen.mounts, &seen.point).into_iter().filter(|_| runs).chain(seen.copies(spec)).collect();
+    let more: Vec<&Mount> = snapshot::submounts(&snapshot.mounts, &snapshot.point)
+        .into_iter()
+        .filter(|_| mounted)
+        .chain(snapshot.copies(spec))
+        .collect();
     for mount in more {
         let at = mount.point.display();
-        match take.then(|| unmount(&mount.point, UnmountFlags::NOFOLLOW)) {
+        match unmount_extra.then(|| unmount(&mount.point, UnmountFlags::NOFOLLOW)) {
             Some(Ok(()) | Err(Errno::INVAL | Errno::NOENT)) => {}
             Some(Err(error)) => report.others.push(format!("the mount of {} on {at} ({error})", describe(mount))),
             None => report.others.push(format!("the mount of {} on {at} (run `umount {at}`)", describe(mount))),
         }
     }
     if report.others.is_empty()
-        && let Some(refused) = unmount_here(&seen, spec, force)
+        && let Some(refused) = unmount_stack(&snapshot, spec, force)
     {
         return Ok(refused);
     }
-    let left = still(spec, known, &seen)?;
-    if left.is_none() && report.others.is_empty() {
-        return Ok(Attempt::Gone);
+    let remaining = remaining_mounts(spec, known, &snapshot)?;
+    if remaining.is_none() && report.others.is_empty() {
+        return Ok(UnmountOutcome::Unmounted);
     }
-    report.wanted = left.unwrap_or_default();
-    report.holders = holders(&report.wanted)?;
-    report.others.extend(others(&report.wanted));
-    Ok(Attempt::InUse(report))
+    report.scope = remaining.unwrap_or_default();
+    report.holders = holders(&report.scope)?;
+    report.others.extend(kernel_holders(&report.scope));
+    Ok(UnmountOutcome::InUse(report))
 }
 
-/// Whether nothing of it is mounted anywhere, whoever has unmounted it.
+/// Returns whether the filesystem is no longer mounted anywhere, regardless of who unmounted it.
 ///
 /// # Errors
-/// The kernel's, when its tables cannot be read.
-pub fn is_gone(spec: &Filesystem, known: Option<&Target>) -> io::Result<bool> {
-    let seen = Seen::look(spec, known)?;
-    Ok(still(spec, known, &seen)?.is_none())
+/// The mount tables cannot be read, or the device cannot be inspected.
+pub fn is_released(spec: &Filesystem, known: Option<&Target>) -> io::Result<bool> {
+    let snapshot = MountSnapshot::read(spec, known)?;
+    Ok(remaining_mounts(spec, known, &snapshot)?.is_none())
 }
 
-/// Unmounts what stands at the folder, as often as it stands there; what is busy is no refusal.
-fn unmount_here(seen: &Seen, spec: &Filesystem, force: bool) -> Option<Attempt> {
+/// Unmounts each of the resource's mounts that are stacked at the mount point. Returns an outcome
+/// only for an error other than EBUSY.
+fn unmount_stack(snapshot: &MountSnapshot, spec: &Filesystem, force: bool) -> Option<UnmountOutcome> {
     let flags = if force { UnmountFlags::NOFOLLOW | UnmountFlags::FORCE } else { UnmountFlags::NOFOLLOW };
-    let at = seen.mounts.iter().filter(|m| m.point == seen.point);
-    // From the top down, and never through somebody else's.
+    let at = snapshot.mounts.iter().filter(|m| m.point == snapshot.point);
+    // Go from the top down, and stop at a mount that is not the resource's.
     let mut stack: Vec<&Mount> = at.collect();
     stack.sort_by_key(|m| std::cmp::Reverse(m.id));
     for mount in stack {
-        if !seen.is_ours(mount, spec) {
+        if !snapshot.is_ours(mount, spec) {
             return None;
         }
-        match unmount(&seen.point, flags) {
+        match unmount(&snapshot.point, flags) {
             Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
             Err(Errno::BUSY) => return None,
             Err(errno) => {
-                let what = format!("umount(2) of {}: {errno}", seen.point.display());
-                return Some(Attempt::Refused { what, errno: errno.raw_os_error() });
+                let what = format!("umount(2) of {}: {errno}", snapshot.point.display());
+                return Some(UnmountOutcome::Refused { what, errno: errno.raw_os_error() });
             }
         }
     }
     None
 }
 
-/// What is still mounted anywhere; `None` when nothing is, and the kernel lets the device be claimed.
-fn still(spec: &Filesystem, known: Option<&Target>, before: &Seen) -> io::Result<Option<Wanted>> {
-    let seen = Seen::look(spec, known)?;
-    let namespaces = mountinfo::elsewhere()?;
-    let ours = |m: &&Mount| (m.point == seen.point || !spec.is_network()) && seen.is_ours(m, spec);
-    let mut left: Vec<&Mount> = seen.mounts.iter().filter(ours).collect();
-    left.extend(seen.abroad(spec, &namespaces).map(|(_, m)| m));
-    if !left.is_empty() {
-        // The ways to a file of it may lead through mounts that were there before.
+/// Returns the scope of the remaining mounts, or `None` if there are none and no hidden mount holds
+/// the device.
+fn remaining_mounts(
+    spec: &Filesystem,
+    known: Option<&Target>,
+    before: &MountSnapshot,
+) -> io::Result<Option<SearchScope>> {
+    let snapshot = MountSnapshot::read(spec, known)?;
+    let namespaces = mountinfo::other_namespaces()?;
+    let ours = |m: &&Mount| (m.point == snapshot.point || !spec.is_network()) && snapshot.is_ours(m, spec);
+    let mut remaining: Vec<&Mount> = snapshot.mounts.iter().filter(ours).collect();
+    remaining.extend(snapshot.in_other_namespaces(spec, &namespaces).map(|(_, m)| m));
+    if !remaining.is_empty() {
+        // Open files may refer to mounts that existed before this attempt.
         let all =
             before.mounts.iter().filter(|m| before.is_ours(m, spec) && (m.point == before.point || !spec.is_network()));
-        return Ok(Some(Wanted::of(all.chain(left), spec.is_network())));
+        return Ok(Some(SearchScope::of_mounts(all.chain(remaining), spec.is_network())));
     }
-    match &seen.target {
+    match &snapshot.target {
         Ok(target @ Target::Block { dev, .. }) => match target.is_claimed() {
-            // What is part of another device, or swap, is not mounted.
-            Ok(true) if target.claimants().is_empty() => Ok(Some(Wanted::hidden(*dev))),
+            // A device that is claimed by a stacked device or by swap is not mounted.
+            Ok(true) if target.claimants().is_empty() => Ok(Some(SearchScope::hidden(*dev))),
             Ok(_) => Ok(None),
-            // Its node or the device is gone, or (a replica of DRBD) passive: nobody can mount it.
-            Err(e) if e.raw_os_error().is_some_and(|errno| ABSENT.contains(&errno)) => Ok(None),
+            // The device is gone or is a DRBD secondary, so it cannot be mounted.
+            Err(e) if e.raw_os_error().is_some_and(|errno| ABSENT_ERRNOS.contains(&errno)) => Ok(None),
             Err(e) => Err(e),
         },
         Ok(Target::Network(_)) | Err(_) => Ok(None),
     }
 }
 
-/// Unmounts folders in the mount namespace of a process, one after the other.
-fn unmount_abroad(pid: u32, points: Vec<PathBuf>) -> io::Result<()> {
+/// Unmounts these mount points, in order, in the mount namespace of a process.
+fn unmount_in_namespace(pid: u32, points: Vec<PathBuf>) -> io::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
-    // A thread of its own, which ends there: this one stays where it is.
+    // Use a temporary thread, so that the calling thread stays in its namespace.
     let thread = std::thread::Builder::new().name("unmount".into()).spawn(move || -> io::Result<()> {
-        // SAFETY: CLONE_FS only gives this thread a working folder and a root of its own, and it opens no files that others
-        // would use.
+        // SAFETY: CLONE_FS only gives this thread its own working directory and root. The file
+        // descriptor table stays shared.
         unsafe { unshare_unsafe(UnshareFlags::FS)? };
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
         for point in points {

@@ -1,6 +1,8 @@
-//! What Baton must know of HAProxy's own configuration: its stats socket, its peers, and settings that a drain depends on.
+//! Extracts what Baton needs from an HAProxy configuration file: the stats socket, the peers, and
+//! the settings that affect a drain.
 //!
-//! HAProxy alone says whether the file is right ([`super::check`]); this reads only what is there, and never fails.
+//! Only HAProxy validates the file ([`super::check`]). This parser reads what it recognizes and
+//! never fails.
 
 use std::{
     collections::BTreeMap,
@@ -9,9 +11,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A file that is longer is not read to its end.
+/// Bytes beyond this limit are ignored.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// The words that begin a section (HAProxy's configuration manual, "Proxies" and what stands beside them).
+/// The keywords that start a section, according to HAProxy's configuration manual.
 const SECTIONS: [&str; 19] = [
     "global",
     "defaults",
@@ -34,18 +36,18 @@ const SECTIONS: [&str; 19] = [
     "log-profile",
 ];
 
-/// What is in the file.
+/// The relevant settings of an HAProxy configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cfg {
     /// The stats sockets of `global`, in order.
     pub sockets: Vec<StatsSocket>,
     /// `localpeer` of `global`.
     pub local_peer: Option<String>,
-    /// Sections `peers`, with the names of the peers.
+    /// The `peers` sections, each with the names of its peers.
     pub peers: BTreeMap<String, Vec<String>>,
     /// `hard-stop-after` of `global`.
     pub hard_stop_after: Option<String>,
-    /// Whether `option idle-close-on-response` stands anywhere.
+    /// Whether `option idle-close-on-response` appears in any section.
     pub idle_close_on_response: bool,
     /// The certificate files, lists and directories that `bind` lines name.
     pub certificates: Vec<PathBuf>,
@@ -56,7 +58,7 @@ pub struct Cfg {
 /// One `stats socket`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatsSocket {
-    /// As written.
+    /// The address as written in the file.
     pub address: String,
     /// `level admin`.
     pub admin: bool,
@@ -65,7 +67,7 @@ pub struct StatsSocket {
 }
 
 impl StatsSocket {
-    /// Its path, if it is a plain one.
+    /// Returns the socket's path, if it is absolute and contains no variable.
     pub fn path(&self) -> Option<PathBuf> {
         let path = Path::new(self.address.strip_prefix("unix@").unwrap_or(&self.address));
         let plain = path.is_absolute() && !self.address.contains('$');
@@ -74,24 +76,19 @@ impl StatsSocket {
 }
 
 impl Cfg {
-    /// Reads a file.
-    ///
-    /// # Errors
-    /// The kernel's, when it cannot be read.
     pub fn read(file: &Path) -> io::Result<Self> {
         let mut bytes = Vec::new();
         fs::File::open(file)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(Self::parse(&String::from_utf8_lossy(&bytes)))
     }
 
-    /// Reads a text.
     pub fn parse(text: &str) -> Self {
         let mut cfg = Self::default();
         let mut section = (String::new(), String::new());
         for line in text.lines() {
-            let words = words(line);
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            match words.as_slice() {
+            let tokenize = tokenize(line);
+            let tokenize: Vec<&str> = tokenize.iter().map(String::as_str).collect();
+            match tokenize.as_slice() {
                 [] => {}
                 [kind, rest @ ..] if SECTIONS.contains(kind) => {
                     section = ((*kind).to_owned(), rest.first().map_or(String::new(), |n| (*n).to_owned()));
@@ -99,15 +96,15 @@ impl Cfg {
                         cfg.peers.entry(section.1.clone()).or_default();
                     }
                 }
-                words => cfg.line(&section.0, &section.1, words),
+                tokenize => cfg.line(&section.0, &section.1, tokenize),
             }
         }
         cfg
     }
 
-    fn line(&mut self, section: &str, name: &str, words: &[&str]) {
-        let pair = |a: &str, b: &str| words.windows(2).any(|w| w == [a, b]);
-        match (section, words) {
+    fn line(&mut self, section: &str, name: &str, tokenize: &[&str]) {
+        let pair = |a: &str, b: &str| tokenize.windows(2).any(|w| w == [a, b]);
+        match (section, tokenize) {
             ("global", ["stats", "socket", address, ..]) => self.sockets.push(StatsSocket {
                 address: (*address).to_owned(),
                 admin: pair("level", "admin"),
@@ -128,39 +125,39 @@ impl Cfg {
         }
     }
 
-    /// The first stats socket that is a path, admin ones before others.
+    /// Returns the path of the first stats socket that has one, preferring admin sockets.
     pub fn socket(&self) -> Option<PathBuf> {
         let of = |admin| self.sockets.iter().filter(move |s| s.admin == admin).find_map(StatsSocket::path);
         of(true).or_else(|| of(false))
     }
 
-    /// Whether a section `peers` has a peer of this name.
+    /// Returns whether any `peers` section has a peer with this name.
     pub fn names_peer(&self, peer: &str) -> bool {
         self.peers.values().flatten().any(|p| p == peer)
     }
 }
 
-/// The words of a line: quotes and backslashes as HAProxy has them, comments left out.
-fn words(line: &str) -> Vec<String> {
-    let mut words = Vec::new();
+/// Splits a line into tokens, following HAProxy's rules for quotes, backslashes and comments.
+fn tokenize(line: &str) -> Vec<String> {
+    let mut tokenize = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
-    let mut letters = line.chars();
-    while let Some(letter) = letters.next() {
-        match (letter, quote) {
-            ('\\', None | Some('"')) => word.get_or_insert_default().extend(letters.next()),
+    let mut chars = line.chars();
+    while let Some(character) = chars.next() {
+        match (character, quote) {
+            ('\\', None | Some('"')) => word.get_or_insert_default().extend(chars.next()),
             (q, Some(open)) if q == open => quote = None,
             (q @ ('"' | '\''), None) => {
                 quote = Some(q);
                 word.get_or_insert_default();
             }
             ('#', None) => break,
-            (blank, None) if blank.is_whitespace() => words.extend(word.take()),
-            (letter, _) => word.get_or_insert_default().push(letter),
+            (blank, None) if blank.is_whitespace() => tokenize.extend(word.take()),
+            (character, _) => word.get_or_insert_default().push(character),
         }
     }
-    words.extend(word);
-    words
+    tokenize.extend(word);
+    tokenize
 }
 
 #[cfg(test)]
@@ -168,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_is_found_and_the_rest_is_passed_over() {
+    fn parses_known_settings_and_ignores_the_rest() {
         let cfg = Cfg::parse(
             "global # stats socket /no\n stats socket ipv4@127.0.0.1:9999 level admin\n stats socket /run/user.sock\n \
              stats socket unix@/run/\"my haproxy\"/admin.sock mode 600 level admin expose-fd listeners\n localpeer lb\\ 1\n \

@@ -1,15 +1,15 @@
-//! Reads the state that goes over on a move out of a running HAProxy.
+//! Reads the runtime state that a planned move transfers from a running HAProxy.
 
 use std::net::IpAddr;
 
 use super::{
-    answer::{Row, Rows, parse_entries, parse_lists},
+    response::{Row, Rows, parse_entries, parse_lists},
     runtime::{Client, RuntimeError},
     state::{Admin, List, Server, State, is_entry, is_file, is_map_entry},
 };
 
-/// Bits of `srv_admin_state`: maintenance and drain that an operator set (others come from the configuration, from a tracked
-/// server, or from a name that does not resolve).
+/// The bits of `srv_admin_state` for maintenance and drain set by an operator. Other bits come from
+/// the configuration, a tracked server, or a name that does not resolve.
 const FORCED_MAINT: u32 = 0x01;
 const FORCED_DRAIN: u32 = 0x08;
 /// The bit of `srv_admin_state` for the keyword `disabled`.
@@ -18,36 +18,27 @@ const CONFIGURED_MAINT: u32 = 0x04;
 const CHECK_CONFIGURED: u32 = 0x02;
 const CHECK_ENABLED: u32 = 0x04;
 
-/// What a server has in `srv_fqdn` when its address was given as one.
+/// The value of `srv_fqdn` for a server that is configured by address.
 const NO_NAME: &str = "-";
 
-/// Everything that goes over. Entries that could not go over as they are come second, for the log.
-///
-/// # Errors
-/// The runtime API's.
+/// Returns the state to transfer, and log messages about entries that cannot be transferred.
 pub fn gather(client: &Client) -> Result<(State, Vec<String>), RuntimeError> {
-    let mut left_out = Vec::new();
+    let mut skipped = Vec::new();
     let servers = servers(client)?;
-    let maps = lists(client, "map", is_map_entry, &mut left_out)?;
-    let acls = lists(client, "acl", is_entry, &mut left_out)?;
-    Ok((State::new(servers, maps, acls), left_out))
+    let maps = lists(client, "map", is_map_entry, &mut skipped)?;
+    let acls = lists(client, "acl", is_entry, &mut skipped)?;
+    Ok((State::new(servers, maps, acls), skipped))
 }
 
-/// All servers.
-///
-/// # Errors
-/// The runtime API's.
 pub fn servers(client: &Client) -> Result<Vec<Server>, RuntimeError> {
-    let table = Rows::parse_blanks(&client.ask("show servers state")?);
+    let table = Rows::parse_space_separated(&client.query("show servers state")?);
     Ok(table.iter().filter_map(|row| server(&row)).collect())
 }
 
-/// The servers that an operator has drained or put into maintenance, without those that the file disables.
-///
-/// # Errors
-/// The runtime API's.
+/// Returns the servers that an operator has drained or put into maintenance, except those that the
+/// file disables.
 pub fn out_of_service(client: &Client) -> Result<Vec<Server>, RuntimeError> {
-    let table = Rows::parse_blanks(&client.ask("show servers state")?);
+    let table = Rows::parse_space_separated(&client.query("show servers state")?);
     let enabled = table.iter().filter(|row| row.number("srv_admin_state").is_some_and(|a| a & CONFIGURED_MAINT == 0));
     Ok(enabled.filter_map(|row| server(&row)).filter(|server| server.admin != Admin::Ready).collect())
 }
@@ -76,24 +67,24 @@ fn server(row: &Row<'_>) -> Option<Server> {
     })
 }
 
-/// All maps, or all ACLs.
+/// Reads all maps or all ACLs, depending on `kind`.
 fn lists(
     client: &Client,
     kind: &str,
-    good: fn(&str) -> bool,
-    left_out: &mut Vec<String>,
+    is_valid: fn(&str) -> bool,
+    skipped: &mut Vec<String>,
 ) -> Result<Vec<List>, RuntimeError> {
     let mut lists = Vec::new();
-    for listed in parse_lists(&client.ask(&format!("show {kind}"))?) {
+    for listed in parse_lists(&client.query(&format!("show {kind}"))?) {
         if !is_file(&listed.file) {
-            left_out.push(format!("the name of {kind} {} cannot be used in a runtime API command", listed.file));
+            skipped.push(format!("the name of {kind} {} cannot be used in a runtime API command", listed.file));
             continue;
         }
-        let mut entries = parse_entries(&client.ask(&format!("show {kind} {}", listed.reference))?);
+        let mut entries = parse_entries(&client.query(&format!("show {kind} {}", listed.reference))?);
         let all = entries.len();
-        entries.retain(|e| good(e));
+        entries.retain(|e| is_valid(e));
         if entries.len() < all {
-            left_out.push(format!("{} entries of {kind} {} cannot be transferred", all - entries.len(), listed.file));
+            skipped.push(format!("{} entries of {kind} {} cannot be transferred", all - entries.len(), listed.file));
         }
         lists.push(List { file: listed.file, entries });
     }

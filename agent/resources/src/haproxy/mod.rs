@@ -1,22 +1,22 @@
-//! HAProxy as a resource: it runs on all nodes of its group, is watched by pidfd, hands its state over in a planned move, and
-//! stops softly afterwards.
+//! The HAProxy resource kind. HAProxy runs on all nodes of its group, is supervised through pidfds,
+//! transfers its runtime state in a planned move, and is stopped softly afterward.
 //!
-//! What takes time is done on threads of its own or by the runtime's blocking pool; starting, on the path of a takeover, asks
-//! nobody.
+//! Slow work runs on the supervisor thread or in tokio's blocking pool. `start` is on the failover
+//! path and does no I/O.
 
-mod answer;
 mod apply;
 mod cfg;
 mod check;
-mod death;
+mod exit_watch;
 mod gather;
 mod launch;
-mod look;
 mod outdated;
 mod peers;
 mod phase;
 mod preflight;
+mod readiness;
 mod reload;
+mod response;
 mod runtime;
 mod setup;
 mod state;
@@ -39,54 +39,54 @@ use self::{
     supervisor::Supervisor,
 };
 use super::{Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts, Work};
-use baton_config::{DrainMode, Managed};
+use baton_config::{DrainMode, ManagedBy};
 use baton_host::process::Process;
-use baton_kernel::Exits;
+use baton_kernel::ExitMonitor;
 
 pub use self::{preflight::problems, setup::Setup};
 
-/// How long the owner waits for the other node to confirm what is under way.
-const TOLD_LIMIT: Duration = Duration::from_secs(2);
-/// How long the target waits for a session; a first transfer takes longer, and refuses the move for now.
-const LEARNT_LIMIT: Duration = Duration::from_millis(500);
-/// Between two looks at the stick tables.
-const PEERS_AGAIN: Duration = Duration::from_millis(20);
-/// Above every wait inside: a start, a check, a reload with both.
-const LONG: Duration = Duration::from_secs(30);
-/// Above a few answers of the runtime API.
-const SHORT: Duration = Duration::from_secs(5);
+/// How long the owner waits for its peers to acknowledge pending stick table updates.
+const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the target waits for a peer session. The initial synchronization takes longer, and the
+/// move is refused until it is complete.
+const PEER_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
+const PEERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Longer than any internal wait: a start, a configuration check, or a reload with both.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+/// Long enough for a few runtime API requests.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A HAProxy.
+/// One HAProxy instance.
 #[derive(Debug)]
 pub struct Haproxy {
     setup: Arc<Setup>,
     notifier: Notifier,
-    exits: Option<Arc<Exits>>,
+    exits: Option<Arc<ExitMonitor>>,
     supervisor: Option<Supervisor>,
-    /// Old workers that finish their connections.
-    leaving: Vec<Arc<Process>>,
+    /// Old workers that are finishing their connections.
+    draining_workers: Vec<Arc<Process>>,
 }
 
 impl Haproxy {
-    /// Nothing is started before [`Resource::attend`]. When this is dropped, HAProxy runs on. Without `exits` its end is noticed
-    /// once it is over.
-    pub fn new(setup: Setup, notifier: Notifier, exits: Option<Arc<Exits>>) -> Self {
-        Self { setup: Arc::new(setup), notifier, exits, supervisor: None, leaving: Vec::new() }
+    /// Creates the resource without starting anything. HAProxy keeps running when the resource is
+    /// dropped. Without `exits`, a death is detected only once the process has fully exited.
+    pub fn new(setup: Setup, notifier: Notifier, exits: Option<Arc<ExitMonitor>>) -> Self {
+        Self { setup: Arc::new(setup), notifier, exits, supervisor: None, draining_workers: Vec::new() }
     }
 
-    /// Old workers that still finish their connections.
-    pub fn leaving(&mut self) -> usize {
-        self.leaving.retain(|worker| !worker.ended());
-        self.leaving.len()
+    /// Returns the number of old workers that are still finishing their connections.
+    pub fn draining_workers(&mut self) -> usize {
+        self.draining_workers.retain(|worker| !worker.has_exited());
+        self.draining_workers.len()
     }
 
-    /// The process that serves now.
+    /// Returns the process ID of the current worker.
     pub fn worker(&self) -> Option<u32> {
         self.running().ok().map(|r| r.worker.pid())
     }
 
-    /// What an operator should know of its configuration: settings without which a move is less smooth than it could be.
-    pub fn notes(&self) -> Vec<String> {
+    /// Returns warnings about HAProxy settings that make a move less smooth than it could be.
+    pub fn config_warnings(&self) -> Vec<String> {
         let Ok(running) = self.running() else { return Vec::new() };
         let mut notes = Vec::new();
         let file = self.setup.config.display();
@@ -118,7 +118,7 @@ impl Haproxy {
     fn running(&self) -> Result<Arc<Running>, String> {
         match self.supervisor.as_ref().map(|s| s.shared.phase()) {
             Some(Phase::Up(running)) => Ok(running),
-            Some(Phase::Coming) => Err("HAProxy is starting".to_owned()),
+            Some(Phase::Starting) => Err("HAProxy is starting".to_owned()),
             Some(Phase::Down(reason)) => Err(reason),
             None => Err("HAProxy is not supervised yet".to_owned()),
         }
@@ -129,7 +129,7 @@ impl Haproxy {
         move |cause| failure(&setup, operation, cause)
     }
 
-    /// Reloads HAProxy in one of the ways of [`reload`].
+    /// Reloads HAProxy using one of the functions in [`reload`].
     async fn replace_worker(
         &mut self,
         operation: Operation,
@@ -137,22 +137,22 @@ impl Haproxy {
     ) -> Result<(), ResourceError> {
         let before = self.running().map_err(self.failure(operation))?;
         let fresh = self.with_running(operation, how).await?;
-        self.leaving();
-        self.leaving.push(Arc::clone(&before.worker));
+        self.draining_workers();
+        self.draining_workers.push(Arc::clone(&before.worker));
         if let Some(supervisor) = &self.supervisor {
             supervisor.shared.replace(&before, fresh);
         }
         Ok(())
     }
 
-    /// Has HAProxy check its configuration file, whether it runs or not.
+    /// Runs HAProxy's configuration check, whether or not HAProxy is running.
     async fn validate_file(&self, operation: Operation) -> Result<(), ResourceError> {
         let setup = Arc::clone(&self.setup);
         let checked = tokio::task::spawn_blocking(move || preflight::validate_file(&setup).map(drop)).await;
         checked.unwrap_or_else(|e| Err(e.to_string())).map_err(self.failure(operation))
     }
 
-    /// Does something that waits, with a HAProxy that runs, on a thread that may wait.
+    /// Runs blocking work against the running HAProxy in the blocking pool.
     fn with_running<T: Send + 'static>(
         &self,
         operation: Operation,
@@ -176,29 +176,29 @@ fn failure(setup: &Setup, operation: Operation, cause: String) -> ResourceError 
         cause,
         errno: None,
         remedy: match &setup.spec.managed {
-            Managed::Process => format!("see the HAProxy output in {}", launch::log_file(setup).display()),
-            Managed::Systemd(unit) => format!("see `journalctl -u {unit}`"),
+            ManagedBy::Process => format!("see the HAProxy output in {}", launch::log_file(setup).display()),
+            ManagedBy::Systemd(unit) => format!("see `journalctl -u {unit}`"),
         },
     }
 }
 
-fn worded(error: RuntimeError) -> String {
+fn with_remedy(error: RuntimeError) -> String {
     format!("{error}; {}", error.remedy())
 }
 
-/// Waits until the stick tables are as they must be.
-fn in_step(
+/// Polls `show peers` until `wanted` accepts the response or `limit` expires.
+fn wait_for_peers(
     client: &Client,
     limit: Duration,
     mut wanted: impl FnMut(&Peers) -> Result<(), String>,
 ) -> Result<(), String> {
     let deadline = Instant::now() + limit;
     loop {
-        let found = wanted(&Peers::parse(&client.ask("show peers").map_err(worded)?));
+        let found = wanted(&Peers::parse(&client.query("show peers").map_err(with_remedy)?));
         if found.is_ok() || Instant::now() > deadline {
             return found;
         }
-        std::thread::sleep(PEERS_AGAIN);
+        std::thread::sleep(PEERS_POLL_INTERVAL);
     }
 }
 
@@ -208,7 +208,7 @@ impl Resource for Haproxy {
     }
 
     fn timeouts(&self) -> Timeouts {
-        Timeouts::new(SHORT, LONG, LONG, SHORT)
+        Timeouts::new(SHORT_TIMEOUT, LONG_TIMEOUT, LONG_TIMEOUT, SHORT_TIMEOUT)
     }
 
     fn runs_everywhere(&self) -> bool {
@@ -219,26 +219,26 @@ impl Resource for Haproxy {
         Work::ok(if self.running().is_ok() { Health::Running } else { Health::Stopped })
     }
 
-    fn attend(&mut self) -> Work<'_, ()> {
-        let failure = self.failure(Operation::Attend);
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        let failure = self.failure(Operation::StartStandby);
         if self.supervisor.is_none() {
             match Supervisor::start(Arc::clone(&self.setup), self.notifier.clone(), self.exits.clone()) {
                 Ok(supervisor) => self.supervisor = Some(supervisor),
                 Err(e) => return Work::Done(Err(failure(format!("cannot start a thread ({e})")))),
             }
         } else if let Some(supervisor) = &self.supervisor {
-            supervisor.shared.again();
+            supervisor.shared.retry_now();
         }
         let Some(shared) = self.supervisor.as_ref().map(|s| Arc::clone(&s.shared)) else { return Work::ok(()) };
         Work::pending(async move {
-            let settled = tokio::task::spawn_blocking(move || shared.settled(LONG)).await;
+            let settled = tokio::task::spawn_blocking(move || shared.wait_until_settled(LONG_TIMEOUT)).await;
             match settled {
                 Ok(Phase::Up(_)) => {}
                 Ok(Phase::Down(reason)) => return Err(failure(reason)),
-                Ok(Phase::Coming) => return Err(failure("HAProxy is still starting".to_owned())),
+                Ok(Phase::Starting) => return Err(failure("HAProxy is still starting".to_owned())),
                 Err(e) => return Err(failure(format!("the wait for HAProxy did not finish ({e})"))),
             }
-            for note in self.notes() {
+            for note in self.config_warnings() {
                 warn!(resource = self.setup.name, problem = %note, "HAProxy configuration warning");
             }
             Ok(())
@@ -253,46 +253,51 @@ impl Resource for Haproxy {
             Err(reason) => return Work::ok(Readiness::NotReady(reason)),
         };
         Work::pending(async move {
-            let looked = tokio::task::spawn_blocking(move || look::look(&running.client, min)).await;
-            Ok(match looked.map_err(|e| failure(format!("the readiness query did not finish ({e})")))? {
-                Ok((_, missing)) if missing.is_empty() => Readiness::Ready,
-                Ok((_, missing)) => Readiness::NotReady(missing.join("; ")),
-                Err(error) => Readiness::NotReady(worded(error)),
+            let queried = tokio::task::spawn_blocking(move || readiness::query_readiness(&running.client, min)).await;
+            Ok(match queried.map_err(|e| failure(format!("the readiness query did not finish ({e})")))? {
+                Ok((_, problems)) if problems.is_empty() => Readiness::Ready,
+                Ok((_, problems)) => Readiness::NotReady(problems.join("; ")),
+                Err(error) => Readiness::NotReady(with_remedy(error)),
             })
         })
     }
 
     fn receive(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::pending(self.with_running(Operation::Receive, |setup, running| {
-            // A configuration that was changed for the worse would break the reload after the next move.
+            // A configuration file that has become invalid would break the reload after the next
+            // move.
             check::check(&setup.spec.binary, &setup.config, launch::peer_name(setup, &running.cfg))?;
-            let (_, missing) = look::look(&running.client, setup.spec.backends_min).map_err(worded)?;
-            if !missing.is_empty() {
-                return Err(missing.join("; "));
+            let (_, problems) =
+                readiness::query_readiness(&running.client, setup.spec.backends_min).map_err(with_remedy)?;
+            if !problems.is_empty() {
+                return Err(problems.join("; "));
             }
-            in_step(&running.client, LEARNT_LIMIT, |peers| peers.learnt(setup.spec.peers.as_deref()))
+            wait_for_peers(&running.client, PEER_SYNC_TIMEOUT, |peers| {
+                peers.check_synchronized(setup.spec.peers.as_deref())
+            })
         }))
     }
 
     fn export(&mut self) -> Work<'_, Vec<u8>> {
-        // A group may leave a node on which HAProxy is dead: there is nothing to lose.
+        // A group may leave a node on which HAProxy is dead, because there is no state to lose.
         if self.running().is_err() {
             return Work::ok(Vec::new());
         }
         Work::pending(self.with_running(Operation::Export, |setup, running| {
             let only = setup.spec.peers.as_deref();
             let mut marks = None;
-            in_step(&running.client, TOLD_LIMIT, |peers| {
-                // Under load there is always something on its way: in step is who has all that there was at the beginning.
-                let marks = marks.get_or_insert_with(|| peers.marks());
-                peers.told(only, marks).or_else(|_| {
-                    peers::forget_empty(marks, &running.client.ask("show table").map_err(worded)?);
-                    peers.told(only, marks)
+            wait_for_peers(&running.client, PEER_ACK_TIMEOUT, |peers| {
+                // Under load, some update is always in flight. A peer counts as in sync once it has
+                // everything that existed at the first poll.
+                let marks = marks.get_or_insert_with(|| peers.watermarks());
+                peers.check_acknowledged(only, marks).or_else(|_| {
+                    peers::forget_empty(marks, &running.client.query("show table").map_err(with_remedy)?);
+                    peers.check_acknowledged(only, marks)
                 })
             })?;
-            let (state, left_out) = gather::gather(&running.client).map_err(worded)?;
-            for left_out in left_out {
-                warn!(resource = setup.name, reason = %left_out, "some HAProxy state was not transferred");
+            let (state, skipped) = gather::gather(&running.client).map_err(with_remedy)?;
+            for skipped in skipped {
+                warn!(resource = setup.name, reason = %skipped, "some HAProxy state was not transferred");
             }
             state.encode()
         }))
@@ -302,7 +307,7 @@ impl Resource for Haproxy {
         let state = match State::decode(bytes) {
             Ok(state) => state,
             Err(cause) => {
-                return Work::Done(Err(ResourceError::Foreign {
+                return Work::Done(Err(ResourceError::UnusableState {
                     resource: self.setup.name.clone(),
                     operation: Operation::Import,
                     cause,
@@ -328,13 +333,13 @@ impl Resource for Haproxy {
         let failure = self.failure(Operation::Start);
         Work::Done(match self.running() {
             // A worker may have just been replaced. If it has crashed, the supervisor reports that.
-            Ok(running) if !running.master.ended() => Ok(()),
+            Ok(running) if !running.master.has_exited() => Ok(()),
             Ok(_) => Err(failure("HAProxy has just exited".to_owned())),
             Err(reason) => Err(failure(reason)),
         })
     }
 
-    /// It stays up, for the time when the group comes back.
+    /// HAProxy keeps running, so that the group can return.
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::ok(())
     }
@@ -346,7 +351,7 @@ impl Resource for Haproxy {
             if let Some(supervisor) = &self.supervisor {
                 supervisor.shared.request_restart();
             }
-            self.attend().done().await?;
+            self.start_standby().done().await?;
             match (before, self.running()) {
                 (Some(before), Ok(now)) if before.master.pid() == now.master.pid() => {
                     Err(self.failure(Operation::Restart)("the old HAProxy process is still running".to_owned()))
@@ -361,8 +366,8 @@ impl Resource for Haproxy {
             (ReloadStep::Validate, true) => Work::pending(self.with_running(Operation::Reload, reload::validate)),
             (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
             (ReloadStep::Apply, true) => Work::pending(self.replace_worker(Operation::Reload, reload::load_files)),
-            // The new file may be what it needs to start.
-            (ReloadStep::Apply, false) => self.attend(),
+            // The new file may be what HAProxy needs to start.
+            (ReloadStep::Apply, false) => self.start_standby(),
         }
     }
 
@@ -373,8 +378,9 @@ impl Resource for Haproxy {
         };
         let failure = self.failure(Operation::Monitor);
         Work::pending(async move {
-            let asked = tokio::task::spawn_blocking(move || launch::ask_worker(&running.client, &running.master)).await;
-            Ok(match asked.map_err(|e| failure(format!("the drain query did not finish ({e})")))? {
+            let queried =
+                tokio::task::spawn_blocking(move || launch::query_worker(&running.client, &running.master)).await;
+            Ok(match queried.map_err(|e| failure(format!("the drain query did not finish ({e})")))? {
                 Ok(_) => Health::Running,
                 Err(reason) => Health::Failed(reason.to_string()),
             })
@@ -389,8 +395,9 @@ impl Resource for Haproxy {
     }
 
     fn drained(&mut self, _context: &Context) -> Work<'_, ()> {
-        // They are left alone: they may serve others than this group's clients, and end by themselves.
-        let workers = self.leaving();
+        // The old workers are left alone. They may serve other clients than this group's, and exit
+        // on their own.
+        let workers = self.draining_workers();
         if workers > 0 {
             info!(
                 resource = self.setup.name,

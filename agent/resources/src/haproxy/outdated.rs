@@ -1,4 +1,5 @@
-//! Finds out whether a running HAProxy differs from what is on disk: its configuration, its certificates, its program or its libraries.
+//! Detects whether a running HAProxy differs from what is on disk: its configuration, certificates,
+//! executable or libraries.
 
 use std::{
     fs,
@@ -15,7 +16,8 @@ const FILES_MAX: usize = 256;
 /// Covers the resolution of a process's start time.
 const TOLERANCE: Duration = Duration::from_millis(20);
 
-/// A file that has changed since the worker started. The inode's change time counts, because `rsync` and `cp -p` preserve the other one.
+/// Returns a file that has changed since the worker started. This compares the ctime, because
+/// `rsync` and `cp -p` preserve the mtime.
 pub fn changed_file(setup: &Setup, running: &Running) -> Option<PathBuf> {
     let loaded = SystemTime::now().checked_sub(running.worker.age())? + TOLERANCE;
     let is_newer = |file: &PathBuf| {
@@ -31,14 +33,15 @@ pub fn changed_file(setup: &Setup, running: &Running) -> Option<PathBuf> {
     [setup.config.clone()].into_iter().chain(certificates).take(FILES_MAX).find(is_newer)
 }
 
-/// Whether a process has mapped a program or a library that was replaced since.
+/// Returns whether a process has mapped an executable or library that has since been replaced.
 pub fn uses_deleted_code(process: &Process) -> bool {
     let maps = fs::read_to_string(format!("/proc/{}/maps", process.pid())).unwrap_or_default();
     let is_code = |line: &str| line.split(' ').nth(1).is_some_and(|permissions| permissions == "r-xp");
     maps.lines().any(|line| line.ends_with(" (deleted)") && is_code(line) && !line.contains("/memfd:"))
 }
 
-/// Whether a HAProxy was started with this configuration file. `None` if its command line does not tell.
+/// Returns whether HAProxy was started with this configuration file, or `None` if its command line
+/// does not show that.
 pub fn loads(master: &Process, file: &Path) -> Option<bool> {
     let line = fs::read_to_string(format!("/proc/{}/cmdline", master.pid())).ok()?;
     let words: Vec<&str> = line.split('\0').collect();

@@ -1,57 +1,53 @@
-//! HAProxy's peers: whether stick tables follow by its own protocol, and whether the other node has got what this one knows.
+//! Parses `show peers` to determine whether stick tables are synchronized, and whether the other
+//! nodes have acknowledged this node's updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::answer::value;
+use super::response::value;
 
-/// Of a section's `flags`: learning from the old process, and from the other nodes, is over (both set once it is).
-const LEARNT: u64 = 0x3;
+/// The two bits in a section's `flags` that are set once the resync from the old process and from
+/// the remote peers has finished.
+const RESYNC_FINISHED: u64 = 0x3;
 
-/// `show peers`.
+/// The response to `show peers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peers {
-    /// The sections.
     pub sections: Vec<Section>,
 }
 
-/// One section.
+/// One `peers` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Section {
-    /// Its name.
     pub name: String,
-    /// Its flags, if they were told.
+    /// The section's flags, if HAProxy reported them.
     pub flags: Option<u64>,
-    /// The other nodes.
     pub remotes: Vec<Remote>,
 }
 
-/// Another node.
+/// A remote peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remote {
-    /// Its name.
     pub name: String,
-    /// "ESTA" when there is a session.
+    /// The session status, which is "ESTA" if a session is established.
     pub status: String,
-    /// The tables: how far each is on the other node, and here.
     pub tables: Vec<Table>,
 }
 
-/// A stick table that is shared with another node; the numbers count this node's updates and wrap.
+/// A stick table that is shared with a remote peer. The counters number this node's updates and
+/// wrap around.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Its name.
     pub name: String,
-    /// The last update that the other node has confirmed.
+    /// The last update that the peer has acknowledged.
     pub confirmed: u32,
-    /// The last update here.
-    pub here: u32,
+    /// The last local update.
+    pub local: u32,
 }
 
-/// How far each table had got: what the other nodes must confirm to be in step.
-pub type Marks = BTreeMap<(String, String), u32>;
+/// The last local update per (section, table). A peer that has acknowledged these is in sync.
+pub type Watermarks = BTreeMap<(String, String), u32>;
 
 impl Peers {
-    /// Reads the answer.
     pub fn parse(text: &str) -> Self {
         let mut peers = Self::default();
         let mut local = false;
@@ -61,7 +57,7 @@ impl Peers {
                 if let Some(name) = value(line, "id") {
                     let flags = value(line, "flags").and_then(|f| u64::from_str_radix(f.strip_prefix("0x")?, 16).ok());
                     peers.sections.push(Section { name: name.to_owned(), flags, remotes: Vec::new() });
-                    // What follows without a peer belongs to none.
+                    // Ignore the following lines until a remote peer appears.
                     local = true;
                 }
                 continue;
@@ -80,51 +76,47 @@ impl Peers {
             if value(line, "last_acked").is_some() {
                 confirmed = number(line, "update");
             } else if let Some(name) = value(line, "id").filter(|_| value(line, "localupdate").is_some()) {
-                remote.tables.push(Table { name: name.to_owned(), confirmed, here: number(line, "localupdate") });
+                remote.tables.push(Table { name: name.to_owned(), confirmed, local: number(line, "localupdate") });
             }
         }
         peers
     }
 
-    /// The sections that count: the one that is named, or all.
-    fn counting(&self, only: Option<&str>) -> Result<impl Iterator<Item = &Section>, String> {
+    /// Returns the section named by `only`, or all sections.
+    fn relevant_sections(&self, only: Option<&str>) -> Result<impl Iterator<Item = &Section>, String> {
         if let Some(name) = only.filter(|name| !self.sections.iter().any(|s| s.name == *name)) {
             return Err(format!("HAProxy has no section \"peers {name}\""));
         }
         Ok(self.sections.iter().filter(move |s| only.is_none_or(|name| s.name == name)))
     }
 
-    /// Whether this node has learnt the tables: each section has a session, and the first transfer is over.
-    ///
-    /// # Errors
-    /// What is missing, in words.
-    pub fn learnt(&self, only: Option<&str>) -> Result<(), String> {
-        for section in self.counting(only)? {
+    /// Checks that this node has learned the tables: each section has a session and has finished
+    /// its initial resync.
+    pub fn check_synchronized(&self, only: Option<&str>) -> Result<(), String> {
+        for section in self.relevant_sections(only)? {
             section.connected().map(drop)?;
-            if section.flags.is_some_and(|f| f & LEARNT != LEARNT) {
+            if section.flags.is_some_and(|f| f & RESYNC_FINISHED != RESYNC_FINISHED) {
                 return Err(format!("peers {}: stick tables are still synchronizing", section.name));
             }
         }
         Ok(())
     }
 
-    /// How far the tables have got here, now.
-    pub fn marks(&self) -> Marks {
+    /// Returns the current local position of each table.
+    pub fn watermarks(&self) -> Watermarks {
         let all = self.sections.iter().flat_map(|s| s.remotes.iter().map(move |r| (s, r)));
-        all.flat_map(|(s, r)| r.tables.iter().map(move |t| ((s.name.clone(), t.name.clone()), t.here))).collect()
+        all.flat_map(|(s, r)| r.tables.iter().map(move |t| ((s.name.clone(), t.name.clone()), t.local))).collect()
     }
 
-    /// Whether a node with a session has confirmed everything up to the marks, in each section.
-    ///
-    /// # Errors
-    /// What is missing, in words.
-    pub fn told(&self, only: Option<&str>, marks: &Marks) -> Result<(), String> {
-        for section in self.counting(only)? {
+    /// Checks that every connected peer in each section has acknowledged all updates up to `marks`.
+    pub fn check_acknowledged(&self, only: Option<&str>, marks: &Watermarks) -> Result<(), String> {
+        for section in self.relevant_sections(only)? {
             for remote in section.connected()? {
                 for table in &remote.tables {
                     let Some(mark) = marks.get(&(section.name.clone(), table.name.clone())) else { continue };
                     let behind = mark.wrapping_sub(table.confirmed);
-                    // Ahead reads as a number in the upper half.
+                    // If the peer is ahead of the mark, the wrapped difference is in the upper
+                    // half.
                     if behind != 0 && behind <= u32::MAX / 2 {
                         return Err(format!(
                             "peers {}: {} is {behind} updates behind on table {}",
@@ -138,20 +130,24 @@ impl Peers {
     }
 }
 
-/// Forgets the marks of tables that are empty by now, as `show table` says. Updates of entries that expired while the other node was away
-/// are never sent, so nobody ever confirms them. The newest update is that of the entry which expires last: a table that is not empty has it.
-pub fn forget_empty(marks: &mut Marks, tables: &str) {
+/// Removes the watermarks of tables that are empty according to `show table`.
+///
+/// Updates of entries that expired while the peer was away are never sent, and therefore never
+/// acknowledged. The newest update belongs to the entry that expires last, so a table that is not
+/// empty still has it.
+pub fn forget_empty(marks: &mut Watermarks, tables: &str) {
     let empty: BTreeSet<&str> = tables.lines().filter_map(empty_table).collect();
     marks.retain(|(_, table), _| !empty.contains(table.as_str()));
 }
 
-/// The name in a line like "# table: t, type: ip, size:1024, used:0".
+/// Returns the table name from a line such as "# table: t, type: ip, size:1024, used:0".
 fn empty_table(line: &str) -> Option<&str> {
     Some(line.trim_end().strip_suffix(", used:0")?.strip_prefix("# table: ")?.split_once(',')?.0)
 }
 
 impl Section {
-    /// The nodes with a session. A section of this node alone has nobody to be in step with.
+    /// Returns the peers with a session. Fails if the section has remote peers and none of them is
+    /// connected.
     fn connected(&self) -> Result<impl Iterator<Item = &Remote>, String> {
         let with_session = |r: &&Remote| r.status == "ESTA";
         if !self.remotes.is_empty() && !self.remotes.iter().any(|r| with_session(&r)) {
@@ -187,29 +183,35 @@ mod tests {
 ";
 
     #[test]
-    fn a_session_in_step_is_told_from_one_behind_and_from_none() {
+    fn distinguishes_synchronized_lagging_and_missing_sessions() {
         let peers = Peers::parse(ANSWER);
-        assert_eq!(peers.sections[0].remotes[0].tables, [Table { name: "t".into(), confirmed: 4, here: 4 }]);
-        assert_eq!((peers.learnt(None), peers.told(Some("mesh"), &peers.marks())), (Ok(()), Ok(())));
+        assert_eq!(peers.sections[0].remotes[0].tables, [Table { name: "t".into(), confirmed: 4, local: 4 }]);
+        assert_eq!(
+            (peers.check_synchronized(None), peers.check_acknowledged(Some("mesh"), &peers.watermarks())),
+            (Ok(()), Ok(()))
+        );
         let behind = Peers::parse(&ANSWER.replace("origin=0 update=4", "origin=0 update=1"));
-        let words = behind.told(None, &behind.marks()).unwrap_err();
+        let words = behind.check_acknowledged(None, &behind.watermarks()).unwrap_err();
         assert_eq!(words, "peers mesh: lb2 is 3 updates behind on table t");
         let gone = Peers::parse(&ANSWER.replace("ESTA", "CONN"));
-        assert_eq!(gone.learnt(None).unwrap_err(), "peers mesh: no session with another node (lb2 is CONN)");
+        assert_eq!(
+            gone.check_synchronized(None).unwrap_err(),
+            "peers mesh: no session with another node (lb2 is CONN)"
+        );
         let fresh = Peers::parse(&ANSWER.replace("0x6833", "0x6831"));
-        assert!(fresh.learnt(None).unwrap_err().contains("still synchronizing"));
-        assert!(peers.learnt(Some("other")).unwrap_err().contains("no section \"peers other\""));
-        assert_eq!(Peers::parse("").learnt(None), Ok(()));
+        assert!(fresh.check_synchronized(None).unwrap_err().contains("still synchronizing"));
+        assert!(peers.check_synchronized(Some("other")).unwrap_err().contains("no section \"peers other\""));
+        assert_eq!(Peers::parse("").check_synchronized(None), Ok(()));
     }
 
     #[test]
-    fn nobody_waits_for_what_has_expired() {
-        // Seen with HAProxy 2.6.12: all of it counts as pushed, and nothing is confirmed.
+    fn expired_entries_are_not_waited_for() {
+        // Observed with HAProxy 2.6.12: all updates count as pushed, but none is acknowledged.
         let peers = Peers::parse(&ANSWER.replace("origin=0 update=4", "origin=0 update=0"));
         let told = |tables| {
-            let mut marks = peers.marks();
+            let mut marks = peers.watermarks();
             forget_empty(&mut marks, tables);
-            peers.told(None, &marks)
+            peers.check_acknowledged(None, &marks)
         };
         assert!(
             told("# table: t, type: ip, size:1024, used:1\n# table: other, type: ip, size:1024, used:0\n").is_err()
@@ -219,12 +221,12 @@ mod tests {
 
     #[test]
     fn counters_that_wrap_are_compared_as_distances() {
-        let table = Table { name: "t".into(), confirmed: 2, here: 3 };
+        let table = Table { name: "t".into(), confirmed: 2, local: 3 };
         let remote = Remote { name: "lb2".into(), status: "ESTA".into(), tables: vec![table] };
         let peers = Peers { sections: vec![Section { name: "m".into(), flags: None, remotes: vec![remote] }] };
-        let mark = |n| Marks::from([(("m".into(), "t".into()), n)]);
-        assert_eq!(peers.told(None, &mark(u32::MAX)), Ok(()));
-        assert!(peers.told(None, &mark(3)).is_err());
+        let mark = |n| Watermarks::from([(("m".into(), "t".into()), n)]);
+        assert_eq!(peers.check_acknowledged(None, &mark(u32::MAX)), Ok(()));
+        assert!(peers.check_acknowledged(None, &mark(3)).is_err());
     }
 
     proptest::proptest! {
@@ -233,7 +235,7 @@ mod tests {
             text in "(id=|[ab]\\(remote|update=|localupdate=|last_acked=|last_status=|flags=0x|[0-9]{1,12}|[ \\n]|\\PC){0,80}"
         ) {
             let peers = Peers::parse(&text);
-            drop(peers.told(None, &peers.marks()).and(peers.learnt(None)));
+            drop(peers.check_acknowledged(None, &peers.watermarks()).and(peers.check_synchronized(None)));
         }
     }
 }

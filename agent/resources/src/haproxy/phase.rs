@@ -1,4 +1,4 @@
-//! The state of a HAProxy, which the resource shares with its supervisor thread.
+//! The state of an HAProxy instance, which the resource shares with its supervisor thread.
 
 use std::{
     io,
@@ -11,66 +11,57 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::launch::Running;
 
-/// What the supervisor and the resource share.
 #[derive(Debug)]
-pub struct Shared {
+pub struct SupervisorState {
     phase: Mutex<Phase>,
     changed: Condvar,
-    /// Wakes the supervisor.
+    /// An eventfd that wakes the supervisor.
     pub wake: OwnedFd,
-    /// Tells the supervisor to end.
-    pub end: AtomicBool,
-    /// The HAProxy that an operator wants restarted.
+    /// Tells the supervisor to exit.
+    pub shutdown: AtomicBool,
+    /// The instance that an operator has asked to restart.
     restart: Mutex<Option<Arc<Running>>>,
 }
 
-/// In which state it is.
 #[derive(Clone, Debug)]
 pub enum Phase {
-    /// It is being brought up.
-    Coming,
-    /// It runs.
+    Starting,
     Up(Arc<Running>),
-    /// It does not, and why.
+    /// HAProxy is not running, for this reason.
     Down(String),
 }
 
-impl Shared {
-    /// Creates the state of a HAProxy that is about to be brought up.
-    ///
-    /// # Errors
-    /// The kernel's.
+impl SupervisorState {
+    /// Creates the state of an instance that is about to be brought up.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            phase: Mutex::new(Phase::Coming),
+            phase: Mutex::new(Phase::Starting),
             changed: Condvar::new(),
             wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
-            end: AtomicBool::new(false),
+            shutdown: AtomicBool::new(false),
             restart: Mutex::new(None),
         })
     }
 
-    /// Asks the supervisor to restart the HAProxy that runs.
+    /// Asks the supervisor to restart the running instance.
     pub fn request_restart(&self) {
         let mut phase = self.lock();
         if let Phase::Up(running) = &*phase {
             *self.restart.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(running));
-            *phase = Phase::Coming;
+            *phase = Phase::Starting;
             self.wake();
         }
     }
 
-    /// Takes the HAProxy that is to be restarted.
+    /// Takes the instance that is to be restarted.
     pub fn take_restart(&self) -> Option<Arc<Running>> {
         self.restart.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Now.
     pub fn phase(&self) -> Phase {
         self.lock().clone()
     }
 
-    /// Changes the phase.
     pub fn set(&self, phase: Phase) {
         *self.lock() = phase;
         self.changed.notify_all();
@@ -85,25 +76,25 @@ impl Shared {
         }
     }
 
-    /// Asks for another try at once, if it is down; the budget stays what it is.
-    pub fn again(&self) {
+    /// Asks for an immediate retry if HAProxy is down. The restart budget is not reset.
+    pub fn retry_now(&self) {
         let mut phase = self.lock();
         if matches!(&*phase, Phase::Down(_)) {
-            *phase = Phase::Coming;
+            *phase = Phase::Starting;
             self.wake();
         }
     }
 
-    /// Waits until it runs, or does not.
-    pub fn settled(&self, limit: Duration) -> Phase {
-        let coming = |phase: &mut Phase| matches!(phase, Phase::Coming);
+    /// Waits until the phase is no longer `Starting`, or until `limit` expires.
+    pub fn wait_until_settled(&self, limit: Duration) -> Phase {
+        let coming = |phase: &mut Phase| matches!(phase, Phase::Starting);
         let waited = self.changed.wait_timeout_while(self.lock(), limit, coming);
         waited.unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
-    /// Makes the supervisor look at what it shall do.
+    /// Wakes the supervisor thread.
     pub fn wake(&self) {
-        // It can fail only when 2^64 wakes wait.
+        // The write can fail only if 2^64 wakeups are pending.
         rustix::io::write(&self.wake, &1_u64.to_ne_bytes()).ok();
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Setup, check, launch, outdated, runtime::Client, unit};
-use baton_config::{Config, Group, Managed};
+use baton_config::{Config, Group, ManagedBy};
 use baton_host::process::Process;
 
 /// Describes everything that would keep the group's HAProxy from serving here.
@@ -12,7 +12,7 @@ pub fn problems(config: &Config, group: &Group) -> Vec<String> {
     Setup::of(config, group).into_iter().filter_map(problem).collect()
 }
 
-/// Has HAProxy check its configuration file, and returns the client of its stats socket.
+/// Runs HAProxy's configuration check, and returns a client for the stats socket.
 pub(super) fn validate_file(setup: &Setup) -> Result<Client, String> {
     let (cfg, client) = launch::read(setup)?;
     check::check(&setup.spec.binary, &setup.config, launch::peer_name(setup, &cfg)).map(|()| client)
@@ -21,12 +21,12 @@ pub(super) fn validate_file(setup: &Setup) -> Result<Client, String> {
 fn examine(setup: &Setup) -> Result<(), String> {
     let client = validate_file(setup)?;
     if let Some(master) = launch::discover(setup, &client) {
-        return launch::ask_worker(&client, &master).map(drop);
+        return launch::query_worker(&client, &master).map(drop);
     }
     let socket = client.path().display();
     let unreachable = match &setup.spec.managed {
-        Managed::Systemd(name) => Some(unit::main_process(name)?),
-        Managed::Process => running_with_file(setup),
+        ManagedBy::Systemd(name) => Some(unit::main_process(name)?),
+        ManagedBy::Process => running_with_file(setup),
     };
     match (unreachable, client.path().parent()) {
         (Some(process), _) => Err(format!(
@@ -41,9 +41,9 @@ fn examine(setup: &Setup) -> Result<(), String> {
     }
 }
 
-/// A HAProxy in this network namespace that was started with the configured file.
+/// Returns an HAProxy in this network namespace that was started with the configured file.
 fn running_with_file(setup: &Setup) -> Option<Process> {
-    let mut running = Process::in_own_network().filter(|process| launch::is_haproxy(setup, process));
+    let mut running = Process::in_current_netns().filter(|process| launch::is_haproxy(setup, process));
     running.find(|process| {
         let arguments = fs::read_to_string(format!("/proc/{}/cmdline", process.pid())).unwrap_or_default();
         outdated::loads(process, &setup.config) == Some(true) && !arguments.split('\0').any(|word| word == "-c")

@@ -1,31 +1,30 @@
-//! What a HAProxy is on this node, and what the configuration says of it.
+//! The settings of an HAProxy instance on this node.
 
 use std::path::PathBuf;
 
 use baton_cluster::ids::GroupId;
 use baton_config::{self as config, Config, Group};
 
-/// What a HAProxy is on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// The group.
     pub group: GroupId,
-    /// The resource's name; its files in the run directory are named after it, too.
+    /// The resource's name, from which its files in the run directory are named.
     pub name: String,
-    /// This node's name, which is also its name among HAProxy's peers where the configuration has it there.
+    /// This node's name, which is also its HAProxy peer name if the configuration lists it.
     pub node: String,
-    /// HAProxy's configuration on this node.
+    /// The HAProxy configuration file on this node.
     pub config: PathBuf,
-    /// Where its record and its output are kept, over a restart of the agent.
+    /// The directory of the record and the output file, which survive an agent restart.
     pub run_dir: PathBuf,
-    /// Its part of the configuration.
+    /// The `[[group.haproxy]]` section.
     pub spec: config::Haproxy,
-    /// Whether it is watched with realtime priority.
+    /// Whether the supervisor thread gets real-time priority.
     pub realtime: bool,
 }
 
 impl Setup {
-    /// The HAProxys of a group on this machine: "web/haproxy", "web/haproxy-2".
+    /// Returns the group's instances on this machine, named "web/haproxy", "web/haproxy-2" and so
+    /// on.
     pub fn of(config: &Config, group: &Group) -> Vec<Self> {
         let this = &config.this;
         let here =

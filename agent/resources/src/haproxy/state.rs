@@ -1,4 +1,4 @@
-//! What one HAProxy hands over to the other: the form of it on the wire, its bounds, and what is refused.
+//! The runtime state that one HAProxy transfers to another: its wire format, limits and validation.
 
 use std::net::IpAddr;
 
@@ -6,64 +6,59 @@ use serde::{Deserialize, Serialize};
 
 use crate::EXPORT_BYTES_MAX;
 
-/// The version of the form; another one is refused, not guessed at.
+/// The version of the wire format. Any other version is rejected.
 const VERSION: u32 = 1;
-/// HAProxy's own bound of a weight.
+/// HAProxy's maximum server weight.
 const WEIGHT_MAX: u32 = 256;
-/// Names, files and entries beyond this are refused: HAProxy's buffer for a command is 16 KiB unless set otherwise.
+/// The maximum length of a name, file or entry. HAProxy's command buffer has 16 KiB by default.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
-/// The state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct State {
-    /// [`VERSION`].
     version: u32,
-    /// Each server of each backend.
+    /// All servers of all backends.
     pub servers: Vec<Server>,
-    /// Maps from files, in the order of their entries.
+    /// The maps that were loaded from files, with their entries in order.
     pub maps: Vec<List>,
-    /// ACLs from files.
+    /// The ACLs that were loaded from files.
     pub acls: Vec<List>,
 }
 
-/// One server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Server {
-    /// The backend's name.
     pub backend: String,
-    /// The server's name.
     pub name: String,
-    /// Its weight as it stands, 0 to 256.
+    /// The current weight, from 0 to 256.
     pub weight: u32,
-    /// What the operator wants of it.
     pub admin: Admin,
-    /// Where it is; `None` for a UNIX socket, and for one whose name is resolved, which each node does by itself.
+    /// The address and port. This is `None` for a Unix socket, and for a host name, which each node
+    /// resolves itself.
     pub address: Option<(IpAddr, u16)>,
-    /// Whether it has health checks that run; `None` without any.
+    /// Whether health checks are enabled, or `None` if none are configured.
     pub checks: Option<bool>,
-    /// Whether it has agent checks that run; `None` without any.
+    /// Whether agent checks are enabled, or `None` if none are configured.
     pub agent: Option<bool>,
-    /// Whether it is up. Without checks this is what an operator set; with checks each node sees for itself.
+    /// Whether the server is up. Without checks, an operator sets this. With checks, each node
+    /// determines it.
     pub up: bool,
 }
 
-/// What the operator wants of a server.
+/// The administrative state of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Admin {
-    /// Serve.
     Ready,
-    /// Take no new sessions.
+    /// The server accepts no new sessions.
     Drain,
-    /// Be out of service.
+    /// The server is out of service.
     Maint,
 }
 
 impl Admin {
-    /// HAProxy's word for it.
-    pub fn word(self) -> &'static str {
+    /// Returns the name that the runtime API uses.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Ready => "ready",
             Self::Drain => "drain",
@@ -76,28 +71,24 @@ impl Admin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct List {
-    /// The file that it was loaded from, which names it.
+    /// The file that the list was loaded from, which identifies it.
     pub file: String,
-    /// A map's "key value", an ACL's patterns.
+    /// The "key value" lines of a map, or the patterns of an ACL.
     pub entries: Vec<String>,
 }
 
-/// Only the version, whatever else there is.
+/// Decodes only the version, and ignores all other fields.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
 }
 
 impl State {
-    /// A state of this version.
     pub fn new(servers: Vec<Server>, maps: Vec<List>, acls: Vec<List>) -> Self {
         Self { version: VERSION, servers, maps, acls }
     }
 
-    /// For the wire.
-    ///
-    /// # Errors
-    /// When it is too large, in words.
+    /// Encodes the state for the wire. Fails if it is too large.
     pub fn encode(&self) -> Result<Vec<u8>, String> {
         let bytes = serde_json::to_vec(self).map_err(|e| format!("cannot serialize the HAProxy state ({e})"))?;
         if bytes.len() > EXPORT_BYTES_MAX {
@@ -109,10 +100,8 @@ impl State {
         Ok(bytes)
     }
 
-    /// From the wire.
-    ///
-    /// # Errors
-    /// What is wrong with it, in words. Nothing that could be read as another command passes.
+    /// Decodes and validates a state. Any text that the runtime API could interpret as another
+    /// command is rejected.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > EXPORT_BYTES_MAX {
             return Err(format!("the state has {} bytes, but the limit is {EXPORT_BYTES_MAX}", bytes.len()));
@@ -150,23 +139,24 @@ impl State {
     }
 }
 
-/// What HAProxy takes as a name (its manual: letters, digits, `-`, `_`, `.`, `:`).
+/// Returns whether HAProxy accepts a name: letters, digits, `-`, `_`, `.` and `:`.
 fn is_name(text: &str) -> bool {
     (1..=TEXT_BYTES_MAX).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c))
 }
 
-/// A file that can be named in a command without an escape; `#` and `@` would be numbers and versions.
+/// Returns whether a file name can appear in a command without escaping. A leading `#` or `@` would
+/// denote an ID or a version.
 pub fn is_file(text: &str) -> bool {
     let plain = |c: char| !c.is_control() && !c.is_whitespace() && !";\\\"'<".contains(c);
     is_entry(text) && text.chars().all(plain) && !text.starts_with(['#', '@'])
 }
 
-/// A line that is one line.
+/// Returns whether a text is a single trimmed line of acceptable length.
 pub fn is_entry(text: &str) -> bool {
     (1..=TEXT_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control) && text.trim() == text
 }
 
-/// A key and a value.
+/// Returns whether a text is an entry with a key and a value.
 pub fn is_map_entry(text: &str) -> bool {
     is_entry(text) && text.contains(' ')
 }
@@ -191,12 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn a_state_goes_over_as_it_is() {
+    fn state_round_trips() {
         assert_eq!(State::decode(&state().encode().unwrap()), Ok(state()));
     }
 
     #[test]
-    fn nonsense_is_refused_with_what_is_wrong() {
+    fn invalid_state_is_rejected_with_a_reason() {
         let refuse = |change: fn(&mut State)| {
             let mut bad = state();
             change(&mut bad);

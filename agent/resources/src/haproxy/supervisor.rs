@@ -1,5 +1,5 @@
-//! The thread that keeps a HAProxy up: notices its death as it begins ([`Exits`]) or by pidfd, starts it again within a budget, and
-//! looks at it regularly.
+//! The thread that keeps HAProxy running. It detects a death through [`Exits`] or a pidfd, restarts
+//! HAProxy within a budget, and checks its health periodically.
 
 use std::{
     collections::VecDeque,
@@ -15,52 +15,50 @@ use tracing::{error, info, warn};
 
 use super::{
     Setup,
-    death::{Early, death, is_replaced},
-    launch::{self, Running, ask_worker, bound_log, bring_up, log_file},
-    look::look,
+    exit_watch::{ExitWatches, death, is_replaced},
+    launch::{self, Running, bring_up, log_file, query_worker, truncate_log},
     outdated,
-    phase::{Phase, Shared},
+    phase::{Phase, SupervisorState},
+    readiness::query_readiness,
     reload, unit,
 };
-use crate::{Notifier, ResourceEvent, What};
+use crate::{HealthEvent, Notifier, ResourceEvent};
 use baton_cluster::ids::Nanos;
-use baton_config::{Managed, OnFailure};
+use baton_config::{HaproxyFailurePolicy, ManagedBy};
 use baton_host::clock;
-use baton_host::process::{Ended, wait};
+use baton_host::process::{ExitReason, wait};
 use baton_host::realtime;
-use baton_kernel::{Exits, Watch};
+use baton_kernel::{ExitMonitor, ExitWatch};
 
-/// How often it is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After how long a HAProxy that did not come up is tried again. One of systemd's is only looked for.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
-const FIND_AGAIN: Duration = Duration::from_millis(100);
-/// How long the rest of a HAProxy that has died may take to end by itself, and then by a signal.
-const REST_LIMIT: Duration = Duration::from_secs(2);
-/// How long, and how often, a master whose worker has ended is asked for the next one: longer after a reload, where it may have to start
-/// that yet and clients wait at its sockets. One whose worker has died ends by itself, as a rule, and is asked no more.
-const FOLLOW_LIMIT: Duration = Duration::from_millis(100);
-const SUCCESSOR_LIMIT: Duration = Duration::from_secs(2);
-const FOLLOW_AGAIN: Duration = Duration::from_millis(5);
-/// HAProxy's output is emptied beyond this.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a failed start is retried. An instance that systemd manages is only searched
+/// for, at the shorter interval.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the remaining processes of a dead HAProxy may take to exit, first on their own and then
+/// after a signal.
+const TERMINATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long, and how often, to query for the next worker after one has exited. The wait is longer
+/// after a reload, where the master may not have started that worker yet while clients queue on its
+/// sockets. After a crash, the master usually exits too, which ends the wait.
+const NEW_WORKER_TIMEOUT: Duration = Duration::from_millis(100);
+const RELOADED_WORKER_TIMEOUT: Duration = Duration::from_secs(2);
+const NEW_WORKER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// HAProxy's output file is truncated beyond this size.
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
-/// The handle of the thread. HAProxy lives on when it is dropped.
+/// The handle of the supervisor thread. HAProxy keeps running when it is dropped.
 #[derive(Debug)]
 pub struct Supervisor {
-    /// What it shares.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<SupervisorState>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Supervisor {
-    /// Starts the thread, which brings HAProxy up at once.
-    ///
-    /// # Errors
-    /// The kernel's.
-    pub fn start(setup: Arc<Setup>, notifier: Notifier, exits: Option<Arc<Exits>>) -> io::Result<Self> {
-        let shared = Arc::new(Shared::new()?);
-        let mut work = Loop {
+    /// Starts the thread, which brings up HAProxy immediately.
+    pub fn start(setup: Arc<Setup>, notifier: Notifier, exits: Option<Arc<ExitMonitor>>) -> io::Result<Self> {
+        let shared = Arc::new(SupervisorState::new()?);
+        let mut work = SupervisorLoop {
             setup,
             notifier,
             exits,
@@ -68,7 +66,7 @@ impl Supervisor {
             restarts: VecDeque::new(),
             died: false,
             released: false,
-            ill: false,
+            unhealthy: false,
             unit: None,
             warning: None,
         };
@@ -86,46 +84,46 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        self.shared.end.store(true, SeqCst);
+        self.shared.shutdown.store(true, SeqCst);
         self.shared.wake();
         if let Some(thread) = self.thread.take() {
-            // An error is a panic of the thread, which was printed already.
+            // An error means that the thread panicked, which has already been printed.
             drop(thread.join());
         }
     }
 }
 
-struct Loop {
+struct SupervisorLoop {
     setup: Arc<Setup>,
     notifier: Notifier,
-    exits: Option<Arc<Exits>>,
-    shared: Arc<Shared>,
-    /// When it was started again, within the window.
+    exits: Option<Arc<ExitMonitor>>,
+    shared: Arc<SupervisorState>,
+    /// The times of the restarts within the restart window.
     restarts: VecDeque<Nanos>,
-    /// It has died, and was not up since.
+    /// Whether HAProxy has died and not been up since.
     died: bool,
-    /// Its last death was reported as one to give the group up for.
+    /// Whether the last death was reported with `release` set.
     released: bool,
-    ill: bool,
+    unhealthy: bool,
     /// The systemd unit that ran the last HAProxy, and that should restart it.
     unit: Option<String>,
     /// The last warning that was reported.
     warning: Option<String>,
 }
 
-impl Loop {
+impl SupervisorLoop {
     fn run(&mut self) {
-        if let Managed::Systemd(name) = &self.setup.spec.managed {
+        if let ManagedBy::Systemd(name) = &self.setup.spec.managed {
             unit::start_if_failed(name);
         }
         let mut restarted = false;
-        while !self.ending() {
+        while !self.is_shutting_down() {
             let pause = match self.bring_up(restarted) {
                 Ok(running) => {
                     self.unit.clone_from(&running.unit);
                     self.shared.set(Phase::Up(Arc::clone(&running)));
                     if std::mem::take(&mut self.died) {
-                        self.tell(What::Restarted);
+                        self.report(HealthEvent::Restarted);
                     }
                     self.load_updated_libraries(&running);
                     self.watch();
@@ -133,13 +131,13 @@ impl Loop {
                     continue;
                 }
                 Err((reason, pause)) => {
-                    self.down(reason.clone());
+                    self.set_down(reason.clone());
                     if std::mem::take(&mut restarted) {
                         (self.died, self.released) = (true, false);
                     }
                     if self.died && !std::mem::replace(&mut self.released, true) {
-                        // It was to be restarted in place, and cannot be.
-                        self.tell(What::Died { status: reason, release: true });
+                        // The restart in place has failed, so the group must be released after all.
+                        self.report(HealthEvent::Died { status: reason, release: true });
                     }
                     pause
                 }
@@ -148,20 +146,22 @@ impl Loop {
         }
     }
 
-    /// Ends HAProxy for an operator's restart. Its unit, if it has one, starts it again.
+    /// Stops HAProxy for a restart that an operator requested. If it has a systemd unit, that unit
+    /// is restarted.
     fn stop_for_restart(&mut self, running: &Running) {
         self.unit.clone_from(&running.unit);
         if let Some(name) = &running.unit {
             return unit::restart(name);
         }
         for process in [&running.master, &running.worker] {
-            // It may have ended just now.
+            // The process may have just exited.
             drop(process.signal(Signal::TERM));
-            process.end(REST_LIMIT);
+            process.terminate(TERMINATE_TIMEOUT);
         }
     }
 
-    /// Reloads a HAProxy of Baton's own whose program or libraries were updated, unless that would also load a changed file.
+    /// Reloads an HAProxy that Baton started if its executable or libraries were updated, unless
+    /// that would also load a changed file.
     fn load_updated_libraries(&self, running: &Running) {
         let due = running.unit.is_none() && outdated::uses_deleted_code(&running.master);
         if due && outdated::changed_file(&self.setup, running).is_none() {
@@ -173,9 +173,10 @@ impl Loop {
         }
     }
 
-    /// Brings it up if the budget allows; else why not, and when to try again.
+    /// Brings up HAProxy if the restart budget allows it. The error has the reason and the delay
+    /// until the next attempt.
     fn bring_up(&mut self, restarted: bool) -> Result<Arc<Running>, (String, Duration)> {
-        let by_systemd = matches!(self.setup.spec.managed, Managed::Systemd(_));
+        let by_systemd = matches!(self.setup.spec.managed, ManagedBy::Systemd(_));
         if self.died && !by_systemd && self.unit.is_none() {
             if let Some(left) = self.budget_spent() {
                 let reason = format!(
@@ -188,92 +189,95 @@ impl Loop {
             }
             self.restarts.push_back(clock::now());
         }
-        // A unit takes a moment until it runs again.
+        // systemd needs a moment to restart a unit.
         let awaits_unit = (self.died || restarted) && (self.unit.take().is_some() || by_systemd);
-        let patience = if awaits_unit { launch::START_LIMIT } else { Duration::ZERO };
-        let deadline = Instant::now() + patience;
+        let timeout = if awaits_unit { launch::START_TIMEOUT } else { Duration::ZERO };
+        let deadline = Instant::now() + timeout;
         loop {
             let overdue = Instant::now() >= deadline;
-            match bring_up(&self.setup, overdue, &|| self.ending()) {
+            match bring_up(&self.setup, overdue, &|| self.is_shutting_down()) {
                 Ok(running) => return Ok(Arc::new(running)),
-                Err(_) if !overdue && !self.ending() => self.pause(FIND_AGAIN),
-                Err(reason) => return Err((reason, if by_systemd { FIND_AGAIN } else { TRY_AGAIN })),
+                Err(_) if !overdue && !self.is_shutting_down() => self.pause(DISCOVERY_INTERVAL),
+                Err(reason) => return Err((reason, if by_systemd { DISCOVERY_INTERVAL } else { RETRY_DELAY })),
             }
         }
     }
 
-    /// Until when no restart is left; `None` when one is.
+    /// Returns the time until the next restart is allowed, or `None` if one is allowed now.
     fn budget_spent(&mut self) -> Option<Duration> {
         let (now, window) = (clock::now(), self.setup.spec.restart_window);
         self.restarts.retain(|at| now.saturating_sub(*at) < window);
         let full = self.restarts.len() >= usize::try_from(self.setup.spec.restarts).unwrap_or(usize::MAX);
-        // With no restarts at all there is none to wait for: the operator's turn.
+        // With a budget of zero, no restart will ever expire, and an operator has to intervene.
         let oldest = self.restarts.front().copied().unwrap_or(now);
         full.then(|| Duration::from_nanos((oldest + window).saturating_sub(now)))
     }
 
-    /// Returns when it has died, or at the end.
+    /// Supervises HAProxy until it dies, a restart is requested, or the thread must exit.
     fn watch(&mut self) {
         let mut due = Instant::now();
-        let mut early = Early::default();
+        let mut exit_watches = ExitWatches::default();
         let mut worker = None;
-        while !self.ending() {
+        while !self.is_shutting_down() {
             let Phase::Up(running) = self.shared.phase() else { return };
             // A reload ends the warning about a changed file immediately.
             if worker.replace(running.worker.pid()) != Some(running.worker.pid()) && self.warning.is_some() {
                 due = Instant::now();
             }
-            early.follow(&self.setup, self.exits.as_deref(), &running);
+            exit_watches.track(&self.setup, self.exits.as_deref(), &running);
             let mut fds = vec![self.shared.wake.as_fd(), running.master.as_fd(), running.worker.as_fd()];
-            fds.extend(early.watches.iter().map(Watch::as_fd));
+            fds.extend(exit_watches.watches.iter().map(ExitWatch::as_fd));
             let ready = match wait(&fds, Some(due.saturating_duration_since(Instant::now()))) {
                 Ok(ready) => ready,
                 Err(error) => {
-                    // Without it only regular looks are left.
+                    // Only the periodic checks remain.
                     error!(resource = self.setup.name, %error, "cannot watch the HAProxy processes");
-                    std::thread::sleep(LOOK_EVERY);
+                    std::thread::sleep(CHECK_INTERVAL);
                     vec![false; fds.len()]
                 }
             };
             if ready[0] {
-                self.awake();
+                self.clear_wakeups();
             }
             if ready[3..].contains(&true)
-                && let Some(death) = early.death(&running)
+                && let Some(death) = exit_watches.death(&running)
             {
-                if self.is_succeeded(&running) {
+                if self.has_handed_over(&running) {
                     continue;
                 }
-                return self.bury(&running, death);
+                return self.handle_death(&running, death);
             }
-            if ready[1] && self.is_succeeded(&running) {
+            if ready[1] && self.has_handed_over(&running) {
                 continue;
             }
-            if ready[1] || (ready[2] && !self.follow(&running)) {
+            if ready[1] || (ready[2] && !self.track_worker(&running)) {
                 let death = death(&running.master, &running.worker, |_| false);
-                return self.bury(&running, death.unwrap_or_else(|| "HAProxy is no longer serving".to_owned()));
+                return self.handle_death(&running, death.unwrap_or_else(|| "HAProxy is no longer serving".to_owned()));
             }
             if Instant::now() >= due {
-                self.look(&running);
-                due = Instant::now() + LOOK_EVERY;
+                self.check_health(&running);
+                due = Instant::now() + CHECK_INTERVAL;
             }
         }
     }
 
-    /// Whether a master that is ending has handed over to another HAProxy, which is then watched instead. A crash is never delayed by this.
-    fn is_succeeded(&self, before: &Running) -> bool {
-        matches!(before.master.ending(), Some(Ended::Code(0) | Ended::Unknown)) && self.adopt_successor(before)
+    /// Returns whether an exiting master has handed over to another HAProxy, which is then
+    /// supervised instead. This never delays the detection of a crash.
+    fn has_handed_over(&self, before: &Running) -> bool {
+        matches!(before.master.pending_exit(), Some(ExitReason::Code(0) | ExitReason::Unknown))
+            && self.adopt_successor(before)
     }
 
     fn adopt_successor(&self, before: &Running) -> bool {
         launch::successor(&self.setup, before).map(|next| self.shared.replace(before, next)).is_some()
     }
 
-    /// The worker may be another one since a reload; whether one serves.
-    fn follow(&self, before: &Running) -> bool {
+    /// Switches to the current worker, which a reload may have replaced. Returns whether a worker
+    /// is serving.
+    fn track_worker(&self, before: &Running) -> bool {
         let begin = Instant::now();
         loop {
-            if let Ok((worker, release)) = ask_worker(&before.client, &before.master) {
+            if let Ok((worker, release)) = query_worker(&before.client, &before.master) {
                 if worker.pid() != before.worker.pid() {
                     info!(resource = self.setup.name, pid = worker.pid(), "new HAProxy worker started");
                     self.shared.replace(before, before.with_worker(&self.setup, worker, release));
@@ -283,39 +287,39 @@ impl Loop {
             if self.adopt_successor(before) {
                 return true;
             }
-            let limit = if is_replaced(before) { SUCCESSOR_LIMIT } else { FOLLOW_LIMIT };
-            if before.master.ended() || begin.elapsed() >= limit || self.ending() {
+            let limit = if is_replaced(before) { RELOADED_WORKER_TIMEOUT } else { NEW_WORKER_TIMEOUT };
+            if before.master.has_exited() || begin.elapsed() >= limit || self.is_shutting_down() {
                 return false;
             }
-            std::thread::sleep(FOLLOW_AGAIN);
+            std::thread::sleep(NEW_WORKER_POLL_INTERVAL);
         }
     }
 
-    /// Reports a death at once, then sees to it that nothing of it is left.
-    fn bury(&mut self, running: &Running, status: String) {
-        let is_own = self.setup.spec.managed == Managed::Process && running.unit.is_none();
+    /// Reports a death immediately, and then makes sure that no process of the instance remains.
+    fn handle_death(&mut self, running: &Running, status: String) {
+        let is_own = self.setup.spec.managed == ManagedBy::Process && running.unit.is_none();
         let spent = self.budget_spent().is_some() && is_own;
-        let release = self.setup.spec.on_failure == OnFailure::Move || spent;
-        self.down(status.clone());
-        self.tell(What::Died { status: status.clone(), release });
+        let release = self.setup.spec.on_failure == HaproxyFailurePolicy::Move || spent;
+        self.set_down(status.clone());
+        self.report(HealthEvent::Died { status: status.clone(), release });
         error!(resource = self.setup.name, status, release, "HAProxy exited unexpectedly");
-        (self.died, self.released, self.ill) = (true, release, false);
+        (self.died, self.released, self.unhealthy) = (true, release, false);
         self.unit.clone_from(&running.unit);
         if is_own {
             for process in [&running.master, &running.worker] {
-                process.end(REST_LIMIT);
+                process.terminate(TERMINATE_TIMEOUT);
             }
         }
     }
 
-    fn look(&mut self, running: &Running) {
-        bound_log(&log_file(&self.setup), LOG_BYTES_MAX);
-        let missing = match look(&running.client, self.setup.spec.backends_min) {
-            Ok((info, missing)) => {
+    fn check_health(&mut self, running: &Running) {
+        truncate_log(&log_file(&self.setup), LOG_BYTES_MAX);
+        let problems = match query_readiness(&running.client, self.setup.spec.backends_min) {
+            Ok((info, problems)) => {
                 if info.pid != running.worker.pid() {
-                    self.follow(running);
+                    self.track_worker(running);
                 }
-                missing
+                problems
             }
             Err(error) => vec![format!("{error}; {}", error.remedy())],
         };
@@ -328,36 +332,44 @@ impl Loop {
         });
         if self.warning != warning {
             self.warning.clone_from(&warning);
-            self.tell(What::Warning(warning));
+            self.report(HealthEvent::Warning(warning));
         }
-        if missing.is_empty() == self.ill {
-            self.ill = !self.ill;
-            self.tell(if self.ill { What::Ill(missing.join("; ")) } else { What::Well });
+        if problems.is_empty() == self.unhealthy {
+            self.unhealthy = !self.unhealthy;
+            self.report(if self.unhealthy {
+                HealthEvent::Degraded(problems.join("; "))
+            } else {
+                HealthEvent::Recovered
+            });
         }
     }
 
-    fn down(&self, reason: String) {
+    fn set_down(&self, reason: String) {
         self.shared.set(Phase::Down(reason));
     }
 
-    fn tell(&self, what: What) {
-        self.notifier.tell(ResourceEvent { group: self.setup.group.clone(), resource: self.setup.name.clone(), what });
+    fn report(&self, what: HealthEvent) {
+        self.notifier.report(ResourceEvent {
+            group: self.setup.group.clone(),
+            resource: self.setup.name.clone(),
+            kind: what,
+        });
     }
 
-    fn ending(&self) -> bool {
-        self.shared.end.load(SeqCst)
+    fn is_shutting_down(&self) -> bool {
+        self.shared.shutdown.load(SeqCst)
     }
 
-    /// Waits, or until woken.
+    /// Sleeps for `limit`, or until the thread is woken.
     fn pause(&self, limit: Duration) {
         match wait(&[self.shared.wake.as_fd()], Some(limit)) {
-            Ok(_) => self.awake(),
-            Err(_) => std::thread::sleep(limit.min(LOOK_EVERY)),
+            Ok(_) => self.clear_wakeups(),
+            Err(_) => std::thread::sleep(limit.min(CHECK_INTERVAL)),
         }
     }
 
-    /// Takes the wakes; there may be none.
-    fn awake(&self) {
+    /// Consumes pending wakeups, if there are any.
+    fn clear_wakeups(&self) {
         rustix::io::read(&self.shared.wake, &mut [0; 8]).ok();
     }
 }

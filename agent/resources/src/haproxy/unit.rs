@@ -1,4 +1,4 @@
-//! The systemd unit that runs a HAProxy.
+//! Finds and restarts the systemd unit that runs an HAProxy instance.
 
 use std::{
     fs,
@@ -8,30 +8,27 @@ use std::{
 
 use tracing::{info, warn};
 
-use crate::systemd::{GROUP_ROOTS, SYSTEMCTL, find_folder};
+use crate::systemd::{CGROUP_ROOTS, SYSTEMCTL, find_unit_cgroup};
 use baton_host::process::{self, Process};
 
-/// The time limit of a call to `systemctl`.
-const SYSTEMCTL_LIMIT: Duration = Duration::from_secs(15);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The main process of a unit.
-///
-/// # Errors
-/// The unit does not run.
+/// Returns the main process of a unit. Fails if the unit is not running.
 pub fn main_process(unit: &str) -> Result<Process, String> {
-    main_process_in(unit, &GROUP_ROOTS.map(PathBuf::from))
+    main_process_in(unit, &CGROUP_ROOTS.map(PathBuf::from))
 }
 
 fn main_process_in(unit: &str, roots: &[PathBuf]) -> Result<Process, String> {
-    let folders = roots.iter().filter_map(|root| find_folder(root, unit));
-    let lists = folders.filter_map(|folder| fs::read_to_string(folder.join("cgroup.procs")).ok());
+    let dirs = roots.iter().filter_map(|root| find_unit_cgroup(root, unit));
+    let lists = dirs.filter_map(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
     let pids: Vec<u32> = lists.flat_map(|l| l.lines().filter_map(|p| p.parse().ok()).collect::<Vec<_>>()).collect();
     let processes = pids.iter().filter_map(|pid| Process::open(*pid).ok());
     let mut roots = processes.filter(|process| process.parent().is_ok_and(|parent| !pids.contains(&parent)));
     roots.next().ok_or_else(|| format!("{unit} is not running; run `systemctl enable --now {unit}`"))
 }
 
-/// The unit whose main process is `master`. A HAProxy that merely inherited a unit's control group, such as Baton's, has none.
+/// Returns the unit whose main process is `master`. An HAProxy that only inherited a unit's cgroup,
+/// such as Baton's, has none.
 pub fn of(master: &Process) -> Option<String> {
     let unit = master.service().filter(|unit| Some(unit) != process::own_service().as_ref())?;
     main_process(&unit).is_ok_and(|main| main.pid() == master.pid()).then_some(unit)
@@ -40,7 +37,7 @@ pub fn of(master: &Process) -> Option<String> {
 /// Restarts a unit, and logs a failure.
 pub fn restart(unit: &str) {
     systemctl("reset-failed", unit);
-    match process::run(Path::new(SYSTEMCTL), &["restart", "--", unit], SYSTEMCTL_LIMIT) {
+    match process::run(Path::new(SYSTEMCTL), &["restart", "--", unit], SYSTEMCTL_TIMEOUT) {
         Ok(done) if done.success => info!(unit, "systemd unit restarted"),
         Ok(done) => warn!(unit, output = done.output.trim(), "cannot restart systemd unit"),
         Err(error) => warn!(unit, %error, "cannot restart systemd unit"),
@@ -55,7 +52,9 @@ pub fn start_if_failed(unit: &str) {
 }
 
 fn systemctl(verb: &str, unit: &str) -> String {
-    process::run(Path::new(SYSTEMCTL), &[verb, "--", unit], SYSTEMCTL_LIMIT).map(|done| done.output).unwrap_or_default()
+    process::run(Path::new(SYSTEMCTL), &[verb, "--", unit], SYSTEMCTL_TIMEOUT)
+        .map(|done| done.output)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -65,7 +64,7 @@ mod tests {
     #[test]
     fn the_master_of_a_unit_is_the_one_whose_parent_is_outside() {
         let root = tempfile::tempdir().unwrap();
-        // As systemd has an instance of a template.
+        // This is systemd's cgroup layout for an instance of a template unit.
         let unit = root.path().join("system.slice/system-haproxy.slice/haproxy@web.service");
         fs::create_dir_all(&unit).unwrap();
         let roots = [root.path().join("nowhere"), root.path().to_owned()];

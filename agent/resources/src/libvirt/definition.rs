@@ -1,4 +1,5 @@
-//! A guest's definition, libvirt's domain XML: its name, and whether its group says how much memory it takes.
+//! Reads the name and memory size from libvirt's domain XML, and compares the memory with the
+//! group's `needs`.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -7,36 +8,36 @@ use roxmltree::{Document, Node};
 use super::virsh;
 use baton_config::{Config, Kind, bytes, kinds};
 
-/// How long libvirt may take to tell a definition.
-const LIMIT: Duration = Duration::from_secs(10);
+/// The timeout of `virsh dumpxml`.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name in a file.
+/// Returns the domain name in a definition file.
 ///
 /// # Errors
-/// Why there is none, in words.
+/// The file cannot be read, or is not a valid definition.
 pub fn name(file: &Path) -> Result<String, String> {
     let text = fs::read_to_string(file).map_err(|e| format!("{}: {e}", file.display()))?;
     let found = read(&text, |domain| child(domain, "name").map(|name| name.trim().to_owned()));
-    found.map_err(|why| format!("{}: {why}", file.display()))
+    found.map_err(|reason| format!("{}: {reason}", file.display()))
 }
 
-/// Compares the guests that this machine may run with what their groups need. Says what is doubtful. Calls `virsh`, and blocks until it
-/// answers.
-pub fn check_here(config: &Config) -> Vec<String> {
-    // Without capacities nobody counts.
+/// Compares the memory of the guests that this machine may run with the `needs` of their groups,
+/// and returns warnings. Blocks while `virsh` runs.
+pub fn validate_local(config: &Config) -> Vec<String> {
+    // `needs` has no effect on a node without a capacity.
     if config.me().is_none_or(|me| me.capacity.is_none()) {
         return Vec::new();
     }
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
         let mut memory = 0;
         for resource in &group.resources {
             let Kind::Libvirt(spec) = &resource.kind else { continue };
             match definition(spec).and_then(|text| read(&text, self::memory)) {
                 Ok(bytes) => memory += bytes,
-                Err(why) => {
-                    doubts.push(format!(
-                        "{}/{}: could not compare the guest's memory with `needs` ({why})",
+                Err(reason) => {
+                    warnings.push(format!(
+                        "{}/{}: could not compare the guest's memory with `needs` ({reason})",
                         group.id, resource.name
                     ));
                 }
@@ -44,29 +45,29 @@ pub fn check_here(config: &Config) -> Vec<String> {
         }
         if memory > group.constraints.needs.memory {
             let memory = bytes::show(memory);
-            doubts.push(format!(
+            warnings.push(format!(
                 "{}: the guests have {memory} of memory, but `needs` specifies less, so nodes may be overcommitted; \
                  set `needs = {{ memory = \"{memory}\" }}`",
                 group.id
             ));
         }
     }
-    doubts
+    warnings
 }
 
 fn definition(spec: &kinds::Libvirt) -> Result<String, String> {
     match &spec.definition {
         Some(file) => fs::read_to_string(file).map_err(|e| format!("{}: {e}", file.display())),
-        None => virsh::call(&spec.guest.uri, &["dumpxml", "--inactive", "--domain", &spec.guest.domain], LIMIT)
+        None => virsh::call(&spec.guest.uri, &["dumpxml", "--inactive", "--domain", &spec.guest.domain], DUMP_TIMEOUT)
             .map_err(|e| e.to_string()),
     }
 }
 
-/// Reads something of a definition.
-fn read<T>(text: &str, what: impl FnOnce(Node<'_, '_>) -> Option<T>) -> Result<T, String> {
+/// Parses a definition, and extracts a value from its `<domain>` element.
+fn read<T>(text: &str, extract: impl FnOnce(Node<'_, '_>) -> Option<T>) -> Result<T, String> {
     let document = Document::parse(text).map_err(|e| e.to_string())?;
     let domain = document.root_element();
-    let found = domain.has_tag_name("domain").then(|| what(domain)).flatten();
+    let found = domain.has_tag_name("domain").then(|| extract(domain)).flatten();
     found.ok_or_else(|| "not a valid domain definition (see `virsh dumpxml`)".to_owned())
 }
 
@@ -74,7 +75,7 @@ fn child<'a>(domain: Node<'a, '_>, name: &str) -> Option<&'a str> {
     domain.children().find(|node| node.has_tag_name(name))?.text()
 }
 
-/// `<memory unit='KiB'>`, in bytes.
+/// Returns the value of the `<memory>` element, in bytes.
 fn memory(domain: Node<'_, '_>) -> Option<u64> {
     let memory = domain.children().find(|node| node.has_tag_name("memory"))?;
     let unit = match memory.attribute("unit").unwrap_or("KiB") {
@@ -105,7 +106,7 @@ mod tests {
     use baton_config::{self as config, ClusterKey};
 
     #[test]
-    fn a_definition_tells_name_and_memory() {
+    fn name_and_memory_are_read_from_a_definition() {
         let text = "<domain type='kvm'><name>web1</name><memory unit='GiB'>2</memory><currentMemory>1</currentMemory></domain>";
         assert_eq!(read(text, |domain| child(domain, "name").map(str::to_owned)).unwrap(), "web1");
         assert_eq!(read(text, memory), Ok(2 << 30));
@@ -117,26 +118,32 @@ mod tests {
     }
 
     #[test]
-    fn guests_with_more_memory_than_their_group_needs_are_told() {
+    fn guest_memory_above_group_needs_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let place = |name: &str| dir.path().join(name).display().to_string();
+        let path_of = |name: &str| dir.path().join(name).display().to_string();
         ClusterKey::generate(&dir.path().join("cluster.key")).unwrap();
         let shipped = include_str!("../../../../config/kvm-hosts.toml")
-            .replace("/etc/baton/cluster.key", &place("cluster.key"))
-            .replace("/etc/baton/guests", &place(""));
+            .replace("/etc/baton/cluster.key", &path_of("cluster.key"))
+            .replace("/etc/baton/guests", &path_of(""));
         let definition = include_str!("../../../../config/kvm-hosts.xml");
         for name in ["web1", "web2", "mail1", "git1", "db1", "db2"] {
-            fs::write(place(&format!("{name}.xml")), definition).unwrap();
+            fs::write(path_of(&format!("{name}.xml")), definition).unwrap();
         }
-        let doubts = |text: &str| {
-            fs::write(place("baton.toml"), text).unwrap();
-            check_here(&config::load(Path::new(&place("baton.toml")), None).unwrap().config)
+        let warnings = |text: &str| {
+            fs::write(path_of("baton.toml"), text).unwrap();
+            validate_local(&config::load(Path::new(&path_of("baton.toml")), None).unwrap().config)
         };
-        assert_eq!(doubts(&shipped), Vec::<String>::new());
-        let said = doubts(&shipped.replace("memory = \"4GiB\"", "memory = \"2GiB\""));
-        assert!(said.len() == 4 && said.iter().all(|doubt| doubt.contains("memory = \"4GiB\"")), "{said:?}");
-        fs::remove_file(place("db1.xml")).unwrap();
-        let said = doubts(&shipped);
-        assert!(said.len() == 1 && said[0].starts_with("db1/guest: could not compare the guest's memory"), "{said:?}");
+        assert_eq!(warnings(&shipped), Vec::<String>::new());
+        let reported = warnings(&shipped.replace("memory = \"4GiB\"", "memory = \"2GiB\""));
+        assert!(
+            reported.len() == 4 && reported.iter().all(|warning| warning.contains("memory = \"4GiB\"")),
+            "{reported:?}"
+        );
+        fs::remove_file(path_of("db1.xml")).unwrap();
+        let reported = warnings(&shipped);
+        assert!(
+            reported.len() == 1 && reported[0].starts_with("db1/guest: could not compare the guest's memory"),
+            "{reported:?}"
+        );
     }
 }

@@ -1,6 +1,11 @@
-//! What runs of one guest: its QEMU, remembered for the next agent in `RUN_DIR/GROUP@NAME.json`; a start that is under way, in
-//! `RUN_DIR/GROUP@NAME.start`, or a migration that is, in `RUN_DIR/GROUP@NAME.move`; and whether somebody has moved it to another machine,
-//! in `RUN_DIR/GROUP@NAME.tenure`.
+//! Tracks the processes of one guest, and saves its state for the next agent.
+//!
+//! The files are named `RUN_DIR/GROUP@NAME.SUFFIX`:
+//!
+//! - `json`: the QEMU process.
+//! - `start`: the `virsh` process of a start in progress.
+//! - `move`: the `virsh` process of a migration in progress.
+//! - `tenure`: whether the guest was migrated away outside Baton.
 
 use std::{
     fs, io,
@@ -12,70 +17,65 @@ use serde::{Deserialize, Serialize};
 
 use super::virsh;
 use crate::{
-    Common, Operation, ResourceError,
+    Operation, ResourceError, ResourceInfo,
     common::save_state,
-    isolation::{Isolate, of_living},
+    isolation::{Isolate, unless_exited},
 };
 use baton_cluster::ids::Epoch;
 use baton_config::kinds::{self, Guest};
 use baton_host::process::{Identity, Process, spawn};
-use baton_netlink::ends::Ends;
+use baton_netlink::guest_ports::GuestPorts;
 
-/// Of whoever wants something begun on another thread; gone once it has given up.
-pub type Wanted = Weak<()>;
+/// Lets a blocking thread detect cancellation. The token has no strong references once the caller's
+/// future has been dropped.
+pub type CallerToken = Weak<()>;
 
-/// A guest, shared with what watches it and with steps on other threads.
+/// A guest, shared between the resource, its watch task and blocking threads.
 #[derive(Debug)]
 pub struct Domain {
-    /// What the resource knows of itself.
-    pub common: Common,
-    /// What the configuration says.
+    pub common: ResourceInfo,
     pub spec: kinds::Libvirt,
-    known: Mutex<Known>,
+    known: Mutex<DomainState>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    running: Option<Arc<Running>>,
-    /// The `virsh` whose start is under way.
+struct DomainState {
+    running: Option<Arc<RunningGuest>>,
+    /// The `virsh` process of a start in progress.
     start: Option<Arc<Process>>,
-    /// The `virsh` that sends it to another machine.
-    sending: Option<Arc<Process>>,
-    /// The last one in which the guest was started here.
+    /// The `virsh` process of an outgoing migration.
+    migration: Option<Arc<Process>>,
+    /// The last tenure in which the guest was started on this node.
     tenure: Option<Tenure>,
 }
 
-/// The time for which this node has the guest's group.
+/// One epoch in which this node owns the guest's group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Tenure {
     epoch: Epoch,
-    /// Somebody has moved the guest to another machine by hand.
+    /// Whether the guest was migrated to another machine outside Baton.
     left: bool,
 }
 
-/// A guest that runs, or has run.
+/// A guest with a QEMU process, which may have exited since.
 #[derive(Debug)]
-pub struct Running {
-    /// Which one.
+pub struct RunningGuest {
     pub guest: Guest,
-    /// Its QEMU.
     pub qemu: Process,
-    /// Whether it was found by its command line alone. One that stands still then has come from another machine, and may only go on
-    /// there by now.
-    pub stray: bool,
+    /// Whether the guest was found only by its command line. If such a guest is paused, it is an
+    /// incoming migration, and may have resumed on the source node.
+    pub untracked: bool,
 }
 
-/// What was found.
+/// The result of searching for a guest's processes.
 #[derive(Debug)]
-pub enum Found {
-    /// It runs.
-    Running(Arc<Running>),
-    /// Another one runs, which the configuration named before.
-    Former(Arc<Running>),
-    /// libvirt has been told to start it, and has not answered yet.
+pub enum GuestPresence {
+    RunningGuest(Arc<RunningGuest>),
+    /// A different guest, from an earlier configuration, is running.
+    Previous(Arc<RunningGuest>),
+    /// libvirt has not responded to a start request yet.
     Starting(Arc<Process>),
-    /// Nothing.
-    Nothing,
+    Absent,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,187 +85,199 @@ struct Record {
 }
 
 impl Domain {
-    /// Nothing is looked at yet.
-    pub fn new(common: Common, spec: kinds::Libvirt) -> Self {
+    pub fn new(common: ResourceInfo, spec: kinds::Libvirt) -> Self {
         Self { common, spec, known: Mutex::default() }
     }
 
-    /// What ran last.
-    pub fn known(&self) -> Option<Arc<Running>> {
+    /// Returns the last known guest, which may have exited.
+    pub fn known(&self) -> Option<Arc<RunningGuest>> {
         self.lock().running.clone()
     }
 
-    /// Looks for it by its processes. libvirt is not asked: it may hang, or have forgotten a guest that runs.
+    /// Finds the guest by its processes. libvirt is not queried, because it may hang or may have
+    /// lost track of a running guest.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn find(&self) -> io::Result<Found> {
+    /// /proc cannot be read, or a state file cannot be removed.
+    pub fn find(&self) -> io::Result<GuestPresence> {
         let mut known = self.lock();
         if known.start.is_none() {
-            known.start = remembered(&self.common.file("start")).and_then(|i| Process::find(&i).ok()).map(Arc::new);
+            known.start = read_identity(&self.common.file("start")).and_then(|i| Process::find(&i).ok()).map(Arc::new);
         }
         match &known.start {
-            Some(start) if !start.ended() => return Ok(Found::Starting(Arc::clone(start))),
+            Some(start) if !start.has_exited() => return Ok(GuestPresence::Starting(Arc::clone(start))),
             Some(start) => {
-                // A child's status is taken, so that no zombie stays.
-                start.outcome();
+                // Reap the child, so that no zombie remains.
+                start.exit_status();
                 known.start = None;
                 remove(&self.common.file("start"))?;
             }
             None => {}
         }
-        if let Some(running) = self.living(&mut known) {
-            let found = if running.guest == self.spec.guest { Found::Running } else { Found::Former };
+        if let Some(running) = self.known_if_running(&mut known) {
+            let found =
+                if running.guest == self.spec.guest { GuestPresence::RunningGuest } else { GuestPresence::Previous };
             return Ok(found(running));
         }
-        let Some(qemu) = qemu_of(&self.spec.guest.domain)? else { return Ok(Found::Nothing) };
-        let running = Arc::new(Running { guest: self.spec.guest.clone(), qemu, stray: true });
+        let Some(qemu) = qemu_of(&self.spec.guest.domain)? else { return Ok(GuestPresence::Absent) };
+        let running = Arc::new(RunningGuest { guest: self.spec.guest.clone(), qemu, untracked: true });
         known.running = Some(Arc::clone(&running));
-        Ok(Found::Running(running))
+        Ok(GuestPresence::RunningGuest(running))
     }
 
-    /// What this agent or one before it knew, if it runs still.
-    fn living(&self, known: &mut Known) -> Option<Arc<Running>> {
+    /// Returns the guest that this agent or a previous one recorded, if it is still running.
+    fn known_if_running(&self, known: &mut DomainState) -> Option<Arc<RunningGuest>> {
         if known.running.is_none() {
             known.running = self.recorded().map(Arc::new);
         }
-        known.running.as_ref().filter(|running| !running.qemu.ended()).cloned()
+        known.running.as_ref().filter(|running| !running.qemu.has_exited()).cloned()
     }
 
-    /// What runs, also if libvirt is just starting it. Cheaper than [`Self::find`]: a guest that nobody here knows of is not looked for.
-    fn alive(&self) -> io::Result<Option<Arc<Running>>> {
+    /// Returns the running guest, including one that libvirt is still starting. This is cheaper
+    /// than [`Self::find`], because /proc is scanned only during a start.
+    fn running_or_starting(&self) -> io::Result<Option<Arc<RunningGuest>>> {
         let mut known = self.lock();
-        if let Some(running) = self.living(&mut known) {
+        if let Some(running) = self.known_if_running(&mut known) {
             return Ok(Some(running));
         }
         let started = if known.start.is_some() { qemu_of(&self.spec.guest.domain)? } else { None };
-        Ok(started.map(|qemu| Arc::new(Running { guest: self.spec.guest.clone(), qemu, stray: true })))
+        Ok(started.map(|qemu| Arc::new(RunningGuest { guest: self.spec.guest.clone(), qemu, untracked: true })))
     }
 
-    /// It is this node's from now on, and the next agent's.
+    /// Records an untracked guest as this node's, for this agent and the next.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn adopt(&self, running: &Running) -> io::Result<()> {
-        if !running.stray {
+    /// The process has exited, or the state file cannot be written.
+    pub fn adopt(&self, running: &RunningGuest) -> io::Result<()> {
+        if !running.untracked {
             return Ok(());
         }
         let identity = running.qemu.identity()?;
         let qemu = Process::find(&identity)?;
         let record = Record { guest: running.guest.clone(), qemu: identity };
         save_state(&self.common.file("json"), &record)?;
-        self.lock().running = Some(Arc::new(Running { guest: record.guest, qemu, stray: false }));
+        self.lock().running = Some(Arc::new(RunningGuest { guest: record.guest, qemu, untracked: false }));
         Ok(())
     }
 
-    /// Has libvirt start it. The `virsh` that waits for the answer is not killed when it takes long: libvirt would go on, and start
-    /// the guest after somebody was told that nothing of it runs.
+    /// Spawns the `virsh` process that starts the guest.
+    ///
+    /// That process is not killed on a timeout. libvirt would continue regardless, and could start
+    /// the guest after it had been reported as stopped.
     ///
     /// # Errors
-    /// The kernel's; `Interrupted` when whoever wants it has given up meanwhile.
-    pub fn begin(&self, wanted: &Wanted) -> io::Result<Arc<Process>> {
+    /// Fails if `virsh` cannot be spawned or recorded, or with `Interrupted` if the caller has
+    /// cancelled.
+    pub fn begin_start(&self, caller: &CallerToken) -> io::Result<Arc<Process>> {
         let mut known = self.lock();
-        let start = self.call(&virsh::start(&self.spec), "start", wanted)?;
+        let start = self.spawn_virsh(&virsh::start(&self.spec), "start", caller)?;
         known.start = Some(Arc::clone(&start));
         Ok(start)
     }
 
-    /// Has libvirt send it to another machine, by these words.
+    /// Spawns the `virsh` process that migrates the guest, with the given command line.
     ///
     /// # Errors
-    /// As [`Self::begin`].
-    pub fn send(&self, words: &[String], wanted: &Wanted) -> io::Result<Arc<Process>> {
+    /// As [`Self::begin_start`].
+    pub fn begin_migration(&self, argv: &[String], caller: &CallerToken) -> io::Result<Arc<Process>> {
         let mut known = self.lock();
-        let sending = self.call(words, "move", wanted)?;
-        known.sending = Some(Arc::clone(&sending));
-        Ok(sending)
+        let migration = self.spawn_virsh(argv, "move", caller)?;
+        known.migration = Some(Arc::clone(&migration));
+        Ok(migration)
     }
 
-    /// The `virsh` that sends it to another machine, or has done so; also that of an agent before this one, if it lives still.
-    pub fn sending(&self) -> Option<Arc<Process>> {
+    /// Returns the `virsh` process of the current or just finished migration. This includes one
+    /// that a previous agent spawned, if it is still running.
+    pub fn migration_process(&self) -> Option<Arc<Process>> {
         let mut known = self.lock();
-        if known.sending.is_none() {
-            known.sending = remembered(&self.common.file("move")).and_then(|i| Process::find(&i).ok()).map(Arc::new);
+        if known.migration.is_none() {
+            known.migration =
+                read_identity(&self.common.file("move")).and_then(|i| Process::find(&i).ok()).map(Arc::new);
         }
-        known.sending.clone()
+        known.migration.clone()
     }
 
-    /// That is over.
+    /// Forgets the migration process.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn sent(&self) -> io::Result<()> {
-        self.lock().sending = None;
+    /// The state file cannot be removed.
+    pub fn clear_migration(&self) -> io::Result<()> {
+        self.lock().migration = None;
         remove(&self.common.file("move"))
     }
 
-    /// Starts a `virsh` that goes on without the agent, and is remembered for the next one. Called with the lock held: who looks for what
-    /// runs finds it, or it does not begin any more.
-    fn call(&self, words: &[String], file: &str, wanted: &Wanted) -> io::Result<Arc<Process>> {
-        if wanted.strong_count() == 0 {
+    /// Spawns a `virsh` process that outlives the agent, and records it for the next agent.
+    ///
+    /// The caller holds the lock, so a concurrent [`Self::find`] either sees the process, or ran
+    /// after a cancellation that prevents the spawn.
+    fn spawn_virsh(&self, argv: &[String], file: &str, caller: &CallerToken) -> io::Result<Arc<Process>> {
+        if caller.strong_count() == 0 {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let (program, arguments) = argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let process = spawn(Path::new(program), arguments, &self.common.file("log"))?;
-        // One that has ended already need not be remembered.
+        // A process that has already exited needs no record.
         if let Ok(identity) = process.identity() {
             save_state(&self.common.file(file), &identity)?;
         }
         Ok(Arc::new(process))
     }
 
-    /// The guest that an agent before this one knew, if it runs still.
-    fn recorded(&self) -> Option<Running> {
+    /// Returns the guest that a previous agent recorded, if it is still running.
+    fn recorded(&self) -> Option<RunningGuest> {
         let record: Record = serde_json::from_slice(&fs::read(self.common.file("json")).ok()?).ok()?;
-        Some(Running { qemu: Process::find(&record.qemu).ok()?, guest: record.guest, stray: false })
+        Some(RunningGuest { qemu: Process::find(&record.qemu).ok()?, guest: record.guest, untracked: false })
     }
 
-    /// Nothing of it runs any more.
+    /// Forgets the guest after its process has exited.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The state file cannot be removed.
     pub fn forget(&self) -> io::Result<()> {
         self.lock().running = None;
         remove(&self.common.file("json"))
     }
 
-    /// This node has the group in this epoch. Says whether somebody has moved the guest to another machine since then.
+    /// Returns whether the guest was migrated away outside Baton in this epoch. A new epoch begins
+    /// a new tenure.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn has_left(&self, epoch: Epoch) -> io::Result<bool> {
+    /// The state file cannot be written.
+    pub fn migrated_away_in(&self, epoch: Epoch) -> io::Result<bool> {
         let mut known = self.lock();
         if let Some(tenure) = self.tenure(&mut known).filter(|tenure| tenure.epoch == epoch) {
             return Ok(tenure.left);
         }
-        self.remember(&mut known, Tenure { epoch, left: false })?;
+        self.save_tenure(&mut known, Tenure { epoch, left: false })?;
         Ok(false)
     }
 
-    /// Somebody has moved it to another machine.
+    /// Records that the guest was migrated away outside Baton.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn left(&self) -> io::Result<()> {
+    /// The state file cannot be written.
+    pub fn record_migrated_away(&self) -> io::Result<()> {
         let mut known = self.lock();
-        // Otherwise nobody here has started it.
+        // Without a tenure, the guest was never started on this node.
         let Some(tenure) = self.tenure(&mut known) else { return Ok(()) };
-        self.remember(&mut known, Tenure { left: true, ..tenure })
+        self.save_tenure(&mut known, Tenure { left: true, ..tenure })
     }
 
-    /// It was seen to run here. If somebody had moved it away, it has come back.
+    /// Records that a guest that had been migrated away is running on this node again.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn is_back(&self, running: &Running) -> io::Result<()> {
+    /// The state file cannot be written.
+    pub fn record_returned(&self, running: &RunningGuest) -> io::Result<()> {
         let mut known = self.lock();
-        // One that has ended since may be the one that has left.
-        let Some(tenure) = self.tenure(&mut known).filter(|t| t.left && !running.qemu.ended()) else { return Ok(()) };
-        self.remember(&mut known, Tenure { left: false, ..tenure })
+        // A process that has exited may be the one that migrated away.
+        let Some(tenure) = self.tenure(&mut known).filter(|t| t.left && !running.qemu.has_exited()) else {
+            return Ok(());
+        };
+        self.save_tenure(&mut known, Tenure { left: false, ..tenure })
     }
 
-    /// Also that of an agent before this one.
-    fn tenure(&self, known: &mut Known) -> Option<Tenure> {
+    /// Returns the current tenure, which may have been recorded by a previous agent.
+    fn tenure(&self, known: &mut DomainState) -> Option<Tenure> {
         if known.tenure.is_none() {
             known.tenure =
                 fs::read(self.common.file("tenure")).ok().and_then(|text| serde_json::from_slice(&text).ok());
@@ -273,23 +285,23 @@ impl Domain {
         known.tenure
     }
 
-    fn remember(&self, known: &mut Known, tenure: Tenure) -> io::Result<()> {
+    fn save_tenure(&self, known: &mut DomainState, tenure: Tenure) -> io::Result<()> {
         known.tenure = Some(tenure);
         save_state(&self.common.file("tenure"), &tenure)
     }
 
-    /// An operation on it failed.
+    /// Builds the error for a failed operation.
     pub fn failed(&self, operation: Operation, cause: impl Into<String>, remedy: impl Into<String>) -> ResourceError {
         self.common.failed(operation, self.object(), cause, remedy)
     }
 
-    /// An operation on it failed by an answer of the kernel.
+    /// Builds the error for an operation that failed with an I/O error.
     pub fn refused(&self, operation: Operation, what: &str, error: &io::Error, remedy: &str) -> ResourceError {
-        self.common.refused(operation, self.object(), what, error, remedy)
+        self.common.io_error(operation, self.object(), what, error, remedy)
     }
 
-    /// `virsh` could not be run.
-    pub fn unable(&self, operation: Operation, error: &io::Error) -> ResourceError {
+    /// Builds the error for a failure to run `virsh`.
+    pub fn virsh_error(&self, operation: Operation, error: &io::Error) -> ResourceError {
         self.refused(operation, "cannot run virsh", error, "check /usr/bin/virsh")
     }
 
@@ -297,7 +309,7 @@ impl Domain {
         format!("guest {}", self.spec.guest.domain)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, DomainState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -307,14 +319,14 @@ impl Isolate for Domain {
         self.object()
     }
 
-    fn devices(&self, ends: &mut Ends) -> io::Result<Vec<u32>> {
-        let Some(running) = self.alive()? else { return Ok(Vec::new()) };
+    fn interfaces(&self, ends: &mut GuestPorts) -> io::Result<Vec<u32>> {
+        let Some(running) = self.running_or_starting()? else { return Ok(Vec::new()) };
         let found = ends.of_qemu(running.qemu.pid());
-        of_living(found, running.qemu.ended())
+        unless_exited(found, running.qemu.has_exited())
     }
 }
 
-fn remembered(file: &Path) -> Option<Identity> {
+fn read_identity(file: &Path) -> Option<Identity> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
 
@@ -325,16 +337,18 @@ fn remove(file: &Path) -> io::Result<()> {
     }
 }
 
-/// The QEMU that libvirt started for a guest of this machine, by its command line: `-name guest=web1,debug-threads=on`.
+/// Finds the QEMU process of a guest by its command line: `-name guest=web1,debug-threads=on`.
 fn qemu_of(domain: &str) -> io::Result<Option<Process>> {
-    // Containers have guests of their own, which can be seen from here.
-    let space = fs::read_link("/proc/self/ns/pid")?;
+    // Guests inside containers are visible in /proc too, and must be ignored.
+    let pid_namespace = fs::read_link("/proc/self/ns/pid")?;
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        let folder = Path::new("/proc").join(pid.to_string());
-        // One that ends meanwhile is none.
-        let Ok(line) = fs::read(folder.join("cmdline")) else { continue };
-        if !names(&line, domain) || !fs::read_link(folder.join("ns/pid")).is_ok_and(|its| its == space) {
+        let dir = Path::new("/proc").join(pid.to_string());
+        // The process may have exited.
+        let Ok(line) = fs::read(dir.join("cmdline")) else { continue };
+        if !cmdline_names_guest(&line, domain)
+            || !fs::read_link(dir.join("ns/pid")).is_ok_and(|theirs| theirs == pid_namespace)
+        {
             continue;
         }
         match Process::open(pid) {
@@ -346,20 +360,25 @@ fn qemu_of(domain: &str) -> io::Result<Option<Process>> {
     Ok(None)
 }
 
-fn names(line: &[u8], domain: &str) -> bool {
-    let mut words = line.split(|byte| *byte == 0);
-    let guest = words.find(|word| *word == b"-name").and_then(|_| words.next()?.strip_prefix(b"guest="));
+fn cmdline_names_guest(line: &[u8], domain: &str) -> bool {
+    let mut argv = line.split(|byte| *byte == 0);
+    let guest = argv.find(|arg| *arg == b"-name").and_then(|_| argv.next()?.strip_prefix(b"guest="));
     guest.is_some_and(|rest| rest.split(|byte| *byte == b',').next() == Some(domain.as_bytes()))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::names;
+    use super::cmdline_names_guest;
 
     #[test]
-    fn a_guest_is_known_by_its_whole_name() {
+    fn cmdline_must_match_the_full_guest_name() {
         let line = b"/usr/bin/qemu-system-x86_64\0-name\0guest=web1,debug-threads=on\0-S\0";
-        assert!(names(line, "web1"));
-        assert!(!names(line, "web") && !names(line, "web11") && !names(b"vi\0web1\0", "web1") && !names(b"", "web1"));
+        assert!(cmdline_names_guest(line, "web1"));
+        assert!(
+            !cmdline_names_guest(line, "web")
+                && !cmdline_names_guest(line, "web11")
+                && !cmdline_names_guest(b"vi\0web1\0", "web1")
+                && !cmdline_names_guest(b"", "web1")
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! What libvirt tells of its guests by itself: that one stands still after an I/O error, say, or has crashed. One `virsh event` speaks of
-//! all guests of a libvirt.
+//! Receives lifecycle events from libvirt, such as a pause after an I/O error, or a crash. One
+//! `virsh event` process serves all guests of a libvirt instance.
 
 use std::{
     collections::BTreeMap,
@@ -19,52 +19,53 @@ use super::virsh;
 use baton_config::kinds::Guest;
 use baton_host::process::{Launch, launch};
 
-/// After this `virsh` ends and is started anew, in seconds: one whose agent has died lives no longer.
-const LISTENS_FOR: &str = "300";
-/// Between two attempts when libvirt does not answer. Guests are looked at regularly, too.
-const AGAIN: Duration = Duration::from_secs(5);
+/// The lifetime of each `virsh event` process, which limits how long it can outlive a dead agent.
+const LISTEN_SECONDS: &str = "300";
+/// The delay before a retry if libvirt does not respond. Guests are also polled.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// It has closed its output, so it is about to end.
-const END_LIMIT: Duration = Duration::from_secs(1);
+/// How long to wait for `virsh` to exit after it has closed its output.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who waits for news of which guest, by libvirt. One that is in the list has a thread.
+/// The subscribers and their domain names, by libvirt URI. Each entry has a listener thread.
 type Listeners = BTreeMap<String, Vec<(String, Weak<Notify>)>>;
 static LISTENERS: Mutex<Listeners> = Mutex::new(BTreeMap::new());
 
-/// Something has happened to a guest whenever this notifies, until it is dropped.
-pub fn follow(guest: &Guest) -> Arc<Notify> {
-    let news = Arc::new(Notify::new());
+/// Returns a handle that is notified of each event for a guest. Dropping it ends the subscription.
+pub fn subscribe(guest: &Guest) -> Arc<Notify> {
+    let notify = Arc::new(Notify::new());
     let mut listeners = lock();
     if let Some(waiting) = listeners.get_mut(&guest.uri) {
-        waiting.push((guest.domain.clone(), Arc::downgrade(&news)));
-        return news;
+        waiting.push((guest.domain.clone(), Arc::downgrade(&notify)));
+        return notify;
     }
     let uri = guest.uri.clone();
     match thread::Builder::new().name("libvirt-events".into()).spawn(move || listen(&uri)) {
-        Ok(_) => drop(listeners.insert(guest.uri.clone(), vec![(guest.domain.clone(), Arc::downgrade(&news))])),
+        Ok(_) => drop(listeners.insert(guest.uri.clone(), vec![(guest.domain.clone(), Arc::downgrade(&notify))])),
         Err(error) => warn!(%error, "libvirt events unavailable; falling back to polling"),
     }
-    news
+    notify
 }
 
 fn listen(uri: &str) {
-    while is_wanted(uri) {
-        match attend(uri) {
+    while has_subscribers(uri) {
+        match forward_events(uri) {
             Ok(true) => {}
-            Ok(false) => thread::sleep(AGAIN),
+            Ok(false) => thread::sleep(RETRY_INTERVAL),
             Err(error) => {
                 debug!(%error, uri, "cannot read libvirt events");
-                thread::sleep(AGAIN);
+                thread::sleep(RETRY_INTERVAL);
             }
         }
     }
 }
 
-/// Whether anybody waits still; if not, the thread ends.
-fn is_wanted(uri: &str) -> bool {
+/// Returns whether a URI still has subscribers. If not, removes its entry, and the thread must
+/// exit.
+fn has_subscribers(uri: &str) -> bool {
     let mut listeners = lock();
     let Some(waiting) = listeners.get_mut(uri) else { return false };
-    waiting.retain(|(_, news)| news.strong_count() > 0);
+    waiting.retain(|(_, notify)| notify.strong_count() > 0);
     if waiting.is_empty() {
         listeners.remove(uri);
         return false;
@@ -72,12 +73,12 @@ fn is_wanted(uri: &str) -> bool {
     true
 }
 
-/// Hands on what libvirt tells until `virsh` ends. Whether it ended because its time was over.
-fn attend(uri: &str) -> io::Result<bool> {
+/// Forwards events until `virsh` exits. Returns whether it exited because its lifetime had ended.
+fn forward_events(uri: &str) -> io::Result<bool> {
     let (reader, writer) = io::pipe()?;
-    let words = virsh::words(uri, &["event", "--event", "lifecycle", "--loop", "--timeout", LISTENS_FOR]);
+    let argv = virsh::command_line(uri, &["event", "--event", "lifecycle", "--loop", "--timeout", LISTEN_SECONDS]);
     let process = launch(Launch {
-        words: &words,
+        argv: &argv,
         environment: &[],
         directory: Path::new("/"),
         account: None,
@@ -85,43 +86,44 @@ fn attend(uri: &str) -> io::Result<bool> {
         cgroups: &[],
         output: File::from(OwnedFd::from(writer)),
     })?;
-    // Nobody told of what happened while no `virsh` listened.
-    tell(uri, |_| true);
-    let mut over = false;
+    // Events may have been missed while no `virsh` was listening.
+    notify_subscribers(uri, |_| true);
+    let mut timed_out = false;
     for line in BufReader::new(reader).lines().map_while(Result::ok) {
-        over |= line == "event loop timed out";
-        if let Some(domain) = named(&line) {
-            tell(uri, |guest| guest == domain);
+        timed_out |= line == "event loop timed out";
+        if let Some(domain) = event_domain(&line) {
+            notify_subscribers(uri, |guest| guest == domain);
         }
     }
-    process.end(END_LIMIT);
-    Ok(over)
+    process.terminate(EXIT_TIMEOUT);
+    Ok(timed_out)
 }
 
-/// Has those look who wait for news of certain guests.
-fn tell(uri: &str, concerns: impl Fn(&str) -> bool) {
-    for (_, news) in lock().get(uri).into_iter().flatten().filter(|(guest, _)| concerns(guest)) {
-        news.upgrade().iter().for_each(|news| news.notify_one());
+/// Notifies the subscribers of the guests that match.
+fn notify_subscribers(uri: &str, concerns: impl Fn(&str) -> bool) {
+    for (_, notify) in lock().get(uri).into_iter().flatten().filter(|(guest, _)| concerns(guest)) {
+        notify.upgrade().iter().for_each(|notify| notify.notify_one());
     }
 }
 
-/// The guest that a line is about: `event 'lifecycle' for domain 'web1': Suspended I/O Error`.
-fn named(line: &str) -> Option<&str> {
+/// Returns the domain name in a line such as
+/// `event 'lifecycle' for domain 'web1': Suspended I/O Error`.
+fn event_domain(line: &str) -> Option<&str> {
     line.split_once(" for domain '")?.1.split_once("': ").map(|(domain, _)| domain)
 }
 
-/// A list holds no invariant that a panic elsewhere could break.
+/// Ignores poisoning, because a panic cannot leave the map inconsistent.
 fn lock() -> MutexGuard<'static, Listeners> {
     LISTENERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::named;
+    use super::event_domain;
 
     #[test]
-    fn events_name_their_guest() {
-        assert_eq!(named("event 'lifecycle' for domain 'web1': Suspended I/O Error"), Some("web1"));
-        assert_eq!(named("events received: 6"), None);
+    fn domain_name_is_parsed_from_an_event() {
+        assert_eq!(event_domain("event 'lifecycle' for domain 'web1': Suspended I/O Error"), Some("web1"));
+        assert_eq!(event_domain("events received: 6"), None);
     }
 }

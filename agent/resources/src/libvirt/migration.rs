@@ -1,11 +1,13 @@
-//! A planned move takes a guest along as it runs, where `migrate` says how the other node's libvirt is reached.
+//! Live migration of a guest during a planned move, if `migrate` is configured.
 //!
 //! ```text
-//! owner:  virsh migrate ─► memory goes over while it runs ─► its QEMU here has ended ─┐ told to the target, by the move's number
-//! target:                                            its copy stands still ◄──────────┘ ─► owner by that move ─► virsh resume
+//! owner:  virsh migrate ─► memory is copied ─► QEMU exits ─► reported with the move's ID
+//! target: the copy is paused ─► that move makes this node the owner ─► virsh resume
 //! ```
-//! libvirt never wakes the copy: whatever becomes of the two nodes meanwhile, it can only go on where the log has made its node the owner
-//! by this very move. Any other start, and any stop, ends it.
+//!
+//! libvirt never resumes the copy by itself. Whatever happens to the two nodes, the copy resumes
+//! only if the Raft log has made its node the owner through this same move. Any other start, and
+//! any stop, destroys it.
 
 use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -14,224 +16,241 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::{
-    ANSWER_LIMIT, LOOK_AGAIN, Libvirt, NOTICE_LIMIT, ask,
-    domain::{Found, Running},
+    EXIT_DETECTION_TIMEOUT, Libvirt, POLL_INTERVAL, QUERY_TIMEOUT,
+    domain::{GuestPresence, RunningGuest},
+    query_state,
     virsh::{self, State},
 };
 use crate::{
-    Health, Operation, Other, Others, ResourceError,
-    process::{blocking, part},
+    Health, Operation, PeerNode, PeerNodes, ResourceError,
+    process::{blocking, percent_of},
 };
 use baton_cluster::ids::VoterId;
 use baton_config::{
     Config,
     kinds::{ADDRESS, Guest, Kind, NODE},
 };
-use baton_host::process::Ended;
+use baton_host::process::ExitReason;
 
-/// How long a migration may take to end once it is called off. The other node may be dead, and then it waits for that.
-const CALL_OFF_LIMIT: Duration = Duration::from_secs(2);
-/// How long a guest may take to go on after that.
-const WAKE_LIMIT: Duration = Duration::from_secs(20);
-/// And at most this part of the time limit of a start, in percent: who waits for that would take it for a failure, and end the guest.
-const WAKE_PART: u32 = 50;
-/// Between two attempts to wake it, at most.
-const WAKE_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long to wait for an aborted migration to end. The abort can block if the target is dead.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to keep trying to resume a guest.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum share of the start timeout for resuming. A start that timed out would count as
+/// failed, and the guest would be stopped.
+const RESUME_PERCENT: u32 = 50;
+/// The maximum delay between attempts to resume.
+const RESUME_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 impl Libvirt {
-    /// Sends it to another node, where it stands still.
-    pub(super) async fn send(&mut self, to: VoterId) -> Result<(), ResourceError> {
+    /// Migrates the guest to another node, where it stays paused.
+    pub(super) async fn migrate_to(&mut self, to: VoterId) -> Result<(), ResourceError> {
         let (domain, operation) = (Arc::clone(&self.domain), Operation::Migrate);
-        let (Some(uri), Some(other)) = (&domain.spec.migrate, domain.common.others.0.get(&to)) else {
+        let (Some(uri), Some(other)) = (&domain.spec.migrate, domain.common.peers.0.get(&to)) else {
             let cause = format!("the target (member ID {to}) is not another node of this group");
             return Err(domain.failed(operation, cause, "use the same configuration on all members"));
         };
-        let Found::Running(running) = self.find(operation).await? else {
+        let GuestPresence::RunningGuest(running) = self.find(operation).await? else {
             return Err(domain.failed(operation, "the guest is not running", "see `baton group show`"));
         };
         let address = other.addresses.first().copied();
-        let uri = target(uri, other, address);
-        // From now on its end is no news.
+        let uri = target_uri(uri, other, address);
+        // QEMU is expected to exit from here on.
         self.unwatch();
-        let words = virsh::migrate(&running.guest, &uri, address);
-        let mut said = self.try_to_send(&running, words.clone(), operation).await?;
-        if said.as_ref().is_some_and(|why| why.contains("already")) && self.clear(&uri, &running).await {
-            said = self.try_to_send(&running, words, operation).await?;
+        let argv = virsh::migrate(&running.guest, &uri, address);
+        let mut failure = self.try_migrate(&running, argv.clone(), operation).await?;
+        if failure.as_ref().is_some_and(|reason| reason.contains("already"))
+            && self.destroy_stale_copy(&uri, &running).await
+        {
+            failure = self.try_migrate(&running, argv, operation).await?;
         }
-        let Some(why) = said else {
+        let Some(reason) = failure else {
             info!(resource = self.label, to = other.name, "live migration complete");
             domain.forget().map_err(|e| {
                 domain.refused(operation, "cannot remove the guest's state file", &e, "check the run directory")
             })?;
-            self.gone = true;
+            self.migrated = true;
             return Ok(());
         };
         let remedy = format!(
             "check that `virsh --connect {uri} list` works on this node, or remove `migrate` so that the guest shuts \
              down for a move"
         );
-        Err(domain.failed(operation, format!("live migration to {} failed ({why})", other.name), remedy))
+        Err(domain.failed(operation, format!("live migration to {} failed ({reason})", other.name), remedy))
     }
 
-    /// Returns what libvirt said, if it did not work.
-    async fn try_to_send(
+    /// Runs `virsh migrate` once. Returns libvirt's error message if the migration failed.
+    async fn try_migrate(
         &self,
-        running: &Running,
-        words: Vec<String>,
+        running: &RunningGuest,
+        argv: Vec<String>,
         operation: Operation,
     ) -> Result<Option<String>, ResourceError> {
-        let sending = self.call(operation, move |domain, wanted| domain.send(&words, wanted)).await?;
-        self.domain.sent().map_err(|e| self.domain.unable(operation, &e))?;
-        // Only what has ended here may go on there.
-        let left = sending.ended == Some(Ended::Code(0)) && timeout(ANSWER_LIMIT, running.qemu.gone()).await.is_ok();
-        Ok((!left).then(|| sending.why()))
+        let migration = self.call(operation, move |domain, wanted| domain.begin_migration(&argv, wanted)).await?;
+        self.domain.clear_migration().map_err(|e| self.domain.virsh_error(operation, &e))?;
+        // The guest may resume on the target only after its QEMU has exited here.
+        let migrated =
+            migration.ended == Some(ExitReason::Code(0)) && timeout(QUERY_TIMEOUT, running.qemu.exited()).await.is_ok();
+        Ok((!migrated).then(|| migration.failure_reason()))
     }
 
-    /// Ends a copy that stands still there since a migration whose node died. Whether there was one.
-    async fn clear(&self, uri: &str, running: &Running) -> bool {
-        let there = Guest { uri: uri.to_owned(), domain: running.guest.domain.clone() };
-        let stands = matches!(ask(&there, ANSWER_LIMIT).await, Ok(State::Paused(_)));
-        if stands {
+    /// Destroys a paused copy on the target, left by a migration whose source died. Returns whether
+    /// there was one.
+    async fn destroy_stale_copy(&self, uri: &str, running: &RunningGuest) -> bool {
+        let remote = Guest { uri: uri.to_owned(), domain: running.guest.domain.clone() };
+        let is_paused = matches!(query_state(&remote, QUERY_TIMEOUT).await, Ok(State::Paused(_)));
+        if is_paused {
             warn!(resource = self.label, uri, "destroying a paused guest left on the target by an earlier migration");
-            self.order(&there, "destroy", ANSWER_LIMIT).await;
+            self.run_virsh(&remote, "destroy", QUERY_TIMEOUT).await;
         }
-        stands
+        is_paused
     }
 
-    /// Its move was given up.
-    pub(super) async fn go_on_here(&mut self) -> Result<Health, ResourceError> {
-        self.gone = false;
-        self.call_off(Operation::Stay).await?;
-        let Found::Running(running) = self.find(Operation::Stay).await? else { return Ok(Health::Stopped) };
+    /// Resumes the guest on this node after its move was aborted.
+    pub(super) async fn resume_after_abort(&mut self) -> Result<Health, ResourceError> {
+        self.migrated = false;
+        self.abort_migration_job(Operation::AbortMigration).await?;
+        let GuestPresence::RunningGuest(running) = self.find(Operation::AbortMigration).await? else {
+            return Ok(Health::Stopped);
+        };
         self.watch(true);
-        // One that is not known here has come from elsewhere.
-        Ok(if !running.stray && self.wake(&running).await {
+        // An untracked guest is an incoming migration, and must not be resumed.
+        Ok(if !running.untracked && self.resume(&running).await {
             Health::Running
         } else {
             Health::Failed("the guest is paused".to_owned())
         })
     }
 
-    /// Ends a migration that is under way, also one of an agent before this one. The guest may stand still then. Says whether there was
-    /// one.
-    pub(super) async fn call_off(&self, operation: Operation) -> Result<bool, ResourceError> {
+    /// Aborts a migration in progress, including one that a previous agent started. The guest may
+    /// be paused afterward. Returns whether there was a migration.
+    pub(super) async fn abort_migration_job(&self, operation: Operation) -> Result<bool, ResourceError> {
         let domain = Arc::clone(&self.domain);
-        let Some(sending) = blocking(move || domain.sending()).await.ok().flatten() else { return Ok(false) };
+        let Some(migration) = blocking(move || domain.migration_process()).await.ok().flatten() else {
+            return Ok(false);
+        };
         let domain = &self.domain;
-        if !sending.ended() {
+        if !migration.has_exited() {
             warn!(resource = self.label, "aborting a live migration in progress");
-            let deadline = Instant::now() + CALL_OFF_LIMIT;
-            // As long as it still looks for the other node, libvirt knows of no migration that could be called off.
-            while !sending.ended() && Instant::now() < deadline {
+            let deadline = Instant::now() + ABORT_TIMEOUT;
+            // Retry, because libvirt has no job to abort while it is still connecting to the
+            // target.
+            while !migration.has_exited() && Instant::now() < deadline {
                 let guest = domain.spec.guest.clone();
-                let abort =
-                    move || virsh::call(&guest.uri, &["domjobabort", "--domain", &guest.domain], CALL_OFF_LIMIT);
-                // Whether it worked is seen by the end of `virsh migrate`.
+                let abort = move || virsh::call(&guest.uri, &["domjobabort", "--domain", &guest.domain], ABORT_TIMEOUT);
+                // The exit of `virsh migrate` shows whether the abort worked.
                 drop(blocking(abort).await);
-                drop(timeout(LOOK_AGAIN, sending.gone()).await);
+                drop(timeout(POLL_INTERVAL, migration.exited()).await);
             }
-            if !sending.ended() {
-                // Without its client libvirt gives it up.
-                drop(sending.signal(Signal::KILL));
-                drop(timeout(CALL_OFF_LIMIT, sending.gone()).await);
+            if !migration.has_exited() {
+                // libvirt aborts a migration when its client disconnects.
+                drop(migration.signal(Signal::KILL));
+                drop(timeout(ABORT_TIMEOUT, migration.exited()).await);
             }
         }
-        sending.outcome();
+        migration.exit_status();
         let unable = |e: io::Error| {
             domain.refused(operation, "cannot remove the guest's state file", &e, "check the run directory")
         };
-        domain.sent().map(|()| true).map_err(unable)
+        domain.clear_migration().map(|()| true).map_err(unable)
     }
 
-    /// Has a guest go on that a migration has held. It must be this node's own, or have come by the very move that has made this node the
-    /// owner. Says whether it does, as far as is known: that libvirt is silent, or has lost it, says nothing of a guest whose QEMU lives.
-    async fn wake(&mut self, running: &Running) -> bool {
-        let (deadline, mut pause) = (self.wake_deadline(), LOOK_AGAIN);
+    /// Resumes a guest that a migration has paused. The guest must be this node's own, or must have
+    /// arrived through the move that made this node the owner.
+    ///
+    /// Returns whether the guest is running, as far as is known. While QEMU is alive, a libvirt
+    /// that does not respond or has lost track of the guest is not evidence of a failure.
+    async fn resume(&mut self, running: &RunningGuest) -> bool {
+        let (deadline, mut pause) = (self.resume_deadline(), POLL_INTERVAL);
         loop {
-            let answer = ask(&running.guest, time_left(deadline)).await;
-            if running.qemu.ended() {
+            let state = query_state(&running.guest, time_left(deadline)).await;
+            if running.qemu.has_exited() {
                 return false;
             }
-            match &answer {
+            match &state {
                 Ok(State::Running) => return true,
                 Ok(State::Failed(_)) => return false,
-                Ok(State::Paused(_)) => self.order(&running.guest, "resume", time_left(deadline)).await,
+                Ok(State::Paused(_)) => self.run_virsh(&running.guest, "resume", time_left(deadline)).await,
                 Ok(State::Off(_) | State::Unknown | State::Other(_)) | Err(_) => {}
             }
             if Instant::now() >= deadline {
-                // The next look at it wakes it.
-                self.held = answer.is_err();
-                return match answer {
+                // The next health check resumes the guest.
+                self.may_be_paused = state.is_err();
+                return match state {
                     Ok(State::Paused(_)) => false,
-                    // What has come, and libvirt does not know, nobody can wake.
-                    Ok(State::Off(_) | State::Unknown) => !running.stray,
+                    // An incoming guest that libvirt does not know cannot be resumed.
+                    Ok(State::Off(_) | State::Unknown) => !running.untracked,
                     _ => true,
                 };
             }
-            // The copy on the other node may still have its disks.
+            // The copy on the other node may still hold the disk locks.
             sleep(pause).await;
-            pause = WAKE_PAUSE_MAX.min(2 * pause);
+            pause = RESUME_BACKOFF_MAX.min(2 * pause);
         }
     }
 
-    /// Whether a guest that was found here may go on as it is; one that has come by the move of this start is woken, and so is this
-    /// node's own where a migration was called off.
-    pub(super) async fn goes_on(&mut self, running: &Running, arrived: bool, held: bool) -> bool {
-        if arrived && running.stray || held && !running.stray {
-            return self.wake(running).await;
+    /// Returns whether a guest found on this node can be adopted. Resumes a guest that arrived
+    /// through the current move, or this node's own guest after an aborted migration.
+    pub(super) async fn can_adopt(&mut self, running: &RunningGuest, arrived: bool, aborted_migration: bool) -> bool {
+        if arrived && running.untracked || aborted_migration && !running.untracked {
+            return self.resume(running).await;
         }
-        if !running.stray {
+        if !running.untracked {
             return true;
         }
-        // Only one that runs is this node's own, and one silence of libvirt's is no answer.
-        let deadline = self.wake_deadline();
+        // An untracked guest belongs to this node only if it is running. Retry if libvirt does not
+        // respond.
+        let deadline = self.resume_deadline();
         loop {
-            match ask(&running.guest, time_left(deadline)).await {
+            match query_state(&running.guest, time_left(deadline)).await {
                 Ok(state) => return state == State::Running,
                 Err(_) if Instant::now() >= deadline => return false,
-                Err(_) => sleep(WAKE_PAUSE_MAX).await,
+                Err(_) => sleep(RESUME_BACKOFF_MAX).await,
             }
         }
     }
 
-    fn wake_deadline(&self) -> Instant {
-        Instant::now() + WAKE_LIMIT.min(part(self.domain.common.timeouts.start, WAKE_PART))
+    fn resume_deadline(&self) -> Instant {
+        Instant::now() + RESUME_TIMEOUT.min(percent_of(self.domain.common.timeouts.start, RESUME_PERCENT))
     }
 }
 
-/// How long libvirt may take for an answer; the last one has a moment as well.
+/// Returns the timeout for the next query. The lower bound gives the last query time to complete.
 fn time_left(deadline: Instant) -> Duration {
-    deadline.saturating_duration_since(Instant::now()).clamp(NOTICE_LIMIT, ANSWER_LIMIT)
+    deadline.saturating_duration_since(Instant::now()).clamp(EXIT_DETECTION_TIMEOUT, QUERY_TIMEOUT)
 }
 
-/// The libvirts to which guests of this node may migrate: their URIs, each with its node's name.
+/// Returns the URIs of the libvirt instances to which this node may migrate guests, each with the
+/// name of its node.
 pub fn targets(config: &Config) -> BTreeMap<String, String> {
     let me = config.this.id;
     let mut targets = BTreeMap::new();
     for group in config.shared.groups.values().filter(|group| group.nodes.contains(&me)) {
-        let ways = group.resources.iter().filter_map(|resource| match &resource.kind {
+        let templates = group.resources.iter().filter_map(|resource| match &resource.kind {
             Kind::Libvirt(guest) => guest.migrate.as_deref(),
             _ => None,
         });
-        for way in ways {
-            let others = Others::of(&config.shared, me, group).0.into_values();
-            targets.extend(others.map(|other| (target(way, &other, other.addresses.first().copied()), other.name)));
+        for template in templates {
+            let others = PeerNodes::of(&config.shared, me, group).0.into_values();
+            targets.extend(
+                others.map(|other| (target_uri(template, &other, other.addresses.first().copied()), other.name)),
+            );
         }
     }
     targets
 }
 
-/// Asks the libvirt at a URI for its machine's name. Blocks until it answers.
+/// Queries the host name of the libvirt instance at a URI. Blocks.
 ///
 /// # Errors
-/// The kernel's, `TimedOut` for one; or `virsh`'s own words.
-pub fn name_there(uri: &str, limit: Duration) -> io::Result<String> {
+/// `virsh` cannot be run, times out, or reports an error.
+pub fn remote_hostname(uri: &str, limit: Duration) -> io::Result<String> {
     virsh::call(uri, &["hostname"], limit)
 }
 
-/// The libvirt of another node.
-fn target(uri: &str, other: &Other, address: Option<IpAddr>) -> String {
-    uri.replace(NODE, &other.name).replace(ADDRESS, &address.map(virsh::in_uri).unwrap_or_default())
+/// Expands the placeholders in a migration URI.
+fn target_uri(uri: &str, other: &PeerNode, address: Option<IpAddr>) -> String {
+    uri.replace(NODE, &other.name).replace(ADDRESS, &address.map(virsh::uri_host).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -239,10 +258,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_nodes_libvirt_is_found_by_name_or_address() {
+    fn target_uri_expands_node_and_address() {
         let address: IpAddr = "fd00::2".parse().unwrap();
-        let other = Other { name: "kvm2".to_owned(), addresses: vec![address] };
-        assert_eq!(target("qemu+ssh://{node}/system", &other, Some(address)), "qemu+ssh://kvm2/system");
-        assert_eq!(target("qemu+tls://{address}/system", &other, Some(address)), "qemu+tls://[fd00::2]/system");
+        let other = PeerNode { name: "kvm2".to_owned(), addresses: vec![address] };
+        assert_eq!(target_uri("qemu+ssh://{node}/system", &other, Some(address)), "qemu+ssh://kvm2/system");
+        assert_eq!(target_uri("qemu+tls://{address}/system", &other, Some(address)), "qemu+tls://[fd00::2]/system");
     }
 }

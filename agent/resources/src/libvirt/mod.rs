@@ -1,9 +1,11 @@
-//! `kind = "libvirt"`: a guest of QEMU. `virsh` starts and stops it; that it runs, and that it ends, is told by its process.
+//! `kind = "libvirt"`: a QEMU guest. `virsh` starts and stops it, and the QEMU process shows
+//! whether it is running.
 //!
 //! ```text
-//! virsh start ─► libvirt ─► QEMU ─pidfd─► watch ─► What::Died
+//! virsh start ─► libvirt ─► QEMU ─pidfd─► watch ─► HealthEvent::Died
 //!                   └─ virsh event ─────────┘
 //! ```
+//!
 //! QEMU is a child of neither the agent nor libvirt, so it outlives both.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
@@ -32,33 +34,33 @@ use tokio::{
 use tracing::{info, warn};
 
 pub use self::{
-    definition::check_here,
-    migration::{name_there, targets},
+    definition::validate_local,
+    migration::{remote_hostname, targets},
 };
 use self::{
-    domain::{Domain, Found, Running, Wanted},
+    domain::{CallerToken, Domain, GuestPresence, RunningGuest},
     standby::Standby,
     virsh::State,
 };
 use super::{
-    Build, Common, Context, Health, Isolate, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
-    output::Output,
-    process::{OWN_PART, blocking, part},
+    Build, Context, Health, Isolate, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts,
+    Work,
+    output::OutputFile,
+    process::{INNER_TIMEOUT_PERCENT, blocking, percent_of},
 };
 use baton_cluster::ids::{Epoch, VoterId};
 use baton_config::kinds::{self, Guest};
-use baton_host::process::{Ended, Process};
+use baton_host::process::{ExitReason, Process};
 
-/// Between two looks at what is on its way.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// How long libvirt may take to answer a question.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-/// How long it may take to notice that a guest has ended.
-const NOTICE_LIMIT: Duration = Duration::from_secs(1);
-/// How long it may take until it is known why.
-const LAST_WORDS_LIMIT: Duration = Duration::from_secs(3);
+/// The interval between checks of a guest that is changing state.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long libvirt may take to detect that a guest has exited.
+const EXIT_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long libvirt may take to report why a guest has exited.
+const EXIT_REASON_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A guest.
+/// A libvirt guest as a resource.
 #[derive(Debug)]
 pub struct Libvirt {
     label: String,
@@ -66,26 +68,27 @@ pub struct Libvirt {
     notifier: Notifier,
     standby: Standby,
     watch: Option<JoinHandle<()>>,
-    /// It has gone to another machine as it ran, and nothing of it is left here.
-    gone: bool,
-    /// It may stand still since a migration: libvirt did not answer when it was to go on.
-    held: bool,
-    /// What was said last of a libvirt that does not know how the guest is.
+    /// Whether the guest was live-migrated away, which leaves nothing to stop on this node.
+    migrated: bool,
+    /// Whether the guest may still be paused from a migration, because libvirt did not respond when
+    /// it was to be resumed.
+    may_be_paused: bool,
+    /// The last logged warning about the guest's state.
     warned: Option<String>,
 }
 
-/// How a `virsh` ended.
-struct Called {
-    ended: Option<Ended>,
-    log: Output,
-    /// Where in the log its words begin.
+/// The exit status and output of a `virsh` process.
+struct VirshOutcome {
+    ended: Option<ExitReason>,
+    log: OutputFile,
+    /// The offset in the log at which the output of this process begins.
     from: u64,
 }
 
-impl Called {
-    /// What it said; else how it ended.
-    fn why(&self) -> String {
-        self.log.tail(self.from).unwrap_or_else(|| format!("virsh {}", self.ended.unwrap_or(Ended::Unknown)))
+impl VirshOutcome {
+    /// Returns the last lines of output, or the exit status if there are none.
+    fn failure_reason(&self) -> String {
+        self.log.tail(self.from).unwrap_or_else(|| format!("virsh {}", self.ended.unwrap_or(ExitReason::Unknown)))
     }
 }
 
@@ -98,21 +101,21 @@ impl Drop for Libvirt {
 }
 
 impl Libvirt {
-    /// Nothing is asked yet. When this is dropped, the guest runs on.
-    pub fn new(common: &Common, spec: kinds::Libvirt, notifier: &Notifier) -> Self {
+    /// Creates the resource without contacting libvirt. Dropping it leaves the guest running.
+    pub fn new(common: &ResourceInfo, spec: kinds::Libvirt, notifier: &Notifier) -> Self {
         Self {
             label: common.name(),
             standby: Standby::new(common.name(), &spec),
             domain: Arc::new(Domain::new(common.clone(), spec)),
             notifier: notifier.clone(),
             watch: None,
-            gone: false,
-            held: false,
+            migrated: false,
+            may_be_paused: false,
             warned: None,
         }
     }
 
-    async fn find(&self, operation: Operation) -> Result<Found, ResourceError> {
+    async fn find(&self, operation: Operation) -> Result<GuestPresence, ResourceError> {
         let domain = Arc::clone(&self.domain);
         let found = blocking(move || domain.find()).await.and_then(|found| found);
         found.map_err(|e| {
@@ -121,42 +124,45 @@ impl Libvirt {
         })
     }
 
-    /// Has libvirt do what may take long, by a `virsh` that is not killed, and waits for it.
+    /// Spawns a long-running `virsh` process and waits for it. Cancellation does not kill the
+    /// process.
     async fn call(
         &self,
         operation: Operation,
-        begin: impl FnOnce(&Domain, &Wanted) -> io::Result<Arc<Process>> + Send + 'static,
-    ) -> Result<Called, ResourceError> {
-        let log = Output::new(self.domain.common.file("log"));
-        // The thread goes on when this future is dropped, which ends the want.
-        let want = Arc::new(());
+        begin: impl FnOnce(&Domain, &CallerToken) -> io::Result<Arc<Process>> + Send + 'static,
+    ) -> Result<VirshOutcome, ResourceError> {
+        let log = OutputFile::new(self.domain.common.file("log"));
+        // The blocking thread continues if this future is dropped, and detects that through the
+        // token.
+        let token = Arc::new(());
         let begun = {
-            let (domain, log, wanted) = (Arc::clone(&self.domain), log.clone(), Arc::downgrade(&want));
-            // How long the log is already: what comes after that is of this call.
+            let (domain, log, wanted) = (Arc::clone(&self.domain), log.clone(), Arc::downgrade(&token));
+            // The current length of the log marks the start of this call's output.
             let begin = move || log.open().and_then(|(_, from)| Ok((begin(&domain, &wanted)?, from)));
             blocking(begin).await.and_then(|begun| begun)
         };
-        drop(want);
-        let unable = |e: io::Error| self.domain.unable(operation, &e);
-        let (virsh, from) = begun.map_err(unable)?;
-        virsh.gone().await.map_err(unable)?;
-        Ok(Called { ended: virsh.outcome(), log, from })
+        drop(token);
+        let spawn_error = |e: io::Error| self.domain.virsh_error(operation, &e);
+        let (virsh, from) = begun.map_err(spawn_error)?;
+        virsh.exited().await.map_err(spawn_error)?;
+        Ok(VirshOutcome { ended: virsh.exit_status(), log, from })
     }
 
-    fn unremembered(&self, operation: Operation, error: &io::Error) -> ResourceError {
+    fn state_file_error(&self, operation: Operation, error: &io::Error) -> ResourceError {
         self.domain.refused(operation, "cannot write the guest's state file", error, "check the run directory")
     }
 
-    /// Its end is no news from now on.
+    /// Stops reporting an exit of the guest as a failure.
     fn unwatch(&mut self) {
         if let Some(watch) = self.watch.take() {
             watch.abort();
         }
     }
 
-    /// Its end is news from now on. `anew`: it may be another one than the one that is watched.
-    fn watch(&mut self, anew: bool) {
-        if anew || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
+    /// Starts reporting an exit of the guest as a failure. `restart` replaces a running watch,
+    /// because the process may have changed.
+    fn watch(&mut self, restart: bool) {
+        if restart || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
             let watch = tokio::spawn(Arc::clone(&self.domain).watch(self.notifier.clone()));
             if let Some(before) = self.watch.replace(watch) {
                 before.abort();
@@ -164,52 +170,53 @@ impl Libvirt {
         }
     }
 
-    async fn look(&mut self, operation: Operation) -> Result<Health, ResourceError> {
+    async fn check_health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
         let running = match self.find(operation).await? {
-            Found::Running(running) => running,
-            Found::Former(running) => return Ok(Health::Failed(former(&running))),
-            Found::Starting(_) => return Ok(Health::Failed("the guest is starting".to_owned())),
-            Found::Nothing => return Ok(Health::Stopped),
+            GuestPresence::RunningGuest(running) => running,
+            GuestPresence::Previous(running) => return Ok(Health::Failed(describe_previous(&running))),
+            GuestPresence::Starting(_) => return Ok(Health::Failed("the guest is starting".to_owned())),
+            GuestPresence::Absent => return Ok(Health::Stopped),
         };
         self.watch(false);
-        let doubt = match ask(&running.guest, ANSWER_LIMIT).await {
-            Ok(State::Failed(state)) => return Ok(Health::Failed(called(&state))),
-            // What a migration that was given up has held. While one is under way, libvirt does not let it go on.
-            Ok(State::Paused(state)) if (self.held || state.contains("migrating")) && !running.stray => {
-                self.order(&running.guest, "resume", ANSWER_LIMIT).await;
+        let anomaly = match query_state(&running.guest, QUERY_TIMEOUT).await {
+            Ok(State::Failed(state)) => return Ok(Health::Failed(describe_state(&state))),
+            // Resume a guest that an aborted migration left paused. libvirt refuses this while a
+            // migration is still in progress.
+            Ok(State::Paused(state)) if (self.may_be_paused || state.contains("migrating")) && !running.untracked => {
+                self.run_virsh(&running.guest, "resume", QUERY_TIMEOUT).await;
                 Some("the guest was left paused by an aborted migration".to_owned())
             }
             Ok(State::Running) => {
-                self.held = false;
-                self.domain.is_back(&running).map_err(|e| self.unremembered(operation, &e))?;
+                self.may_be_paused = false;
+                self.domain.record_returned(&running).map_err(|e| self.state_file_error(operation, &e))?;
                 None
             }
             Ok(State::Paused(_) | State::Other(_)) => None,
-            // It may have ended just now.
-            Ok(State::Off(_) | State::Unknown) if running.qemu.ended() => return Ok(Health::Stopped),
+            // QEMU may have exited just now.
+            Ok(State::Off(_) | State::Unknown) if running.qemu.has_exited() => return Ok(Health::Stopped),
             Ok(State::Off(_) | State::Unknown) => {
                 Some("libvirt reports the guest as stopped, but it is running".to_owned())
             }
             Err(e) => Some(format!("cannot get the guest's state from libvirt ({e})")),
         };
-        if let Some(doubt) = doubt.as_ref().filter(|doubt| self.warned.as_ref() != Some(doubt)) {
-            warn!(resource = self.label, reason = %doubt, "unexpected guest state");
+        if let Some(anomaly) = anomaly.as_ref().filter(|anomaly| self.warned.as_ref() != Some(anomaly)) {
+            warn!(resource = self.label, reason = %anomaly, "unexpected guest state");
         }
-        self.warned = doubt;
+        self.warned = anomaly;
         Ok(Health::Running)
     }
 
-    async fn start_up(&mut self, epoch: Epoch, arrived: bool) -> Result<(), ResourceError> {
+    async fn start_guest(&mut self, epoch: Epoch, arrived: bool) -> Result<(), ResourceError> {
         let (domain, operation) = (Arc::clone(&self.domain), Operation::Start);
         let name = domain.spec.guest.domain.clone();
-        (self.gone, self.held) = (false, false);
-        let has_left = domain.has_left(epoch).map_err(|e| self.unremembered(operation, &e))?;
-        let held = self.call_off(operation).await?;
+        (self.migrated, self.may_be_paused) = (false, false);
+        let migrated_away = domain.migrated_away_in(epoch).map_err(|e| self.state_file_error(operation, &e))?;
+        let aborted_migration = self.abort_migration_job(operation).await?;
         match self.find(operation).await? {
-            Found::Running(running) => {
-                if self.goes_on(&running, arrived, held).await {
-                    let adopted = domain.adopt(&running).and_then(|()| domain.is_back(&running));
-                    adopted.map_err(|e| self.unremembered(operation, &e))?;
+            GuestPresence::RunningGuest(running) => {
+                if self.can_adopt(&running, arrived, aborted_migration).await {
+                    let adopted = domain.adopt(&running).and_then(|()| domain.record_returned(&running));
+                    adopted.map_err(|e| self.state_file_error(operation, &e))?;
                     info!(resource = self.label, pid = running.qemu.pid(), migrated = arrived, "adopted running guest");
                     self.watch(true);
                     return Ok(());
@@ -218,21 +225,23 @@ impl Libvirt {
                     resource = self.label,
                     "destroying a paused incoming guest because it may have resumed on the source node"
                 );
-                self.end(operation).await?;
+                self.stop_guest(operation).await?;
             }
-            // Its memory is lost, as by a power cut.
-            Found::Nothing if arrived => warn!(resource = self.label, "migrated guest is gone; booting it again"),
-            Found::Former(running) => {
-                warn!(resource = self.label, reason = former(&running), "stopping the previous guest first");
-                self.end(operation).await?;
+            // The guest's memory is lost, as in a power failure.
+            GuestPresence::Absent if arrived => {
+                warn!(resource = self.label, "migrated guest is gone; booting it again")
             }
-            Found::Starting(_) => {
+            GuestPresence::Previous(running) => {
+                warn!(resource = self.label, reason = describe_previous(&running), "stopping the previous guest first");
+                self.stop_guest(operation).await?;
+            }
+            GuestPresence::Starting(_) => {
                 warn!(resource = self.label, "cleaning up an aborted start before starting the guest");
-                self.end(operation).await?;
+                self.stop_guest(operation).await?;
             }
-            Found::Nothing => {}
+            GuestPresence::Absent => {}
         }
-        if has_left {
+        if migrated_away {
             let cause = "the guest was migrated outside Baton and may be running on another machine";
             let remedy = format!(
                 "migrate it back, or stop it there and run `virsh start {name}` here; use `baton move` to move guests"
@@ -248,17 +257,17 @@ impl Libvirt {
         }
         if let Some(file) = domain.spec.definition.clone() {
             let checked = blocking(move || definition::name(&file)).await.map_err(|e| e.to_string()).and_then(|n| n);
-            let wrong =
+            let problem =
                 checked.map_or_else(Some, |other| (other != name).then(|| format!("the file defines \"{other}\"")));
-            if let Some(wrong) = wrong {
+            if let Some(problem) = problem {
                 let remedy = format!("check that the file exists and contains `<name>{name}</name>`");
-                return Err(domain.failed(operation, format!("invalid domain definition ({wrong})"), remedy));
+                return Err(domain.failed(operation, format!("invalid domain definition ({problem})"), remedy));
             }
         }
-        self.standby.keep_from_booting();
-        // One that ended just now is in the way until libvirt has noticed.
-        let deadline = Instant::now() + part(domain.common.timeouts.start, OWN_PART);
-        while let Ok(Some(state)) = self.unfinished(deadline, false).await {
+        self.standby.disable_autostart();
+        // A guest that has just exited blocks the start until libvirt has cleaned up.
+        let deadline = Instant::now() + percent_of(domain.common.timeouts.start, INNER_TIMEOUT_PERCENT);
+        while let Ok(Some(state)) = self.lingering_state(deadline, false).await {
             if Instant::now() > deadline {
                 let remedy = "check the libvirtd log, and run `virsh destroy`";
                 return Err(domain.failed(
@@ -267,20 +276,20 @@ impl Libvirt {
                     remedy,
                 ));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
-        let start = self.call(operation, Domain::begin).await?;
+        let start = self.call(operation, Domain::begin_start).await?;
         match self.find(operation).await? {
-            Found::Running(running) => {
-                domain.adopt(&running).map_err(|e| domain.unable(operation, &e))?;
+            GuestPresence::RunningGuest(running) => {
+                domain.adopt(&running).map_err(|e| domain.virsh_error(operation, &e))?;
                 info!(resource = self.label, pid = running.qemu.pid(), "guest started");
                 self.watch(true);
                 Ok(())
             }
-            Found::Former(_) | Found::Starting(_) | Found::Nothing => {
+            GuestPresence::Previous(_) | GuestPresence::Starting(_) | GuestPresence::Absent => {
                 let cause = match start.ended {
-                    Some(Ended::Code(0)) => "the guest exited immediately after starting".to_owned(),
-                    _ => start.why(),
+                    Some(ExitReason::Code(0)) => "the guest exited immediately after starting".to_owned(),
+                    _ => start.failure_reason(),
                 };
                 let file = start.log.path().display();
                 let remedy = format!("see /var/log/libvirt/qemu/{name}.log and {file}");
@@ -290,23 +299,23 @@ impl Libvirt {
     }
 }
 
-async fn ask(guest: &Guest, limit: Duration) -> io::Result<State> {
+async fn query_state(guest: &Guest, limit: Duration) -> io::Result<State> {
     let guest = guest.clone();
-    blocking(move || virsh::ask(&guest, limit)).await.and_then(|state| state)
+    blocking(move || virsh::query_state(&guest, limit)).await.and_then(|state| state)
 }
 
-/// Why a guest counts as failed that has a process.
-fn called(state: &str) -> String {
+/// Describes an abnormal state of a guest whose process is running.
+fn describe_state(state: &str) -> String {
     format!("libvirt reports the guest as {state}")
 }
 
-/// One that runs although the configuration names another one by now.
-fn former(running: &Running) -> String {
+/// Describes a running guest from an earlier configuration.
+fn describe_previous(running: &RunningGuest) -> String {
     format!("the previously configured guest {} is still running", running.guest.domain)
 }
 
 impl Build for kinds::Libvirt {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Libvirt::new(common, self.clone(), notifier))
     }
 }
@@ -321,15 +330,15 @@ impl Resource for Libvirt {
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Probe))
+        Work::pending(self.check_health(Operation::Probe))
     }
 
     fn start(&mut self, context: &Context) -> Work<'_, ()> {
-        Work::pending(self.start_up(context.epoch, context.arrived))
+        Work::pending(self.start_guest(context.epoch, context.migrated))
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.end(Operation::Stop))
+        Work::pending(self.stop_guest(Operation::Stop))
     }
 
     fn isolation(&self) -> Option<Arc<dyn Isolate>> {
@@ -337,12 +346,12 @@ impl Resource for Libvirt {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Monitor))
+        Work::pending(self.check_health(Operation::Monitor))
     }
 
-    fn attend(&mut self) -> Work<'_, ()> {
-        // In the background: a libvirt that hangs holds up nobody.
-        self.standby.keep_from_booting();
+    fn start_standby(&mut self) -> Work<'_, ()> {
+        // This runs in the background, so a hung libvirt blocks nothing.
+        self.standby.disable_autostart();
         Work::ok(())
     }
 
@@ -351,17 +360,17 @@ impl Resource for Libvirt {
     }
 
     fn migrate(&mut self, to: VoterId) -> Work<'_, ()> {
-        Work::pending(self.send(to))
+        Work::pending(self.migrate_to(to))
     }
 
-    fn stay(&mut self) -> Work<'_, Health> {
-        Work::pending(self.go_on_here())
+    fn abort_migration(&mut self) -> Work<'_, Health> {
+        Work::pending(self.resume_after_abort())
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        // Where it runs, a libvirt that is being replaced is no reason to leave.
+        // A restart of libvirt is no reason to move a running guest.
         Work::ok(match self.domain.known() {
-            Some(running) if !running.qemu.ended() => Readiness::Ready,
+            Some(running) if !running.qemu.has_exited() => Readiness::Ready,
             _ => self.standby.readiness(),
         })
     }

@@ -1,4 +1,4 @@
-//! The end of a guest: it is asked to shut down, and destroyed where it does not.
+//! Stops a guest: requests a shutdown, and destroys the guest if it does not comply.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -7,51 +7,55 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::warn;
 
 use super::{
-    ANSWER_LIMIT, LAST_WORDS_LIMIT, LOOK_AGAIN, Libvirt, NOTICE_LIMIT, ask,
-    domain::{Found, Running},
+    EXIT_DETECTION_TIMEOUT, EXIT_REASON_TIMEOUT, Libvirt, POLL_INTERVAL, QUERY_TIMEOUT,
+    domain::{GuestPresence, RunningGuest},
+    query_state,
     virsh::{self, MIGRATED, State},
 };
 use crate::{
     Operation, ResourceError,
-    process::{KILL_PART, OWN_PART, blocking, named, part},
+    process::{INNER_TIMEOUT_PERCENT, KILL_AFTER_PERCENT, blocking, describe_processes, percent_of},
 };
 use baton_config::kinds::Guest;
 use baton_host::process::Process;
 
-/// Between two requests to shut down: a guest that boots does not hear the first.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
-/// How long it may take to end a QEMU: it waits 15 s itself, so that writes under way end.
-const DESTROY_LIMIT: Duration = Duration::from_secs(20);
+/// Shutdown requests are repeated, because a guest that is still booting misses them.
+const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout of `virsh destroy`. libvirt itself waits 15 s for writes in flight.
+const DESTROY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Libvirt {
-    /// Asks it to shut down, destroys what does not, and waits for libvirt to clear up after it.
-    pub(super) async fn end(&mut self, operation: Operation) -> Result<(), ResourceError> {
+    /// Requests a shutdown, destroys the guest after the grace period, and waits for libvirt to
+    /// clean up.
+    pub(super) async fn stop_guest(&mut self, operation: Operation) -> Result<(), ResourceError> {
         let (domain, limits) = (Arc::clone(&self.domain), self.domain.common.timeouts);
-        if std::mem::take(&mut self.gone) {
+        if std::mem::take(&mut self.migrated) {
             return Ok(());
         }
-        let has_ended = domain.known().is_some_and(|running| running.qemu.ended());
+        let has_ended = domain.known().is_some_and(|running| running.qemu.has_exited());
         if has_ended && let Some(watch) = &mut self.watch {
-            // It has just ended, and may run elsewhere: that must be known before it is started again.
-            drop(timeout(LAST_WORDS_LIMIT + NOTICE_LIMIT, watch).await);
+            // The guest has just exited and may have migrated away. Let the watch record that
+            // before any restart.
+            drop(timeout(EXIT_REASON_TIMEOUT + EXIT_DETECTION_TIMEOUT, watch).await);
         }
         self.unwatch();
-        self.held = false;
+        self.may_be_paused = false;
         let began = Instant::now();
-        self.call_off(operation).await?;
-        let deadline = began + part(limits.stop, OWN_PART);
-        let patience = part(limits.stop, KILL_PART);
-        let patience = domain.spec.kill_after_ns.map_or(patience, |ns| patience.min(Duration::from_nanos(ns)));
-        let mut listens = true;
+        self.abort_migration_job(operation).await?;
+        let deadline = began + percent_of(limits.stop, INNER_TIMEOUT_PERCENT);
+        let grace_period = percent_of(limits.stop, KILL_AFTER_PERCENT);
+        let grace_period =
+            domain.spec.kill_after_ns.map_or(grace_period, |ns| grace_period.min(Duration::from_nanos(ns)));
+        let mut graceful = true;
         loop {
-            let left = match self.find(operation).await? {
-                Found::Nothing => match self.unfinished(deadline, has_ended).await {
+            let remaining = match self.find(operation).await? {
+                GuestPresence::Absent => match self.lingering_state(deadline, has_ended).await {
                     Ok(None) => break,
                     Ok(Some(state)) => {
                         self.destroy(&domain.spec.guest, None).await;
                         format!("the guest (libvirt state {state})")
                     }
-                    // Nothing of it runs, and no start is under way.
+                    // No process is running, and no start is in progress.
                     Err(error) => {
                         if virsh::installed() {
                             warn!(
@@ -63,98 +67,108 @@ impl Libvirt {
                         break;
                     }
                 },
-                Found::Running(running) | Found::Former(running) if listens => {
-                    listens = self.ask_to_shut_down(&running).await;
-                    // Nothing is said of it: it has not run here.
-                    if !listens && running.stray {
+                GuestPresence::RunningGuest(running) | GuestPresence::Previous(running) if graceful => {
+                    graceful = self.request_shutdown(&running).await;
+                    // Skip the warning, because an incoming guest never ran on this node.
+                    if !graceful && running.untracked {
                         continue;
                     }
                     let now = Instant::now();
-                    if listens
-                        && timeout_at((began + patience).min(now + ASK_AGAIN), running.qemu.gone()).await.is_err()
+                    if graceful
+                        && timeout_at((began + grace_period).min(now + SHUTDOWN_RETRY_INTERVAL), running.qemu.exited())
+                            .await
+                            .is_err()
                     {
-                        listens = Instant::now() < began + patience;
+                        graceful = Instant::now() < began + grace_period;
                     }
-                    if !listens {
+                    if !graceful {
                         warn!(
                             resource = self.label,
-                            timeout = ?patience,
+                            timeout = ?grace_period,
                             "guest did not shut down in time; destroying it"
                         );
                     }
                     continue;
                 }
-                Found::Running(running) | Found::Former(running) => {
+                GuestPresence::RunningGuest(running) | GuestPresence::Previous(running) => {
                     self.destroy(&running.guest, Some(&running.qemu)).await;
-                    named(&[running.qemu.pid()])
+                    describe_processes(&[running.qemu.pid()])
                 }
-                Found::Starting(start) => {
+                GuestPresence::Starting(start) => {
                     self.destroy(&domain.spec.guest, None).await;
-                    drop(timeout(NOTICE_LIMIT, start.gone()).await);
+                    drop(timeout(EXIT_DETECTION_TIMEOUT, start.exited()).await);
                     format!("a start request that libvirt has not answered (virsh process {})", start.pid())
                 }
             };
             if Instant::now() > deadline {
                 let remedy =
                     "check `dmesg` and the libvirtd log; the usual cause is an unresponsive disk or network filesystem";
-                return Err(domain.failed(operation, format!("{left} did not terminate"), remedy));
+                return Err(domain.failed(operation, format!("{remaining} did not terminate"), remedy));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         domain.forget().map_err(|e| {
             domain.refused(operation, "cannot remove the guest's state file", &e, "check the run directory")
         })
     }
 
-    /// What libvirt calls a guest without a process, until it has cleared up after it: it runs hooks, and gives back locks and devices.
-    pub(super) async fn unfinished(&self, deadline: Instant, ended_by_itself: bool) -> io::Result<Option<String>> {
-        let limit = ANSWER_LIMIT.min(deadline.saturating_duration_since(Instant::now()));
-        Ok(match ask(&self.domain.spec.guest, limit).await? {
-            // Whoever watched it got no answer.
-            State::Off(reason) if ended_by_itself && reason == MIGRATED => self.domain.left().map(|()| None)?,
+    /// Returns libvirt's state for a guest without a process, or `None` once libvirt has run its
+    /// hooks and released its locks and devices.
+    pub(super) async fn lingering_state(
+        &self,
+        deadline: Instant,
+        exited_unexpectedly: bool,
+    ) -> io::Result<Option<String>> {
+        let limit = QUERY_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
+        Ok(match query_state(&self.domain.spec.guest, limit).await? {
+            // The watch did not get the exit reason from libvirt, so record it here.
+            State::Off(reason) if exited_unexpectedly && reason == MIGRATED => {
+                self.domain.record_migrated_away().map(|()| None)?
+            }
             State::Off(_) | State::Unknown => None,
             State::Running => Some("running".to_owned()),
             State::Paused(state) | State::Failed(state) | State::Other(state) => Some(state),
         })
     }
 
-    /// Whether it can be expected to shut down.
-    async fn ask_to_shut_down(&self, running: &Running) -> bool {
+    /// Requests a shutdown, and returns whether the guest can be expected to comply.
+    async fn request_shutdown(&self, running: &RunningGuest) -> bool {
         let guest = &running.guest;
-        match ask(guest, ANSWER_LIMIT).await {
-            // It came from another node, which may go on with it, and must not do anything here.
-            Ok(State::Paused(_)) if running.stray => return false,
+        match query_state(guest, QUERY_TIMEOUT).await {
+            // An incoming guest may resume on its source node, so it must not run here.
+            Ok(State::Paused(_)) if running.untracked => return false,
             Ok(State::Failed(state)) => {
                 warn!(resource = self.label, state, "guest cannot shut down gracefully");
                 return false;
             }
-            Ok(State::Paused(_)) => self.order(guest, "resume", ANSWER_LIMIT).await,
-            // An answer that does not come may come the next time.
+            Ok(State::Paused(_)) => self.run_virsh(guest, "resume", QUERY_TIMEOUT).await,
+            // If libvirt did not respond, it may respond to the next request.
             Ok(State::Running | State::Off(_) | State::Unknown | State::Other(_)) | Err(_) => {}
         }
-        self.order(guest, "shutdown", ANSWER_LIMIT).await;
+        self.run_virsh(guest, "shutdown", QUERY_TIMEOUT).await;
         true
     }
 
-    /// By libvirt; where that does not do it, by the kernel.
+    /// Destroys the guest through libvirt, and falls back to SIGKILL.
     async fn destroy(&self, guest: &Guest, qemu: Option<&Process>) {
-        self.order(guest, "destroy", DESTROY_LIMIT).await;
+        self.run_virsh(guest, "destroy", DESTROY_TIMEOUT).await;
         if let Some(qemu) = qemu
-            && timeout(LOOK_AGAIN, qemu.gone()).await.is_err()
+            && timeout(POLL_INTERVAL, qemu.exited()).await.is_err()
         {
-            // It may have ended just now.
+            // QEMU may have exited just now.
             drop(qemu.signal(Signal::KILL));
-            drop(timeout(LOOK_AGAIN, qemu.gone()).await);
+            drop(timeout(POLL_INTERVAL, qemu.exited()).await);
         }
     }
 
-    /// Whether it worked is seen by the guest's process.
-    pub(super) async fn order(&self, guest: &Guest, command: &'static str, limit: Duration) {
+    /// Runs a `virsh` command for a guest, and only logs a failure. Callers check the effect on the
+    /// guest's process.
+    pub(super) async fn run_virsh(&self, guest: &Guest, command: &'static str, limit: Duration) {
         let guest = guest.clone();
         let done = blocking(move || virsh::call(&guest.uri, &[command, "--domain", &guest.domain], limit)).await;
         if let Err(error) = done.and_then(|done| done)
-            // It has ended meanwhile, or has not begun.
-            && !["domain is not running", virsh::NO_DOMAIN].iter().any(|words| error.to_string().contains(words))
+            // These errors mean that the guest has already exited or has not started.
+            && !["domain is not running", virsh::NO_DOMAIN].iter().any(|message| error.to_string().contains(message))
         {
             warn!(resource = self.label, command, %error, "virsh command failed");
         }

@@ -1,4 +1,5 @@
-//! What a node must have so that the guest can come. libvirt may be slow or hang, so it is asked in the background.
+//! Checks that this node could start the guest. The checks run in the background, because libvirt
+//! may be slow or hung.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -15,57 +16,57 @@ use super::virsh::{self, State};
 use crate::Readiness;
 use baton_config::kinds;
 
-/// Between two questions.
-const ASK_EVERY: Duration = Duration::from_secs(60);
-/// The same while something is missing.
-const MISSING_EVERY: Duration = Duration::from_secs(10);
-/// How long libvirt may take to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// The interval between checks while the node is ready.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between checks while the node is not ready.
+const NOT_READY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is known of it.
+/// The readiness of this node for one guest.
 #[derive(Debug)]
 pub struct Standby {
-    /// The resource, for the log.
+    /// The name of the resource in log messages.
     label: String,
     spec: kinds::Libvirt,
-    /// What was missing when libvirt was asked last.
+    /// The requirement that was missing at the last check.
     missing: Arc<Mutex<Option<String>>>,
-    asked: Option<(Instant, JoinHandle<()>)>,
+    last_check: Option<(Instant, JoinHandle<()>)>,
 }
 
 impl Standby {
-    /// Nothing is asked yet.
     pub fn new(label: String, spec: &kinds::Libvirt) -> Self {
-        Self { label, spec: spec.clone(), missing: Arc::default(), asked: None }
+        Self { label, spec: spec.clone(), missing: Arc::default(), last_check: None }
     }
 
-    /// Whether the guest could be started here, as far as libvirt has said. Needs a tokio runtime.
+    /// Returns the result of the last check, and starts another if one is due. Requires a tokio
+    /// runtime.
     pub fn readiness(&mut self) -> Readiness {
         let missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let every = if missing.is_some() { MISSING_EVERY } else { ASK_EVERY };
-        if self.asked.as_ref().is_none_or(|(at, question)| question.is_finished() && at.elapsed() >= every) {
-            let (spec, place) = (self.spec.clone(), Arc::clone(&self.missing));
-            let question = spawn_blocking(move || {
-                let answer = missing_here(&spec);
-                *place.lock().unwrap_or_else(PoisonError::into_inner) = answer;
+        let interval = if missing.is_some() { NOT_READY_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        if self.last_check.as_ref().is_none_or(|(at, check)| check.is_finished() && at.elapsed() >= interval) {
+            let (spec, slot) = (self.spec.clone(), Arc::clone(&self.missing));
+            let check = spawn_blocking(move || {
+                let result = missing_requirement(&spec);
+                *slot.lock().unwrap_or_else(PoisonError::into_inner) = result;
             });
-            self.asked = Some((Instant::now(), question));
+            self.last_check = Some((Instant::now(), check));
         }
         missing.map_or(Readiness::Ready, Readiness::NotReady)
     }
 
-    /// Sees to it that libvirt does not start the guest when the machine boots: another node may have it by then.
-    pub fn keep_from_booting(&self) {
+    /// Disables libvirt's autostart for the guest, because another node may own it when this
+    /// machine boots.
+    pub fn disable_autostart(&self) {
         let (label, guest) = (self.label.clone(), self.spec.guest.clone());
-        // Nobody waits for it.
+        // The task is detached.
         drop(spawn_blocking(move || {
-            let listed = virsh::call(&guest.uri, &["list", "--all", "--autostart", "--name"], ANSWER_LIMIT);
-            // Without an answer there is no libvirt that could start it, or the next start asks again.
+            let listed = virsh::call(&guest.uri, &["list", "--all", "--autostart", "--name"], QUERY_TIMEOUT);
+            // If the query fails, either libvirt is absent, or the next start tries again.
             if !listed.is_ok_and(|names| names.lines().any(|name| name.trim() == guest.domain)) {
                 return;
             }
             let command = ["autostart", "--disable", "--domain", &guest.domain];
-            match virsh::call(&guest.uri, &command, ANSWER_LIMIT) {
+            match virsh::call(&guest.uri, &command, QUERY_TIMEOUT) {
                 Ok(_) => warn!(resource = label, "disabled libvirt autostart so that the guest does not start at boot"),
                 Err(error) => warn!(
                     resource = label,
@@ -78,12 +79,13 @@ impl Standby {
     }
 }
 
-fn missing_here(spec: &kinds::Libvirt) -> Option<String> {
+fn missing_requirement(spec: &kinds::Libvirt) -> Option<String> {
     if !virsh::installed() {
         return Some("the libvirt client tools are not installed on this node (/usr/bin/virsh)".to_owned());
     }
-    match virsh::ask(&spec.guest, ANSWER_LIMIT) {
-        // Its definition may be on a filesystem that only the owner has.
+    match virsh::query_state(&spec.guest, QUERY_TIMEOUT) {
+        // A definition file is not checked, because it may be on a filesystem that only the owner
+        // mounts.
         Ok(State::Unknown) if spec.definition.is_none() => {
             let name = &spec.guest.domain;
             Some(format!("guest \"{name}\" is not defined in libvirt on this node; run `virsh define`"))

@@ -1,4 +1,4 @@
-//! How a guest fares that runs: its process tells of its end, and libvirt of all else.
+//! Watches a running guest. Its pidfd signals an exit, and libvirt events signal all other changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,49 +9,49 @@ use tokio::{
 use tracing::{error, warn};
 
 use super::{
-    ANSWER_LIMIT, LAST_WORDS_LIMIT, LOOK_AGAIN, NOTICE_LIMIT, ask, called,
+    EXIT_DETECTION_TIMEOUT, EXIT_REASON_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT, describe_state,
     domain::Domain,
-    events,
+    events, query_state,
     virsh::{MIGRATED, State},
 };
-use crate::{Notifier, What};
+use crate::{HealthEvent, Notifier};
 use baton_config::kinds::Guest;
 
-/// A libvirt that does not answer is asked again after this at the latest.
-const SILENT_MAX: Duration = Duration::from_secs(10);
+/// The maximum delay between queries while libvirt does not respond.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 impl Domain {
-    /// Tells when the guest has ended without being asked to.
+    /// Reports pauses and resumes of the guest, until it fails or exits unexpectedly.
     pub(super) async fn watch(self: Arc<Self>, notifier: Notifier) {
         let Some(running) = self.known() else { return };
         let died = |status: String| {
-            notifier.tell(self.common.event(What::Died { status: status.clone(), release: false }));
+            notifier.report(self.common.event(HealthEvent::Died { status: status.clone(), release: false }));
             error!(resource = self.common.name(), status, "guest failed");
         };
-        let news = events::follow(&running.guest);
+        let notify = events::subscribe(&running.guest);
         let (mut suspended, mut pause) = (false, None);
         loop {
-            let question = async {
-                heard(&news, pause).await;
-                ask(&running.guest, ANSWER_LIMIT).await
+            let query = async {
+                wait_for_event(&notify, pause).await;
+                query_state(&running.guest, QUERY_TIMEOUT).await
             };
             tokio::select! {
-                ended = running.qemu.gone() => match ended {
+                ended = running.qemu.exited() => match ended {
                     Ok(()) => break,
-                    // Monitors notice its end.
+                    // The periodic monitor still detects an exit.
                     Err(error) => return error!(resource = self.common.name(), %error, "cannot watch the guest"),
                 },
-                state = question => {
-                    pause = state.is_err().then(|| longer(pause));
+                state = query => {
+                    pause = state.is_err().then(|| next_backoff(pause));
                     match state {
-                        Ok(State::Failed(state)) => return died(called(&state)),
+                        Ok(State::Failed(state)) => return died(describe_state(&state)),
                         Ok(State::Paused(state)) if !suspended => {
                             suspended = true;
-                            let why = format!("{}; run `virsh resume {}`", called(&state), running.guest.domain);
-                            notifier.tell(self.common.event(What::Ill(why)));
+                            let why = format!("{}; run `virsh resume {}`", describe_state(&state), running.guest.domain);
+                            notifier.report(self.common.event(HealthEvent::Degraded(why)));
                         }
                         Ok(State::Running) if std::mem::take(&mut suspended) => {
-                            notifier.tell(self.common.event(What::Well));
+                            notifier.report(self.common.event(HealthEvent::Recovered));
                         }
                         _ => {}
                     }
@@ -60,7 +60,7 @@ impl Domain {
         }
         let status = match reason(&running.guest).await.as_deref() {
             Some(MIGRATED) => {
-                if let Err(error) = self.left() {
+                if let Err(error) = self.record_migrated_away() {
                     warn!(
                         resource = self.common.name(),
                         %error,
@@ -77,29 +77,31 @@ impl Domain {
     }
 }
 
-/// Waits for news; only for so long if what was heard last is not understood yet, because libvirt did not answer.
-async fn heard(news: &Notify, pause: Option<Duration>) {
+/// Waits for an event. After a failed query, waits no longer than the backoff.
+async fn wait_for_event(notify: &Notify, pause: Option<Duration>) {
     match pause {
-        None => news.notified().await,
-        Some(pause) => drop(timeout(pause, news.notified()).await),
+        None => notify.notified().await,
+        Some(pause) => drop(timeout(pause, notify.notified()).await),
     }
 }
 
-/// The pause before libvirt is asked again after one more question without an answer. There may be many guests that ask.
-fn longer(pause: Option<Duration>) -> Duration {
-    pause.map_or(NOTICE_LIMIT, |pause| SILENT_MAX.min(2 * pause))
+/// Returns the backoff after another failed query. It grows because many guests may be querying the
+/// same libvirt.
+fn next_backoff(pause: Option<Duration>) -> Duration {
+    pause.map_or(EXIT_DETECTION_TIMEOUT, |pause| BACKOFF_MAX.min(2 * pause))
 }
 
-/// Why a guest has ended, if libvirt knows, and says so soon. One silence is no answer: the guest may run elsewhere.
+/// Returns libvirt's reason for the guest's exit, if it reports one soon. Failed queries are
+/// retried, because the guest may have migrated away.
 async fn reason(guest: &Guest) -> Option<String> {
-    let deadline = Instant::now() + LAST_WORDS_LIMIT;
+    let deadline = Instant::now() + EXIT_REASON_TIMEOUT;
     while Instant::now() < deadline {
-        match ask(guest, deadline.saturating_duration_since(Instant::now())).await {
+        match query_state(guest, deadline.saturating_duration_since(Instant::now())).await {
             Ok(State::Off(reason)) => return Some(reason),
             Ok(State::Unknown) => return None,
-            // It has not noticed yet.
+            // libvirt has not detected the exit yet.
             Ok(State::Running | State::Paused(_) | State::Failed(_) | State::Other(_)) | Err(_) => {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -111,8 +113,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_libvirt_is_asked_ever_more_seldom() {
-        let pauses = std::iter::successors(Some(longer(None)), |pause| Some(longer(Some(*pause))));
+    fn queries_back_off_while_libvirt_is_unresponsive() {
+        let pauses = std::iter::successors(Some(next_backoff(None)), |pause| Some(next_backoff(Some(*pause))));
         assert_eq!(pauses.take(6).map(|pause| pause.as_secs()).collect::<Vec<_>>(), [1, 2, 4, 8, 10, 10]);
     }
 }

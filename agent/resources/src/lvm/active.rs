@@ -1,4 +1,5 @@
-//! Which volumes are active on this machine: the kernel's own view (sysfs), which also holds when no tool can read their disks.
+//! Lists the active logical volumes from sysfs, which works even if the LVM tools cannot read the
+//! disks.
 
 use std::{
     fs, io,
@@ -7,70 +8,70 @@ use std::{
 
 use crate::filesystem::mountinfo::Dev;
 
-/// A volume that is active, or a part of one: a pool consists of several devices.
+/// A device-mapper device of an active volume. A pool consists of several.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Active {
-    /// Its name, without that of its group.
+pub struct ActiveVolume {
+    /// The name of the volume, without the volume group.
     pub volume: String,
-    /// The device's node.
+    /// The path of the device node.
     pub path: PathBuf,
-    /// The device's number.
     pub dev: Dev,
 }
 
-impl Active {
-    /// The devices right above or below it.
-    fn beside(&self, folder: &str) -> Vec<PathBuf> {
+impl ActiveVolume {
+    /// Returns the devices in the sysfs directory `holders` or `slaves`.
+    fn related(&self, dir: &str) -> Vec<PathBuf> {
         let name = self.path.file_name().unwrap_or_default();
-        let found = fs::read_dir(Path::new("/sys/block").join(name).join(folder)).into_iter().flatten();
+        let found = fs::read_dir(Path::new("/sys/block").join(name).join(dir)).into_iter().flatten();
         found.flatten().map(|entry| Path::new("/dev").join(entry.file_name())).collect()
     }
 
-    /// Whether another device stands on it.
+    /// Returns whether another device is stacked on this one.
     pub fn is_held(&self) -> bool {
-        !self.beside("holders").is_empty()
+        !self.related("holders").is_empty()
     }
 
-    /// Which of these devices stand on it.
-    pub fn above<'a>(&self, of: &'a [Self]) -> Vec<&'a Self> {
-        let above = self.beside("holders");
-        of.iter().filter(|other| above.contains(&other.path)).collect()
+    /// Returns the candidates that are stacked directly on this device.
+    pub fn above<'a>(&self, candidates: &'a [Self]) -> Vec<&'a Self> {
+        let above = self.related("holders");
+        candidates.iter().filter(|other| above.contains(&other.path)).collect()
     }
 
-    /// Which of these devices it stands on.
-    pub fn below(&self, of: Vec<Self>) -> Vec<Self> {
-        let below = self.beside("slaves");
-        of.into_iter().filter(|other| below.contains(&other.path)).collect()
+    /// Returns the candidates on which this device is directly stacked.
+    pub fn below(&self, candidates: Vec<Self>) -> Vec<Self> {
+        let below = self.related("slaves");
+        candidates.into_iter().filter(|other| below.contains(&other.path)).collect()
     }
 }
 
-/// What the kernel's device of a pool is called, on which its thin volumes stand.
-pub const POOL: &str = "-tpool";
+/// The suffix of the pool device on which thin volumes are stacked.
+pub const POOL_SUFFIX: &str = "-tpool";
 
-/// The active volumes of a group.
+/// Returns the active volumes of a volume group.
 ///
 /// # Errors
-/// The kernel's.
-pub fn active(vg: &str) -> io::Result<Vec<Active>> {
+/// /sys/block cannot be read.
+pub fn active(vg: &str) -> io::Result<Vec<ActiveVolume>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/sys/block")? {
-        let folder = entry?.path();
-        let text = |file: &str| fs::read_to_string(folder.join(file)).map(|t| t.trim_end().to_owned());
-        // What is no device of the mapper, or has just gone, has no name there.
+        let dir = entry?.path();
+        let text = |file: &str| fs::read_to_string(dir.join(file)).map(|t| t.trim_end().to_owned());
+        // These files are missing for other block devices, and for one that has just been removed.
         let (Ok(name), Ok(uuid), Ok(dev)) = (text("dm/name"), text("dm/uuid"), text("dev")) else { continue };
         let numbers = dev.split_once(':').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-        if let (true, Some((group, volume)), Some(dev)) = (uuid.starts_with("LVM-"), split(&name), numbers)
+        if let (true, Some((group, volume)), Some(dev)) = (uuid.starts_with("LVM-"), split_dm_name(&name), numbers)
             && group == vg
         {
-            let path = PathBuf::from("/dev").join(folder.file_name().unwrap_or_default());
-            found.push(Active { volume, path, dev });
+            let path = PathBuf::from("/dev").join(dir.file_name().unwrap_or_default());
+            found.push(ActiveVolume { volume, path, dev });
         }
     }
     Ok(found)
 }
 
-/// Group and volume in the name of a device: one dash stands between them, and each dash within them is doubled.
-fn split(name: &str) -> Option<(String, String)> {
+/// Splits a device-mapper name into volume group and volume. A single dash separates them, and
+/// dashes within them are doubled.
+fn split_dm_name(name: &str) -> Option<(String, String)> {
     let bytes = name.as_bytes();
     let mut at = 0;
     while at < bytes.len() {
@@ -88,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_devices_are_taken_apart() {
-        let split = |name| split(name).map(|(vg, volume)| format!("{vg}/{volume}"));
-        assert_eq!(split("data-db").as_deref(), Some("data/db"));
-        assert_eq!(split("my--data-the--db").as_deref(), Some("my-data/the-db"));
-        assert_eq!(split("data-pool_tmeta").as_deref(), Some("data/pool_tmeta"));
-        assert_eq!(split("a---b").as_deref(), Some("a-/b"));
-        assert_eq!(split("crypt"), None);
+    fn device_mapper_names_split_into_group_and_volume() {
+        let split_dm_name = |name| split_dm_name(name).map(|(vg, volume)| format!("{vg}/{volume}"));
+        assert_eq!(split_dm_name("data-db").as_deref(), Some("data/db"));
+        assert_eq!(split_dm_name("my--data-the--db").as_deref(), Some("my-data/the-db"));
+        assert_eq!(split_dm_name("data-pool_tmeta").as_deref(), Some("data/pool_tmeta"));
+        assert_eq!(split_dm_name("a---b").as_deref(), Some("a-/b"));
+        assert_eq!(split_dm_name("crypt"), None);
         assert!(active("no-such-group").unwrap().is_empty());
     }
 }

@@ -1,46 +1,45 @@
-//! `kind = "lvm"`: a volume group, or some volumes of one, that are active on the owner alone.
+//! `kind = "lvm"`: a volume group, or some of its volumes, that is active only on the owner.
 
 use serde::Serialize;
 
 use crate::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     haproxy::choice,
     kinds::{Kind, keys::Keys},
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
 /// The longest name of a volume group or a volume (lvm(8)).
 const NAME_BYTES_MAX: usize = 127;
 
-/// The keys of volumes.
+/// The configuration keys of an LVM resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Lvm {
     /// The volume group.
     pub vg: String,
-    /// Its volumes; none: all of them.
+    /// The volumes to activate. An empty list means all of them.
     pub volumes: Vec<String>,
-    /// How its owner marks it.
     pub mark: Mark,
-    /// The devices that it is on, where others must not be looked at; none: whatever LVM finds.
+    /// The only devices that LVM may scan. An empty list allows all.
     pub devices: Vec<String>,
-    /// Volumes of the same volume group that other resources of the group have.
+    /// The volumes of the same volume group that belong to other resources of the group.
     #[serde(skip)]
-    pub beside: Vec<String>,
+    pub sibling_volumes: Vec<String>,
 }
 
 /// How the owner marks a volume group, so that no other machine activates it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mark {
-    /// By the system ID: other machines leave the group alone (lvmsystemid(7)).
+    /// The system ID, which makes other machines ignore the volume group (lvmsystemid(7)).
     #[default]
     SystemId,
-    /// By a tag, where `volume_list` of lvm.conf(5) keeps machines from activating it by themselves.
+    /// A tag. This relies on `volume_list` in lvm.conf(5) to prevent automatic activation.
     Tag,
 }
 
 impl Keys for Lvm {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let vg = t.required(m, "vg", "set the volume group, such as `vg = \"data\"`");
         let volumes = t.strings(m, "volumes", "[\"db\"]");
         let mark = t.string(m, "mark");
@@ -62,20 +61,26 @@ impl Keys for Lvm {
             m.error(&device.span, message, "use absolute paths, such as `devices = [\"/dev/drbd0\"]`");
         }
         let vg = vg.filter(|vg| check_name("vg", vg, m))?.value;
-        Some(Self { vg, volumes, mark, devices: devices.into_iter().map(|d| d.value).collect(), beside: Vec::new() })
+        Some(Self {
+            vg,
+            volumes,
+            mark,
+            devices: devices.into_iter().map(|d| d.value).collect(),
+            sibling_volumes: Vec::new(),
+        })
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         Some(format!("activates the volume group {}", self.vg))
     }
 
-    /// "data", or some volumes of it: "data/db,log".
+    /// Returns "data" for a whole volume group, or "data/db,log" for some of its volumes.
     fn holds(&self) -> Option<String> {
         let some = || format!("{}/{}", self.vg, self.volumes.join(","));
         Some(if self.volumes.is_empty() { self.vg.clone() } else { some() })
     }
 
-    /// All of the group ends some of its volumes.
+    /// Stopping a whole volume group also stops any subset of its volumes.
     fn ends(&self, held: &str) -> bool {
         match held.split_once('/') {
             None => self.volumes.is_empty() && held == self.vg,
@@ -86,24 +91,26 @@ impl Keys for Lvm {
         }
     }
 
-    /// On a disk of each node's own, volumes go their own ways. A shared one belongs to one node as a whole.
-    fn exclusive(&self, local: bool) -> Option<String> {
+    /// Volumes on local disks are independent. A volume group on a shared disk belongs to one node
+    /// as a whole.
+    fn exclusive_object(&self, local: bool) -> Option<String> {
         (!local).then(|| format!("the volume group {}", self.vg))
     }
 }
 
-/// Tells the resources of a group of each other's volumes: a pool of thin volumes may stay active for them.
-pub(crate) fn introduce<'k>(kinds: impl Iterator<Item = &'k mut Kind>) {
+/// Fills in `sibling_volumes` for the LVM resources of a group, because a thin pool may stay active
+/// for another of them.
+pub(crate) fn link_siblings<'k>(kinds: impl Iterator<Item = &'k mut Kind>) {
     let lvm = |kind: &'k mut Kind| if let Kind::Lvm(volumes) = kind { Some(volumes) } else { None };
     let mut all: Vec<&mut Lvm> = kinds.filter_map(lvm).collect();
     let named: Vec<(String, Vec<String>)> = all.iter().map(|lvm| (lvm.vg.clone(), lvm.volumes.clone())).collect();
     for (at, lvm) in all.iter_mut().enumerate() {
         let others = named.iter().enumerate().filter(|(other, (vg, _))| *other != at && *vg == lvm.vg);
-        lvm.beside = others.flat_map(|(_, (_, volumes))| volumes.clone()).collect();
+        lvm.sibling_volumes = others.flat_map(|(_, (_, volumes))| volumes.clone()).collect();
     }
 }
 
-fn check_name(key: &str, name: &At<String>, m: &mut Mistakes<'_>) -> bool {
+fn check_name(key: &str, name: &Located<String>, m: &mut Diagnostics<'_>) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "+_.-".contains(c);
     let text = name.value.as_str();
     let good =

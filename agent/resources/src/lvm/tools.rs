@@ -1,4 +1,4 @@
-//! Calls the tools of LVM, each with a time limit, and reads what they report.
+//! Runs LVM commands with a timeout, and parses their reports.
 
 use std::{
     fs, io,
@@ -8,87 +8,85 @@ use std::{
 
 use serde::Deserialize;
 
-use super::active::{Active, active};
-use crate::output::{last_lines, said};
+use super::active::{ActiveVolume, active};
+use crate::output::{last_lines, summarize};
 use baton_config::kinds::{Lvm, Mark};
-use baton_host::process::{Finished, run};
+use baton_host::process::{CommandOutput, run};
 
-/// One program does it all; `vgchange` and the like are links to it.
+/// The LVM binary. `vgchange` and the other commands are links to it.
 pub(crate) const LVM: &str = "/sbin/lvm";
-/// Takes a device out of the kernel's mapper; LVM's package needs it.
+/// The device-mapper tool, which the LVM package depends on.
 const DMSETUP: &str = "/sbin/dmsetup";
-/// What is asked of a volume group and each of its volumes (`lvs -o help`).
+/// The report fields of the volume group and of each volume (see `lvs -o help`).
 const FIELDS: &str =
     "vg_systemid,vg_tags,lv_name,lv_layout,pool_lv,lv_skip_activation,lv_health_status,data_percent,metadata_percent";
-/// Layouts that have all data without one of their disks (`lv_layout`).
+/// The values of `lv_layout` that survive the loss of a disk.
 const REDUNDANT: [&str; 6] = ["mirror", "raid1", "raid4", "raid5", "raid6", "raid10"];
-/// What a volume cannot be used with (`lv_health_status`).
+/// The values of `lv_health_status` that make a volume unusable.
 const FATAL: [&str; 4] = [PARTIAL, "out_of_data", "metadata_read_only", "failed"];
-/// A disk is missing.
+/// The health status of a volume with a missing disk.
 const PARTIAL: &str = "partial";
-/// What the tags of owners begin with.
-pub const TAG: &str = "baton_";
+/// The prefix of the tag that names the owner.
+pub const TAG_PREFIX: &str = "baton_";
 
-/// Why a tool did not do what it should.
+/// A failed LVM command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct CommandError {
     /// The command, without its options.
     pub command: String,
-    /// What happened, and what it said last.
+    /// The exit status and the last lines of output.
     pub cause: String,
 }
 
-/// A volume group as its own data describe it.
+/// A volume group, as its metadata describes it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Report {
-    /// The system ID; empty without one.
+pub struct VgReport {
+    /// The system ID, or an empty string if there is none.
     pub system_id: String,
-    /// The tags.
     pub tags: Vec<String>,
-    /// The volumes, those hidden within others left out.
+    /// The volumes, excluding hidden ones.
     pub volumes: Vec<Volume>,
 }
 
-/// A volume.
+/// A logical volume.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Volume {
-    /// Its name.
     pub name: String,
-    /// The pool that it is in, if it is a thin volume.
+    /// The pool of a thin volume.
     pub pool: Option<String>,
-    /// Whether it is left out when its whole group is activated, as snapshots of thin volumes are.
+    /// Whether activating the whole volume group skips this volume, as it does for thin snapshots.
     pub skipped: bool,
-    /// Whether it has all data without one of its disks.
+    /// Whether the volume survives the loss of a disk.
     pub redundant: bool,
-    /// What is wrong with it; empty if nothing is (`lv_health_status`).
+    /// The value of `lv_health_status`, which is empty for a healthy volume.
     pub health: String,
-    /// How full it is, or its pool, in percent; the fuller one of data and metadata.
+    /// The usage of the volume or its pool in percent: the higher of data and metadata.
     pub full: Option<f64>,
 }
 
 impl Volume {
-    /// Whether it lacks a disk, and may do without.
+    /// Returns whether the volume is missing a disk but has redundancy.
     pub fn is_degraded(&self) -> bool {
         self.redundant && self.health == PARTIAL
     }
 
-    /// Whether it cannot be used.
-    pub fn is_ill(&self) -> bool {
+    /// Returns whether the volume is unusable.
+    pub fn is_unhealthy(&self) -> bool {
         FATAL.contains(&self.health.as_str()) && !self.is_degraded()
     }
 }
 
-impl Report {
-    /// Who has marked the group as its own, by either way.
+impl VgReport {
+    /// Returns the machines that have marked the volume group as their own.
     pub fn owners(&self, mark: Mark) -> Vec<&str> {
         match mark {
             Mark::SystemId => Some(self.system_id.as_str()).filter(|id| !id.is_empty()).into_iter().collect(),
-            Mark::Tag => self.tags.iter().filter_map(|tag| tag.strip_prefix(TAG)).collect(),
+            Mark::Tag => self.tags.iter().filter_map(|tag| tag.strip_prefix(TAG_PREFIX)).collect(),
         }
     }
 }
 
-/// The tools, for one machine and one resource.
+/// Runs the LVM commands of one resource.
 #[derive(Clone, Debug)]
 pub struct Tools {
     spec: Lvm,
@@ -97,124 +95,133 @@ pub struct Tools {
 }
 
 impl Tools {
-    /// Nothing is called yet.
     pub fn new(spec: &Lvm, node: &str) -> Self {
         Self { spec: spec.clone(), node: node.to_owned() }
     }
 
-    /// Reads the group, whoever owns it.
+    /// Queries the volume group, even if another machine owns it.
     ///
     /// # Errors
-    /// [`Refused`], also when there is no such group.
-    pub fn report(&self, limit: Duration) -> Result<Report, Refused> {
+    /// The command fails, for example because the volume group does not exist.
+    pub fn report(&self, limit: Duration) -> Result<VgReport, CommandError> {
         let vg = self.spec.vg.as_str();
         let done =
             self.call("lvs", &["--foreign", "--reportformat", "json", "--nosuffix", "-o", FIELDS, vg], "", limit)?;
-        read(&done.output).ok_or_else(|| Refused {
+        parse_report(&done.output).ok_or_else(|| CommandError {
             command: format!("lvs {vg}"),
             cause: format!("cannot parse the report ({})", last_lines(done.output.as_bytes()).unwrap_or_default()),
         })
     }
 
-    /// Marks the group as this machine's, instead of `before`'s.
+    /// Marks the volume group as this machine's, replacing the marks of `previous_owners`.
     ///
     /// # Errors
-    /// [`Refused`].
-    pub fn take(&self, before: &[&str], limit: Duration) -> Result<(), Refused> {
+    /// `vgchange` fails.
+    pub fn take_ownership(&self, previous_owners: &[&str], limit: Duration) -> Result<(), CommandError> {
         let vg = self.spec.vg.as_str();
         match self.spec.mark {
             Mark::SystemId => {
-                // A group of another machine may be changed by who says that it has that machine's ID, too.
-                let known: Vec<String> = before.iter().map(|id| format!("\"{id}\"")).collect();
-                let also = format!("local/extra_system_ids=[{}]", known.join(","));
-                self.call("vgchange", &["--yes", "--systemid", &self.node, vg], &also, limit)
+                // `extra_system_ids` permits changes to a volume group that has another machine's
+                // system ID.
+                let known: Vec<String> = previous_owners.iter().map(|id| format!("\"{id}\"")).collect();
+                let extra_config = format!("local/extra_system_ids=[{}]", known.join(","));
+                self.call("vgchange", &["--yes", "--systemid", &self.node, vg], &extra_config, limit)
             }
             Mark::Tag => {
-                let tags: Vec<String> = before.iter().map(|id| format!("{TAG}{id}")).collect();
-                let mine = format!("{TAG}{}", self.node);
-                let mut words: Vec<&str> = tags.iter().flat_map(|tag| ["--deltag", tag]).collect();
-                words.extend(["--addtag", &mine, vg]);
-                self.call("vgchange", &words, "", limit)
+                let tags: Vec<String> = previous_owners.iter().map(|id| format!("{TAG_PREFIX}{id}")).collect();
+                let own_tag = format!("{TAG_PREFIX}{}", self.node);
+                let mut args: Vec<&str> = tags.iter().flat_map(|tag| ["--deltag", tag]).collect();
+                args.extend(["--addtag", &own_tag, vg]);
+                self.call("vgchange", &args, "", limit)
             }
         }
         .map(drop)
     }
 
-    /// Activates the resource's volumes, or deactivates them.
+    /// Activates or deactivates the resource's volumes.
     ///
     /// # Errors
-    /// [`Refused`]; some may be active then.
-    pub fn activate(&self, on: bool, limit: Duration) -> Result<(), Refused> {
+    /// The command fails. Some volumes may then be active.
+    pub fn activate(&self, on: bool, limit: Duration) -> Result<(), CommandError> {
         let change = if on { "-ay" } else { "-an" };
         let vg = self.spec.vg.as_str();
         let done = if self.spec.volumes.is_empty() {
             self.call("vgchange", &[change, vg], "", limit)
         } else {
             let volumes: Vec<String> = self.spec.volumes.iter().map(|volume| format!("{vg}/{volume}")).collect();
-            // Whoever names a volume means it, also if it is left out otherwise.
-            let words = [change, "--ignoreactivationskip"].into_iter().chain(volumes.iter().map(String::as_str));
-            self.call("lvchange", &words.collect::<Vec<_>>(), "", limit)
+            // A volume that is configured by name is activated even if it has the activation skip
+            // flag.
+            let args = [change, "--ignoreactivationskip"].into_iter().chain(volumes.iter().map(String::as_str));
+            self.call("lvchange", &args.collect::<Vec<_>>(), "", limit)
         };
         done.map(drop)
     }
 
-    /// Takes volumes out of the device mapper, and what is below them and has no other use. This is what deactivating does to the
-    /// kernel; it needs nothing from the disks, which LVM has to read first.
+    /// Removes volumes from the device mapper, along with the devices below them that become
+    /// unused. This has the same effect in the kernel as a deactivation, but does not read the
+    /// disks.
     ///
     /// # Errors
-    /// [`Refused`]; some may be active then.
-    pub fn remove(&self, mut devices: Vec<Active>, limit: Duration) -> Result<(), Refused> {
+    /// `dmsetup` fails. Some volumes may then still be active.
+    pub fn remove(&self, mut devices: Vec<ActiveVolume>, limit: Duration) -> Result<(), CommandError> {
         let until = Instant::now() + limit;
         while let Some(top) = devices.iter().position(|device| !device.is_held()) {
             let device = devices.swap_remove(top);
             let below = device.below(active(&self.spec.vg).unwrap_or_default());
             let (major, minor) = device.dev;
             let (major, minor) = (major.to_string(), minor.to_string());
-            let words = ["remove", "--noudevsync", "--major", &major, "--minor", &minor];
+            let args = ["remove", "--noudevsync", "--major", &major, "--minor", &minor];
             let left = until.saturating_duration_since(Instant::now());
-            let done = run(Path::new(DMSETUP), &words, left);
-            finished(done, DMSETUP, left, || format!("dmsetup remove {}/{}", self.spec.vg, device.volume))?;
-            let new: Vec<Active> = below.into_iter().filter(|device| !devices.contains(device)).collect();
+            let done = run(Path::new(DMSETUP), &args, left);
+            require_success(done, DMSETUP, left, || format!("dmsetup remove {}/{}", self.spec.vg, device.volume))?;
+            let new: Vec<ActiveVolume> = below.into_iter().filter(|device| !devices.contains(device)).collect();
             devices.extend(new);
         }
         Ok(())
     }
 
-    fn call(&self, command: &str, words: &[&str], also: &str, limit: Duration) -> Result<Finished, Refused> {
-        let all = self.words(command, words, also);
-        finished(run(Path::new(LVM), &all, limit), LVM, limit, || format!("{command} {}", words.join(" ")))
+    fn call(
+        &self,
+        command: &str,
+        args: &[&str],
+        extra_config: &str,
+        limit: Duration,
+    ) -> Result<CommandOutput, CommandError> {
+        let all = self.command_line(command, args, extra_config);
+        require_success(run(Path::new(LVM), &all, limit), LVM, limit, || format!("{command} {}", args.join(" ")))
     }
 
-    /// A whole command.
-    fn words(&self, command: &str, words: &[&str], also: &str) -> Vec<String> {
+    /// Builds the arguments of an LVM command.
+    fn command_line(&self, command: &str, args: &[&str], extra_config: &str) -> Vec<String> {
         let node = &self.node;
         let identity = match self.spec.mark {
-            Mark::SystemId => format!("global/system_id_source=\"lvmlocal\" local/system_id=\"{node}\" {also}"),
-            Mark::Tag => format!("activation/volume_list=[\"@{TAG}{node}\"]"),
+            Mark::SystemId => format!("global/system_id_source=\"lvmlocal\" local/system_id=\"{node}\" {extra_config}"),
+            Mark::Tag => format!("activation/volume_list=[\"@{TAG_PREFIX}{node}\"]"),
         };
-        // LVM may not know a device by a link that udev did not make.
+        // LVM may not recognize a device through a link that udev did not create.
         let real = |path: &String| fs::canonicalize(path).map_or_else(|_| path.clone(), |p| p.display().to_string());
         let devices = self.spec.devices.iter().map(real).collect::<Vec<_>>().join(",");
-        // LVM's file `system.devices` has the disks that were set up on this machine, and a shared one may have been on another.
+        // Ignore `system.devices`, which lists only the disks that were set up on this machine. A
+        // shared disk may have been set up on another.
         let settings = format!("devices/use_devicesfile=0 {identity}");
         let mut all = vec![command, "--config", settings.trim_end()];
         if !devices.is_empty() {
             all.extend(["--devices", &devices]);
         }
-        all.iter().chain(words).map(|word| (*word).to_owned()).collect()
+        all.iter().chain(args).map(|arg| (*arg).to_owned()).collect()
     }
 }
 
-/// What a tool did, if it did what it should.
-fn finished(
-    done: io::Result<Finished>,
+/// Returns the result of a successful command, or otherwise an error that describes the failure.
+fn require_success(
+    done: io::Result<CommandOutput>,
     program: &str,
     limit: Duration,
     command: impl Fn() -> String,
-) -> Result<Finished, Refused> {
+) -> Result<CommandOutput, CommandError> {
     let cause = match done {
         Ok(done) if done.success => return Ok(done),
-        Ok(done) => format!("{}: {}", done.status, said(&done.output)),
+        Ok(done) => format!("{}: {}", done.status, summarize(&done.output)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             format!("{program} not found; install the lvm2 package")
         }
@@ -224,17 +231,17 @@ fn finished(
         }
         Err(error) => error.to_string(),
     };
-    Err(Refused { command: command(), cause })
+    Err(CommandError { command: command(), cause })
 }
 
-/// Reads the report in an output, which may have warnings around it.
-fn read(output: &str) -> Option<Report> {
+/// Parses the JSON report in the output of `lvs`, which may also contain warnings.
+fn parse_report(output: &str) -> Option<VgReport> {
     #[derive(Deserialize)]
-    struct Whole {
-        report: Vec<Part>,
+    struct JsonReport {
+        report: Vec<JsonSection>,
     }
     #[derive(Deserialize)]
-    struct Part {
+    struct JsonSection {
         lv: Vec<Row>,
     }
     #[derive(Deserialize)]
@@ -250,9 +257,9 @@ fn read(output: &str) -> Option<Report> {
         metadata_percent: String,
     }
     let begin = output.find("{\n").or_else(|| output.find('{'))?;
-    let whole = serde_json::Deserializer::from_str(&output[begin..]).into_iter::<Whole>().next()?.ok()?;
+    let whole = serde_json::Deserializer::from_str(&output[begin..]).into_iter::<JsonReport>().next()?.ok()?;
     let rows: Vec<Row> = whole.report.into_iter().flat_map(|part| part.lv).collect();
-    // Of a group without volumes nothing is told.
+    // A volume group without volumes produces no rows.
     let first = rows.first().map(|row| (row.vg_systemid.clone(), row.vg_tags.clone()));
     let (system_id, tags) = first.unwrap_or_default();
     let tags = tags.split(',').filter(|tag| !tag.is_empty()).map(str::to_owned).collect();
@@ -264,29 +271,29 @@ fn read(output: &str) -> Option<Report> {
         name: row.lv_name,
         pool: Some(row.pool_lv).filter(|pool| !pool.is_empty()),
     });
-    Some(Report { system_id, tags, volumes: volumes.collect() })
+    Some(VgReport { system_id, tags, volumes: volumes.collect() })
 }
 
 #[cfg(any(test, fuzzing))]
-baton_parsers::parser!("lvm", |bytes| drop(read(&baton_parsers::text(bytes))));
+baton_parsers::parser!("lvm", |bytes| drop(parse_report(&baton_parsers::text(bytes))));
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn disks_that_another_machine_has_set_up_are_seen() {
+    fn devices_file_is_ignored_so_foreign_disks_are_visible() {
         for mark in [Mark::SystemId, Mark::Tag] {
             let (vg, devices) = ("data".to_owned(), vec!["/dev/no-such-disk".to_owned()]);
-            let spec = Lvm { vg, volumes: Vec::new(), mark, devices, beside: Vec::new() };
-            let words = Tools::new(&spec, "lb1").words("lvs", &["data"], "");
-            assert!(words[2].starts_with("devices/use_devicesfile=0 ") && words[2].contains("lb1"), "{words:?}");
-            assert_eq!(words[3..], ["--devices", "/dev/no-such-disk", "data"]);
+            let spec = Lvm { vg, volumes: Vec::new(), mark, devices, sibling_volumes: Vec::new() };
+            let args = Tools::new(&spec, "lb1").command_line("lvs", &["data"], "");
+            assert!(args[2].starts_with("devices/use_devicesfile=0 ") && args[2].contains("lb1"), "{args:?}");
+            assert_eq!(args[3..], ["--devices", "/dev/no-such-disk", "data"]);
         }
     }
 
     #[test]
-    fn a_report_is_found_among_warnings() {
+    fn report_is_parsed_despite_warnings() {
         let output = r#"  WARNING: something about {a device}
   {
       "report": [
@@ -300,7 +307,7 @@ mod tests {
   }
   another warning
 "#;
-        let report = read(output).unwrap();
+        let report = parse_report(output).unwrap();
         assert_eq!((report.owners(Mark::SystemId), report.owners(Mark::Tag)), (vec!["lb1"], vec!["lb1"]));
         let seen: Vec<_> =
             report.volumes.iter().map(|v| (v.name.as_str(), v.skipped, v.health.as_str(), v.full)).collect();
@@ -308,10 +315,10 @@ mod tests {
         assert_eq!(report.volumes.iter().map(|v| v.pool.as_deref()).collect::<Vec<_>>(), [None, Some("pool")]);
         let mirror = |health: &str| {
             let output = output.replace("thin,sparse", "raid,raid1").replace("\"failed\"", &format!("\"{health}\""));
-            read(&output).unwrap().volumes.remove(1)
+            parse_report(&output).unwrap().volumes.remove(1)
         };
-        assert!(mirror("partial").is_degraded() && !mirror("partial").is_ill(), "it has another disk");
-        assert!(mirror("failed").is_ill() && !mirror("").is_ill());
-        assert_eq!(read("  Volume group \"x\" not found\n"), None);
+        assert!(mirror("partial").is_degraded() && !mirror("partial").is_unhealthy(), "it has another disk");
+        assert!(mirror("failed").is_unhealthy() && !mirror("").is_unhealthy());
+        assert_eq!(parse_report("  Volume group \"x\" not found\n"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! `kind = "lxc"`: a container of LXC, as its own configuration describes it.
+//! `kind = "lxc"`: an LXC container that runs from its own configuration file.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -6,57 +6,58 @@ use serde::{Deserialize, Serialize};
 use toml::de::DeValue;
 
 use crate::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     haproxy::absolute,
     kinds::{Kind, keys::Keys, kill_after, memory},
-    reader::{At, Table, as_string},
+    reader::{Located, Table, as_string},
 };
 use baton_cluster::ids::Nanos;
 
-/// Where LXC keeps containers unless /etc/lxc/lxc.conf says otherwise.
-const PATH: &str = "/var/lib/lxc";
+/// The directory of containers, unless /etc/lxc/lxc.conf overrides it.
+const DEFAULT_PATH: &str = "/var/lib/lxc";
 
-/// The signal that asks a container to shut down.
-const HALT: &str = "lxc.signal.halt";
+/// The LXC key for the signal that requests a shutdown.
+const HALT_SIGNAL_KEY: &str = "lxc.signal.halt";
 
-/// What tells a container from all others of a machine.
+/// Identifies a container on one machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
-    /// The folder in which containers are.
+pub struct ContainerId {
+    /// The directory that contains the container's directory.
     pub path: PathBuf,
-    /// Its name for LXC.
+    /// The name of the container.
     pub container: String,
 }
 
-/// The keys of a container.
+/// The configuration keys of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Lxc {
-    /// Which one.
-    pub place: Place,
-    /// Its configuration; none: the one in its folder.
+    pub place: ContainerId,
+    /// The LXC configuration file. Defaults to the one in the container's directory.
     pub config: Option<PathBuf>,
-    /// What its configuration says beside that, by LXC's own keys.
+    /// Additional LXC configuration, by LXC key.
     pub options: BTreeMap<String, String>,
-    /// How much memory it may have, bytes.
+    /// The memory limit, in bytes.
     pub memory: Option<u64>,
-    /// How long it may take to shut down before it is killed, ns; none: most of `stop_timeout`.
+    /// How long the container may take to shut down before it is killed, in nanoseconds. Defaults
+    /// to most of `stop_timeout`.
     pub kill_after_ns: Option<Nanos>,
 }
 
 impl Keys for Lxc {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let container =
             t.required(m, "container", "set the container name that `lxc-ls` shows, such as `container = \"web1\"`");
-        let path = t.string(m, "path").map_or_else(|| PathBuf::from(PATH), |p| absolute(&p, "path", PATH, m));
+        let path =
+            t.string(m, "path").map_or_else(|| PathBuf::from(DEFAULT_PATH), |p| absolute(&p, "path", DEFAULT_PATH, m));
         let config = t.string(m, "config").map(|c| absolute(&c, "config", "/etc/lxc/web1.conf", m));
         let options = options(t, m);
         let memory = memory(t, m);
         let kill_after_ns = kill_after(t, m);
         let container = container.filter(|name| check_name(name, m))?.value;
-        Some(Self { place: Place { path, container }, config, options, memory, kill_after_ns })
+        Some(Self { place: ContainerId { path, container }, config, options, memory, kill_after_ns })
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -64,12 +65,12 @@ impl Keys for Lxc {
         Some(self.place.path.join(&self.place.container).display().to_string())
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         Some(format!("the container {}", self.place.container))
     }
 
-    fn is_same(&self, other: &Kind, meet: bool) -> bool {
-        meet && matches!(other, Kind::Lxc(other) if other.place == self.place)
+    fn is_same_object(&self, other: &Kind, share_node: bool) -> bool {
+        share_node && matches!(other, Kind::Lxc(other) if other.place == self.place)
     }
 
     fn writes_files(&self) -> bool {
@@ -77,7 +78,7 @@ impl Keys for Lxc {
     }
 }
 
-fn check_name(name: &At<String>, m: &mut Mistakes<'_>) -> bool {
+fn check_name(name: &Located<String>, m: &mut Diagnostics<'_>) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let good = name.value.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.value.chars().all(plain);
     if !good {
@@ -91,8 +92,8 @@ fn check_name(name: &At<String>, m: &mut Mistakes<'_>) -> bool {
     good
 }
 
-/// `options = { "lxc.cgroup2.cpu.max" = "50000 100000" }`.
-fn options(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeMap<String, String> {
+/// Reads a table such as `options = { "lxc.cgroup2.cpu.max" = "50000 100000" }`.
+fn options(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> BTreeMap<String, String> {
     let Some(v) = t.any("options") else { return BTreeMap::new() };
     let help = "use keys from lxc.container.conf(5), such as `options = { \"lxc.cgroup2.cpu.weight\" = \"200\" }`";
     let DeValue::Table(entries) = v.value else {
@@ -105,11 +106,11 @@ fn options(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> BTreeMap<String, Stri
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if !key.value.starts_with("lxc.") || !key.value.chars().all(plain) {
             m.error(&key.span, format!("invalid LXC key \"{}\"", key.value.escape_debug()), help);
-        } else if key.value == HALT {
+        } else if key.value == HALT_SIGNAL_KEY {
             let help = "set it in the container's own configuration, or in the file that `config` specifies";
             m.error(
                 &key.span,
-                format!("\"{HALT}\" has no effect in `options`, because `lxc-stop` does not read them"),
+                format!("\"{HALT_SIGNAL_KEY}\" has no effect in `options`, because `lxc-stop` does not read them"),
                 help,
             );
         } else if value.value.contains(['\0', '\n']) {

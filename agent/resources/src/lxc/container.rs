@@ -1,5 +1,5 @@
-//! What is known of one container: its first process and LXC's monitor of it, remembered for the next agent in
-//! `RUN_DIR/GROUP@NAME.json`.
+//! Tracks a container's init process and its LXC monitor process, and saves both in
+//! `RUN_DIR/GROUP@NAME.json` for the next agent.
 
 use std::{
     fs, io,
@@ -10,134 +10,137 @@ use serde::{Deserialize, Serialize};
 
 use super::tools::{self, ContainerState};
 use crate::{
-    Common, Operation, ResourceError,
+    Operation, ResourceError, ResourceInfo,
     common::save_state,
-    isolation::{Isolate, of_living},
+    isolation::{Isolate, unless_exited},
     process::cgroup::Mounts,
 };
-use baton_config::kinds::{self, Place};
+use baton_config::kinds::{self, ContainerId};
 use baton_host::process::{Identity, Process};
-use baton_netlink::ends::Ends;
+use baton_netlink::guest_ports::GuestPorts;
 
-/// A container, shared with what watches it and with steps on other threads.
+/// A container, shared between the resource, its watch task and blocking threads.
 #[derive(Debug)]
 pub struct Container {
-    /// What the resource knows of itself.
-    pub common: Common,
-    /// What the configuration says.
+    pub common: ResourceInfo,
     pub spec: kinds::Lxc,
-    /// Where control groups are.
+    /// The mount points of the cgroup hierarchies.
     pub mounts: Mounts,
-    known: Mutex<Option<Arc<Running>>>,
+    known: Mutex<Option<Arc<RunningContainer>>>,
 }
 
-/// A container that runs, or has run.
+/// A container with an init process, which may have exited since.
 #[derive(Debug)]
-pub struct Running {
-    /// Which one.
-    pub place: Place,
-    /// Its first process. The kernel tells of its end once all others of the container have ended (pid_namespaces(7)).
+pub struct RunningContainer {
+    pub place: ContainerId,
+    /// The init process. The kernel reports its exit only after all other processes of the
+    /// container have exited (pid_namespaces(7)).
     pub init: Process,
-    /// LXC's process that clears up after it; none when that had ended before the agent knew of it.
+    /// The LXC monitor process, which cleans up after the container. `None` if it exited before the
+    /// agent found the container.
     pub monitor: Option<Process>,
 }
 
-impl Running {
-    /// Whether LXC's monitor of it lives.
+impl RunningContainer {
+    /// Returns whether the LXC monitor process is alive.
     pub fn is_monitored(&self) -> bool {
-        self.monitor.as_ref().is_some_and(|monitor| !monitor.ended())
+        self.monitor.as_ref().is_some_and(|monitor| !monitor.has_exited())
     }
 }
 
-/// What was found.
+/// The result of searching for a container.
 #[derive(Debug)]
-pub enum Found {
-    /// It runs.
-    Running(Arc<Running>),
-    /// Another one runs, which the configuration named before.
-    Former(Arc<Running>),
-    /// It starts or ends; LXC's word for it.
-    Between(String),
-    /// Nothing.
-    Nothing,
+pub enum ContainerPresence {
+    RunningContainer(Arc<RunningContainer>),
+    /// A different container, from an earlier configuration, is running.
+    Previous(Arc<RunningContainer>),
+    /// The container is starting or stopping. Contains LXC's name for the state.
+    Transitioning(String),
+    Absent,
 }
 
-/// What the next agent needs to find it: LXC does not know a container any more whose monitor was killed.
+/// The state file for the next agent. It is needed because LXC loses track of a container whose
+/// monitor was killed.
 #[derive(Serialize, Deserialize)]
 struct Record {
-    place: Place,
+    place: ContainerId,
     init: Identity,
     monitor: Identity,
 }
 
 impl Container {
-    /// Nothing is looked at yet.
-    pub fn new(common: Common, spec: kinds::Lxc) -> Self {
-        // Without it there are no control groups, which LXC will say.
+    pub fn new(common: ResourceInfo, spec: kinds::Lxc) -> Self {
+        // If no cgroup hierarchy is found, LXC reports the problem at start.
         let mounts = Mounts::find().unwrap_or_default();
         Self { common, spec, mounts, known: Mutex::new(None) }
     }
 
-    /// What ran last.
-    pub fn known(&self) -> Option<Arc<Running>> {
+    /// Returns the last known container, which may have exited.
+    pub fn known(&self) -> Option<Arc<RunningContainer>> {
         self.lock().clone()
     }
 
-    /// Looks for it: by its processes, which costs nothing while it runs; else LXC is asked.
+    /// Finds the container by its known processes, which is cheap while it runs, or otherwise by
+    /// querying LXC.
     ///
     /// # Errors
-    /// The kernel's, or words of LXC that nobody understands.
-    pub fn find(&self) -> io::Result<Found> {
+    /// `lxc-info` fails or cannot be parsed, or the state file cannot be written.
+    pub fn find(&self) -> io::Result<ContainerPresence> {
         let before = {
             let mut known = self.lock();
             if known.is_none() {
-                *known = self.remembered().map(Arc::new);
+                *known = self.recorded().map(Arc::new);
             }
             known.clone()
         };
-        if let Some(running) = before.as_ref().filter(|running| !running.init.ended()) {
-            let found = if running.place == self.spec.place { Found::Running } else { Found::Former };
+        if let Some(running) = before.as_ref().filter(|running| !running.init.has_exited()) {
+            let found = if running.place == self.spec.place {
+                ContainerPresence::RunningContainer
+            } else {
+                ContainerPresence::Previous
+            };
             return Ok(found(Arc::clone(running)));
         }
-        let stopping = || Ok(Found::Between("STOPPING".to_owned()));
-        match tools::ask(&self.spec.place)? {
-            ContainerState::Running(pid) => match self.meet(pid) {
+        let stopping = || Ok(ContainerPresence::Transitioning("STOPPING".to_owned()));
+        match tools::query_state(&self.spec.place)? {
+            ContainerState::Running(pid) => match self.adopt(pid) {
                 Ok(running) => {
                     let running = Arc::new(running);
                     *self.lock() = Some(Arc::clone(&running));
-                    Ok(Found::Running(running))
+                    Ok(ContainerPresence::RunningContainer(running))
                 }
-                // It has ended since.
+                // The init process has exited since the query.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => stopping(),
                 Err(e) => Err(e),
             },
-            ContainerState::Between(state) => Ok(Found::Between(state)),
-            // Its hooks may run still, on what other resources are about to take away.
+            ContainerState::Transitioning(state) => Ok(ContainerPresence::Transitioning(state)),
+            // The monitor may still be running hooks that use resources which are about to be
+            // stopped.
             ContainerState::Stopped if before.is_some_and(|running| running.is_monitored()) => stopping(),
-            ContainerState::Stopped => Ok(Found::Nothing),
+            ContainerState::Stopped => Ok(ContainerPresence::Absent),
         }
     }
 
-    fn meet(&self, pid: u32) -> io::Result<Running> {
+    fn adopt(&self, pid: u32) -> io::Result<RunningContainer> {
         let init = Process::open(pid)?;
         let monitor = Process::open(init.parent()?)?;
         let place = self.spec.place.clone();
         let record = Record { place: place.clone(), init: init.identity()?, monitor: monitor.identity()? };
         save_state(&self.common.file("json"), &record)?;
-        Ok(Running { place, init, monitor: Some(monitor) })
+        Ok(RunningContainer { place, init, monitor: Some(monitor) })
     }
 
-    /// The container that an agent before this one knew, if it runs still.
-    fn remembered(&self) -> Option<Running> {
+    /// Returns the container that a previous agent recorded, if it is still running.
+    fn recorded(&self) -> Option<RunningContainer> {
         let record: Record = serde_json::from_slice(&fs::read(self.common.file("json")).ok()?).ok()?;
         let init = Process::find(&record.init).ok()?;
-        Some(Running { place: record.place, init, monitor: Process::find(&record.monitor).ok() })
+        Some(RunningContainer { place: record.place, init, monitor: Process::find(&record.monitor).ok() })
     }
 
-    /// It has ended as a whole.
+    /// Forgets the container after all of its processes have exited.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The state file cannot be removed.
     pub fn forget(&self) -> io::Result<()> {
         *self.lock() = None;
         match fs::remove_file(self.common.file("json")) {
@@ -146,21 +149,21 @@ impl Container {
         }
     }
 
-    /// An operation on it failed.
+    /// Builds the error for a failed operation.
     pub fn failed(&self, operation: Operation, cause: impl Into<String>, remedy: impl Into<String>) -> ResourceError {
         self.common.failed(operation, self.object(), cause, remedy)
     }
 
-    /// An operation on it failed by an answer of the kernel.
+    /// Builds the error for an operation that failed with an I/O error.
     pub fn refused(&self, operation: Operation, what: &str, error: &io::Error, remedy: &str) -> ResourceError {
-        self.common.refused(operation, self.object(), what, error, remedy)
+        self.common.io_error(operation, self.object(), what, error, remedy)
     }
 
     fn object(&self) -> String {
         format!("container {}", self.spec.place.container)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Running>>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<RunningContainer>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -170,11 +173,11 @@ impl Isolate for Container {
         self.object()
     }
 
-    fn devices(&self, ends: &mut Ends) -> io::Result<Vec<u32>> {
-        // LXC is not asked: there may be hundreds.
-        let running = self.known().or_else(|| self.remembered().map(Arc::new));
-        let Some(running) = running.filter(|running| !running.init.ended()) else { return Ok(Vec::new()) };
+    fn interfaces(&self, ends: &mut GuestPorts) -> io::Result<Vec<u32>> {
+        // Do not query LXC, because there may be hundreds of containers.
+        let running = self.known().or_else(|| self.recorded().map(Arc::new));
+        let Some(running) = running.filter(|running| !running.init.has_exited()) else { return Ok(Vec::new()) };
         let found = ends.of_container(running.init.pid());
-        of_living(found, running.init.ended())
+        unless_exited(found, running.init.has_exited())
     }
 }

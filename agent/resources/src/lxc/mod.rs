@@ -1,10 +1,12 @@
-//! `kind = "lxc"`: a container of LXC. Its programs start and stop it; that it runs, and that it ends, is told by its first process.
+//! `kind = "lxc"`: an LXC container. The LXC commands start and stop it, and its init process shows
+//! whether it is running.
 //!
 //! ```text
-//! lxc-start -d ─► monitor of LXC ─► first process of the container ─pidfd─► watch ─► What::Died
-//!                 (runs the hooks, starts it again when it reboots)
+//! lxc-start -d ─► LXC monitor ─► init process ─pidfd─► watch ─► HealthEvent::Died
+//!                 (runs the hooks, and restarts init on a reboot)
 //! ```
-//! Neither is a child of the agent, so both outlive it.
+//!
+//! Neither process is a child of the agent, so both outlive it.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
@@ -24,28 +26,28 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use self::container::{Container, Found, Running};
+use self::container::{Container, ContainerPresence, RunningContainer};
 use super::{
-    Build, Common, Context, Health, Isolate, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, What,
-    Work,
-    process::{KILL_PART, OWN_PART, blocking, named, part},
-    program_call::Caller,
+    Build, Context, Health, HealthEvent, Isolate, Notifier, Operation, Readiness, Resource, ResourceError,
+    ResourceInfo, Timeouts, Work,
+    command_runner::CommandRunner,
+    process::{INNER_TIMEOUT_PERCENT, KILL_AFTER_PERCENT, blocking, describe_processes, percent_of},
 };
 use baton_config::kinds;
-use baton_host::process::Ended;
+use baton_host::process::ExitReason;
 
-/// Between two looks at a container that is on its way.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The interval between checks of a container that is changing state.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A container.
+/// An LXC container as a resource.
 #[derive(Debug)]
 pub struct Lxc {
     label: String,
     container: Arc<Container>,
     notifier: Notifier,
-    caller: Caller,
+    caller: CommandRunner,
     watch: Option<JoinHandle<()>>,
-    /// It was said that LXC's monitor is gone.
+    /// Whether the warning about a missing LXC monitor has been logged.
     warned: bool,
 }
 
@@ -58,19 +60,19 @@ impl Drop for Lxc {
 }
 
 impl Lxc {
-    /// Nothing is asked yet. When this is dropped, the container runs on.
-    pub fn new(common: &Common, spec: kinds::Lxc, notifier: &Notifier) -> Self {
+    /// Creates the resource without querying LXC. Dropping it leaves the container running.
+    pub fn new(common: &ResourceInfo, spec: kinds::Lxc, notifier: &Notifier) -> Self {
         Self {
             label: common.name(),
             container: Arc::new(Container::new(common.clone(), spec)),
             notifier: notifier.clone(),
-            caller: Caller::new(common.file("log"), common.file("action")),
+            caller: CommandRunner::new(common.file("log"), common.file("action")),
             watch: None,
             warned: false,
         }
     }
 
-    async fn find(&self, operation: Operation) -> Result<Found, ResourceError> {
+    async fn find(&self, operation: Operation) -> Result<ContainerPresence, ResourceError> {
         let container = Arc::clone(&self.container);
         let found = blocking(move || container.find()).await.and_then(|found| found);
         found.map_err(|e| {
@@ -79,52 +81,56 @@ impl Lxc {
         })
     }
 
-    /// Its end is news from now on.
+    /// Starts reporting an exit of the container as a failure.
     fn watch(&mut self) {
         if self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
             self.watch = Some(tokio::spawn(Arc::clone(&self.container).watch(self.notifier.clone())));
         }
     }
 
-    /// Whether it has ended, and what comes of that is watched.
-    fn reboots(&self) -> bool {
+    /// Returns whether init has exited and the watch task is still waiting for a possible reboot.
+    fn is_rebooting(&self) -> bool {
         self.watch.as_ref().is_some_and(|watch| !watch.is_finished())
-            && self.container.known().is_some_and(|running| running.init.ended() && running.is_monitored())
+            && self.container.known().is_some_and(|running| running.init.has_exited() && running.is_monitored())
     }
 
-    async fn look(&mut self, operation: Operation) -> Result<Health, ResourceError> {
+    async fn check_health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
         Ok(match self.find(operation).await? {
-            Found::Running(running) => {
+            ContainerPresence::RunningContainer(running) => {
                 if !running.is_monitored() && !std::mem::replace(&mut self.warned, true) {
                     warn!(resource = self.label, "LXC monitor process is gone; the container keeps running");
                 }
                 self.watch();
                 Health::Running
             }
-            Found::Former(running) => Health::Failed(former(&running)),
-            Found::Between(_) if self.reboots() => Health::Running,
-            Found::Between(state) => Health::Failed(format!("LXC reports the container as {state}")),
-            Found::Nothing => Health::Stopped,
+            ContainerPresence::Previous(running) => Health::Failed(describe_previous(&running)),
+            ContainerPresence::Transitioning(_) if self.is_rebooting() => Health::Running,
+            ContainerPresence::Transitioning(state) => Health::Failed(format!("LXC reports the container as {state}")),
+            ContainerPresence::Absent => Health::Stopped,
         })
     }
 
-    async fn start_up(&mut self) -> Result<(), ResourceError> {
+    async fn start_container(&mut self) -> Result<(), ResourceError> {
         let (container, operation) = (Arc::clone(&self.container), Operation::Start);
         match self.find(operation).await? {
-            Found::Running(running) => {
+            ContainerPresence::RunningContainer(running) => {
                 info!(resource = self.label, pid = running.init.pid(), "adopted running container");
                 self.watch();
                 return Ok(());
             }
-            Found::Former(running) => {
-                warn!(resource = self.label, reason = former(&running), "stopping the previous container first");
-                self.end(operation).await?;
+            ContainerPresence::Previous(running) => {
+                warn!(
+                    resource = self.label,
+                    reason = describe_previous(&running),
+                    "stopping the previous container first"
+                );
+                self.stop_container(operation).await?;
             }
-            Found::Between(state) => {
+            ContainerPresence::Transitioning(state) => {
                 warn!(resource = self.label, state, "stopping the container before starting it again");
-                self.end(operation).await?;
+                self.stop_container(operation).await?;
             }
-            Found::Nothing => {}
+            ContainerPresence::Absent => {}
         }
         if !is_installed().await {
             return Err(container.failed(operation, "/usr/bin/lxc-start not found", "install LXC on this node"));
@@ -134,72 +140,77 @@ impl Lxc {
             warn!(resource = self.label, "container would start at boot on every node; remove `lxc.start.auto = 1`");
         }
         let log = container.common.file("lxc.log");
-        // What it says belongs to one start; it may not be there yet.
+        // Remove the log of the previous start, if there is one.
         drop(tokio::fs::remove_file(&log).await);
         let answer = self.caller.call(tools::start(&container.spec, &log, &container.mounts), Vec::new()).await;
         let answer = answer
             .map_err(|e| container.refused(operation, "cannot run lxc-start", &e, "check the LXC installation"))?;
         let file = log.display().to_string();
-        if answer.ended != Ended::Code(0) {
-            let by_hand = tools::words("lxc-start", &container.spec.place).join(" ");
-            let remedy = format!("see {file}, or run `{by_hand} -F` manually");
-            let reason = blocking(move || tools::reason(&log)).await.ok().flatten();
-            return Err(container.failed(operation, reason.unwrap_or_else(|| answer.words()), remedy));
+        if answer.ended != ExitReason::Code(0) {
+            let manual_command = tools::command_line("lxc-start", &container.spec.place).join(" ");
+            let remedy = format!("see {file}, or run `{manual_command} -F` manually");
+            let reason = blocking(move || tools::start_failure_reason(&log)).await.ok().flatten();
+            return Err(container.failed(operation, reason.unwrap_or_else(|| answer.describe()), remedy));
         }
         match self.find(operation).await? {
-            Found::Running(running) => {
+            ContainerPresence::RunningContainer(running) => {
                 info!(resource = self.label, pid = running.init.pid(), "container started");
                 self.watch();
                 Ok(())
             }
-            Found::Former(_) | Found::Between(_) | Found::Nothing => {
+            ContainerPresence::Previous(_) | ContainerPresence::Transitioning(_) | ContainerPresence::Absent => {
                 let remedy = format!("see the container's log and {file}");
                 Err(container.failed(operation, "the container exited immediately after starting", remedy))
             }
         }
     }
 
-    /// Asks it to shut down, kills what does not, and waits for LXC to clear up after it.
-    async fn end(&mut self, operation: Operation) -> Result<(), ResourceError> {
+    /// Requests a shutdown, kills the container after the grace period, and waits for LXC to clean
+    /// up.
+    async fn stop_container(&mut self, operation: Operation) -> Result<(), ResourceError> {
         let (container, limits) = (Arc::clone(&self.container), self.container.common.timeouts);
-        // From now on its end is no news.
+        // The container is expected to exit from here on.
         if let Some(watch) = self.watch.take() {
             watch.abort();
         }
         let began = Instant::now();
-        let deadline = began + part(limits.stop, OWN_PART);
-        let patience = part(limits.stop, KILL_PART);
-        let patience = container.spec.kill_after_ns.map_or(patience, |ns| patience.min(Duration::from_nanos(ns)));
-        let unreachable = |e: io::Error| {
+        let deadline = began + percent_of(limits.stop, INNER_TIMEOUT_PERCENT);
+        let grace_period = percent_of(limits.stop, KILL_AFTER_PERCENT);
+        let grace_period =
+            container.spec.kill_after_ns.map_or(grace_period, |ns| grace_period.min(Duration::from_nanos(ns)));
+        let stuck_error = |e: io::Error| {
             container.refused(operation, "lxc-start did not exit", &e, "check /proc/PID/stack for what is blocking it")
         };
-        self.caller.clear().await.map_err(unreachable)?;
-        let mut asked = false;
+        self.caller.kill_leftover().await.map_err(stuck_error)?;
+        let mut shutdown_requested = false;
         loop {
             let state = match self.find(operation).await? {
-                Found::Nothing => break,
-                Found::Running(running) | Found::Former(running) if !asked && running.is_monitored() => {
-                    asked = true;
-                    // LXC knows which signal is the right one: `lxc.signal.halt`, or what its init waits for.
+                ContainerPresence::Absent => break,
+                ContainerPresence::RunningContainer(running) | ContainerPresence::Previous(running)
+                    if !shutdown_requested && running.is_monitored() =>
+                {
+                    shutdown_requested = true;
+                    // LXC chooses the signal: `lxc.signal.halt`, or the one that the container's
+                    // init handles.
                     let config = container.spec.config.as_deref().filter(|_| running.place == container.spec.place);
-                    self.ask_to_stop(tools::shut_down(&running.place, config), began + patience).await;
-                    if timeout_at(began + patience, running.init.gone()).await.is_err() {
+                    self.run_lxc_stop(tools::shut_down(&running.place, config), began + grace_period).await;
+                    if timeout_at(began + grace_period, running.init.exited()).await.is_err() {
                         warn!(
                             resource = self.label,
-                            timeout = ?patience,
+                            timeout = ?grace_period,
                             "container did not shut down in time; killing it"
                         );
                     }
                     continue;
                 }
-                Found::Running(running) | Found::Former(running) => {
+                ContainerPresence::RunningContainer(running) | ContainerPresence::Previous(running) => {
                     self.kill(&running, deadline).await;
-                    named(&[running.init.pid()])
+                    describe_processes(&[running.init.pid()])
                 }
-                Found::Between(state) => {
-                    // A start that was given up is not waited for.
+                ContainerPresence::Transitioning(state) => {
+                    // Kill a container whose start was cancelled, instead of waiting for it.
                     if state == "STARTING" {
-                        self.ask_to_stop(tools::kill(&container.spec.place), deadline).await;
+                        self.run_lxc_stop(tools::kill(&container.spec.place), deadline).await;
                     }
                     format!("the container (LXC state {state})")
                 }
@@ -209,30 +220,32 @@ impl Lxc {
                     unresponsive device or network filesystem";
                 return Err(container.failed(operation, format!("{state} did not terminate"), remedy));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         container.forget().map_err(|e| {
             container.refused(operation, "cannot remove the container's state file", &e, "check the run directory")
         })
     }
 
-    /// LXC thaws a frozen one as well; without its monitor only the kernel is left.
-    async fn kill(&self, running: &Running, deadline: Instant) {
+    /// Kills the container through LXC, which also thaws a frozen one, and with SIGKILL, which also
+    /// works without the monitor.
+    async fn kill(&self, running: &RunningContainer, deadline: Instant) {
         if running.is_monitored() {
-            self.ask_to_stop(tools::kill(&running.place), deadline).await;
+            self.run_lxc_stop(tools::kill(&running.place), deadline).await;
         }
-        // It may have ended just now.
+        // The process may have exited just now.
         drop(running.init.signal(Signal::KILL));
-        drop(timeout(LOOK_AGAIN, running.init.gone()).await);
+        drop(timeout(POLL_INTERVAL, running.init.exited()).await);
     }
 
-    /// Whether it worked is seen by the container's processes.
-    async fn ask_to_stop(&self, words: Vec<String>, limit: Instant) {
-        let command = words.join(" ");
-        let refused = match timeout_at(limit, self.caller.call(words, Vec::new())).await {
-            // 2: it does not run any more.
-            Ok(Ok(answer)) if matches!(answer.ended, Ended::Code(0 | 2)) => return,
-            Ok(Ok(answer)) => answer.words(),
+    /// Runs `lxc-stop`, and only logs a failure. Callers check the effect on the container's
+    /// processes.
+    async fn run_lxc_stop(&self, argv: Vec<String>, limit: Instant) {
+        let command = argv.join(" ");
+        let refused = match timeout_at(limit, self.caller.call(argv, Vec::new())).await {
+            // Exit code 2 means that the container is no longer running.
+            Ok(Ok(answer)) if matches!(answer.ended, ExitReason::Code(0 | 2)) => return,
+            Ok(Ok(answer)) => answer.describe(),
             Ok(Err(e)) => e.to_string(),
             Err(_) => "no response".to_owned(),
         };
@@ -241,18 +254,19 @@ impl Lxc {
 }
 
 impl Container {
-    /// Tells when the container has ended without being asked to. One that reboots has not.
+    /// Reports an unexpected exit of the container. A reboot is not reported.
     async fn watch(self: Arc<Self>, notifier: Notifier) {
         while let Some(running) = self.known() {
-            if let Err(error) = running.init.gone().await {
-                // Monitors notice its end.
+            if let Err(error) = running.init.exited().await {
+                // The periodic monitor still detects an exit.
                 error!(resource = self.common.name(), %error, "cannot watch the container");
                 return;
             }
-            let status = match running.init.remains() {
-                // The kernel ends the first process so when the container asks for a reboot (reboot(2)).
-                Some(ended) if ended != Ended::Signal(libc::SIGHUP) => format!("init process {ended}"),
-                _ => match Arc::clone(&self).follow(&running).await {
+            let status = match running.init.zombie_status() {
+                // The kernel terminates init with SIGHUP when a container requests a reboot
+                // (reboot(2)).
+                Some(ended) if ended != ExitReason::Signal(libc::SIGHUP) => format!("init process {ended}"),
+                _ => match Arc::clone(&self).wait_for_reboot(&running).await {
                     Some(next) => {
                         info!(resource = self.common.name(), pid = next.init.pid(), "container rebooted");
                         continue;
@@ -260,26 +274,26 @@ impl Container {
                     None => "the container shut down".to_owned(),
                 },
             };
-            notifier.tell(self.common.event(What::Died { status: status.clone(), release: false }));
+            notifier.report(self.common.event(HealthEvent::Died { status: status.clone(), release: false }));
             error!(resource = self.common.name(), status, "container exited unexpectedly");
             return;
         }
     }
 
-    /// After its first process has ended: waits until LXC's monitor has started another one, or has ended as well.
-    async fn follow(self: Arc<Self>, running: &Running) -> Option<Arc<Running>> {
+    /// Waits until the LXC monitor has started a new init process, or has exited too.
+    async fn wait_for_reboot(self: Arc<Self>, running: &RunningContainer) -> Option<Arc<RunningContainer>> {
         let deadline = Instant::now() + self.common.timeouts.start;
         let monitor = running.monitor.as_ref()?;
         while Instant::now() < deadline {
-            let ended = monitor.ended();
+            let ended = monitor.has_exited();
             let this = Arc::clone(&self);
-            if let Ok(Ok(Found::Running(next))) = blocking(move || this.find()).await {
+            if let Ok(Ok(ContainerPresence::RunningContainer(next))) = blocking(move || this.find()).await {
                 return Some(next);
             }
             if ended {
                 return None;
             }
-            drop(timeout(LOOK_AGAIN, monitor.gone()).await);
+            drop(timeout(POLL_INTERVAL, monitor.exited()).await);
         }
         None
     }
@@ -289,13 +303,13 @@ async fn is_installed() -> bool {
     blocking(tools::installed).await.unwrap_or(false)
 }
 
-/// One that runs although the configuration names another one by now.
-fn former(running: &Running) -> String {
+/// Describes a running container from an earlier configuration.
+fn describe_previous(running: &RunningContainer) -> String {
     format!("the previously configured container {} is still running", running.place.container)
 }
 
 impl Build for kinds::Lxc {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Lxc::new(common, self.clone(), notifier))
     }
 }
@@ -310,15 +324,15 @@ impl Resource for Lxc {
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Probe))
+        Work::pending(self.check_health(Operation::Probe))
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.start_up())
+        Work::pending(self.start_container())
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.end(Operation::Stop))
+        Work::pending(self.stop_container(Operation::Stop))
     }
 
     fn isolation(&self) -> Option<Arc<dyn Isolate>> {
@@ -326,11 +340,12 @@ impl Resource for Lxc {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Monitor))
+        Work::pending(self.check_health(Operation::Monitor))
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        // Whether the container is there may depend on a filesystem that only the owner has.
+        // The container itself is not checked, because it may be on a filesystem that only the
+        // owner mounts.
         Work::pending(async {
             Ok(match is_installed().await {
                 true => Readiness::Ready,

@@ -1,32 +1,33 @@
-//! Real containers on this machine, made of busybox.
+//! Tests with real busybox containers.
 
 use std::{fs, path::PathBuf, process::Command, sync::Mutex};
 
 use super::*;
 use crate::{ResourceEvent, common::tests::*};
-use baton_config::kinds::Place;
-use baton_host::process::{Process, lives};
+use baton_config::kinds::ContainerId;
+use baton_host::process::{Process, is_alive};
 
 const MAKE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/containers");
 
 struct Lab {
     dir: tempfile::TempDir,
-    told: Arc<Mutex<Vec<ResourceEvent>>>,
+    events: Arc<Mutex<Vec<ResourceEvent>>>,
     containers: Vec<String>,
 }
 
 impl Lab {
-    /// Names are unique on the machine, since control groups are the machine's.
+    /// Creates containers with names that are unique on the machine, because cgroups are
+    /// machine-wide.
     fn new<const N: usize>(names: [&str; N]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let containers = names.map(|name| format!("{name}-{}", std::process::id())).to_vec();
         assert!(Command::new(MAKE).arg(dir.path()).args(&containers).status().unwrap().success());
-        Self { dir, told: Arc::default(), containers }
+        Self { dir, events: Arc::default(), containers }
     }
 
     fn spec(&self, at: usize) -> kinds::Lxc {
         kinds::Lxc {
-            place: Place { path: self.dir.path().to_owned(), container: self.containers[at].clone() },
+            place: ContainerId { path: self.dir.path().to_owned(), container: self.containers[at].clone() },
             config: None,
             options: Default::default(),
             memory: None,
@@ -34,9 +35,9 @@ impl Lab {
         }
     }
 
-    /// What the next agent has is another one of these.
+    /// Creates a resource. Calling this again simulates an agent restart.
     fn resource(&self, spec: kinds::Lxc) -> Lxc {
-        let sink = Arc::clone(&self.told);
+        let sink = Arc::clone(&self.events);
         Lxc::new(&common(self.dir.path(), "c"), spec, &Notifier::new(move |event| sink.lock().unwrap().push(event)))
     }
 
@@ -44,14 +45,14 @@ impl Lab {
         self.dir.path().join(&self.containers[at]).join("rootfs/tmp").join(name)
     }
 
-    /// How often it has written a word.
+    /// Returns how many times a container has logged this line.
     fn count(&self, at: usize, word: &str) -> usize {
         fs::read_to_string(self.file(at, "log")).map_or(0, |text| text.lines().filter(|line| *line == word).count())
     }
 
     fn died(&self) -> Option<String> {
-        self.told.lock().unwrap().iter().find_map(|event| match &event.what {
-            What::Died { status, .. } => Some(status.clone()),
+        self.events.lock().unwrap().iter().find_map(|event| match &event.kind {
+            HealthEvent::Died { status, .. } => Some(status.clone()),
             _ => None,
         })
     }
@@ -60,18 +61,19 @@ impl Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         for container in &self.containers {
-            let place = Place { path: self.dir.path().to_owned(), container: container.clone() };
-            if let Ok(tools::ContainerState::Running(pid)) = tools::ask(&place) {
+            let place = ContainerId { path: self.dir.path().to_owned(), container: container.clone() };
+            if let Ok(tools::ContainerState::Running(pid)) = tools::query_state(&place) {
                 let init = Process::open(pid).unwrap();
                 init.signal(Signal::KILL).unwrap();
-                init.end(PATIENCE);
+                init.terminate(TIMEOUT);
             }
-            // A monitor that was killed, or could not start its container, has left its control groups.
+            // A monitor that was killed, or that failed to start its container, leaves its cgroups
+            // behind.
             let root = PathBuf::from("/sys/fs/cgroup");
             let below = fs::read_dir(&root).unwrap().flatten().map(|entry| entry.path());
-            for folder in below.chain([root.clone()]) {
+            for dir in below.chain([root.clone()]) {
                 for kind in ["monitor", "payload"] {
-                    drop(fs::remove_dir(folder.join(format!("lxc.{kind}.{container}"))));
+                    drop(fs::remove_dir(dir.join(format!("lxc.{kind}.{container}"))));
                 }
             }
         }
@@ -83,7 +85,7 @@ fn pid(resource: &Lxc) -> u32 {
 }
 
 #[test]
-fn it_starts_once_is_adopted_and_shuts_down() {
+fn container_starts_once_is_adopted_and_shuts_down() {
     let lab = Lab::new(["once"]);
     block_on(async {
         let mut first = lab.resource(lab.spec(0));
@@ -94,7 +96,7 @@ fn it_starts_once_is_adopted_and_shuts_down() {
         until(|| lab.count(0, "start") == 1).await;
         let init = pid(&first);
         drop(first);
-        assert!(lives(init), "the container outlives the agent");
+        assert!(is_alive(init), "the container outlives the agent");
         let mut next = lab.resource(lab.spec(0));
         assert_eq!(done(next.probe()).await, Ok(Health::Running));
         done(next.start(&context(2))).await.unwrap();
@@ -102,14 +104,14 @@ fn it_starts_once_is_adopted_and_shuts_down() {
         for _ in 0..2 {
             done(next.stop(&context(2))).await.unwrap();
         }
-        assert_eq!((lives(init), lab.count(0, "halt")), (false, 1));
+        assert_eq!((is_alive(init), lab.count(0, "halt")), (false, 1));
         assert_eq!(done(next.probe()).await, Ok(Health::Stopped));
         assert_eq!(lab.died(), None, "an end that was asked for is no news");
     });
 }
 
 #[test]
-fn its_death_is_told_and_a_reboot_is_none() {
+fn exit_is_reported_but_a_reboot_is_not() {
     let lab = Lab::new(["dies"]);
     block_on(async {
         let mut resource = lab.resource(lab.spec(0));
@@ -130,7 +132,7 @@ fn its_death_is_told_and_a_reboot_is_none() {
 }
 
 #[test]
-fn the_signal_of_another_configuration_counts() {
+fn halt_signal_comes_from_the_configured_file() {
     let lab = Lab::new(["elsewhere"]);
     let own = lab.dir.path().join(&lab.containers[0]).join("config");
     let text = fs::read_to_string(&own).unwrap();
@@ -147,7 +149,7 @@ fn the_signal_of_another_configuration_counts() {
 }
 
 #[test]
-fn one_that_does_not_shut_down_is_killed() {
+fn container_that_ignores_shutdown_is_killed() {
     let lab = Lab::new(["deaf"]);
     fs::write(lab.file(0, "deaf"), "").unwrap();
     block_on(async {
@@ -155,15 +157,15 @@ fn one_that_does_not_shut_down_is_killed() {
         done(resource.start(&context(1))).await.unwrap();
         let init = pid(&resource);
         done(resource.stop(&context(1))).await.unwrap();
-        assert_eq!((lives(init), lab.count(0, "halt")), (false, 0));
+        assert_eq!((is_alive(init), lab.count(0, "halt")), (false, 0));
     });
 }
 
 #[test]
-fn one_whose_monitor_was_killed_is_not_started_twice() {
+fn container_without_its_monitor_is_not_started_twice() {
     let lab = Lab::new(["orphan"]);
     block_on(async {
-        // Otherwise the container ends with its monitor.
+        // By default, the container is killed when its monitor dies.
         let options = [("lxc.monitor.signal.pdeath".to_owned(), "0".to_owned())].into();
         let mut first = lab.resource(kinds::Lxc { options, ..lab.spec(0) });
         done(first.start(&context(1))).await.unwrap();
@@ -171,19 +173,23 @@ fn one_whose_monitor_was_killed_is_not_started_twice() {
         let running = first.container.known().unwrap();
         let monitor = running.monitor.as_ref().unwrap();
         monitor.signal(Signal::KILL).unwrap();
-        monitor.gone().await.unwrap();
-        assert_eq!(tools::ask(&lab.spec(0).place).unwrap(), tools::ContainerState::Stopped, "LXC has forgotten it");
+        monitor.exited().await.unwrap();
+        assert_eq!(
+            tools::query_state(&lab.spec(0).place).unwrap(),
+            tools::ContainerState::Stopped,
+            "LXC has forgotten it"
+        );
         let mut next = lab.resource(lab.spec(0));
         assert_eq!(done(next.probe()).await, Ok(Health::Running));
         done(next.start(&context(2))).await.unwrap();
         assert_eq!(lab.count(0, "start"), 1);
         done(next.stop(&context(2))).await.unwrap();
-        assert!(running.init.ended());
+        assert!(running.init.has_exited());
     });
 }
 
 #[test]
-fn one_that_the_configuration_named_before_is_stopped_first() {
+fn previously_configured_container_is_stopped_first() {
     let lab = Lab::new(["old", "new"]);
     block_on(async {
         done(lab.resource(lab.spec(0)).start(&context(1))).await.unwrap();
@@ -193,13 +199,13 @@ fn one_that_the_configuration_named_before_is_stopped_first() {
         done(next.start(&context(2))).await.unwrap();
         until(|| lab.count(1, "start") == 1).await;
         assert_eq!(lab.count(0, "halt"), 1);
-        assert_eq!(tools::ask(&lab.spec(0).place).unwrap(), tools::ContainerState::Stopped);
+        assert_eq!(tools::query_state(&lab.spec(0).place).unwrap(), tools::ContainerState::Stopped);
         done(next.stop(&context(2))).await.unwrap();
     });
 }
 
 #[test]
-fn it_has_no_more_memory_than_it_is_given() {
+fn memory_limit_is_applied() {
     let lab = Lab::new(["memory"]);
     block_on(async {
         let mut resource = lab.resource(kinds::Lxc { memory: Some(64 << 20), ..lab.spec(0) });
@@ -218,15 +224,15 @@ fn it_has_no_more_memory_than_it_is_given() {
 }
 
 #[test]
-fn a_start_that_fails_says_why() {
+fn failed_start_reports_the_cause() {
     let lab = Lab::new(["broken"]);
     fs::remove_file(lab.dir.path().join(&lab.containers[0]).join("rootfs/init")).unwrap();
-    let nobody = kinds::Lxc { place: Place { container: "nobody".into(), ..lab.spec(0).place }, ..lab.spec(0) };
+    let nobody = kinds::Lxc { place: ContainerId { container: "nobody".into(), ..lab.spec(0).place }, ..lab.spec(0) };
     block_on(async {
-        for (spec, words) in [(lab.spec(0), "Failed to exec \"/init\""), (nobody, "No container config specified")] {
+        for (spec, expected) in [(lab.spec(0), "Failed to exec \"/init\""), (nobody, "No container config specified")] {
             let mut resource = lab.resource(spec);
             let error = done(resource.start(&context(1))).await.unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
             done(resource.stop(&context(1))).await.unwrap();
         }
     });

@@ -1,78 +1,82 @@
-//! LXC's own programs: what they are called with, and what they answer.
+//! Builds LXC command lines and parses their output.
 
 use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
 
 use crate::process::cgroup::Mounts;
-use baton_config::kinds::{self, Place};
+use baton_config::kinds::{self, ContainerId};
 use baton_host::process::run;
 
-/// Where Debian, Fedora and others have the programs.
-pub(crate) const FOLDER: &str = "/usr/bin";
-/// How long `lxc-info` may take: it asks the container's monitor.
-const INFO_LIMIT: Duration = Duration::from_secs(10);
+/// The directory of the LXC commands on Debian, Fedora and other distributions.
+pub(crate) const BIN_DIR: &str = "/usr/bin";
+/// The timeout of `lxc-info`, which queries the container's monitor.
+const INFO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What LXC says of a container.
+/// The state of a container according to LXC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContainerState {
-    /// Nothing of it runs, or LXC does not know it.
+    /// The container is stopped, or is unknown to LXC.
     Stopped,
-    /// It runs; the number of its first process.
+    /// The container is running. Contains the PID of its init process.
     Running(u32),
-    /// It is on its way from one state to another: "STARTING".
-    Between(String),
+    /// A transitional state, such as "STARTING".
+    Transitioning(String),
 }
 
-/// A program of LXC, for one container.
-pub fn words(program: &str, place: &Place) -> Vec<String> {
+/// Builds the command line of an LXC command for one container.
+pub fn command_line(program: &str, place: &ContainerId) -> Vec<String> {
     let path = place.path.display().to_string();
-    vec![format!("{FOLDER}/{program}"), "-P".to_owned(), path, "-n".to_owned(), place.container.clone()]
+    vec![format!("{BIN_DIR}/{program}"), "-P".to_owned(), path, "-n".to_owned(), place.container.clone()]
 }
 
-/// What starts a container in the background: it ends once the container runs, or has failed to.
+/// Builds the command that starts a container in the background. It exits once the container is
+/// running or has failed.
 pub fn start(spec: &kinds::Lxc, log: &Path, mounts: &Mounts) -> Vec<String> {
-    let mut words = words("lxc-start", &spec.place);
+    let mut argv = command_line("lxc-start", &spec.place);
     if let Some(config) = &spec.config {
-        words.extend(["-f".to_owned(), config.display().to_string()]);
+        argv.extend(["-f".to_owned(), config.display().to_string()]);
     }
-    // Why a start fails stands in its log alone.
-    words.extend(["-d", "-l", "ERROR", "-o"].map(str::to_owned));
-    words.push(log.display().to_string());
+    // Only the log file contains the reason for a failed start.
+    argv.extend(["-d", "-l", "ERROR", "-o"].map(str::to_owned));
+    argv.push(log.display().to_string());
     let mut options: BTreeMap<&str, String> =
         spec.options.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     if let Some(bytes) = spec.memory {
-        // LXC passes over the keys of the version that the machine does not have, or refuses them.
+        // LXC ignores or rejects the keys of a cgroup version that the machine does not use.
         let v2 = mounts.v2_with("memory").is_some();
         options
             .insert(if v2 { "lxc.cgroup2.memory.max" } else { "lxc.cgroup.memory.limit_in_bytes" }, bytes.to_string());
     }
     for (key, value) in options {
-        words.extend(["-s".to_owned(), format!("{key}={value}")]);
+        argv.extend(["-s".to_owned(), format!("{key}={value}")]);
     }
-    words
+    argv
 }
 
-/// What asks a container to shut down, and does not wait for it. LXC takes the signal from the container's own folder unless it is
-/// told of another configuration.
-pub fn shut_down(place: &Place, config: Option<&Path>) -> Vec<String> {
-    let mut words = words("lxc-stop", place);
-    words.push("-W".to_owned());
-    words.extend(config.map(|file| format!("--rcfile={}", file.display())));
-    words
+/// Builds the command that requests a shutdown without waiting. LXC reads the halt signal from the
+/// configuration in the container's directory, unless `config` is given.
+pub fn shut_down(place: &ContainerId, config: Option<&Path>) -> Vec<String> {
+    let mut argv = command_line("lxc-stop", place);
+    argv.push("-W".to_owned());
+    argv.extend(config.map(|file| format!("--rcfile={}", file.display())));
+    argv
 }
 
-/// What kills a container.
-pub fn kill(place: &Place) -> Vec<String> {
-    let mut words = words("lxc-stop", place);
-    words.push("-k".to_owned());
-    words
+/// Builds the command that kills a container.
+pub fn kill(place: &ContainerId) -> Vec<String> {
+    let mut argv = command_line("lxc-stop", place);
+    argv.push("-k".to_owned());
+    argv
 }
 
-/// Why a start failed: the first error in its log. What follows are its echoes, and advice.
-pub fn reason(log: &Path) -> Option<String> {
+/// Returns the first error in the log of a failed start. Later errors are only consequences and
+/// advice.
+pub fn start_failure_reason(log: &Path) -> Option<String> {
     first_error(&fs::read_to_string(log).ok()?)
 }
 
-/// A line is "lxc-start NAME TIME ERROR    part - FILE:FUNCTION:LINE - MESSAGE". Some of a function's sentences go on in its next line.
+/// Returns the first error message. Lines have the form "lxc-start NAME TIME ERROR module -
+/// FILE:FUNCTION:LINE - MESSAGE". Consecutive lines from one function are joined, because a
+/// sentence can span them.
 fn first_error(text: &str) -> Option<String> {
     let errors = text.lines().filter_map(|line| {
         let (_, rest) = line.split_once(" ERROR ")?.1.split_once(" - ")?;
@@ -85,49 +89,48 @@ fn first_error(text: &str) -> Option<String> {
     Some(lines.join(" ").chars().filter(|c| !c.is_control()).collect())
 }
 
-/// Whether LXC is installed.
 pub fn installed() -> bool {
-    Path::new(FOLDER).join("lxc-start").exists()
+    Path::new(BIN_DIR).join("lxc-start").exists()
 }
 
-/// Asks LXC about a container. Blocks for some milliseconds.
+/// Queries the state of a container. Blocks for a few milliseconds.
 ///
 /// # Errors
-/// The kernel's, `TimedOut` for one; or words of `lxc-info` that nobody understands.
-pub fn ask(place: &Place) -> io::Result<ContainerState> {
-    // Without its programs, or the folder that a running container keeps busy, LXC runs none.
+/// `lxc-info` cannot be run, times out, or prints something unexpected.
+pub fn query_state(place: &ContainerId) -> io::Result<ContainerState> {
+    // No container can be running without LXC, or without the directory that it would keep busy.
     if !installed() || !place.path.is_dir() {
         return Ok(ContainerState::Stopped);
     }
-    let mut words = words("lxc-info", place);
-    words.extend(["-s", "-p", "-H"].map(str::to_owned));
-    let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let answer = run(Path::new(program), arguments, INFO_LIMIT)?;
-    read(&answer.output, answer.success)
+    let mut argv = command_line("lxc-info", place);
+    argv.extend(["-s", "-p", "-H"].map(str::to_owned));
+    let (program, arguments) = argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let answer = run(Path::new(program), arguments, INFO_TIMEOUT)?;
+    parse_state(&answer.output, answer.success)
         .ok_or_else(|| io::Error::other(format!("lxc-info {}: {}", answer.status, answer.output.trim())))
 }
 
-/// Reads the answer of `lxc-info -s -p -H`.
-fn read(text: &str, success: bool) -> Option<ContainerState> {
+/// Parses the output of `lxc-info -s -p -H`.
+fn parse_state(text: &str, success: bool) -> Option<ContainerState> {
     if !success {
         return text.trim_end().ends_with("doesn't exist").then_some(ContainerState::Stopped);
     }
     let field = |name: &str| text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim()));
     Some(match (field("State:")?, field("PID:").and_then(|pid| pid.parse().ok())) {
         ("STOPPED", _) => ContainerState::Stopped,
-        // A frozen one holds all that a running one does.
+        // A frozen container holds the same resources as a running one.
         ("RUNNING" | "FREEZING" | "FROZEN" | "THAWED", Some(pid)) => ContainerState::Running(pid),
-        (state, _) => ContainerState::Between(state.to_owned()),
+        (state, _) => ContainerState::Transitioning(state.to_owned()),
     })
 }
 
-/// Whether a container's own configuration has LXC start it at boot. Files that it includes are not looked at.
+/// Returns whether the container's configuration enables autostart. Included files are not read.
 pub fn starts_at_boot(spec: &kinds::Lxc) -> bool {
     let file = spec.config.clone().unwrap_or_else(|| spec.place.path.join(&spec.place.container).join("config"));
     let text = fs::read_to_string(file).unwrap_or_default();
     let mut values =
         text.lines().filter_map(|line| line.trim().strip_prefix("lxc.start.auto")?.trim().strip_prefix('='));
-    // The last one counts.
+    // The last setting wins.
     values.next_back().is_some_and(|value| value.trim() == "1")
 }
 
@@ -152,12 +155,15 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_understood() {
-        assert_eq!(read("State:          RUNNING\nPID:            4432\n", true), Some(ContainerState::Running(4432)));
-        assert_eq!(read("State: FROZEN\nPID: 7\n", true), Some(ContainerState::Running(7)));
-        assert_eq!(read("State:          STOPPED\n", true), Some(ContainerState::Stopped));
-        assert_eq!(read("State: STARTING\n", true), Some(ContainerState::Between("STARTING".into())));
-        assert_eq!(read("nope doesn't exist\n", false), Some(ContainerState::Stopped));
-        assert_eq!(read("Insufficient privileges to control c\n", false), None);
+    fn parses_lxc_info_output() {
+        assert_eq!(
+            parse_state("State:          RUNNING\nPID:            4432\n", true),
+            Some(ContainerState::Running(4432))
+        );
+        assert_eq!(parse_state("State: FROZEN\nPID: 7\n", true), Some(ContainerState::Running(7)));
+        assert_eq!(parse_state("State:          STOPPED\n", true), Some(ContainerState::Stopped));
+        assert_eq!(parse_state("State: STARTING\n", true), Some(ContainerState::Transitioning("STARTING".into())));
+        assert_eq!(parse_state("nope doesn't exist\n", false), Some(ContainerState::Stopped));
+        assert_eq!(parse_state("Insufficient privileges to control c\n", false), None);
     }
 }

@@ -3,10 +3,11 @@
 use super::{metadata::MetaData, parameters};
 use baton_config::{Config, Kind};
 
-/// Checks the parameters of all agents that this machine may run against what the agents say: mistakes, and doubts, which are
-/// agents that are not to be had here. Runs the agents' `meta-data`, and blocks until they answer.
-pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
+/// Validates the parameters of the OCF resources that this machine may run, and returns errors and
+/// warnings. An agent whose metadata cannot be read causes a warning. Blocks while the `meta-data`
+/// actions run.
+pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     for group in config.shared.groups.values().filter(|g| g.nodes.contains(&config.this.id)) {
         for resource in &group.resources {
             let Kind::Ocf(spec) = &resource.kind else { continue };
@@ -15,11 +16,11 @@ pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
             if !spec.path().exists() {
                 continue;
             }
-            match MetaData::ask(spec) {
-                Ok(meta) => mistakes.extend(parameters::mistakes(spec, &meta).iter().map(|m| format!("{name}: {m}"))),
-                Err(e) => doubts.push(format!("{name}: could not check {} ({e})", spec.full_name())),
+            match MetaData::query(spec) {
+                Ok(meta) => errors.extend(parameters::validate(spec, &meta).iter().map(|m| format!("{name}: {m}"))),
+                Err(e) => warnings.push(format!("{name}: could not check {} ({e})", spec.full_name())),
             }
         }
     }
-    (mistakes, doubts)
+    (errors, warnings)
 }

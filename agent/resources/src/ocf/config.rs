@@ -5,18 +5,19 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde::Serialize;
 
 use crate::{
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     haproxy::choice,
     kinds::keys::Keys,
     parameters,
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
-/// Where agents are, unless the configuration says otherwise.
+/// The default of `ocf_root`.
 pub const OCF_ROOT: &str = "/usr/lib/ocf";
 
-/// Agents that take storage of which only one node may write at a time: what each does, and the parameter that names it.
-const STORAGE: [(&str, &str, &str); 15] = [
+/// Agents for storage that only one node may write to at a time. Each entry has the agent, a phrase
+/// for messages, and the parameter that names the storage.
+const STORAGE_AGENTS: [(&str, &str, &str); 15] = [
     ("Filesystem", "mounts", "device"),
     ("LVM", "activates the volume group", "volgrpname"),
     ("LVM-activate", "activates the volume group", "vgname"),
@@ -34,40 +35,38 @@ const STORAGE: [(&str, &str, &str); 15] = [
     ("AoEtarget", "gives clients write access to", "device"),
 ];
 
-/// The keys of a resource that an OCF agent runs.
+/// The configuration keys of an OCF resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Ocf {
-    /// Who made the agent: "heartbeat".
+    /// The provider of the agent, such as "heartbeat".
     pub provider: String,
-    /// The agent: "IPaddr2".
+    /// The name of the agent, such as "IPaddr2".
     pub agent: String,
-    /// Where agents are.
+    /// The directory that contains `resource.d`.
     pub ocf_root: PathBuf,
-    /// What the agent is told.
+    /// The instance parameters of the agent.
     pub parameters: BTreeMap<String, String>,
-    /// What it shall be on the owner.
     pub role: OcfRole,
-    /// Whether it runs on every node of the group, and is promoted on the owner.
+    /// Whether the resource runs on every node of the group, and is promoted on the owner.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replicas: bool,
-    /// Which times the configuration sets; the others are the agent's own advice.
-    pub given: GivenTimes,
+    /// The times that the configuration sets. The others come from the agent's metadata.
+    pub given: ExplicitTimes,
 }
 
-/// What a resource shall be on the owner.
+/// The role of a resource on the owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OcfRole {
-    /// Started.
     #[default]
     Started,
     /// Started, then promoted.
     Promoted,
 }
 
-/// Which times of its operations the configuration sets.
+/// Records which timeouts and intervals the configuration sets explicitly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct GivenTimes {
+pub struct ExplicitTimes {
     /// `start_timeout`.
     pub start: bool,
     /// `stop_timeout`.
@@ -79,25 +78,26 @@ pub struct GivenTimes {
 }
 
 impl Ocf {
-    /// The agent's program.
+    /// Returns the path of the agent's executable.
     pub fn path(&self) -> PathBuf {
         self.ocf_root.join("resource.d").join(&self.provider).join(&self.agent)
     }
 
-    /// The agent's whole name: "ocf:heartbeat:IPaddr2".
+    /// Returns the full name of the agent, such as "ocf:heartbeat:IPaddr2".
     pub fn full_name(&self) -> String {
         format!("ocf:{}:{}", self.provider, self.agent)
     }
 
-    /// What it does to storage, if the agent is known to take some that only one node may have at a time: "mounts /dev/sdb".
+    /// Describes the agent's use of exclusive storage, such as "mounts /dev/sdb", if it is known to
+    /// use any.
     pub fn takes_storage(&self) -> Option<String> {
-        let (_, deed, parameter) = STORAGE.iter().find(|(agent, ..)| *agent == self.agent)?;
+        let (_, verb, parameter) = STORAGE_AGENTS.iter().find(|(agent, ..)| *agent == self.agent)?;
         let value = |name: &str| self.parameters.get(name).map_or("", String::as_str);
         let object = value(parameter);
         let shared = match self.agent.as_str() {
             "Filesystem" => {
                 let (fs_type, options) = (value("fstype"), value("options"));
-                // A bind shows what is mounted already.
+                // A bind mount only exposes a filesystem that is already mounted.
                 let binds = fs_type == "none" || options.split(',').any(|o| matches!(o, "bind" | "rbind"));
                 binds
                     || crate::kinds::Filesystem::is_network_type(fs_type)
@@ -107,12 +107,12 @@ impl Ocf {
             "LVM-activate" => value("activation_mode") == "shared",
             _ => false,
         };
-        (!shared).then(|| format!("{deed} {object}"))
+        (!shared).then(|| format!("{verb} {object}"))
     }
 }
 
 impl Keys for Ocf {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let example = "set the agent, such as `agent = \"ocf:heartbeat:IPaddr2\"`";
         let agent = t.required(m, "agent", example);
         let example = "{ ip = \"192.0.2.10\", cidr_netmask = 24 }";
@@ -122,12 +122,12 @@ impl Keys for Ocf {
         let role = t.string(m, "role");
         let role = choice(&role, "role", &[("started", OcfRole::Started), ("promoted", OcfRole::Promoted)], m);
         let replicas = t.boolean(m, "replicas");
-        if let Some(place) = replicas.as_ref().filter(|r| r.value && role != OcfRole::Promoted) {
+        if let Some(setting) = replicas.as_ref().filter(|r| r.value && role != OcfRole::Promoted) {
             let help = "add `role = \"promoted\"`, or remove `replicas`";
-            m.error(&place.span, "`replicas` requires `role = \"promoted\"`", help);
+            m.error(&setting.span, "`replicas` requires `role = \"promoted\"`", help);
         }
         let replicas = replicas.is_some_and(|r| r.value);
-        let given = GivenTimes {
+        let given = ExplicitTimes {
             start: t.any("start_timeout").is_some(),
             stop: t.any("stop_timeout").is_some(),
             monitor: t.any("monitor_timeout").is_some(),
@@ -150,10 +150,10 @@ impl Keys for Ocf {
     }
 
     fn may_run_everywhere(&self) -> bool {
-        !self.is_demoted()
+        !self.needs_demotion()
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -161,7 +161,7 @@ impl Keys for Ocf {
         None
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         None
     }
 
@@ -173,13 +173,13 @@ impl Keys for Ocf {
         self.replicas
     }
 
-    fn is_demoted(&self) -> bool {
+    fn needs_demotion(&self) -> bool {
         self.role == OcfRole::Promoted
     }
 }
 
-/// "ocf:heartbeat:IPaddr2" in its parts.
-fn split(agent: &At<String>, m: &mut Mistakes<'_>) -> Option<(String, String)> {
+/// Splits a name such as "ocf:heartbeat:IPaddr2" into provider and agent.
+fn split(agent: &Located<String>, m: &mut Diagnostics<'_>) -> Option<(String, String)> {
     let plain = |s: &&str| {
         !s.is_empty() && !s.starts_with('.') && s.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };

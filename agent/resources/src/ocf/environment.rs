@@ -1,45 +1,44 @@
-//! The environment of an OCF agent's action: what the API says, and what agents look at of a cluster manager's.
+//! The environment of an OCF action: the variables of the OCF API, and those of Pacemaker that
+//! agents rely on.
 
 use std::time::Duration;
 
 use super::tools;
-use crate::Common;
+use crate::ResourceInfo;
 use baton_config::{
     kinds::{Ocf, OcfRole},
     socket_in,
 };
 use baton_host::process::PATH;
 
-/// Where agents keep what must not outlive a boot (HA_RSCTMP).
-pub const SCRATCH: &str = "/run/resource-agents";
-/// The feature set of Pacemaker 2.1, which some agents compare before they use what is newer.
+/// The directory for agent state that must not survive a reboot (`HA_RSCTMP`).
+pub const RSCTMP_DIR: &str = "/run/resource-agents";
+/// The feature set of Pacemaker 2.1. Some agents check it before they use newer features.
 const FEATURE_SET: &str = "3.16.2";
 
-/// What an action is told.
+/// The settings of one run of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Call {
-    /// The action.
+pub struct Invocation {
     pub action: &'static str,
-    /// Between two of it; 0 for one that is not repeated.
+    /// The interval of a recurring action, or zero for a one-off action.
     pub interval: Duration,
-    /// Its limit.
     pub timeout: Duration,
     /// Whether the agent is notified of its other instances.
     pub notify: bool,
-    /// Whether the instance is to be a replica.
+    /// Whether the instance is expected to be unpromoted.
     pub passive: bool,
 }
 
-/// All variables of an action.
-pub fn variables(common: &Common, spec: &Ocf, call: Call) -> Vec<(String, String)> {
+/// Returns all environment variables of an action.
+pub fn variables(common: &ResourceInfo, spec: &Ocf, call: Invocation) -> Vec<(String, String)> {
     let milliseconds = |d: Duration| d.as_millis().to_string();
     let promotable = spec.role == OcfRole::Promoted;
-    let tools = tools::folder(&common.run_dir);
+    let tools = tools::tools_dir(&common.run_dir);
     let mut list: Vec<(&str, String)> = vec![
         ("OCF_ROOT", spec.ocf_root.display().to_string()),
         ("OCF_RA_VERSION_MAJOR", "1".into()),
         ("OCF_RA_VERSION_MINOR", "1".into()),
-        ("OCF_RESOURCE_INSTANCE", common.plain_name()),
+        ("OCF_RESOURCE_INSTANCE", common.file_stem()),
         ("OCF_RESOURCE_TYPE", spec.agent.clone()),
         ("OCF_RESOURCE_PROVIDER", spec.provider.clone()),
         ("OCF_EXIT_REASON_PREFIX", "ocf-exit-reason:".into()),
@@ -50,20 +49,20 @@ pub fn variables(common: &Common, spec: &Ocf, call: Call) -> Vec<(String, String
         ("OCF_RESKEY_CRM_meta_on_node", common.node.clone()),
         ("OCF_RESKEY_CRM_meta_on_node_uuid", common.node.clone()),
         ("OCF_CHECK_LEVEL", "0".into()),
-        ("HA_RSCTMP", SCRATCH.into()),
+        ("HA_RSCTMP", RSCTMP_DIR.into()),
         ("HA_debug", "0".into()),
         ("HA_LOGFACILITY", "none".into()),
         ("HA_SBIN_DIR", tools.display().to_string()),
         (tools::SOCKET, socket_in(&common.run_dir).display().to_string()),
         ("PATH", format!("{}:{PATH}", tools.display())),
-        // Some let it run a line that is none for /bin/sh.
+        // Some agents pass `$SHELL` commands that /bin/sh cannot run.
         ("SHELL", "/bin/bash".into()),
         ("LC_ALL", "C".into()),
         ("HOME", "/root".into()),
         ("USER", "root".into()),
     ];
     if promotable {
-        // As Pacemaker tells a clone, under its old and its new names.
+        // These are Pacemaker's clone variables, under both their old and new names.
         let instances = if spec.replicas { common.nodes.len() } else { 1 };
         list.push(("OCF_RESKEY_CRM_meta_clone_max", instances.to_string()));
         for (name, value) in [

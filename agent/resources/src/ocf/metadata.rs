@@ -1,95 +1,89 @@
-//! What an OCF agent says of itself (`meta-data`, OCF Resource Agent API 1.1): its parameters, and the times that it advises.
+//! Parses the `meta-data` of an OCF agent (OCF Resource Agent API 1.1): its parameters, and its
+//! advised timeouts and intervals.
 
 use std::{io, time::Duration};
 
 use baton_config::kinds::Ocf;
 use baton_host::process;
 
-/// The agent has so long to say it.
-const LIMIT: Duration = Duration::from_secs(15);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What an agent says of itself.
+/// The metadata of a resource agent or a fence agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaData {
-    /// Its parameters.
     pub parameters: Vec<Parameter>,
-    /// Its actions.
     pub actions: Vec<Action>,
 }
 
-/// One of its parameters.
+/// A parameter of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameter {
-    /// The name.
     pub name: String,
-    /// Its name of before, if it has another one today.
+    /// The deprecated name that this parameter replaces.
     pub obsoletes: Option<String>,
-    /// Whether it must be given.
     pub required: bool,
-    /// "string", "integer", "boolean" and others.
+    /// The type, such as "string", "integer" or "boolean".
     pub kind: String,
-    /// What it may be, where that is a list.
+    /// The allowed values of a "select" parameter.
     pub options: Vec<String>,
-    /// Its default value.
     pub default: Option<String>,
 }
 
-/// One of its actions.
+/// An action of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
-    /// The name.
     pub name: String,
-    /// For which role it is meant, in the words of OCF 1.1.
+    /// The role that the entry applies to, normalized to the names of OCF 1.1.
     pub role: Option<String>,
-    /// How long it may take.
+    /// The advised timeout.
     pub timeout: Option<Duration>,
-    /// How often it should be done.
+    /// The advised interval.
     pub interval: Option<Duration>,
-    /// Of a fence agent: whether the node must call it itself.
+    /// For fence agents: whether the action must run on the fenced node itself.
     pub on_target: bool,
-    /// Of a fence agent: whether a cluster should run it when the node starts, to reconnect it to a fabric.
+    /// For fence agents: whether a cluster should run the action when the node starts, to reconnect
+    /// it to a fabric.
     pub automatic: bool,
 }
 
-/// Why there is none.
+/// The reason why metadata is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaDataError {
-    /// The agent cannot be run.
     #[error("cannot run the agent: {0}")]
     Run(#[from] io::Error),
-    /// It says no.
+    /// The action failed.
     #[error("`meta-data` {0}")]
     Refused(String),
-    /// What it says is no XML of the kind.
+    /// The output is not valid metadata.
     #[error("cannot parse the `meta-data` output: {0}")]
     Xml(String),
 }
 
 impl MetaData {
-    /// Asks the agent. Blocks until it answers.
+    /// Runs the agent's `meta-data` action. Blocks.
     ///
     /// # Errors
-    /// [`MetaDataError`]; `NotFound` when there is no such agent.
-    pub fn ask(spec: &Ocf) -> Result<Self, MetaDataError> {
+    /// The agent is missing (`NotFound`), fails, or prints invalid metadata.
+    pub fn query(spec: &Ocf) -> Result<Self, MetaDataError> {
         let path = spec.path();
         std::fs::metadata(&path)?;
-        // In an environment of its own, as its other actions have.
+        // Use a clean environment, as for the other actions.
         let root = format!("OCF_ROOT={}", spec.ocf_root.display());
         let [program, action] = [&path.display().to_string(), "meta-data"].map(str::to_owned);
         let search = format!("PATH={}", process::PATH);
-        let words = ["-i".to_owned(), search, "LC_ALL=C".to_owned(), root, program, action];
-        let done = process::run(std::path::Path::new("/usr/bin/env"), &words, LIMIT)?;
+        let args = ["-i".to_owned(), search, "LC_ALL=C".to_owned(), root, program, action];
+        let done = process::run(std::path::Path::new("/usr/bin/env"), &args, METADATA_TIMEOUT)?;
         if !done.success {
-            let said = crate::program_call::said(done.output.as_bytes());
+            let said = crate::command_runner::summarize(done.output.as_bytes());
             return Err(MetaDataError::Refused(format!("{}: {said}", done.status)));
         }
         Self::parse(&done.output)
     }
 
-    /// Reads the XML, whatever the agent said around it.
+    /// Parses the XML, ignoring any text around it.
     ///
     /// # Errors
-    /// [`MetaDataError::Xml`].
+    /// Returns [`MetaDataError::Xml`] if there is no valid `<resource-agent>` element.
     pub fn parse(text: &str) -> Result<Self, MetaDataError> {
         let begin = text.find("<resource-agent").ok_or_else(|| MetaDataError::Xml("no XML found".to_owned()))?;
         let end = text.rfind("</resource-agent>").map_or(text.len(), |at| at + "</resource-agent>".len());
@@ -127,7 +121,7 @@ impl MetaData {
         Ok(Self { parameters: parameters.collect(), actions: actions.collect() })
     }
 
-    /// An action, for a role if the agent distinguishes.
+    /// Returns the named action, preferring the entry for the given role.
     pub fn action(&self, name: &str, promoted: bool) -> Option<&Action> {
         let of = |role: Option<&str>| self.actions.iter().find(move |a| a.name == name && a.role.as_deref() == role);
         let role = if promoted { "promoted" } else { "unpromoted" };
@@ -135,7 +129,7 @@ impl MetaData {
     }
 }
 
-/// "20s", "20", "2m", "500ms"; a number alone means seconds.
+/// Parses a duration such as "20s", "2m" or "500ms". A number without a unit is in seconds.
 fn duration(text: &str) -> Option<Duration> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -158,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_and_advice_are_read_and_words_around_them_are_not() {
+    fn parses_parameters_and_actions_despite_surrounding_text() {
         let text = "a warning\n<?xml version=\"1.0\"?>\n<!DOCTYPE resource-agent SYSTEM \"ra-api-1.dtd\">\n\
             <resource-agent name=\"X\"><parameters>\n\
             <parameter name=\"ip\" required=\"1\"><content type=\"string\" default=\"\"/></parameter>\n\

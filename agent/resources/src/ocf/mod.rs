@@ -1,5 +1,6 @@
-//! What an OCF resource agent runs. Each action is one call of the agent, in a process group that is killed as a whole when the
-//! time is over; its exit code is put into words.
+//! `kind = "ocf"`: a resource that an OCF resource agent manages.
+//!
+//! Each action runs the agent once, in a process group that is killed as a whole on a timeout.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
@@ -20,69 +21,70 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
-pub use self::check::check_here;
+pub use self::check::validate_local;
 use self::{
     codes::{Code, reason},
-    environment::{Call, SCRATCH, variables},
-    instances::Notice,
+    environment::{Invocation, RSCTMP_DIR, variables},
+    instances::Notification,
     metadata::{MetaData, MetaDataError},
-    peers::{Memory, Peers},
+    peers::{AttributeStore, Peers},
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts,
-    Work,
-    program_call::{Answer, Caller},
+    Build, Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, ResourceInfo,
+    Timeouts, Work,
+    command_runner::{CommandResult, CommandRunner},
 };
 use baton_cluster::ids::Epoch;
 use baton_config::kinds::{self, OcfRole};
-use baton_host::shown;
+use baton_host::sanitize;
 
-/// An operation ends by itself this much before its limit, so that it can say why.
+/// An action is killed this long before the operation's timeout, so that the error can name the
+/// action.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// A resource that an OCF agent runs.
+/// An OCF resource.
 #[derive(Debug)]
 pub struct Ocf {
-    common: Common,
+    common: ResourceInfo,
     label: String,
     spec: kinds::Ocf,
-    caller: Arc<Caller>,
-    /// What the agent says of itself, once it was asked.
+    caller: Arc<CommandRunner>,
+    /// The agent's metadata, once it has been read.
     meta: Option<Arc<MetaData>>,
-    /// It was started, or found running, in this agent's life.
+    /// Whether the resource was started or found running since Baton's agent started.
     started: bool,
-    /// It runs, less well than it could; told once.
+    /// Whether the resource is degraded, which is logged once.
     degraded: bool,
-    /// Why the replica here does not run, when it was last looked at.
-    unwell: Option<String>,
-    /// What the cluster remembers.
-    memory: Option<Memory>,
-    /// The cluster, as it was last seen.
+    /// The reason why the local replica was not running at the last check.
+    replica_error: Option<String>,
+    /// Access to the attributes in the cluster state.
+    attributes: Option<AttributeStore>,
+    /// The last view of the cluster.
     peers: Peers,
-    /// The cluster was told that the instance here starts.
+    /// Whether the start of the local instance has been published.
     joined: bool,
-    /// Where instances ran, and were promoted, when the one here was last notified.
-    heard: BTreeMap<String, bool>,
-    /// The epoch in which it was last promoted here.
+    /// The running instances at the last notification, by node, and whether each was promoted.
+    notified_roles: BTreeMap<String, bool>,
+    /// The epoch of the last promotion on this node.
     epoch: Epoch,
 }
 
 impl Ocf {
-    /// Nothing is run yet.
-    pub fn new(common: &Common, spec: &kinds::Ocf, notifier: &Notifier) -> Self {
+    /// Creates the resource without running the agent.
+    pub fn new(common: &ResourceInfo, spec: &kinds::Ocf, notifier: &Notifier) -> Self {
         Self {
             common: common.clone(),
             label: common.name(),
             spec: spec.clone(),
-            caller: Arc::new(Caller::new(common.file("log"), common.file("json"))),
+            caller: Arc::new(CommandRunner::new(common.file("log"), common.file("json"))),
             meta: None,
             started: false,
             degraded: false,
-            unwell: None,
-            memory: notifier.memory(),
+            replica_error: None,
+            attributes: notifier.memory(),
             peers: Peers::default(),
             joined: false,
-            heard: BTreeMap::new(),
+            notified_roles: BTreeMap::new(),
             epoch: 0,
         }
     }
@@ -91,21 +93,21 @@ impl Ocf {
         self.spec.role == OcfRole::Promoted
     }
 
-    /// Asks the agent about itself, once; what it advises counts from then on.
-    async fn learn(&mut self) -> Result<Arc<MetaData>, MetaDataError> {
+    /// Reads the agent's metadata once, and applies its advised times.
+    async fn load_metadata(&mut self) -> Result<Arc<MetaData>, MetaDataError> {
         if let Some(meta) = &self.meta {
             return Ok(Arc::clone(meta));
         }
         let spec = self.spec.clone();
-        let asked = tokio::task::spawn_blocking(move || MetaData::ask(&spec)).await.map_err(io::Error::other)?;
-        let meta = Arc::new(asked?);
+        let queried = tokio::task::spawn_blocking(move || MetaData::query(&spec)).await.map_err(io::Error::other)?;
+        let meta = Arc::new(queried?);
         self.meta = Some(Arc::clone(&meta));
-        parameters::translate(&mut self.spec, &meta);
-        self.heed(&meta);
+        parameters::normalize_booleans(&mut self.spec, &meta);
+        self.apply_advised_times(&meta);
         Ok(meta)
     }
 
-    fn heed(&mut self, meta: &MetaData) {
+    fn apply_advised_times(&mut self, meta: &MetaData) {
         let (given, promoted) = (self.spec.given, self.promoted());
         let advice = |name: &str| meta.action(name, promoted).and_then(|a| a.timeout).filter(|t| !t.is_zero());
         let times = &mut self.common.timeouts;
@@ -132,32 +134,32 @@ impl Ocf {
         self.common.failed(operation, self.spec.full_name(), cause, remedy)
     }
 
-    /// Calls the agent.
-    async fn act(
+    async fn run_action(
         &self,
         operation: Operation,
         action: &'static str,
         interval: Duration,
         until: Instant,
-    ) -> Result<(Code, Answer), ResourceError> {
-        self.act_on(operation, action, interval, until, None).await
+    ) -> Result<(Code, CommandResult), ResourceError> {
+        self.run_action_with(operation, action, interval, until, None).await
     }
 
-    /// The same, about what happens to an instance.
-    async fn act_on(
+    /// Runs an action, with the variables of a notification if one is given.
+    async fn run_action_with(
         &self,
         operation: Operation,
         action: &'static str,
         interval: Duration,
         until: Instant,
-        notice: Option<Notice<'_>>,
-    ) -> Result<(Code, Answer), ResourceError> {
+        notification: Option<Notification<'_>>,
+    ) -> Result<(Code, CommandResult), ResourceError> {
         let timeout = self.common.timeouts.of(operation);
         let path = self.spec.path().display().to_string();
-        let (notify, passive) = (self.notifies(), operation == Operation::Attend);
-        let mut environment = variables(&self.common, &self.spec, Call { action, interval, timeout, notify, passive });
+        let (notify, passive) = (self.notifies(), operation == Operation::StartStandby);
+        let mut environment =
+            variables(&self.common, &self.spec, Invocation { action, interval, timeout, notify, passive });
         if notify {
-            environment.extend(self.lists(action, notice));
+            environment.extend(self.notify_variables(action, notification));
         }
         let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
         match called {
@@ -176,57 +178,63 @@ impl Ocf {
         }
     }
 
-    /// The error of an action that did not do well.
-    fn refused(&self, operation: Operation, action: &str, code: Code, answer: &Answer) -> ResourceError {
-        let (meaning, remedy) = code.words();
-        let said = answer.output.as_deref().unwrap_or_default();
-        let cause = match reason(said) {
-            Some(reason) => format!("`{action}` returned {meaning}, reason {}", shown::quoted(reason)),
-            None if said.is_empty() => format!("`{action}` returned {meaning}, no output"),
-            None => format!("`{action}` returned {meaning}, output {}", shown::quoted(said)),
+    /// Builds the error for an action that returned an unexpected code.
+    fn action_error(&self, operation: Operation, action: &str, code: Code, answer: &CommandResult) -> ResourceError {
+        let (meaning, remedy) = code.describe();
+        let output = answer.output.as_deref().unwrap_or_default();
+        let cause = match reason(output) {
+            Some(reason) => format!("`{action}` returned {meaning}, reason {}", sanitize::quote_output(reason)),
+            None if output.is_empty() => format!("`{action}` returned {meaning}, no output"),
+            None => format!("`{action}` returned {meaning}, output {}", sanitize::quote_output(output)),
         };
         self.failed(operation, cause, format!("{remedy} ({})", self.caller.output().display()))
     }
 
-    async fn must(&self, operation: Operation, action: &'static str, until: Instant) -> Result<(), ResourceError> {
-        match self.act(operation, action, Duration::ZERO, until).await? {
+    async fn require_success(
+        &self,
+        operation: Operation,
+        action: &'static str,
+        until: Instant,
+    ) -> Result<(), ResourceError> {
+        match self.run_action(operation, action, Duration::ZERO, until).await? {
             (Code::Success, _) => Ok(()),
-            (code, answer) => Err(self.refused(operation, action, code, &answer)),
+            (code, answer) => Err(self.action_error(operation, action, code, &answer)),
         }
     }
 
-    async fn probe_code(&self, operation: Operation, until: Instant) -> Result<(Code, Answer), ResourceError> {
-        // Without an interval it is a probe. Agents take that for the cluster's first look, and some begin their scores anew.
+    async fn probe_code(&self, operation: Operation, until: Instant) -> Result<(Code, CommandResult), ResourceError> {
+        // A monitor without an interval is a probe. Agents treat that as the cluster's first check,
+        // and some reset their scores.
         let interval = self.common.monitor_interval.filter(|_| self.joined).unwrap_or_default();
-        self.act(operation, "monitor", interval, until).await
+        self.run_action(operation, "monitor", interval, until).await
     }
 
-    async fn start_now(&mut self) -> Result<(), ResourceError> {
+    async fn start_resource(&mut self) -> Result<(), ResourceError> {
         let start = Operation::Start;
-        let meta = match self.learn().await {
+        let meta = match self.load_metadata().await {
             Ok(meta) => meta,
             Err(e) => {
                 let remedy = "install the package that provides it (resource-agents), or correct `agent`";
                 return Err(self.failed(start, e.to_string(), remedy));
             }
         };
-        let mistakes = parameters::mistakes(&self.spec, &meta);
-        if !mistakes.is_empty() {
-            return Err(self.failed(start, mistakes.join("; "), "correct `parameters`, and verify with `baton check`"));
+        let errors = parameters::validate(&self.spec, &meta);
+        if !errors.is_empty() {
+            return Err(self.failed(start, errors.join("; "), "correct `parameters`, and verify with `baton check`"));
         }
         if self.promoted() && meta.action("promote", true).is_none() {
             let cause = "the resource agent has no `promote` action".to_owned();
             return Err(self.failed(start, cause, "set `role = \"started\"`, or choose a promotable resource agent"));
         }
-        let until = limit(self.common.timeouts.start);
-        // Agents expect it; without it they say themselves what they miss.
-        drop(tokio::fs::create_dir_all(SCRATCH).await);
+        let until = action_deadline(self.common.timeouts.start);
+        // Agents expect this directory, and report an error themselves if it is missing.
+        drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
         self.started = true;
         if self.promoted() {
             return self.run_in_any_role(start, until).await;
         }
-        self.must(start, "start", until).await?;
-        // The effect, not the intent.
+        self.require_success(start, "start", until).await?;
+        // Verify that the resource is actually running.
         let (code, answer) = self.probe_code(start, until).await?;
         match self.health(code, &answer) {
             Health::Running => Ok(()),
@@ -238,9 +246,10 @@ impl Ocf {
         }
     }
 
-    /// Before something is ended: an action that was given up was killed, and must have ended. False: nothing can run here.
-    async fn may_run(&mut self, operation: Operation, until: Instant) -> Result<bool, ResourceError> {
-        let cleared = timeout_at(until, self.caller.clear()).await;
+    /// Prepares for a stop or demotion by waiting for a killed action to exit. Returns `false` if
+    /// the resource cannot be running on this node.
+    async fn prepare_to_stop(&mut self, operation: Operation, until: Instant) -> Result<bool, ResourceError> {
+        let cleared = timeout_at(until, self.caller.kill_leftover()).await;
         cleared.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(|e| {
             let cause = format!("an earlier action did not exit after being killed ({e})");
             self.failed(operation, cause, "find out what is blocking it, and check dmesg")
@@ -248,74 +257,75 @@ impl Ocf {
         if !self.started
             && tokio::fs::metadata(self.spec.path()).await.is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
         {
-            // What cannot be run here never was.
+            // The agent is not installed, so it has never run here.
             return Ok(false);
         }
-        // Without advice the usual times count.
-        if let Err(error) = self.learn().await {
+        // Without metadata, the default times apply.
+        if let Err(error) = self.load_metadata().await {
             warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
         Ok(true)
     }
 
-    async fn stop_now(&mut self) -> Result<(), ResourceError> {
+    async fn stop_resource(&mut self) -> Result<(), ResourceError> {
         let stop = Operation::Stop;
-        let until = limit(self.common.timeouts.stop);
-        if self.spec.replicas || !self.may_run(stop, until).await? {
+        let until = action_deadline(self.common.timeouts.stop);
+        if self.spec.replicas || !self.prepare_to_stop(stop, until).await? {
             return Ok(());
         }
-        // Some agents fail to stop what never ran here: its configuration may lie on a filesystem that only the owner has.
+        // Some agents fail to stop a resource that never ran here, because its configuration may be
+        // on a filesystem that only the owner mounts.
         if !self.started && self.probe_code(stop, until).await?.0.is_absent() {
             return Ok(());
         }
-        self.must(stop, "stop", until).await?;
+        self.require_success(stop, "stop", until).await?;
         match self.probe_code(stop, until).await? {
             (Code::NotRunning, _) => {
                 (self.started, self.degraded) = (false, false);
                 Ok(())
             }
             (code, answer) => {
-                let (meaning, _) = code.words();
-                let said = shown::quoted(&answer.output.unwrap_or_default());
-                let cause = format!("`stop` succeeded, but `monitor` then returned {meaning}, output {said}");
+                let (meaning, _) = code.describe();
+                let output = sanitize::quote_output(&answer.output.unwrap_or_default());
+                let cause = format!("`stop` succeeded, but `monitor` then returned {meaning}, output {output}");
                 Err(self.failed(stop, cause, "stop it manually; the resource agent may be faulty"))
             }
         }
     }
 
-    async fn look(&mut self, operation: Operation, interval: Duration) -> Result<Health, ResourceError> {
+    async fn check_health(&mut self, operation: Operation, interval: Duration) -> Result<Health, ResourceError> {
         if operation == Operation::Probe
             && tokio::fs::metadata(self.spec.path()).await.is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
         {
             return Ok(Health::Stopped);
         }
-        if let Err(error) = self.learn().await {
+        if let Err(error) = self.load_metadata().await {
             warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
-        let until = limit(self.common.timeouts.of(operation));
-        let (code, answer) = self.act(operation, "monitor", interval, until).await?;
-        // What is not installed does not run.
+        let until = action_deadline(self.common.timeouts.of(operation));
+        let (code, answer) = self.run_action(operation, "monitor", interval, until).await?;
+        // A resource that is not installed counts as stopped.
         if operation == Operation::Probe && code.is_absent() {
             return Ok(Health::Stopped);
         }
         let health = self.health(code, &answer);
         self.started |= health != Health::Stopped;
         if operation == Operation::Monitor && self.notifies() {
-            self.look_around().await;
+            self.refresh_peers().await;
             if health == Health::Running {
-                self.record(Some(self.epoch)).await;
+                self.publish_role(Some(self.epoch)).await;
             }
-            self.hear(operation, until).await;
+            self.notify_changes(operation, until).await;
         }
-        // The replica of another node's is none of the owner's.
+        // An unpromoted replica does not mean that the group is running on this node.
         let passive = operation == Operation::Probe && self.spec.replicas && !code.is_promoted();
         Ok(if passive { Health::Stopped } else { health })
     }
 
-    fn health(&mut self, code: Code, answer: &Answer) -> Health {
+    fn health(&mut self, code: Code, answer: &CommandResult) -> Health {
         let degraded = matches!(code, Code::Degraded | Code::DegradedPromoted);
         if degraded && !std::mem::replace(&mut self.degraded, degraded) {
-            warn!(resource = self.label, status = code.words().0, output = answer.output, "resource is degraded");
+            warn!(resource = self.label, status = code.describe().0, output = answer.output, "resource is degraded");
         }
         self.degraded = degraded;
         match (code, self.promoted()) {
@@ -328,22 +338,23 @@ impl Ocf {
                 Health::Failed("promoted, although the configuration does not specify that role".to_owned())
             }
             (Code::FailedPromoted | Code::Error(_), _) => {
-                let said = answer.output.as_deref().unwrap_or_default();
-                let (meaning, remedy) = code.words();
-                let detail = shown::quoted(reason(said).unwrap_or(said));
+                let output = answer.output.as_deref().unwrap_or_default();
+                let (meaning, remedy) = code.describe();
+                let detail = sanitize::quote_output(reason(output).unwrap_or(output));
                 Health::Failed(format!("`monitor` returned {meaning}, output {detail}; {remedy}"))
             }
         }
     }
 }
 
-/// When an operation ends by itself: shortly before it is given up, to say why.
-fn limit(timeout: Duration) -> Instant {
+/// Returns the deadline of an operation's actions, which is [`MARGIN`] or a tenth before its
+/// timeout.
+fn action_deadline(timeout: Duration) -> Instant {
     Instant::now() + timeout.saturating_sub(MARGIN.min(timeout / 10))
 }
 
 impl Build for kinds::Ocf {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Ocf::new(common, self, notifier))
     }
 }
@@ -357,21 +368,21 @@ impl Resource for Ocf {
         self.common.timeouts
     }
 
-    fn attend(&mut self) -> Work<'_, ()> {
+    fn start_standby(&mut self) -> Work<'_, ()> {
         Work::pending(async move {
-            let mistakes = match self.learn().await {
-                Ok(meta) => parameters::mistakes(&self.spec, &meta),
+            let errors = match self.load_metadata().await {
+                Ok(meta) => parameters::validate(&self.spec, &meta),
                 Err(e) => vec![format!("{} is not usable on this node ({e})", self.spec.full_name())],
             };
-            if !mistakes.is_empty() {
+            if !errors.is_empty() {
                 let remedy = "correct the configuration, or install the resource agent on this node";
-                return Err(self.failed(Operation::Attend, mistakes.join("; "), remedy));
+                return Err(self.failed(Operation::StartStandby, errors.join("; "), remedy));
             }
-            if self.spec.replicas { self.attend_replica().await } else { Ok(()) }
+            if self.spec.replicas { self.ensure_replica_running().await } else { Ok(()) }
         })
     }
 
-    fn attend_interval(&self) -> Option<Duration> {
+    fn standby_interval(&self) -> Option<Duration> {
         self.common.monitor_interval.filter(|_| self.spec.replicas)
     }
 
@@ -385,20 +396,23 @@ impl Resource for Ocf {
 
     fn promote(&mut self, context: &Context) -> Work<'_, ()> {
         self.epoch = context.epoch;
-        Work::pending(self.promote_now())
+        Work::pending(self.promote_instance())
     }
 
     fn demote(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.demote_now())
+        Work::pending(self.demote_instance())
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
         Work::pending(async move {
-            Ok(match self.learn().await {
-                Ok(meta) => match parameters::mistakes(&self.spec, &meta).as_slice() {
+            Ok(match self.load_metadata().await {
+                Ok(meta) => match parameters::validate(&self.spec, &meta).as_slice() {
                     [] => {
-                        self.look_around().await;
-                        self.unwell.clone().or_else(|| self.unwanted()).map_or(Readiness::Ready, Readiness::NotReady)
+                        self.refresh_peers().await;
+                        self.replica_error
+                            .clone()
+                            .or_else(|| self.promotion_blocker())
+                            .map_or(Readiness::Ready, Readiness::NotReady)
                     }
                     found => Readiness::NotReady(found.join("; ")),
                 },
@@ -408,32 +422,34 @@ impl Resource for Ocf {
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Probe, Duration::ZERO))
+        Work::pending(self.check_health(Operation::Probe, Duration::ZERO))
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.start_now())
+        Work::pending(self.start_resource())
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.stop_now())
+        Work::pending(self.stop_resource())
     }
 
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         Work::pending(async move {
-            if !self.learn().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
+            if !self.load_metadata().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
                 return Err(ResourceError::no_reload(&self.label, "its resource agent has no `reload` action"));
             }
             match step {
                 ReloadStep::Validate => Ok(()),
-                ReloadStep::Apply => self.must(Operation::Reload, "reload", limit(self.common.timeouts.start)).await,
+                ReloadStep::Apply => {
+                    self.require_success(Operation::Reload, "reload", action_deadline(self.common.timeouts.start)).await
+                }
             }
         })
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
         let interval = self.common.monitor_interval.unwrap_or(Duration::from_secs(10));
-        Work::pending(self.look(Operation::Monitor, interval))
+        Work::pending(self.check_health(Operation::Monitor, interval))
     }
 
     fn monitor_interval(&self) -> Option<Duration> {

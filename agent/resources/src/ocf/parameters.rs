@@ -1,20 +1,20 @@
-//! Checks what the configuration tells an agent against what the agent says that it takes.
+//! Validates configured parameters against an agent's metadata.
 
 use super::metadata::{MetaData, Parameter};
 use baton_config::{did_you_mean, kinds::Ocf};
 
-/// What an agent takes as true and false (ocf_is_true).
+/// The accepted spellings of a boolean (see `ocf_is_true`).
 const BOOLEANS: [&str; 12] = ["yes", "true", "1", "on", "ja", "no", "false", "0", "off", "nein", "y", "n"];
 
-/// Words for true that `ocf_is_true` takes for false.
+/// Returns whether a value means true, but `ocf_is_true` treats it as false.
 fn is_misread(value: &str) -> bool {
     let understood = ["yes", "true", "1", "YES", "TRUE", "True", "ja", "on", "ON"];
-    let means_true = ["yes", "true", "on", "ja", "y"].iter().any(|word| value.eq_ignore_ascii_case(word));
+    let means_true = ["yes", "true", "on", "ja", "y"].iter().any(|literal| value.eq_ignore_ascii_case(literal));
     means_true && !understood.contains(&value)
 }
 
-/// Writes what is true as every agent reads it: "Yes" and "On" count as false for most.
-pub fn translate(spec: &mut Ocf, meta: &MetaData) {
+/// Rewrites such values as "true". Most agents treat "Yes" and "On" as false.
+pub fn normalize_booleans(spec: &mut Ocf, meta: &MetaData) {
     for parameter in meta.parameters.iter().filter(|p| p.kind == "boolean") {
         if let Some(value) = spec.parameters.get_mut(&parameter.name).filter(|value| is_misread(value)) {
             "true".clone_into(value);
@@ -22,16 +22,17 @@ pub fn translate(spec: &mut Ocf, meta: &MetaData) {
     }
 }
 
-/// All mistakes, each a sentence; empty when there is none.
-pub fn mistakes(spec: &Ocf, meta: &MetaData) -> Vec<String> {
+/// Returns a message for each unknown, invalid or missing parameter.
+pub fn validate(spec: &Ocf, meta: &MetaData) -> Vec<String> {
     let agent = spec.full_name();
     let mut found = Vec::new();
     for (name, value) in &spec.parameters {
         match meta.parameters.iter().find(|p| p.name == *name) {
-            Some(parameter) => found.extend(
-                wrong(parameter, value)
-                    .map(|wanted| format!("the parameter `{name}` of {agent} is \"{value}\", but must be {wanted}")),
-            ),
+            Some(parameter) => {
+                found.extend(expected_value(parameter, value).map(|expected| {
+                    format!("the parameter `{name}` of {agent} is \"{value}\", but must be {expected}")
+                }))
+            }
             None => {
                 let known: Vec<&str> = meta.parameters.iter().map(|p| p.name.as_str()).collect();
                 let hint = did_you_mean(name, known.iter().copied());
@@ -46,8 +47,8 @@ pub fn mistakes(spec: &Ocf, meta: &MetaData) -> Vec<String> {
     found
 }
 
-/// What a value must be instead, if it does not fit.
-pub(crate) fn wrong(parameter: &Parameter, value: &str) -> Option<String> {
+/// Describes the expected value, if the given one is invalid.
+pub(crate) fn expected_value(parameter: &Parameter, value: &str) -> Option<String> {
     match parameter.kind.as_str() {
         "integer" if value.parse::<i64>().is_err() => Some("an integer".to_owned()),
         "boolean" if !BOOLEANS.contains(&value.to_ascii_lowercase().as_str()) => Some("true or false".to_owned()),
@@ -63,10 +64,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use baton_config::kinds::{GivenTimes, OcfRole};
+    use baton_config::kinds::{ExplicitTimes, OcfRole};
 
     #[test]
-    fn unknown_missing_and_wrong_parameters_are_named() {
+    fn unknown_missing_and_invalid_parameters_are_reported() {
         let parameter = |name: &str, required, kind: &str| Parameter {
             obsoletes: None,
             default: None,
@@ -91,17 +92,18 @@ mod tests {
             parameters: given.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect::<BTreeMap<_, _>>(),
             role: OcfRole::Started,
             replicas: false,
-            given: GivenTimes::default(),
+            given: ExplicitTimes::default(),
         };
-        assert_eq!(mistakes(&spec(&[("ip", "x"), ("count", "-3"), ("flag", "Yes"), ("mode", "b")]), &meta), [""; 0]);
+        assert_eq!(validate(&spec(&[("ip", "x"), ("count", "-3"), ("flag", "Yes"), ("mode", "b")]), &meta), [""; 0]);
         let mut translated = spec(&[("ip", "Yes"), ("flag", "On")]);
-        translate(&mut translated, &meta);
+        normalize_booleans(&mut translated, &meta);
         assert_eq!(translated, spec(&[("ip", "Yes"), ("flag", "true")]), "text stays as it is");
-        for (word, misread) in [("Yes", true), ("y", true), ("on", false), ("True", false), ("No", false), ("0", false)]
+        for (literal, misread) in
+            [("Yes", true), ("y", true), ("on", false), ("True", false), ("No", false), ("0", false)]
         {
-            assert_eq!(is_misread(word), misread, "{word}");
+            assert_eq!(is_misread(literal), misread, "{literal}");
         }
-        let found = mistakes(&spec(&[("cuont", "3"), ("count", "many"), ("flag", "maybe"), ("mode", "c")]), &meta);
+        let found = validate(&spec(&[("cuont", "3"), ("count", "many"), ("flag", "maybe"), ("mode", "c")]), &meta);
         assert_eq!(
             found,
             [

@@ -1,4 +1,4 @@
-//! The cluster as OCF agents see it: nodes, what is remembered of them, and where an agent's instances run.
+//! The view of the cluster for OCF agents: nodes, their attributes, and the running instances.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -11,38 +11,37 @@ use baton_cluster::{
     state::attributes::{SCORE, score},
 };
 
-/// The nodes, as this one sees them.
+/// The cluster as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peers {
     /// This machine's name.
     pub here: String,
     /// Whether a majority of voters is alive.
     pub quorum: bool,
-    /// All that may own groups, by name.
+    /// All nodes that may own groups, by name.
     pub nodes: BTreeMap<String, Peer>,
-    /// What is remembered of the cluster as a whole.
+    /// The cluster-wide attributes.
     pub cluster: BTreeMap<String, String>,
 }
 
-/// One node.
+/// One node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its number.
     pub id: VoterId,
-    /// Whether it is heard.
+    /// Whether the node is reachable.
     pub online: bool,
-    /// Whether it shall own nothing.
+    /// Whether the node is in standby mode.
     pub standby: bool,
-    /// What is remembered of it until it boots again; nothing while it is not heard.
+    /// The attributes that last until the node reboots. Empty while the node is unreachable.
     pub transient: BTreeMap<String, String>,
-    /// What is remembered of it for ever.
+    /// The permanent attributes.
     pub forever: BTreeMap<String, String>,
-    /// The instances that run there, by name ("web@redis"), and whether they are promoted.
+    /// The instances running on the node, by name ("web@redis"), and whether each is promoted.
     pub instances: BTreeMap<String, bool>,
 }
 
 impl Peers {
-    /// A node by its name: some agents write all names in lower case.
+    /// Finds a node by name, ignoring case, because some agents convert names to lower case.
     pub fn node(&self, name: &str) -> Option<(&str, &Peer)> {
         self.nodes
             .iter()
@@ -50,49 +49,48 @@ impl Peers {
             .map(|(known, peer)| (known.as_str(), peer))
     }
 
-    /// Where an instance runs, and whether it is promoted there.
+    /// Returns the nodes on which an instance runs, and whether it is promoted on each.
     pub fn running(&self, instance: &str) -> BTreeMap<String, bool> {
         let running = self.nodes.iter().filter_map(|(name, peer)| Some((name.clone(), *peer.instances.get(instance)?)));
         running.collect()
     }
 
-    /// How much the agent would like an instance to be promoted on a node, if it has said so.
+    /// Returns the promotion score of an instance on a node, if the agent has set one.
     pub fn score(&self, instance: &str, node: &str) -> Option<i64> {
         score(self.nodes.get(node)?.transient.get(&format!("{SCORE}{instance}"))?)
     }
 }
 
-/// The way to what the cluster remembers.
+/// Reads and writes the attributes in the cluster state.
 #[derive(Clone)]
-pub struct Memory {
-    look: Arc<dyn Fn() -> BoxFuture<'static, Option<Peers>> + Send + Sync>,
-    keep: Arc<dyn Fn(Attribute) -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
+pub struct AttributeStore {
+    view: Arc<dyn Fn() -> BoxFuture<'static, Option<Peers>> + Send + Sync>,
+    write: Arc<dyn Fn(Attribute) -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
 }
 
-impl Memory {
-    /// One that looks and keeps so.
+impl AttributeStore {
     pub fn new(
-        look: impl Fn() -> BoxFuture<'static, Option<Peers>> + Send + Sync + 'static,
-        keep: impl Fn(Attribute) -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static,
+        view: impl Fn() -> BoxFuture<'static, Option<Peers>> + Send + Sync + 'static,
+        write: impl Fn(Attribute) -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static,
     ) -> Self {
-        Self { look: Arc::new(look), keep: Arc::new(keep) }
+        Self { view: Arc::new(view), write: Arc::new(write) }
     }
 
-    /// The cluster now; `None` while the agent has not found the other voters.
-    pub async fn look(&self) -> Option<Peers> {
-        (self.look)().await
+    /// Returns the current view, or `None` until the agent has found the other voters.
+    pub async fn view(&self) -> Option<Peers> {
+        (self.view)().await
     }
 
-    /// Remembers something. Done when the log has it, and [`Self::look`] shows it here.
+    /// Writes an attribute. Completes once it is in the Raft log and visible in [`Self::view`].
     ///
     /// # Errors
-    /// Why not, in words: most often there is no majority.
-    pub async fn keep(&self, what: Attribute) -> Result<(), String> {
-        (self.keep)(what).await
+    /// Returns the reason for the failure, which is usually a lack of quorum.
+    pub async fn write(&self, attribute: Attribute) -> Result<(), String> {
+        (self.write)(attribute).await
     }
 }
 
-impl fmt::Debug for Memory {
+impl fmt::Debug for AttributeStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Memory")
     }

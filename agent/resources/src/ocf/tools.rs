@@ -1,4 +1,5 @@
-//! The commands of Pacemaker that OCF agents call: links to this program, which answers by their names (`cli::pacemaker`).
+//! Installs the Pacemaker commands that OCF agents call. Each is a link to Baton's binary, which
+//! dispatches on its name (`cli::pacemaker`).
 
 use std::{
     fs, io,
@@ -6,26 +7,27 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Their names.
+/// The names of the commands.
 pub const TOOLS: [&str; 8] =
     ["attrd_updater", "cibadmin", "crm_attribute", "crm_master", "crm_mon", "crm_node", "crm_resource", "pacemakerd"];
-/// Tells them which agent to ask.
+/// The environment variable that gives the commands the path of the control socket.
 pub const SOCKET: &str = "BATON_SOCKET";
 
-/// Where they are: first in `PATH`, and as `HA_SBIN_DIR`, for OCF agents alone.
-pub fn folder(run_dir: &Path) -> PathBuf {
+/// Returns the directory of the links. Only OCF agents get it, as the start of `PATH` and as
+/// `HA_SBIN_DIR`.
+pub fn tools_dir(run_dir: &Path) -> PathBuf {
     run_dir.join("ocf-tools")
 }
 
-/// Makes the links.
+/// Creates or updates the links.
 ///
 /// # Errors
-/// The system's; agents then miss what they call, and say so.
+/// A link cannot be created. Agents then report the command as missing.
 pub fn install(run_dir: &Path, program: &Path) -> io::Result<()> {
-    let folder = folder(run_dir);
-    fs::create_dir_all(&folder)?;
+    let dir = tools_dir(run_dir);
+    fs::create_dir_all(&dir)?;
     for tool in TOOLS {
-        let link = folder.join(tool);
+        let link = dir.join(tool);
         if fs::read_link(&link).is_ok_and(|to| to == program) {
             continue;
         }
@@ -42,12 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_links_lead_to_the_program_of_the_last_start() {
+    fn links_point_to_the_most_recently_installed_binary() {
         let dir = tempfile::tempdir().unwrap();
         for program in ["/one/baton", "/two/baton", "/two/baton"].map(Path::new) {
             install(dir.path(), program).unwrap();
             for tool in TOOLS {
-                assert_eq!(fs::read_link(folder(dir.path()).join(tool)).unwrap(), program);
+                assert_eq!(fs::read_link(tools_dir(dir.path()).join(tool)).unwrap(), program);
             }
         }
     }

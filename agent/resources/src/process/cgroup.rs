@@ -1,5 +1,5 @@
-//! Control groups of a process: one that holds it with all its children, so that they can be counted and killed together, and
-//! those that limit it. Version 2 where it is mounted, else version 1.
+//! Manages the cgroups of a process: one that tracks it and its children, so that they can be
+//! listed and killed together, and those that apply limits. cgroup v2 is preferred over v1.
 
 use std::{
     collections::BTreeMap,
@@ -10,57 +10,57 @@ use std::{
 
 use rustix::process::Signal;
 
-use baton_host::process::{CgroupEntry, Process, lives};
+use baton_host::process::{CgroupEntry, Process, is_alive};
 
-/// Below the root of each hierarchy: not below the agent's own group, which systemd empties when the agent ends.
+/// The parent cgroup, directly below the root of each hierarchy. The agent's own cgroup is
+/// unsuitable, because systemd empties it when the agent exits.
 const PARENT: &str = "baton";
-/// How deep a service may make groups of its own.
+/// The maximum depth of the child cgroups that a service creates.
 const DEPTH_MAX: usize = 16;
-/// More processes than the kernel can number.
+/// The upper bound of the kernel's `pid_max`.
 const MEMBERS_MAX: usize = 1 << 22;
 
-/// Where the hierarchies are mounted.
+/// The mount points of the cgroup hierarchies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mounts {
-    /// Version 2.
     v2: Option<PathBuf>,
-    /// Version 1, by controller.
+    /// The cgroup v1 hierarchies, by controller.
     v1: BTreeMap<String, PathBuf>,
 }
 
-/// What was made for a process.
+/// The cgroups that were created for a process.
 #[derive(Debug, Default)]
-pub struct Made {
-    /// The group that holds it with all its children; none where no hierarchy can be written.
-    pub holder: Option<PathBuf>,
-    /// All its groups.
-    pub folders: Vec<PathBuf>,
+pub struct CreatedCgroups {
+    /// The cgroup that tracks the process and its children. `None` if no hierarchy is writable.
+    pub tracking: Option<PathBuf>,
+    /// The directories of all of these cgroups.
+    pub dirs: Vec<PathBuf>,
 }
 
-/// Limits of a process with all its children.
+/// The limits of a process together with its children.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes.
+    /// The memory limit, in bytes.
     pub memory: Option<u64>,
-    /// Processes and threads.
+    /// The maximum number of processes and threads.
     pub pids: Option<u32>,
 }
 
 impl Mounts {
-    /// Those of this machine.
+    /// Finds the hierarchies of this machine.
     ///
     /// # Errors
-    /// When /proc cannot be read.
+    /// The mount table cannot be read.
     pub fn find() -> io::Result<Self> {
         Ok(Self::parse(&fs::read_to_string("/proc/self/mountinfo")?))
     }
 
-    /// Reads proc_pid_mountinfo(5).
+    /// Parses a mount table (proc_pid_mountinfo(5)).
     fn parse(text: &str) -> Self {
         let mut mounts = Self::default();
         for line in text.lines() {
             let Some((left, right)) = line.split_once(" - ") else { continue };
-            // A part of a hierarchy (field 4) that is mounted somewhere belongs to a container.
+            // A mount of a subtree (field 4) belongs to a container.
             let mut fields = left.split(' ').skip(3);
             let (Some("/"), Some(place)) = (fields.next(), fields.next()) else { continue };
             let mut fields = right.split(' ');
@@ -79,46 +79,46 @@ impl Mounts {
         mounts
     }
 
-    /// The hierarchy by which processes are held together: version 2; else any of version 1, which can be listed and killed
-    /// one by one.
-    fn holding(&self) -> Vec<&PathBuf> {
+    /// Returns the hierarchies that can track processes, in order of preference. In v1, members
+    /// have to be killed one by one.
+    fn tracking_hierarchies(&self) -> Vec<&PathBuf> {
         let first = ["pids", "freezer", "name=systemd", "memory"].iter().filter_map(|c| self.v1.get(*c));
         self.v2.iter().chain(first).collect()
     }
 
-    /// The group that would hold a process of this name, where it exists.
+    /// Returns the tracking cgroup with this name, if it exists.
     pub fn existing(&self, name: &str) -> Option<PathBuf> {
-        self.holding().into_iter().map(|root| root.join(PARENT).join(name)).find(|folder| folder.is_dir())
+        self.tracking_hierarchies().into_iter().map(|root| root.join(PARENT).join(name)).find(|dir| dir.is_dir())
     }
 
-    /// Makes the groups of a process.
+    /// Creates the cgroups of a process. The lack of a tracking cgroup is not an error.
     ///
     /// # Errors
-    /// When a limit cannot be set; in words, without the resource's name. That no group can hold it is no error.
-    pub fn make(&self, name: &str, limits: Limits) -> Result<Made, (String, io::Error)> {
-        let mut made = Made::default();
-        for root in self.holding() {
-            let folder = root.join(PARENT).join(name);
-            match fs::create_dir_all(&folder) {
+    /// A limit cannot be set. The error names the file or controller.
+    pub fn create(&self, name: &str, limits: Limits) -> Result<CreatedCgroups, (String, io::Error)> {
+        let mut created = CreatedCgroups::default();
+        for root in self.tracking_hierarchies() {
+            let dir = root.join(PARENT).join(name);
+            match fs::create_dir_all(&dir) {
                 Ok(()) => {
-                    made.holder = Some(folder.clone());
-                    made.folders.push(folder);
+                    created.tracking = Some(dir.clone());
+                    created.dirs.push(dir);
                     break;
                 }
-                Err(error) => tracing::debug!(directory = %folder.display(), %error, "cannot create cgroup"),
+                Err(error) => tracing::debug!(directory = %dir.display(), %error, "cannot create cgroup"),
             }
         }
         if let Some(bytes) = limits.memory {
             let file = |v2| if v2 { "memory.max" } else { "memory.limit_in_bytes" };
-            self.limit(name, "memory", file, bytes, &mut made)?;
+            self.set_limit(name, "memory", file, bytes, &mut created)?;
         }
         if let Some(pids) = limits.pids {
-            self.limit(name, "pids", |_| "pids.max", pids.into(), &mut made)?;
+            self.set_limit(name, "pids", |_| "pids.max", pids.into(), &mut created)?;
         }
-        Ok(made)
+        Ok(created)
     }
 
-    /// Version 2, where it has a controller.
+    /// Returns the v2 hierarchy if it has this controller.
     pub fn v2_with(&self, controller: &str) -> Option<&PathBuf> {
         let has = |root: &&PathBuf| {
             fs::read_to_string(root.join("cgroup.controllers"))
@@ -127,22 +127,22 @@ impl Mounts {
         self.v2.as_ref().filter(has)
     }
 
-    fn limit(
+    fn set_limit(
         &self,
         name: &str,
         controller: &str,
         file: impl Fn(bool) -> &'static str,
         value: u64,
-        made: &mut Made,
+        created: &mut CreatedCgroups,
     ) -> Result<(), (String, io::Error)> {
-        fn words(what: &Path) -> impl Fn(io::Error) -> (String, io::Error) + use<> {
+        fn with_path(what: &Path) -> impl Fn(io::Error) -> (String, io::Error) + use<> {
             let what = what.display().to_string();
             move |e| (what.clone(), e)
         }
-        let (folder, v2) = if let Some(root) = self.v2_with(controller) {
+        let (dir, v2) = if let Some(root) = self.v2_with(controller) {
             for above in [root.clone(), root.join(PARENT)] {
-                let switch = above.join("cgroup.subtree_control");
-                fs::write(&switch, format!("+{controller}")).map_err(words(&switch))?;
+                let subtree_control = above.join("cgroup.subtree_control");
+                fs::write(&subtree_control, format!("+{controller}")).map_err(with_path(&subtree_control))?;
             }
             (root.join(PARENT).join(name), true)
         } else if let Some(root) = self.v1.get(controller) {
@@ -150,65 +150,66 @@ impl Mounts {
         } else {
             return Err((format!("cgroup controller {controller}"), io::ErrorKind::NotFound.into()));
         };
-        fs::create_dir_all(&folder).map_err(words(&folder))?;
-        let file = folder.join(file(v2));
-        fs::write(&file, value.to_string()).map_err(words(&file))?;
-        if !made.folders.contains(&folder) {
-            made.folders.push(folder);
+        fs::create_dir_all(&dir).map_err(with_path(&dir))?;
+        let file = dir.join(file(v2));
+        fs::write(&file, value.to_string()).map_err(with_path(&file))?;
+        if !created.dirs.contains(&dir) {
+            created.dirs.push(dir);
         }
         Ok(())
     }
 }
 
-/// Groups, open for a process that is to be in them.
+/// Opens cgroups so that a new process can be started in them.
 ///
 /// # Errors
-/// The kernel's.
-pub fn doors(folders: &[PathBuf]) -> io::Result<Vec<CgroupEntry>> {
-    let door = |folder: &PathBuf| {
-        let procs = OpenOptions::new().write(true).open(folder.join("cgroup.procs"))?;
-        // Groups of version 1 have no type.
-        let folder = folder.join("cgroup.type").exists().then(|| File::open(folder)).transpose()?;
-        Ok(CgroupEntry { procs, folder })
+/// A cgroup cannot be opened.
+pub fn open_entries(dirs: &[PathBuf]) -> io::Result<Vec<CgroupEntry>> {
+    let open_entry = |dir: &PathBuf| {
+        let procs = OpenOptions::new().write(true).open(dir.join("cgroup.procs"))?;
+        // Only v2 cgroups have `cgroup.type`.
+        let dir = dir.join("cgroup.type").exists().then(|| File::open(dir)).transpose()?;
+        Ok(CgroupEntry { procs, dir })
     };
-    folders.iter().map(door).collect()
+    dirs.iter().map(open_entry).collect()
 }
 
-/// The living processes of a group and the groups below it; none when it is not there.
+/// Returns the live processes in a cgroup and its descendants. A missing cgroup has none.
 ///
 /// # Errors
-/// The kernel's.
-pub fn members(folder: &Path) -> io::Result<Vec<u32>> {
+/// A cgroup cannot be read.
+pub fn members(dir: &Path) -> io::Result<Vec<u32>> {
     let mut found = Vec::new();
-    each(folder, 0, &mut |folder| {
-        let text = match fs::read_to_string(folder.join("cgroup.procs")) {
+    visit_bottom_up(dir, 0, &mut |dir| {
+        let text = match fs::read_to_string(dir.join("cgroup.procs")) {
             Ok(text) => text,
-            Err(e) if absent(&e) => return Ok(()),
+            Err(e) if is_removed(&e) => return Ok(()),
             Err(e) => return Err(e),
         };
-        // Version 1 lists the dead, too.
-        found.extend(text.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| lives(*pid)).take(MEMBERS_MAX));
+        // cgroup v1 also lists zombies.
+        found.extend(text.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| is_alive(*pid)).take(MEMBERS_MAX));
         Ok(())
     })?;
     Ok(found)
 }
 
-/// Kills all processes of a group: at once where the kernel can (5.14), else one by one; call it until there are none.
+/// Kills all processes in a cgroup, atomically if the kernel supports it (Linux 5.14), and
+/// otherwise one by one. Call it until the cgroup is empty.
 ///
 /// # Errors
-/// The kernel's.
-pub fn kill(folder: &Path) -> io::Result<()> {
-    match OpenOptions::new().write(true).open(folder.join("cgroup.kill")) {
+/// The cgroup cannot be accessed, or a signal cannot be sent.
+pub fn kill(dir: &Path) -> io::Result<()> {
+    match OpenOptions::new().write(true).open(dir.join("cgroup.kill")) {
         Ok(mut file) => io::Write::write_all(&mut file, b"1"),
-        Err(_) => signal_all(&members(folder)?),
+        Err(_) => kill_all(&members(dir)?),
     }
 }
 
-/// Kills processes by their numbers.
+/// Sends SIGKILL to each process, ignoring those that have exited.
 ///
 /// # Errors
-/// The kernel's, but for those that have ended.
-pub fn signal_all(pids: &[u32]) -> io::Result<()> {
+/// A signal cannot be sent.
+pub fn kill_all(pids: &[u32]) -> io::Result<()> {
     for pid in pids {
         match Process::open(*pid).and_then(|process| process.signal(Signal::KILL)) {
             Ok(()) => {}
@@ -219,46 +220,48 @@ pub fn signal_all(pids: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a group that is empty, and those below it. Best effort: an empty folder is in nobody's way.
-pub fn remove(folder: &Path) {
-    let removed =
-        each(folder, 0, &mut |folder| fs::remove_dir(folder).or_else(|e| if absent(&e) { Ok(()) } else { Err(e) }));
+/// Removes an empty cgroup and its descendants. Errors are only logged, because an empty cgroup is
+/// harmless.
+pub fn remove(dir: &Path) {
+    let removed = visit_bottom_up(dir, 0, &mut |dir| {
+        fs::remove_dir(dir).or_else(|e| if is_removed(&e) { Ok(()) } else { Err(e) })
+    });
     if let Err(error) = removed {
-        tracing::debug!(directory = %folder.display(), %error, "cannot remove cgroup");
+        tracing::debug!(directory = %dir.display(), %error, "cannot remove cgroup");
     }
 }
 
-/// How often the kernel killed something in these groups because their memory was used up.
-pub fn killed_for_memory(folders: &[PathBuf]) -> bool {
-    let counts = |name: &'static str| folders.iter().filter_map(move |f| fs::read_to_string(f.join(name)).ok());
-    // Version 2 and version 1 have the same line in different files.
+/// Returns whether the OOM killer has killed a process in any of these cgroups.
+pub fn had_oom_kill(dirs: &[PathBuf]) -> bool {
+    let counts = |name: &'static str| dirs.iter().filter_map(move |f| fs::read_to_string(f.join(name)).ok());
+    // cgroup v2 and v1 have the same line in different files.
     let texts = counts("memory.events").chain(counts("memory.oom_control"));
     let mut kills = texts
         .flat_map(|text| text.lines().filter_map(|l| l.strip_prefix("oom_kill ")?.parse().ok()).collect::<Vec<u64>>());
     kills.any(|n| n > 0)
 }
 
-/// Does something with a group and all below it, the lowest first.
-fn each(folder: &Path, depth: usize, work: &mut impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
+/// Calls a function for a cgroup and all of its descendants, children first.
+fn visit_bottom_up(dir: &Path, depth: usize, work: &mut impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     if depth < DEPTH_MAX {
-        match fs::read_dir(folder) {
+        match fs::read_dir(dir) {
             Ok(entries) => {
                 for entry in entries {
                     let entry = entry?;
                     if entry.file_type().is_ok_and(|t| t.is_dir()) {
-                        each(&entry.path(), depth + 1, work)?;
+                        visit_bottom_up(&entry.path(), depth + 1, work)?;
                     }
                 }
             }
-            Err(e) if absent(&e) => return Ok(()),
+            Err(e) if is_removed(&e) => return Ok(()),
             Err(e) => return Err(e),
         }
     }
-    work(folder)
+    work(dir)
 }
 
-/// A group that was removed just now answers with either.
-fn absent(e: &io::Error) -> bool {
+/// A cgroup that has just been removed causes either of these errors.
+fn is_removed(e: &io::Error) -> bool {
     e.kind() == io::ErrorKind::NotFound || e.raw_os_error() == Some(libc::ENODEV)
 }
 
@@ -268,7 +271,7 @@ mod tests {
     use baton_host::process::{Launch, launch};
 
     #[test]
-    fn both_versions_are_found_where_they_are_mounted() {
+    fn finds_v1_and_v2_mount_points() {
         let text = "30 24 0:26 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n\
                     31 24 0:27 / /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n\
                     32 24 0:28 / /sys/fs/cgroup/c\\040d rw - cgroup cgroup rw,cpu,cpuacct\n\
@@ -283,33 +286,33 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_in_its_groups_from_the_first() {
+    fn process_starts_inside_its_cgroups() {
         let name = format!("test-{}", std::process::id());
-        let made = Mounts::find().unwrap().make(&name, Limits { memory: None, pids: Some(50) }).unwrap();
-        let doors = doors(&made.folders).unwrap();
-        let said = tempfile::NamedTempFile::new().unwrap();
-        let words = ["cat", "/proc/self/cgroup"].map(str::to_owned);
+        let created = Mounts::find().unwrap().create(&name, Limits { memory: None, pids: Some(50) }).unwrap();
+        let entries = open_entries(&created.dirs).unwrap();
+        let output = tempfile::NamedTempFile::new().unwrap();
+        let with_path = ["cat", "/proc/self/cgroup"].map(str::to_owned);
         let process = launch(Launch {
-            words: &words,
+            argv: &with_path,
             environment: &[],
             directory: Path::new("/"),
             account: None,
             session: true,
-            cgroups: &doors,
-            output: said.reopen().unwrap(),
+            cgroups: &entries,
+            output: output.reopen().unwrap(),
         });
-        process.unwrap().end(std::time::Duration::from_secs(20));
-        made.folders.iter().for_each(|folder| remove(folder));
-        let said = fs::read_to_string(said).unwrap();
+        process.unwrap().terminate(std::time::Duration::from_secs(20));
+        created.dirs.iter().for_each(|dir| remove(dir));
+        let output = fs::read_to_string(output).unwrap();
         let place = format!("/{PARENT}/{name}");
-        assert_eq!(said.lines().filter(|line| line.ends_with(&place)).count(), made.folders.len(), "{said}");
-        assert!(!made.folders.is_empty() && !made.folders[0].exists());
+        assert_eq!(output.lines().filter(|line| line.ends_with(&place)).count(), created.dirs.len(), "{output}");
+        assert!(!created.dirs.is_empty() && !created.dirs[0].exists());
     }
 
     #[test]
-    fn a_limit_without_its_controller_is_refused_by_name() {
-        let (what, error) = Mounts::default().make("x", Limits { memory: Some(1 << 20), pids: None }).unwrap_err();
+    fn limit_without_its_controller_names_the_controller() {
+        let (what, error) = Mounts::default().create("x", Limits { memory: Some(1 << 20), pids: None }).unwrap_err();
         assert_eq!((what.as_str(), error.kind()), ("cgroup controller memory", io::ErrorKind::NotFound));
-        assert_eq!(Mounts::default().make("x", Limits::default()).unwrap().holder, None);
+        assert_eq!(Mounts::default().create("x", Limits::default()).unwrap().tracking, None);
     }
 }

@@ -1,4 +1,4 @@
-//! `kind = "process"`: a program that stays in the foreground, and that Baton supervises itself.
+//! `kind = "process"`: a foreground process that Baton supervises directly.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -7,21 +7,21 @@ use serde::Serialize;
 use crate::{
     bytes,
     cluster::check_duration,
-    diagnostic::{Mistakes, did_you_mean},
+    diagnostic::{Diagnostics, did_you_mean},
     haproxy::absolute,
     kinds::keys::Keys,
-    reader::{At, Table},
+    reader::{Located, Table},
     resources,
 };
 use baton_cluster::ids::{MILLISECOND, Nanos};
 
-/// Less leaves a program no time to react; a day is for ever.
+/// The allowed range of `kill_after`. Anything shorter leaves a process no time to react.
 const KILL_AFTER: (Nanos, Nanos) = (10 * MILLISECOND, 86_400_000 * MILLISECOND);
-/// A program that runs at all needs more than this.
+/// No useful process runs in less memory than this.
 const MEMORY_MIN: u64 = 1 << 20;
-/// The kernel's own bound of numbers of processes.
+/// The upper bound of the kernel's `pid_max`.
 const PIDS_MAX: i64 = 4 << 20;
-/// Signals that a program may take as a wish to end.
+/// The signals that can be configured for stopping or reloading.
 const SIGNALS: [(&str, i32); 8] = [
     ("SIGTERM", libc::SIGTERM),
     ("SIGINT", libc::SIGINT),
@@ -33,50 +33,50 @@ const SIGNALS: [(&str, i32); 8] = [
     ("SIGKILL", libc::SIGKILL),
 ];
 
-/// The keys of a process.
+/// The configuration keys of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Process {
-    /// The program by its whole path, and its arguments; never empty.
+    /// The absolute path of the executable, followed by its arguments. Never empty.
     pub command: Vec<String>,
-    /// Its environment, beside what Baton sets.
+    /// Environment variables in addition to those that Baton sets.
     pub environment: BTreeMap<String, String>,
-    /// The user that it runs as; none: root.
+    /// The user to run as. Defaults to root.
     pub user: Option<String>,
-    /// The group, if not the user's own.
+    /// The group to run as. Defaults to the user's primary group.
     pub group: Option<String>,
-    /// Where it starts.
+    /// The working directory.
     pub directory: PathBuf,
-    /// The number of the signal that asks it to end.
+    /// The signal that requests a stop.
     pub stop_signal: i32,
-    /// The number of the signal that makes it read its configuration again.
+    /// The signal that requests a reload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reload_signal: Option<i32>,
-    /// How long it may take to end before it is killed, ns; none: most of `stop_timeout`.
+    /// How long the process may take to exit before it is killed, in nanoseconds. Defaults to most
+    /// of `stop_timeout`.
     pub kill_after_ns: Option<Nanos>,
-    /// What says that it is ready.
     pub ready: Option<Ready>,
-    /// Where its output goes; none: into the run directory.
+    /// The file for the output. Defaults to a file in the run directory.
     pub log: Option<PathBuf>,
-    /// How much memory it and its children may have, bytes.
+    /// The memory limit of the process and its children, in bytes.
     pub memory: Option<u64>,
-    /// How many processes and threads there may be of it.
+    /// The maximum number of processes and threads.
     pub pids: Option<u32>,
 }
 
-/// What says that a process is ready.
+/// The condition under which a process is ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ready {
-    /// It accepts connections, "host:port".
+    /// The process accepts connections at "host:port".
     Tcp(String),
     /// A command exits with 0.
     Command(Vec<String>),
-    /// It says so itself (sd_notify(3)).
+    /// The process sends `READY=1` (sd_notify(3)).
     Notify,
 }
 
 impl Keys for Process {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let command = resources::command(t, "command", "/usr/sbin/service", m);
         let environment = resources::environment(t, m);
         let user = account(t, "user", "postgres", m);
@@ -115,7 +115,7 @@ impl Keys for Process {
         true
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -123,7 +123,7 @@ impl Keys for Process {
         None
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         None
     }
 
@@ -132,8 +132,13 @@ impl Keys for Process {
     }
 }
 
-/// The name or number of a user or a group.
-pub(crate) fn account(t: &mut Table<'_, '_>, key: &'static str, example: &str, m: &mut Mistakes<'_>) -> Option<String> {
+/// Reads the name or numeric ID of a user or group.
+pub(crate) fn account(
+    t: &mut Table<'_, '_>,
+    key: &'static str,
+    example: &str,
+    m: &mut Diagnostics<'_>,
+) -> Option<String> {
     let given = t.string(m, key)?;
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@$".contains(c);
     if given.value.is_empty() || given.value.starts_with('-') || !given.value.chars().all(plain) {
@@ -143,12 +148,12 @@ pub(crate) fn account(t: &mut Table<'_, '_>, key: &'static str, example: &str, m
     Some(given.value)
 }
 
-fn signal(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> i32 {
-    SIGNALS.iter().find(|(word, _)| *word == given.value).map_or_else(
+fn signal(given: &Located<String>, key: &str, m: &mut Diagnostics<'_>) -> i32 {
+    SIGNALS.iter().find(|(name, _)| *name == given.value).map_or_else(
         || {
-            let words = || SIGNALS.iter().map(|(word, _)| *word);
-            let hint = did_you_mean(&given.value, words());
-            let known = words().collect::<Vec<_>>().join(", ");
+            let names = || SIGNALS.iter().map(|(name, _)| *name);
+            let hint = did_you_mean(&given.value, names());
+            let known = names().collect::<Vec<_>>().join(", ");
             m.error(
                 &given.span,
                 format!("invalid value \"{}\" for `{key}`{hint}", given.value),
@@ -160,26 +165,26 @@ fn signal(given: &At<String>, key: &str, m: &mut Mistakes<'_>) -> i32 {
     )
 }
 
-/// How long it may take to end before it is killed, ns.
-pub(crate) fn kill_after(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Nanos> {
+/// Reads `kill_after`, in nanoseconds.
+pub(crate) fn kill_after(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Nanos> {
     t.string(m, "kill_after").and_then(|d| check_duration(&d, "kill_after", KILL_AFTER, m))
 }
 
-/// How much memory it may have, bytes.
-pub(crate) fn memory(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<u64> {
+/// Reads `memory`, in bytes.
+pub(crate) fn memory(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<u64> {
     let given = t.string(m, "memory")?;
     let parsed = bytes::parse(&given.value);
     if parsed.is_none_or(|bytes| bytes < MEMORY_MIN) {
-        let wrong = if parsed.is_some() { "too small" } else { "not a valid size" };
+        let problem = if parsed.is_some() { "too small" } else { "not a valid size" };
         let help = "use an integer and a unit (KiB, MiB, GiB or TiB), such as `memory = \"512MiB\"`";
-        m.error(&given.span, format!("memory limit \"{}\" is {wrong}", given.value.escape_debug()), help);
+        m.error(&given.span, format!("memory limit \"{}\" is {problem}", given.value.escape_debug()), help);
         return None;
     }
     parsed
 }
 
-/// `ready = { tcp = "127.0.0.1:5432" }`, `{ command = [...] }` or `{ notify = true }`.
-fn ready(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Ready> {
+/// Reads `ready = { tcp = "127.0.0.1:5432" }`, `{ command = [...] }` or `{ notify = true }`.
+fn ready(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Ready> {
     let span = t.any("ready")?.span;
     let mut t = t.table(m, "ready")?;
     let tcp = t.any("tcp").is_some();

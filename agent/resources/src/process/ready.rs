@@ -1,4 +1,4 @@
-//! When a process is ready: it says so (sd_notify(3)), or accepts connections, or a command says so.
+//! Waits for a process to become ready, through sd_notify(3), a TCP port or a command.
 
 use std::{io, io::IoSliceMut, mem::MaybeUninit, os::linux::net::SocketAddrExt as _, time::Duration};
 
@@ -11,48 +11,48 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::program_call::Caller;
-use baton_host::process::Ended;
+use crate::command_runner::CommandRunner;
+use baton_host::process::ExitReason;
 
-/// Between two attempts to connect, and how long one may take.
-const CONNECT_AGAIN: Duration = Duration::from_millis(20);
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// Between two calls of a command, and how long one may take.
-const CALL_AGAIN: Duration = Duration::from_millis(200);
-const CALL_LIMIT: Duration = Duration::from_secs(10);
-/// sd_notify sends a few lines.
+const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(200);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A notification has only a few lines.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
-/// The socket on which a process says that it is ready.
+/// The socket on which a process reports that it is ready.
 #[derive(Debug)]
-pub struct Notified {
+pub struct NotifySocket {
     socket: std::os::unix::net::UnixDatagram,
-    /// What `NOTIFY_SOCKET` says.
+    /// The value of `NOTIFY_SOCKET`.
     pub address: String,
 }
 
-impl Notified {
-    /// A socket without a place in the file system: the run directory is closed to other users.
+impl NotifySocket {
+    /// Creates a socket in the abstract namespace, because other users cannot access the run
+    /// directory.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The socket cannot be created or bound.
     pub fn new() -> io::Result<Self> {
         let socket = std::os::unix::net::UnixDatagram::unbound()?;
-        // The kernel gives it a name that is free (unix(7), autobind): one of our own choice could be taken before by any user.
+        // Let the kernel choose an unused name (autobind in unix(7)). Any user could take a
+        // predictable name first.
         bind(&socket, &SocketAddrUnix::new_unnamed())?;
         let address = socket.local_addr()?;
         let name = address.as_abstract_name().ok_or(io::ErrorKind::AddrNotAvailable)?;
         let address = format!("@{}", String::from_utf8_lossy(name));
         socket.set_nonblocking(true)?;
-        // Anyone may send to it, so who sends is asked for.
+        // Any user can send to the socket, so request the sender's credentials.
         set_socket_passcred(&socket, true)?;
         Ok(Self { socket, address })
     }
 
-    /// Waits until root or the process's own user says that it is ready.
+    /// Waits for `READY=1` from root or from the process's user.
     ///
     /// # Errors
-    /// The kernel's.
+    /// Receiving fails.
     pub async fn ready(self, user: Option<u32>) -> io::Result<()> {
         let socket = UnixDatagram::from_std(self.socket)?;
         loop {
@@ -71,34 +71,40 @@ fn receive(socket: &UnixDatagram) -> io::Result<(Vec<u8>, Option<u32>)> {
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let got = recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::DONTWAIT)?;
     let sender = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmCredentials(who) => Some(who.uid.as_raw()),
+        RecvAncillaryMessage::ScmCredentials(credentials) => Some(credentials.uid.as_raw()),
         _ => None,
     });
     Ok((bytes.get(..got.bytes).unwrap_or_default().to_vec(), sender))
 }
 
-/// Waits until a port accepts a connection. Says why not with each attempt.
-pub async fn connects(address: &str, why: &mut String) {
+/// Waits until a port accepts a connection. Stores the reason for each failed attempt in
+/// `last_error`.
+pub async fn wait_for_port(address: &str, last_error: &mut String) {
     loop {
-        match timeout(CONNECT_LIMIT, TcpStream::connect(address)).await {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return,
-            Ok(Err(e)) => *why = format!("{address}: {e}"),
-            Err(_) => *why = format!("no response from {address} within {CONNECT_LIMIT:?}"),
+            Ok(Err(e)) => *last_error = format!("{address}: {e}"),
+            Err(_) => *last_error = format!("no response from {address} within {CONNECT_TIMEOUT:?}"),
         }
-        sleep(CONNECT_AGAIN).await;
+        sleep(CONNECT_INTERVAL).await;
     }
 }
 
-/// Waits until a command exits with 0. Says why not with each attempt.
-pub async fn answers(caller: &Caller, words: &[String], environment: &[(String, String)], why: &mut String) {
+/// Waits until a command exits with 0. Stores the reason for each failed attempt in `last_error`.
+pub async fn wait_for_command(
+    caller: &CommandRunner,
+    argv: &[String],
+    environment: &[(String, String)],
+    last_error: &mut String,
+) {
     loop {
-        match timeout(CALL_LIMIT, caller.call(words.to_vec(), environment.to_vec())).await {
-            Ok(Ok(answer)) if answer.ended == Ended::Code(0) => return,
-            Ok(Ok(answer)) => *why = answer.words(),
-            Ok(Err(e)) => *why = e.to_string(),
-            Err(_) => *why = format!("no response within {CALL_LIMIT:?}"),
+        match timeout(COMMAND_TIMEOUT, caller.call(argv.to_vec(), environment.to_vec())).await {
+            Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => return,
+            Ok(Ok(answer)) => *last_error = answer.describe(),
+            Ok(Err(e)) => *last_error = e.to_string(),
+            Err(_) => *last_error = format!("no response within {COMMAND_TIMEOUT:?}"),
         }
-        sleep(CALL_AGAIN).await;
+        sleep(COMMAND_INTERVAL).await;
     }
 }
 
@@ -109,14 +115,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_can_take_the_sockets_name_before() {
+    async fn notify_socket_name_cannot_be_squatted() {
         let taken = |n| SocketAddr::from_abstract_name(format!("baton/notify/{}/{n}", std::process::id())).unwrap();
         let _taken: Vec<_> = (0..64).map(|n| Datagram::bind_addr(&taken(n))).collect();
-        let [one, other] = [Notified::new().unwrap(), Notified::new().unwrap()];
+        let [one, other] = [NotifySocket::new().unwrap(), NotifySocket::new().unwrap()];
         assert_ne!(one.address, other.address);
         let name = one.address.strip_prefix('@').unwrap();
         let sender = Datagram::unbound().unwrap();
         sender.send_to_addr(b"STATUS=up\nREADY=1", &SocketAddr::from_abstract_name(name).unwrap()).unwrap();
-        timeout(CALL_LIMIT, one.ready(None)).await.unwrap().unwrap();
+        timeout(COMMAND_TIMEOUT, one.ready(None)).await.unwrap().unwrap();
     }
 }

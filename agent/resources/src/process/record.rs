@@ -1,4 +1,4 @@
-//! What is remembered of a process over a restart of the agent: `RUN_DIR/GROUP@NAME.json`.
+//! The state file of a process, `RUN_DIR/GROUP@NAME.json`, from which the next agent adopts it.
 
 use std::{
     fs::{self, OpenOptions},
@@ -14,23 +14,23 @@ use super::scope::Scope;
 use baton_config::kinds;
 use baton_host::process::Identity;
 
-/// What is remembered.
+/// The contents of the state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The process that was started.
     pub main: Identity,
-    /// The control group that holds it.
+    /// The cgroup that tracks the process.
     pub holder: Option<PathBuf>,
-    /// All its control groups.
+    /// All cgroups of the process.
     pub folders: Vec<PathBuf>,
-    /// A digest of what it was started with.
+    /// A digest of the settings that the process was started with.
     pub settings: String,
-    /// It was ready.
+    /// Whether the process has become ready.
     pub ready: bool,
 }
 
 impl Record {
-    /// Reads it; none when there is none, or one that nobody can read.
+    /// Reads the record. Returns `None` if the file is missing or invalid.
     pub fn read(file: &Path) -> Option<Self> {
         match serde_json::from_slice(&fs::read(file).ok()?) {
             Ok(record) => Some(record),
@@ -41,10 +41,10 @@ impl Record {
         }
     }
 
-    /// Writes it as a whole.
+    /// Writes the record atomically.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The file cannot be written.
     pub fn write(&self, file: &Path) -> io::Result<()> {
         let mut new = file.as_os_str().to_owned();
         new.push(".new");
@@ -53,24 +53,24 @@ impl Record {
         fs::rename(new, file)
     }
 
-    /// What belongs to it.
+    /// Returns the scope that contains the process and its children.
     pub fn scope(&self) -> Scope {
         match &self.holder {
-            Some(folder) => Scope::Group(folder.clone()),
+            Some(dir) => Scope::Cgroup(dir.clone()),
             None => Scope::Session(self.main.clone()),
         }
     }
 }
 
-/// A digest of what a process is started with: where it differs, what runs is not what is configured. How it is stopped, and
-/// how it says that it is ready, do not count.
+/// Returns a digest of the settings that a process is started with, to detect one that runs with an
+/// outdated configuration. Stop settings and readiness probes are excluded.
 pub fn settings(spec: &kinds::Process) -> String {
     let counted = (
         (&spec.command, &spec.environment, &spec.user, &spec.group, &spec.directory),
         (&spec.log, spec.memory, spec.pids, matches!(spec.ready, Some(kinds::Ready::Notify))),
     );
     let mut hash = Blake2b::<U16>::new();
-    // Strings and numbers always have a form in JSON.
+    // Serializing strings and numbers cannot fail.
     hash.update(serde_json::to_vec(&counted).unwrap_or_default());
     hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }

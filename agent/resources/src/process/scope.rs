@@ -1,4 +1,5 @@
-//! What belongs to a process: all that is in its control group, or in its session where there are none.
+//! The processes of a resource: the members of its cgroup, or of its session if cgroups are
+//! unavailable.
 
 use std::{
     fs, io,
@@ -9,60 +10,60 @@ use std::{
 use super::cgroup;
 use baton_host::process::{Identity, session};
 
-/// Between two looks whether all have ended: first, and at most.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
-/// So many of those that are left are named.
-const NAMED_MAX: usize = 5;
+/// The initial and the maximum interval between checks of whether all processes have exited.
+const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+/// The maximum number of processes in a message.
+const LISTED_MAX: usize = 5;
 
 /// All processes of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Those in a control group.
-    Group(PathBuf),
-    /// Those in the session of a process. One that begins a session of its own is lost.
+    /// The members of a cgroup.
+    Cgroup(PathBuf),
+    /// The members of this process's session. A child that starts its own session escapes.
     Session(Identity),
 }
 
 impl Scope {
-    /// Those that live.
+    /// Returns the live processes.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The cgroup or /proc cannot be read.
     pub fn members(&self) -> io::Result<Vec<u32>> {
         match self {
-            Self::Group(folder) => cgroup::members(folder),
+            Self::Cgroup(dir) => cgroup::members(dir),
             Self::Session(leader) => session(leader),
         }
     }
 
-    /// Kills all, and waits until none is left.
+    /// Kills all processes, and waits until they have exited.
     ///
     /// # Errors
-    /// `TimedOut`, with those that are left; or the kernel's.
-    pub fn clear(&self, limit: Duration) -> io::Result<()> {
+    /// Returns `TimedOut` with a list of the remaining processes, or the error of a system call.
+    pub fn kill_and_wait(&self, limit: Duration) -> io::Result<()> {
         let deadline = Instant::now() + limit;
-        let mut pause = LOOK_AGAIN.0;
+        let mut pause = POLL_INTERVAL_RANGE.0;
         loop {
-            let left = self.members()?;
-            if left.is_empty() {
+            let remaining = self.members()?;
+            if remaining.is_empty() {
                 return Ok(());
             }
             match self {
-                Self::Group(folder) => cgroup::kill(folder)?,
-                Self::Session(_) => cgroup::signal_all(&left)?,
+                Self::Cgroup(dir) => cgroup::kill(dir)?,
+                Self::Session(_) => cgroup::kill_all(&remaining)?,
             }
             if Instant::now() > deadline {
-                let words = format!("{} did not exit after SIGKILL", named(&left));
-                return Err(io::Error::new(io::ErrorKind::TimedOut, words));
+                let message = format!("{} did not exit after SIGKILL", describe_processes(&remaining));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, message));
             }
             std::thread::sleep(pause);
-            pause = (pause * 2).min(LOOK_AGAIN.1);
+            pause = (pause * 2).min(POLL_INTERVAL_RANGE.1);
         }
     }
 }
 
-/// Processes in words: "process 12 (postgres, state D), 13 (…)".
-pub fn named(pids: &[u32]) -> String {
+/// Formats processes as "process 12 (postgres, state D), 13 (…)".
+pub fn describe_processes(pids: &[u32]) -> String {
     let one = |pid: &u32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let field = |key: &str| status.lines().find_map(|l| Some(l.strip_prefix(key)?.trim().to_owned()));
@@ -71,9 +72,9 @@ pub fn named(pids: &[u32]) -> String {
             _ => pid.to_string(),
         }
     };
-    let mut text = format!("process {}", pids.iter().take(NAMED_MAX).map(one).collect::<Vec<_>>().join(", "));
-    if pids.len() > NAMED_MAX {
-        text.push_str(&format!(" and {} more", pids.len() - NAMED_MAX));
+    let mut text = format!("process {}", pids.iter().take(LISTED_MAX).map(one).collect::<Vec<_>>().join(", "));
+    if pids.len() > LISTED_MAX {
+        text.push_str(&format!(" and {} more", pids.len() - LISTED_MAX));
     }
     text
 }

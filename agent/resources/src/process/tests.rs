@@ -1,4 +1,4 @@
-//! Real processes on this machine, with the control groups that it has, and without.
+//! Tests with real processes, with and without cgroups.
 
 use std::{
     collections::BTreeMap,
@@ -9,21 +9,21 @@ use std::{
 
 use super::*;
 use crate::{ResourceEvent, common::tests::*};
-use baton_host::process::lives;
+use baton_host::process::is_alive;
 
 struct Lab {
     dir: tempfile::TempDir,
-    told: Arc<Mutex<Vec<ResourceEvent>>>,
+    events: Arc<Mutex<Vec<ResourceEvent>>>,
     name: String,
     mounts: Mounts,
 }
 
 impl Lab {
-    /// Names are unique on the machine, since control groups are the machine's.
+    /// Makes the name unique on the machine, because cgroups are machine-wide.
     fn new(name: &str) -> Self {
         let name = format!("{name}-{}", std::process::id());
         let mounts = Mounts::find().unwrap();
-        Self { dir: tempfile::tempdir().unwrap(), told: Arc::default(), name, mounts }
+        Self { dir: tempfile::tempdir().unwrap(), events: Arc::default(), name, mounts }
     }
 
     fn spec(&self, script: &str) -> kinds::Process {
@@ -45,7 +45,7 @@ impl Lab {
     }
 
     fn process(&self, spec: kinds::Process) -> Process {
-        let sink = Arc::clone(&self.told);
+        let sink = Arc::clone(&self.events);
         let notifier = Notifier::new(move |event| sink.lock().unwrap().push(event));
         Process::with(&common(self.dir.path(), &self.name), spec, &notifier, self.mounts.clone())
     }
@@ -66,17 +66,17 @@ impl Lab {
         self.path(&format!("g@{}.json", self.name))
     }
 
-    async fn told(&self) -> What {
-        until(|| !self.told.lock().unwrap().is_empty()).await;
-        self.told.lock().unwrap().remove(0).what
+    async fn events(&self) -> HealthEvent {
+        until(|| !self.events.lock().unwrap().is_empty()).await;
+        self.events.lock().unwrap().remove(0).kind
     }
 }
 
-/// A service with a child that has left its process group, as daemons' children do.
+/// A service with a child that has left its process group, as the children of daemons do.
 const SERVICE: &str = "setsid sleep 600 & echo $! > child; echo $$ > main; wait";
 
 #[test]
-fn it_is_started_held_with_its_children_and_stopped_with_them() {
+fn process_is_started_and_stopped_with_its_children() {
     let lab = Lab::new("whole");
     block_on(async {
         let mut process = lab.process(lab.spec(SERVICE));
@@ -91,16 +91,16 @@ fn it_is_started_held_with_its_children_and_stopped_with_them() {
         let score = fs::read_to_string(format!("/proc/{main}/oom_score_adj")).unwrap();
         assert_eq!(score.trim(), "0");
         done(process.stop(&context(1))).await.unwrap();
-        assert!(!lives(main) && !lives(child));
+        assert!(!is_alive(main) && !is_alive(child));
         assert_eq!(done(process.probe()).await, Ok(Health::Stopped));
         assert!(!lab.record().exists() && lab.mounts.existing(&format!("g@{}", lab.name)).is_none());
         done(process.stop(&context(1))).await.unwrap();
-        assert!(lab.told.lock().unwrap().is_empty(), "nobody died");
+        assert!(lab.events.lock().unwrap().is_empty(), "nobody died");
     });
 }
 
 #[test]
-fn what_does_not_heed_the_signal_is_killed() {
+fn process_that_ignores_the_stop_signal_is_killed() {
     let lab = Lab::new("deaf");
     block_on(async {
         let mut spec =
@@ -112,12 +112,12 @@ fn what_does_not_heed_the_signal_is_killed() {
         until(|| lab.pid("child").is_some()).await;
         let (main, child) = (process.pid().unwrap(), lab.pid("child").unwrap());
         done(process.stop(&context(1))).await.unwrap();
-        assert!(!lives(main) && !lives(child));
+        assert!(!is_alive(main) && !is_alive(child));
     });
 }
 
 #[test]
-fn a_start_after_a_stop_that_was_given_up_begins_anew() {
+fn start_after_a_cancelled_stop_spawns_a_new_process() {
     let lab = Lab::new("again");
     block_on(async {
         let mut process = lab.process(
@@ -130,10 +130,10 @@ fn a_start_after_a_stop_that_was_given_up_begins_anew() {
             stopped = done(process.stop(&context(1))) => panic!("it does not heed the signal: {stopped:?}"),
             () = until(|| lab.path("term").exists()) => {}
         }
-        let Health::Failed(why) = done(process.monitor()).await.unwrap() else { panic!("it was asked to end") };
-        assert!(why.contains("is stopping"), "{why}");
+        let Health::Failed(reason) = done(process.monitor()).await.unwrap() else { panic!("it was asked to end") };
+        assert!(reason.contains("is stopping"), "{reason}");
         done(process.start(&context(2))).await.unwrap();
-        assert!(!lives(before) && process.pid().is_some_and(|pid| pid != before));
+        assert!(!is_alive(before) && process.pid().is_some_and(|pid| pid != before));
         done(process.stop(&context(2))).await.unwrap();
     });
 }
@@ -153,7 +153,7 @@ fn the_stop_signal_is_the_configured_one() {
 }
 
 #[test]
-fn its_death_is_told_with_its_status_and_the_next_start_clears_what_it_left() {
+fn exit_is_reported_and_the_next_start_kills_leftovers() {
     let lab = Lab::new("dies");
     block_on(async {
         let mut process = lab.process(lab.spec(&format!("echo it is broken; {SERVICE}")));
@@ -162,35 +162,38 @@ fn its_death_is_told_with_its_status_and_the_next_start_clears_what_it_left() {
         let (main, child) = (process.pid().unwrap(), lab.pid("child").unwrap());
         baton_host::process::Process::open(main).unwrap().signal(Signal::KILL).unwrap();
         let status = format!("process {main} killed by signal 9");
-        assert_eq!(lab.told().await, What::Died { status, release: false });
-        let Health::Failed(why) = done(process.monitor()).await.unwrap() else { panic!("it is dead") };
-        assert!(why.contains(&format!("process {child} (")), "{why}");
+        assert_eq!(lab.events().await, HealthEvent::Died { status, release: false });
+        let Health::Failed(reason) = done(process.monitor()).await.unwrap() else { panic!("it is dead") };
+        assert!(reason.contains(&format!("process {child} (")), "{reason}");
         done(process.start(&context(1))).await.unwrap();
-        assert!(!lives(child) && process.pid().is_some_and(|pid| pid != main));
+        assert!(!is_alive(child) && process.pid().is_some_and(|pid| pid != main));
         done(process.stop(&context(1))).await.unwrap();
         assert_eq!(done(process.monitor()).await, Ok(Health::Stopped));
-        assert!(lab.told.lock().unwrap().is_empty());
+        assert!(lab.events.lock().unwrap().is_empty());
     });
 }
 
 #[test]
-fn one_that_ends_by_itself_fails_its_monitor_with_its_last_words() {
+fn monitor_reports_exit_status_and_last_output() {
     let lab = Lab::new("ends");
     block_on(async {
         let mut process = lab.process(lab.spec("until [ -e go ]; do sleep 0.01; done; echo no disk >&2; exit 3"));
         done(process.start(&context(1))).await.unwrap();
         let pid = process.pid().unwrap();
         fs::write(lab.path("go"), "").unwrap();
-        assert_eq!(lab.told().await, What::Died { status: format!("process {pid} exited with 3"), release: false });
-        let why = format!("process {pid} exited with 3, output “no disk”");
-        assert_eq!(done(process.monitor()).await, Ok(Health::Failed(why)));
+        assert_eq!(
+            lab.events().await,
+            HealthEvent::Died { status: format!("process {pid} exited with 3"), release: false }
+        );
+        let reason = format!("process {pid} exited with 3, output “no disk”");
+        assert_eq!(done(process.monitor()).await, Ok(Health::Failed(reason)));
         assert_eq!(done(process.probe()).await, Ok(Health::Stopped));
         done(process.stop(&context(1))).await.unwrap();
     });
 }
 
 #[test]
-fn the_next_agent_adopts_it_and_notices_its_death() {
+fn restarted_agent_adopts_the_process_and_detects_its_exit() {
     let lab = Lab::new("adopted");
     block_on(async {
         let spec = lab.spec(SERVICE);
@@ -204,17 +207,17 @@ fn the_next_agent_adopts_it_and_notices_its_death() {
         done(process.start(&context(2))).await.unwrap();
         assert_eq!(process.pid(), Some(pid), "it is not started a second time");
         baton_host::process::Process::open(pid).unwrap().signal(Signal::KILL).unwrap();
-        assert!(matches!(lab.told().await, What::Died { release: false, .. }));
-        // A third agent finds the child alone.
+        assert!(matches!(lab.events().await, HealthEvent::Died { release: false, .. }));
+        // A third agent finds only the child.
         let mut process = lab.process(lab.spec(SERVICE));
         assert!(matches!(done(process.probe()).await, Ok(Health::Failed(_))));
         done(process.stop(&context(2))).await.unwrap();
-        assert!(!lives(lab.pid("child").unwrap()));
+        assert!(!is_alive(lab.pid("child").unwrap()));
     });
 }
 
 #[test]
-fn with_other_settings_it_is_replaced_and_without_a_start_only_reported() {
+fn outdated_process_is_reported_by_probe_and_replaced_by_start() {
     let lab = Lab::new("changed");
     block_on(async {
         let mut before = lab.process(lab.spec(SERVICE));
@@ -230,17 +233,17 @@ fn with_other_settings_it_is_replaced_and_without_a_start_only_reported() {
         );
         spec.environment.insert("NEW".into(), "1".into());
         let mut process = lab.process(spec);
-        let Health::Failed(why) = done(process.probe()).await.unwrap() else { panic!("it is another one") };
-        assert!(why.contains(&format!("process {pid} is running with outdated settings")), "{why}");
-        assert!(lives(pid));
+        let Health::Failed(reason) = done(process.probe()).await.unwrap() else { panic!("it is another one") };
+        assert!(reason.contains(&format!("process {pid} is running with outdated settings")), "{reason}");
+        assert!(is_alive(pid));
         done(process.start(&context(1))).await.unwrap();
-        assert!(!lives(pid) && process.pid().is_some());
+        assert!(!is_alive(pid) && process.pid().is_some());
         done(process.stop(&context(1))).await.unwrap();
     });
 }
 
 #[test]
-fn it_is_ready_when_it_says_so_and_nobody_else_may_say_it() {
+fn readiness_notification_from_another_user_is_ignored() {
     let lab = Lab::new("notify");
     block_on(async {
         let mut spec = lab.spec("echo $NOTIFY_SOCKET > socket; exec sleep 600");
@@ -249,12 +252,12 @@ fn it_is_ready_when_it_says_so_and_nobody_else_may_say_it() {
         let send = async {
             until(|| lab.text("socket").is_some()).await;
             let name = lab.text("socket").unwrap();
-            // As the daemons of this machine do it, by their user and by another one.
+            // Send the notification first as an unrelated user, and then as the process's user.
             for user in ["nobody", "root"] {
-                let words =
+                let expected =
                     ["/usr/sbin/runuser", "-u", user, "--", "/usr/bin/systemd-notify", "--ready"].map(str::to_owned);
-                let caller = Caller::new(lab.path("sent.log"), lab.path("sent"));
-                caller.call(words.to_vec(), vec![("NOTIFY_SOCKET".into(), name.clone())]).await.unwrap();
+                let caller = CommandRunner::new(lab.path("sent.log"), lab.path("sent"));
+                caller.call(expected.to_vec(), vec![("NOTIFY_SOCKET".into(), name.clone())]).await.unwrap();
                 fs::write(lab.path("by"), user).unwrap();
             }
         };
@@ -269,7 +272,7 @@ fn it_is_ready_when_it_says_so_and_nobody_else_may_say_it() {
 }
 
 #[test]
-fn it_is_ready_when_its_port_or_a_command_answers() {
+fn start_waits_for_the_ready_port_or_command() {
     let lab = Lab::new("ready");
     block_on(async {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -280,8 +283,8 @@ fn it_is_ready_when_its_port_or_a_command_answers() {
         done(process.stop(&context(1))).await.unwrap();
         let mut spec = lab.spec("sleep 0.1; echo > up; sleep 600");
         spec.ready = Some(Ready::Command(["/usr/bin/test", "-e"].map(str::to_owned).to_vec()));
-        if let Some(Ready::Command(words)) = &mut spec.ready {
-            words.push(lab.path("up").display().to_string());
+        if let Some(Ready::Command(expected)) = &mut spec.ready {
+            expected.push(lab.path("up").display().to_string());
         }
         let mut process = lab.process(spec);
         done(process.start(&context(1))).await.unwrap();
@@ -291,7 +294,7 @@ fn it_is_ready_when_its_port_or_a_command_answers() {
 }
 
 #[test]
-fn one_that_does_not_get_ready_fails_its_start_with_the_reason() {
+fn start_fails_with_the_reason_if_never_ready() {
     let lab = Lab::new("unready");
     block_on(async {
         let mut spec = lab.spec("echo bad configuration; exit 78");
@@ -309,15 +312,15 @@ fn one_that_does_not_get_ready_fails_its_start_with_the_reason() {
         let error = done(slow.start(&context(1))).await.unwrap_err().to_string();
         assert!(error.contains("not ready in time (no READY=1 received on NOTIFY_SOCKET)"), "{error}");
         done(slow.stop(&context(1))).await.unwrap();
-        assert!(lab.told.lock().unwrap().is_empty(), "a start that fails is no death");
+        assert!(lab.events.lock().unwrap().is_empty(), "a start that fails is no death");
     });
 }
 
 #[test]
-fn what_cannot_be_started_is_named() {
+fn spawn_failure_names_the_cause() {
     let lab = Lab::new("cannot");
     block_on(async {
-        for (change, words) in [
+        for (change, expected) in [
             ((|s| s.command = vec!["/nonexistent/daemon".into()]) as fn(&mut kinds::Process), "/nonexistent/daemon"),
             (|s| s.user = Some("nobody-at-all".into()), "user \"nobody-at-all\" does not exist"),
             (|s| s.directory = "/nonexistent".into(), "No such file or directory"),
@@ -327,7 +330,7 @@ fn what_cannot_be_started_is_named() {
             change(&mut spec);
             let mut process = lab.process(spec);
             let error = done(process.start(&context(1))).await.unwrap_err().to_string();
-            assert!(error.contains(words) && error.contains("docs/reference/resources/process.md"), "{error}");
+            assert!(error.contains(expected) && error.contains("docs/reference/resources/process.md"), "{error}");
             done(process.stop(&context(1))).await.unwrap();
         }
     });
@@ -352,7 +355,7 @@ fn a_user_its_home_and_the_log_are_as_configured() {
 }
 
 #[test]
-fn a_memory_limit_kills_and_the_reason_is_told_or_the_start_says_that_there_is_none() {
+fn oom_kill_or_missing_memory_controller_is_reported() {
     let lab = Lab::new("memory");
     block_on(async {
         let mut spec = lab.spec("until [ -e go ]; do sleep 0.01; done; exec tail /dev/zero");
@@ -361,10 +364,10 @@ fn a_memory_limit_kills_and_the_reason_is_told_or_the_start_says_that_there_is_n
         match done(process.start(&context(1))).await {
             Ok(()) => {
                 fs::write(lab.path("go"), "").unwrap();
-                let What::Died { status, .. } = lab.told().await else { panic!("it died") };
+                let HealthEvent::Died { status, .. } = lab.events().await else { panic!("it died") };
                 assert!(status.ends_with("killed by signal 9 (out of memory)"), "{status}");
             }
-            // A machine without the controller, or where it cannot be switched on.
+            // The memory controller is missing or cannot be enabled.
             Err(error) => assert!(error.to_string().contains("memory"), "{error}"),
         }
         done(process.stop(&context(1))).await.unwrap();
@@ -372,14 +375,14 @@ fn a_memory_limit_kills_and_the_reason_is_told_or_the_start_says_that_there_is_n
 }
 
 #[test]
-fn a_start_that_is_given_up_leaves_nothing_after_the_stop() {
+fn stop_after_a_cancelled_start_leaves_no_process() {
     let lab = Lab::new("given-up");
     block_on(async {
         for turn in 0..20 {
             let mut spec = lab.spec(SERVICE);
             spec.ready = Some(Ready::Notify);
             let mut process = lab.process(spec);
-            // Given up at each of its steps, as far as they can be told apart from outside.
+            // Cancel the start after a different number of steps in each round.
             let mut start = Box::pin(done(process.start(&context(1))));
             for _ in 0..turn {
                 assert!(futures::poll!(&mut start).is_pending());
@@ -388,17 +391,17 @@ fn a_start_that_is_given_up_leaves_nothing_after_the_stop() {
             drop(start);
             done(process.stop(&context(1))).await.unwrap();
             if let Some(pid) = lab.pid("main") {
-                until(|| !lives(pid)).await;
+                until(|| !is_alive(pid)).await;
             }
             assert_eq!(done(process.probe()).await, Ok(Health::Stopped));
             drop(fs::remove_file(lab.path("main")));
         }
-        until(|| lab.pid("main").is_none_or(|pid| !lives(pid))).await;
+        until(|| lab.pid("main").is_none_or(|pid| !is_alive(pid))).await;
     });
 }
 
 #[test]
-fn without_control_groups_its_session_is_what_belongs_to_it() {
+fn without_cgroups_the_session_is_tracked() {
     let mut lab = Lab::new("session");
     lab.mounts = Mounts::default();
     block_on(async {
@@ -410,7 +413,7 @@ fn without_control_groups_its_session_is_what_belongs_to_it() {
         let mut process = lab.process(kinds::Process { kill_after_ns: Some(50_000_000), ..spec });
         assert_eq!(done(process.probe()).await, Ok(Health::Running));
         done(process.stop(&context(1))).await.unwrap();
-        assert!(!lives(lab.pid("main").unwrap()) && !lives(lab.pid("child").unwrap()));
+        assert!(!is_alive(lab.pid("main").unwrap()) && !is_alive(lab.pid("child").unwrap()));
         let mut limited = lab.spec("sleep 600");
         limited.pids = Some(5);
         let error = done(lab.process(limited).start(&context(1))).await.unwrap_err().to_string();
@@ -419,7 +422,7 @@ fn without_control_groups_its_session_is_what_belongs_to_it() {
 }
 
 #[test]
-fn a_record_that_nobody_can_read_or_of_another_boot_stops_nothing() {
+fn corrupt_or_stale_record_kills_nothing() {
     let lab = Lab::new("record");
     block_on(async {
         fs::write(lab.record(), b"\xff{").unwrap();

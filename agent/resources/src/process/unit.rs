@@ -1,4 +1,5 @@
-//! What is known of one process, and the steps that change it: find, begin, clear. They block, and run one at a time.
+//! The state of one supervised process, and the steps that find, spawn and kill it. The steps
+//! block, and a lock serializes them.
 
 use std::{
     io,
@@ -13,97 +14,91 @@ use tracing::{info, warn};
 
 use super::{
     cgroup::{self, Limits, Mounts},
-    ready::Notified,
+    ready::NotifySocket,
     record::{Record, settings},
-    scope::{Scope, named},
+    scope::{Scope, describe_processes},
 };
-use crate::{Common, output::Output, program_call::own_environment};
+use crate::{ResourceInfo, command_runner::account_environment, output::OutputFile};
 use baton_config::kinds;
-use baton_host::process::{Account, Ended, Launch, Process, launch};
+use baton_host::process::{Account, ExitReason, Launch, Process, launch};
 
-/// A resource's process, shared with what watches it and with steps on other threads.
+/// A supervised process, shared between the resource, its watch task and blocking threads.
 #[derive(Debug)]
 pub struct Unit {
-    /// What it knows of itself.
-    pub common: Common,
-    /// What the configuration says.
+    pub common: ResourceInfo,
     pub spec: kinds::Process,
-    /// Its output.
-    pub output: Output,
-    /// Grows with each stop: a start that was given up before, and comes late, does nothing.
+    pub output: OutputFile,
+    /// The number of stops so far. A cancelled start that runs late sees a different value and does
+    /// nothing.
     pub stops: AtomicU64,
     mounts: Mounts,
-    known: Mutex<Option<Arc<Running>>>,
+    known: Mutex<Option<Arc<RunningProcess>>>,
 }
 
-/// A process that was started, or adopted.
+/// A process that was started or adopted.
 #[derive(Debug)]
-pub struct Running {
-    /// The process itself.
+pub struct RunningProcess {
     pub main: Process,
-    /// What is remembered of it.
     pub record: Record,
-    /// In which state it is.
     phase: Mutex<Phase>,
-    /// How long its output was before it.
+    /// The offset in the log at which the output of this process begins.
     pub output_from: u64,
 }
 
-/// The state of a process.
+/// The lifecycle phase of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It is not ready yet.
+    /// The process is not ready yet.
     Starting,
-    /// It was started; its end is news.
+    /// The process is ready, and an exit is a failure.
     Started,
-    /// It was asked to end.
+    /// The stop signal has been sent.
     Stopping,
-    /// It has ended, and how.
+    /// The process has exited with this status.
     Ended(String),
 }
 
-/// What was found.
+/// The result of searching for the resource's processes.
 #[derive(Debug)]
-pub enum Found {
-    /// It runs, with the settings of now; whether it was ready once.
-    Running(Arc<Running>, bool),
-    /// Something of it is there that must go first; in words.
-    Remains(String),
-    /// Nothing.
-    Nothing,
+pub enum ProcessPresence {
+    /// The process is running with the current settings. The flag is set if it has become ready.
+    RunningProcess(Arc<RunningProcess>, bool),
+    /// A description of processes that must be killed before a start.
+    Leftovers(String),
+    Absent,
 }
 
-/// What runs, whether it was ready once, and the socket on which it says so, with the user that may.
-pub type Begun = (Arc<Running>, bool, Option<(Notified, Option<u32>)>);
+/// The process, whether it has become ready, and the notification socket with the UID that may send
+/// to it.
+pub type Spawned = (Arc<RunningProcess>, bool, Option<(NotifySocket, Option<u32>)>);
 
-/// Why nothing was begun.
+/// The reason why a process was not spawned.
 #[derive(Debug)]
-pub enum Refused {
-    /// Something of it is there; in words.
-    Remains(String),
-    /// It was stopped meanwhile.
-    Late,
-    /// The object, and the kernel's answer.
+pub enum SpawnError {
+    /// A description of processes that must be killed first.
+    Leftovers(String),
+    /// The resource was stopped in the meantime.
+    Cancelled,
+    /// A system call failed for the named object.
     Failed(String, io::Error),
 }
 
-impl Running {
-    /// The state.
+impl RunningProcess {
     pub fn phase(&self) -> Phase {
         self.lock().clone()
     }
 
-    /// Goes over to a state, unless it has ended; says what was the case before.
-    pub fn set(&self, phase: Phase) -> Phase {
+    /// Sets the phase, unless the process has exited. Returns the previous phase.
+    pub fn set_phase(&self, phase: Phase) -> Phase {
         let mut now = self.lock();
         if matches!(*now, Phase::Ended(_)) { now.clone() } else { std::mem::replace(&mut *now, phase) }
     }
 
-    /// How it ended, in words.
-    pub fn end(&self) -> String {
-        match self.main.outcome().unwrap_or(Ended::Unknown) {
-            Ended::Unknown => "exited with an unknown status (started by an earlier agent)".to_owned(),
-            Ended::Signal(libc::SIGKILL) if cgroup::killed_for_memory(&self.record.folders) => {
+    /// Describes the exit status.
+    pub fn describe_exit(&self) -> String {
+        match self.main.exit_status().unwrap_or(ExitReason::Unknown) {
+            ExitReason::Unknown => "exited with an unknown status (started by an earlier agent)".to_owned(),
+            ExitReason::Signal(libc::SIGKILL) if cgroup::had_oom_kill(&self.record.folders) => {
                 "killed by signal 9 (out of memory)".to_owned()
             }
             ended => ended.to_string(),
@@ -116,33 +111,33 @@ impl Running {
 }
 
 impl Unit {
-    /// Nothing is looked at yet.
-    pub fn new(common: Common, spec: kinds::Process, mounts: Mounts) -> Self {
-        let output = Output::new(spec.log.clone().unwrap_or_else(|| common.file("log")));
+    pub fn new(common: ResourceInfo, spec: kinds::Process, mounts: Mounts) -> Self {
+        let output = OutputFile::new(spec.log.clone().unwrap_or_else(|| common.file("log")));
         Self { common, spec, output, stops: AtomicU64::new(0), mounts, known: Mutex::new(None) }
     }
 
-    /// The process that is known to run, without a look at anything.
-    pub fn known(&self) -> Option<Arc<Running>> {
+    /// Returns the last known process, which may have exited.
+    pub fn known(&self) -> Option<Arc<RunningProcess>> {
         self.lock().clone()
     }
 
-    /// Looks for it: the one that is known, or that an agent before this one started.
+    /// Finds the process, including one that a previous agent started.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn find(&self) -> io::Result<Found> {
+    /// The cgroup or /proc cannot be read.
+    pub fn find(&self) -> io::Result<ProcessPresence> {
         self.find_locked(&mut self.lock())
     }
 
-    fn find_locked(&self, known: &mut Option<Arc<Running>>) -> io::Result<Found> {
+    fn find_locked(&self, known: &mut Option<Arc<RunningProcess>>) -> io::Result<ProcessPresence> {
         if let Some(running) = known.as_ref()
-            && !running.main.ended()
+            && !running.main.has_exited()
         {
             return Ok(match running.phase() {
-                // A stop that was given up: what comes of the signal is not known yet.
-                Phase::Stopping => Found::Remains(format!("process {} is stopping", running.main.pid())),
-                phase => Found::Running(Arc::clone(running), phase == Phase::Started),
+                // A cancelled stop has already signaled the process, and the effect is not known
+                // yet.
+                Phase::Stopping => ProcessPresence::Leftovers(format!("process {} is stopping", running.main.pid())),
+                phase => ProcessPresence::RunningProcess(Arc::clone(running), phase == Phase::Started),
             });
         }
         let record = match known {
@@ -155,11 +150,11 @@ impl Unit {
         {
             if record.settings != settings(&self.spec) {
                 let pid = main.pid();
-                return Ok(Found::Remains(format!("process {pid} is running with outdated settings")));
+                return Ok(ProcessPresence::Leftovers(format!("process {pid} is running with outdated settings")));
             }
             if !record.ready && matches!(self.spec.ready, Some(kinds::Ready::Notify)) {
                 let pid = main.pid();
-                return Ok(Found::Remains(format!(
+                return Ok(ProcessPresence::Leftovers(format!(
                     "process {pid} was started by an earlier agent and never became ready"
                 )));
             }
@@ -167,58 +162,62 @@ impl Unit {
             let phase = if record.ready { Phase::Started } else { Phase::Starting };
             let ready = record.ready;
             let output_from = std::fs::metadata(self.output.path()).map_or(0, |m| m.len());
-            let running = Running { main, record: record.clone(), phase: Mutex::new(phase), output_from };
+            let running = RunningProcess { main, record: record.clone(), phase: Mutex::new(phase), output_from };
             let running = known.insert(Arc::new(running));
-            return Ok(Found::Running(Arc::clone(running), ready));
+            return Ok(ProcessPresence::RunningProcess(Arc::clone(running), ready));
         }
-        let left = self.scope(record.as_ref())?.map_or_else(|| Ok(Vec::new()), |scope| scope.members())?;
-        Ok(if left.is_empty() {
-            Found::Nothing
+        let remaining = self.scope(record.as_ref())?.map_or_else(|| Ok(Vec::new()), |scope| scope.members())?;
+        Ok(if remaining.is_empty() {
+            ProcessPresence::Absent
         } else {
-            Found::Remains(format!("the main process exited, but {} is still running", named(&left)))
+            ProcessPresence::Leftovers(format!(
+                "the main process exited, but {} is still running",
+                describe_processes(&remaining)
+            ))
         })
     }
 
-    /// What belongs to it; without a record, its control group may hold what an agent began that was killed before it wrote one.
+    /// Returns the scope of the resource's processes. Without a record, the cgroup may still
+    /// contain a process whose agent was killed before it wrote one.
     fn scope(&self, record: Option<&Record>) -> io::Result<Option<Scope>> {
         match record {
             Some(record) => Ok(Some(record.scope())),
-            None => Ok(self.mounts.existing(&self.common.plain_name()).map(Scope::Group)),
+            None => Ok(self.mounts.existing(&self.common.file_stem()).map(Scope::Cgroup)),
         }
     }
 
-    /// Starts it, or finds it.
+    /// Spawns the process, or adopts it if it is already running.
     ///
     /// # Errors
-    /// [`Refused`].
-    pub fn begin(&self, stops: u64) -> Result<Begun, Refused> {
+    /// Leftover processes exist, the resource was stopped, or a system call failed.
+    pub fn spawn_or_adopt(&self, stops: u64) -> Result<Spawned, SpawnError> {
         let failed = |what: &str| {
             let what = what.to_owned();
-            move |e| Refused::Failed(what, e)
+            move |e| SpawnError::Failed(what, e)
         };
         let mut known = self.lock();
         if self.stops.load(SeqCst) != stops {
-            return Err(Refused::Late);
+            return Err(SpawnError::Cancelled);
         }
         match self.find_locked(&mut known).map_err(failed("process list"))? {
-            Found::Running(running, ready) => return Ok((running, ready, None)),
-            Found::Remains(what) => return Err(Refused::Remains(what)),
-            Found::Nothing => *known = None,
+            ProcessPresence::RunningProcess(running, ready) => return Ok((running, ready, None)),
+            ProcessPresence::Leftovers(what) => return Err(SpawnError::Leftovers(what)),
+            ProcessPresence::Absent => *known = None,
         }
-        let (spec, name) = (&self.spec, self.common.plain_name());
+        let (spec, name) = (&self.spec, self.common.file_stem());
         let account = spec.user.as_ref().map(|user| Account::find(user, spec.group.as_deref())).transpose();
         let account = account.map_err(failed("user lookup"))?;
         let limits = Limits { memory: spec.memory, pids: spec.pids };
-        let made = self.mounts.make(&name, limits).map_err(|(what, e)| Refused::Failed(what, e))?;
-        if made.holder.is_none() {
+        let created = self.mounts.create(&name, limits).map_err(|(what, e)| SpawnError::Failed(what, e))?;
+        if created.tracking.is_none() {
             warn!(
                 resource = self.common.name(),
                 "cannot create a cgroup; child processes that leave the session will not be tracked"
             );
         }
-        let doors = cgroup::doors(&made.folders).map_err(failed("cgroup"))?;
+        let entries = cgroup::open_entries(&created.dirs).map_err(failed("cgroup"))?;
         let notified = match spec.ready {
-            Some(kinds::Ready::Notify) => Some(Notified::new().map_err(failed("NOTIFY_SOCKET"))?),
+            Some(kinds::Ready::Notify) => Some(NotifySocket::new().map_err(failed("NOTIFY_SOCKET"))?),
             Some(kinds::Ready::Tcp(_) | kinds::Ready::Command(_)) | None => None,
         };
         let mut environment = self.environment(account.as_ref());
@@ -226,12 +225,12 @@ impl Unit {
         let log = self.output.path().display().to_string();
         let (output, output_from) = self.output.open().map_err(failed(&log))?;
         let main = launch(Launch {
-            words: &spec.command,
+            argv: &spec.command,
             environment: &environment,
             directory: &spec.directory,
             account: account.as_ref(),
             session: true,
-            cgroups: &doors,
+            cgroups: &entries,
             output,
         })
         .map_err(failed(spec.command.first().map_or("", String::as_str)))?;
@@ -239,29 +238,29 @@ impl Unit {
         let file = self.common.file("json");
         let record = main.identity().map(|main| Record {
             main,
-            holder: made.holder,
-            folders: made.folders,
+            holder: created.tracking,
+            folders: created.dirs,
             settings,
             ready: false,
         });
         let record = match record.and_then(|record| record.write(&file).map(|()| record)) {
             Ok(record) => record,
             Err(e) => {
-                // One that the next agent could not find would run twice.
+                // Without a record, the next agent could start a second instance.
                 drop(main.signal_group(rustix::process::Signal::KILL));
-                main.end(Duration::from_secs(1));
-                return Err(Refused::Failed(file.display().to_string(), e));
+                main.terminate(Duration::from_secs(1));
+                return Err(SpawnError::Failed(file.display().to_string(), e));
             }
         };
         info!(resource = self.common.name(), pid = main.pid(), command = spec.command.first(), "process started");
-        let running = Arc::new(Running { main, record, phase: Mutex::new(Phase::Starting), output_from });
+        let running = Arc::new(RunningProcess { main, record, phase: Mutex::new(Phase::Starting), output_from });
         *known = Some(Arc::clone(&running));
         Ok((running, false, notified.map(|n| (n, account.map(|a| a.uid)))))
     }
 
-    /// What it is started with, beside `PATH`.
+    /// Returns the environment of the process, except for `PATH`.
     pub fn environment(&self, account: Option<&Account>) -> Vec<(String, String)> {
-        let mut environment: Vec<(String, String)> = account.into_iter().flat_map(own_environment).collect();
+        let mut environment: Vec<(String, String)> = account.into_iter().flat_map(account_environment).collect();
         let common = &self.common;
         for (name, value) in [
             ("BATON_GROUP", common.group.to_string()),
@@ -274,41 +273,42 @@ impl Unit {
         environment
     }
 
-    /// Remembers that it was ready.
+    /// Records that the process has become ready.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn remember_ready(&self, running: &Running) -> io::Result<()> {
+    /// The state file cannot be written.
+    pub fn record_ready(&self, running: &RunningProcess) -> io::Result<()> {
         let _known = self.lock();
         Record { ready: true, ..running.record.clone() }.write(&self.common.file("json"))
     }
 
-    /// Kills all that is left of it, and forgets it.
+    /// Kills all remaining processes, and removes the cgroups and the state file.
     ///
     /// # Errors
-    /// As [`Scope::clear`].
-    pub fn clear(&self, limit: Duration) -> io::Result<()> {
+    /// As [`Scope::kill_and_wait`].
+    pub fn kill_and_forget(&self, limit: Duration) -> io::Result<()> {
         let mut known = self.lock();
         let file = self.common.file("json");
         let record = known.as_ref().map(|r| r.record.clone()).or_else(|| Record::read(&file));
-        // Of another boot nothing is left, and its numbers belong to others.
+        // No process survives from an earlier boot, and its PIDs now belong to others.
         if let Some(scope) = self.scope(record.as_ref())? {
-            scope.clear(limit)?;
-            if let Scope::Group(folder) = &scope {
-                cgroup::remove(folder);
+            scope.kill_and_wait(limit)?;
+            if let Scope::Cgroup(dir) = &scope {
+                cgroup::remove(dir);
             }
         }
-        // In its group before any record was written, although the record names none, or another one.
-        if let Some(folder) = self.mounts.existing(&self.common.plain_name()) {
-            Scope::Group(folder.clone()).clear(limit)?;
-            cgroup::remove(&folder);
+        // A process may have entered the cgroup before its record was written, so check it even if
+        // the record names another or none.
+        if let Some(dir) = self.mounts.existing(&self.common.file_stem()) {
+            Scope::Cgroup(dir.clone()).kill_and_wait(limit)?;
+            cgroup::remove(&dir);
         }
-        for folder in record.iter().flat_map(|r| &r.folders) {
-            cgroup::remove(folder);
+        for dir in record.iter().flat_map(|r| &r.folders) {
+            cgroup::remove(dir);
         }
         if let Some(running) = known.take() {
-            // Where nothing watches it, nobody else asks for its status, and it would stay as a zombie.
-            running.main.outcome();
+            // Reap the process, which would stay a zombie if no task is watching it.
+            running.main.exit_status();
         }
         match std::fs::remove_file(&file) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
@@ -316,26 +316,26 @@ impl Unit {
         }
     }
 
-    /// The process to ask to end, if one runs.
+    /// Returns the main process, if it is running.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn to_stop(&self) -> io::Result<Option<Arc<Running>>> {
+    /// Currently never fails.
+    pub fn process_to_stop(&self) -> io::Result<Option<Arc<RunningProcess>>> {
         let mut known = self.lock();
-        if let Some(running) = known.as_ref().filter(|r| !r.main.ended()) {
+        if let Some(running) = known.as_ref().filter(|r| !r.main.has_exited()) {
             return Ok(Some(Arc::clone(running)));
         }
         if known.is_none()
             && let Some(record) = Record::read(&self.common.file("json"))
             && let Ok(main) = Process::find(&record.main)
         {
-            let running = Running { main, record, phase: Mutex::new(Phase::Stopping), output_from: 0 };
+            let running = RunningProcess { main, record, phase: Mutex::new(Phase::Stopping), output_from: 0 };
             return Ok(Some(Arc::clone(known.insert(Arc::new(running)))));
         }
         Ok(None)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Running>>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<RunningProcess>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,13 +1,14 @@
-//! What a client of an image is known by: the log learns it before the client writes, and a fence shuts it out by it.
+//! The identity of an RBD client. It is recorded in the Raft log before the client writes, so that
+//! a fence can blocklist it.
 
 use std::{fmt, str::FromStr};
 
-/// A client of an image; written as "rbd/db 192.0.2.1:0/1234567890".
+/// A client of an image, formatted as "rbd/db 192.0.2.1:0/1234567890".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The image's whole name.
+    /// The full name of the image.
     pub image: String,
-    /// The client's address and number, as Ceph writes them. No other client has had them, nor will have.
+    /// The client's address and nonce, in Ceph's format. The combination is never reused.
     pub address: String,
 }
 

@@ -1,4 +1,4 @@
-//! `kind = "rbd"`: an image of Ceph that is mapped on the owner alone.
+//! `kind = "rbd"`: a Ceph RBD image that is mapped only on the owner.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -8,67 +8,63 @@ use std::{
 use serde::Serialize;
 
 use crate::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     haproxy::{absolute, choice},
     kinds::{Kind, keys::Keys},
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
-/// Where monitors listen for the first version of Ceph's protocol, and for the second.
+/// The monitor ports for the msgr1 and msgr2 protocols.
 const PORTS: [u16; 2] = [6789, 3300];
-/// Options that Baton sets, or that would undo what it sets.
-const OWN: [&str; 10] =
+/// Options that Baton sets, or that would override them.
+const RESERVED_OPTIONS: [&str; 10] =
     ["name", "secret", "key", "exclusive", "share", "noshare", "lock_on_read", "lock_timeout", "_pool_ns", "device"];
 
-/// Between an image and its monitors, in words; no name of Ceph has a blank.
-const OF: &str = " of ";
-/// Between its monitors.
-const AND: &str = ", ";
+/// Separates the image from its monitors in `holds`. Ceph names contain no spaces.
+const MONITORS_SEPARATOR: &str = " of ";
+/// Separates the monitors in `holds`.
+const LIST_SEPARATOR: &str = ", ";
 
-/// What maps an image.
+/// The driver that maps an image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub enum Driver {
-    /// The kernel's own driver.
+    /// The kernel's RBD driver (krbd).
     #[default]
     Kernel,
-    /// `rbd-nbd`, behind the kernel's driver of network block devices.
+    /// `rbd-nbd`, with the kernel's network block device driver.
     Nbd,
 }
 
-/// The keys of an image.
+/// The configuration keys of an RBD image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Rbd {
-    /// What maps it.
     pub driver: Driver,
-    /// The monitors.
     pub monitors: Vec<SocketAddr>,
-    /// The user, without "client.".
+    /// The Ceph user, without "client.".
     pub user: String,
     /// The file with the user's key.
     pub keyring: PathBuf,
-    /// The pool.
     pub pool: String,
     /// The namespace in the pool.
     pub namespace: Option<String>,
-    /// The image.
     pub image: String,
-    /// Its snapshot, which can only be read.
+    /// The snapshot to map, which is read-only.
     pub snapshot: Option<String>,
-    /// Further options of the mapping, as `rbd device map -o` takes them.
+    /// Additional map options, in the format of `rbd device map -o`.
     pub options: Vec<String>,
-    /// Whether a stop takes the image away from those who still have it open.
+    /// Whether a stop forces the unmap of an image that is still open.
     pub force: bool,
 }
 
 impl Rbd {
-    /// Its name as Ceph writes it: "pool/namespace/image@snapshot".
+    /// Returns the name in Ceph's format: "pool/namespace/image@snapshot".
     pub fn full_name(&self) -> String {
         let namespace = self.namespace.as_ref().map(|n| format!("{n}/")).unwrap_or_default();
         let snapshot = self.snapshot.as_ref().map(|s| format!("@{s}")).unwrap_or_default();
         format!("{}/{namespace}{}{snapshot}", self.pool, self.image)
     }
 
-    /// Where its device is found, by the name that Ceph's rules for udev give it too.
+    /// Returns the path of the link to the device, which Ceph's udev rules also create.
     pub fn link(&self) -> PathBuf {
         PathBuf::from("/dev/rbd").join(self.full_name())
     }
@@ -81,14 +77,15 @@ impl Rbd {
         format!("{}{by}", self.full_name())
     }
 
-    /// Whether it is mapped to be read only: then it needs neither a lock nor a fence.
+    /// Returns whether the image is mapped read-only, in which case it needs neither a lock nor a
+    /// fence.
     pub fn is_read_only(&self) -> bool {
         self.snapshot.is_some() || self.options.iter().any(|o| o == "ro" || o == "read_only")
     }
 }
 
 impl Keys for Rbd {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let image = t.required(m, "image", "set the image name, such as `image = \"db\"`");
         let pool = t.string(m, "pool");
         let namespace = t.string(m, "namespace");
@@ -126,34 +123,35 @@ impl Keys for Rbd {
         })
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         (!self.is_read_only()).then(|| format!("maps the image {}", self.full_name()))
     }
 
-    /// What a stop finds its mapping by: "rbd/db of 192.0.2.11, 192.0.2.12".
+    /// Returns what identifies the mapping for a stop, such as "rbd/db of 192.0.2.11, 192.0.2.12".
     fn holds(&self) -> Option<String> {
         let monitors: Vec<String> = self.monitors.iter().map(|m| m.ip().to_string()).collect();
-        Some(format!("{}{OF}{}", self.mapped(), monitors.join(AND)))
+        Some(format!("{}{MONITORS_SEPARATOR}{}", self.mapped(), monitors.join(LIST_SEPARATOR)))
     }
 
-    /// By the same driver, and in the same cluster, which one monitor tells.
+    /// The image and the driver must match, and one shared monitor identifies the cluster.
     fn ends(&self, held: &str) -> bool {
         let ours = |monitor: &str| self.monitors.iter().any(|m| m.ip().to_string() == monitor);
-        held.split_once(OF).is_some_and(|(mapped, of)| mapped == self.mapped() && of.split(AND).any(ours))
+        held.split_once(MONITORS_SEPARATOR)
+            .is_some_and(|(mapped, of)| mapped == self.mapped() && of.split(LIST_SEPARATOR).any(ours))
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         (!self.is_read_only()).then(|| format!("the image {}", self.full_name()))
     }
 
-    /// Another cluster of Ceph has other monitors.
-    fn is_same(&self, other: &Kind, _meet: bool) -> bool {
+    /// Images are in the same Ceph cluster if they share a monitor.
+    fn is_same_object(&self, other: &Kind, _share_node: bool) -> bool {
         let ours = |monitor: &SocketAddr| self.monitors.iter().any(|m| m.ip() == monitor.ip());
         matches!(other, Kind::Rbd(other) if other.monitors.iter().any(ours))
     }
 }
 
-fn check_monitors(given: Vec<At<String>>, m: &mut Mistakes<'_>) -> Vec<SocketAddr> {
+fn check_monitors(given: Vec<Located<String>>, m: &mut Diagnostics<'_>) -> Vec<SocketAddr> {
     let mut monitors: Vec<SocketAddr> = Vec::new();
     for monitor in given {
         let text = monitor.value.as_str();
@@ -167,8 +165,8 @@ fn check_monitors(given: Vec<At<String>>, m: &mut Mistakes<'_>) -> Vec<SocketAdd
             );
             continue;
         };
-        let second = |a: &SocketAddr| a.port() == PORTS[1];
-        if monitors.first().is_some_and(|first| second(first) != second(&address)) {
+        let is_msgr2 = |a: &SocketAddr| a.port() == PORTS[1];
+        if monitors.first().is_some_and(|first| is_msgr2(first) != is_msgr2(&address)) {
             let help = "omit the port for all monitors, or use port 3300 for all";
             m.error(&monitor.span, "some monitors use port 3300 and others do not", help);
         }
@@ -177,11 +175,11 @@ fn check_monitors(given: Vec<At<String>>, m: &mut Mistakes<'_>) -> Vec<SocketAdd
     monitors
 }
 
-fn check_options(options: &At<String>, m: &mut Mistakes<'_>) -> Vec<String> {
+fn check_options(options: &Located<String>, m: &mut Diagnostics<'_>) -> Vec<String> {
     let list: Vec<String> = options.value.split(',').filter(|o| !o.is_empty()).map(str::to_owned).collect();
     for option in &list {
         let name = option.split('=').next().unwrap_or_default();
-        if OWN.contains(&name) {
+        if RESERVED_OPTIONS.contains(&name) {
             m.error(&options.span, format!("option \"{name}\" is reserved for Baton"), "remove it");
         } else if option.contains(|c: char| c.is_whitespace() || c.is_control()) {
             m.error(
@@ -194,11 +192,11 @@ fn check_options(options: &At<String>, m: &mut Mistakes<'_>) -> Vec<String> {
     list
 }
 
-/// The kernel is told names between blanks, and Ceph separates them by "/" and "@".
-fn check_name(name: &At<String>, key: &str, m: &mut Mistakes<'_>) -> Option<String> {
+/// Validates a Ceph name. The kernel separates names with spaces, and Ceph with "/" and "@".
+fn check_name(name: &Located<String>, key: &str, m: &mut Diagnostics<'_>) -> Option<String> {
     let text = name.value.as_str();
-    let foreign = |c: char| c.is_whitespace() || c.is_control() || "/@,=".contains(c);
-    if !text.is_empty() && text != "-" && !text.contains(foreign) {
+    let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || "/@,=".contains(c);
+    if !text.is_empty() && text != "-" && !text.contains(is_forbidden) {
         return Some(name.value.clone());
     }
     let help = match key {

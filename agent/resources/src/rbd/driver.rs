@@ -1,4 +1,4 @@
-//! What maps images: the kernel's own driver (`sysfs`), or `rbd-nbd` where the kernel has none (`nbd`).
+//! Dispatches to the configured driver: the kernel's RBD driver (`sysfs`) or `rbd-nbd` (`nbd`).
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -6,40 +6,39 @@ use super::{nbd, sysfs};
 use crate::filesystem::mountinfo::Dev;
 use baton_config::kinds::{Driver, Rbd};
 
-/// An image that is mapped.
+/// A mapped image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapping {
-    /// The driver's name for its devices, "rbd" or "nbd".
+    /// The prefix of the device name, "rbd" or "nbd".
     pub device: &'static str,
-    /// The driver's number of it: /dev/rbdN.
+    /// The index of the device, as in /dev/rbdN.
     pub id: u32,
-    /// The address of its client, where the driver tells it.
+    /// The address of the client, if the driver exposes it.
     pub address: Option<String>,
-    /// The device's number.
     pub dev: Dev,
-    /// Whether it holds the image's lock for good, and has a client of its own.
+    /// Whether the mapping holds the image's lock permanently and has a dedicated client.
     pub exclusive: bool,
 }
 
 impl Mapping {
-    /// The device.
+    /// Returns the path of the device node.
     pub fn device(&self) -> PathBuf {
         PathBuf::from(format!("/dev/{}{}", self.device, self.id))
     }
 }
 
-/// Why an image could not be mapped.
+/// The reason why an image could not be mapped.
 #[derive(Debug)]
 pub enum MapError {
     /// The user's key cannot be used.
     Key(String),
-    /// The kernel's answer, or that of a library of Ceph.
+    /// An errno from the kernel or from a Ceph library.
     Kernel(io::Error),
-    /// What a program said.
-    Said(String),
+    /// The error output of a command.
+    Command(String),
 }
 
-/// The kernel's module.
+/// Returns the name of the kernel module.
 pub fn module(spec: &Rbd) -> &'static str {
     match spec.driver {
         Driver::Kernel => "rbd",
@@ -47,7 +46,7 @@ pub fn module(spec: &Rbd) -> &'static str {
     }
 }
 
-/// Whether the driver is there.
+/// Returns whether the kernel module is loaded.
 pub fn is_loaded(spec: &Rbd) -> bool {
     match spec.driver {
         Driver::Kernel => sysfs::is_loaded(),
@@ -55,10 +54,10 @@ pub fn is_loaded(spec: &Rbd) -> bool {
     }
 }
 
-/// Finds an image among those that are mapped on this machine.
+/// Finds the mapping of an image on this machine.
 ///
 /// # Errors
-/// The kernel's.
+/// sysfs cannot be read.
 pub fn find(spec: &Rbd) -> io::Result<Option<Mapping>> {
     match spec.driver {
         Driver::Kernel => sysfs::find(spec),
@@ -66,10 +65,10 @@ pub fn find(spec: &Rbd) -> io::Result<Option<Mapping>> {
     }
 }
 
-/// Maps an image, and waits until it is there: for the monitors and for the lock as long as said.
+/// Maps an image. Waits up to `monitors` for the monitors, and up to `lock` for the exclusive lock.
 ///
 /// # Errors
-/// [`MapError`].
+/// The key is unusable, or the driver fails to map the image.
 pub fn map(spec: &Rbd, monitors: Duration, lock: Duration) -> Result<(), MapError> {
     match spec.driver {
         Driver::Kernel => sysfs::map(spec, monitors, lock),
@@ -77,10 +76,10 @@ pub fn map(spec: &Rbd, monitors: Duration, lock: Duration) -> Result<(), MapErro
     }
 }
 
-/// The address of the client behind a mapping that holds the image's lock.
+/// Returns the client address of a mapping that holds the image's lock.
 ///
 /// # Errors
-/// Why it cannot be told, in words.
+/// The lock holder cannot be determined.
 pub fn address(spec: &Rbd, mapping: &Mapping) -> Result<String, String> {
     match &mapping.address {
         Some(address) => Ok(address.clone()),
@@ -88,10 +87,11 @@ pub fn address(spec: &Rbd, mapping: &Mapping) -> Result<String, String> {
     }
 }
 
-/// Unmaps an image. With `force` also one that is in use, whose reads and writes fail from then on.
+/// Unmaps an image. `force` also unmaps one that is in use, whose I/O then fails. An image that is
+/// already unmapped is not an error.
 ///
 /// # Errors
-/// The kernel's: EBUSY while it is in use. What is unmapped already is no error.
+/// Returns EBUSY while the image is in use, or another error from the driver.
 pub fn unmap(spec: &Rbd, id: u32, force: bool) -> io::Result<()> {
     match spec.driver {
         Driver::Kernel => sysfs::unmap(id, force),

@@ -1,4 +1,4 @@
-//! What the driver's refusals mean: it has nothing but a number to say.
+//! Explains the errors of the RBD driver, which reports only an errno.
 
 use std::{
     io,
@@ -8,22 +8,23 @@ use std::{
 
 use baton_config::kinds::Rbd;
 
-/// How long a monitor is given to take a connection.
-const REACH: Duration = Duration::from_secs(1);
+/// The total timeout for connecting to the monitors.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether another attempt may go well by itself: monitors come back, and a dead client's lock is free in the end.
-pub fn may_pass(error: &io::Error) -> bool {
+/// Returns whether a retry may succeed. Monitors can come back, and the lock of a dead client is
+/// eventually released.
+pub fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ETIMEDOUT | libc::EROFS | libc::EBUSY | libc::EIO | libc::ECONNREFUSED))
 }
 
-/// Cause and remedy of a mapping that failed. May wait for a second.
+/// Returns the cause and remedy of a failed mapping. May block for a second.
 pub fn explain(spec: &Rbd, error: &io::Error) -> (String, String) {
     let (name, user) = (spec.full_name(), format!("client.{}", spec.user));
-    let (what, remedy) = match error.raw_os_error() {
+    let (cause, remedy) = match error.raw_os_error() {
         Some(libc::ETIMEDOUT | libc::EIO | libc::ECONNREFUSED) => {
-            return match silent(&spec.monitors) {
-                Some(why) => (
-                    format!("no Ceph monitor is reachable ({why})"),
+            return match unreachable_reason(&spec.monitors) {
+                Some(reason) => (
+                    format!("no Ceph monitor is reachable ({reason})"),
                     "check that the monitors are running and reachable from this machine".to_owned(),
                 ),
                 None => (
@@ -62,14 +63,14 @@ pub fn explain(spec: &Rbd, error: &io::Error) -> (String, String) {
         ),
         _ => ("the kernel cannot map the image", "check dmesg".to_owned()),
     };
-    (format!("{what} ({error})"), remedy)
+    (format!("{cause} ({error})"), remedy)
 }
 
-/// Why none of them can be reached; `None` if one takes a connection.
-fn silent(monitors: &[SocketAddr]) -> Option<String> {
+/// Returns the last connection error if no monitor is reachable, or `None` if one is.
+fn unreachable_reason(monitors: &[SocketAddr]) -> Option<String> {
     let mut last = None;
     for monitor in monitors {
-        match TcpStream::connect_timeout(monitor, REACH / u32::try_from(monitors.len()).unwrap_or(1)) {
+        match TcpStream::connect_timeout(monitor, CONNECT_TIMEOUT / u32::try_from(monitors.len()).unwrap_or(1)) {
             Ok(_) => return None,
             Err(error) => last = Some(format!("{monitor}: {error}")),
         }
@@ -84,14 +85,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_monitor_that_hangs_is_told_from_one_that_is_gone() {
+    fn listening_monitor_is_distinguished_from_an_unreachable_one() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        assert_eq!(silent(&[address]), None);
+        assert_eq!(unreachable_reason(&[address]), None);
         drop(listener);
-        // A process that another test is starting just now has a copy of it until its exec.
+        // A process that another test is spawning holds a copy of the socket until it calls exec.
         let gone = (0..1_000).find_map(|_| {
-            silent(&[address]).or_else(|| {
+            unreachable_reason(&[address]).or_else(|| {
                 std::thread::sleep(std::time::Duration::from_millis(10));
                 None
             })

@@ -1,19 +1,22 @@
-//! The user's key: from its keyring file to the kernel, which takes it out of a keyring of its own. So the key is neither in the
-//! words that map an image, which sysfs shows ever after, nor in any text of ours.
+//! Passes the Ceph key from its keyring file to a kernel keyring.
+//!
+//! This keeps the key out of the map request, which stays readable in sysfs, and out of all
+//! messages.
 
 use std::{fs, io, path::Path};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
-/// A key in the calling thread's own keyring (keyrings(7)); gone when this is dropped.
+/// A key in the calling thread's keyring (keyrings(7)). Dropping it revokes the key.
 #[derive(Debug)]
 pub struct KeyringKey(libc::c_long);
 
 impl KeyringKey {
-    /// Gives the kernel a user's key, under the user's name. The same thread must map the image.
+    /// Adds a user's key to the thread keyring, under the user's name. The same thread must map the
+    /// image.
     ///
     /// # Errors
-    /// In words, without the key.
+    /// The key is missing, invalid or rejected. The message never contains the key.
     pub fn new(keyring: &Path, user: &str) -> Result<Self, String> {
         let text = fs::read_to_string(keyring).map_err(|e| format!("cannot read {}: {e}", keyring.display()))?;
         let key = find(&text, user).ok_or_else(|| format!("{} has no key for [{user}]", keyring.display()))?;
@@ -26,14 +29,15 @@ impl KeyringKey {
 
 impl Drop for KeyringKey {
     fn drop(&mut self) {
-        // SAFETY: takes numbers alone.
+        // SAFETY: the call takes only integers.
         unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_REVOKE, self.0) };
     }
 }
 
 fn add(user: &str, key: &[u8]) -> io::Result<KeyringKey> {
     let name = std::ffi::CString::new(user)?;
-    // SAFETY: both texts end with a zero, and the key is as long as said; the kernel copies all of it.
+    // SAFETY: both strings are NUL-terminated, and the length is that of `key`. The kernel copies
+    // all of them.
     let id = unsafe {
         libc::syscall(
             libc::SYS_add_key,
@@ -47,7 +51,7 @@ fn add(user: &str, key: &[u8]) -> io::Result<KeyringKey> {
     if id < 0 { Err(io::Error::last_os_error()) } else { Ok(KeyringKey(id)) }
 }
 
-/// The key of a user in the text of a keyring: `key = …` in its section.
+/// Finds the `key = …` line in a user's section of a keyring file.
 fn find<'t>(text: &'t str, user: &str) -> Option<&'t str> {
     let mut section = "";
     text.lines().map(str::trim).find_map(|line| {
@@ -66,7 +70,7 @@ mod tests {
     const TEXT: &str = "[mon.]\n\tkey = bW9u\n[client.baton]\n\tcaps mon = \"profile rbd\"\n\tkey = c2VjcmV0!=\n";
 
     #[test]
-    fn a_key_is_found_in_its_section_and_is_in_no_error() {
+    fn key_is_found_in_its_section_and_never_appears_in_errors() {
         assert_eq!(find(TEXT, "client.baton"), Some("c2VjcmV0!="));
         assert_eq!(find(TEXT, "client.admin"), None);
         let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,8 @@
-//! An image of Ceph as a resource: mapped on the owner alone, which holds its exclusive lock. The log knows
-//! the client before anything is written by it, so that a fence can shut it out.
+//! `kind = "rbd"`: a Ceph RBD image that is mapped only on the owner, which holds its exclusive
+//! lock.
+//!
+//! The client's identity is recorded in the Raft log before it writes, so that a fence can
+//! blocklist it.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
@@ -27,57 +30,55 @@ use tracing::{info, warn};
 
 pub use self::{
     client::Client,
-    tool::{MONITORS_SECONDS, TOOL, access, holders},
+    tool::{MONITORS_SECONDS, TOOL, connection_args, holders},
 };
 use self::{
     driver::{MapError, Mapping, address, find, is_loaded, map, module, unmap},
-    explain::{explain, may_pass},
+    explain::{explain, is_transient},
     nbd::SERVER,
 };
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, Timeouts, Work,
-    blocking_calls::{Calls, limit},
-    device,
-    program_call::Caller,
+    Build, Context, Health, Notifier, Operation, Readiness, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    block_device,
+    blocking_calls::{BlockingCalls, deadline},
+    command_runner::CommandRunner,
 };
 use baton_config::kinds::{self, Driver};
 
 /// The longest wait for the monitors in one attempt.
-const MONITORS: Duration = Duration::from_secs(5);
-/// Between two attempts to map it.
-const AGAIN: Duration = Duration::from_secs(1);
-/// Between two attempts to unmap it.
-const PASSING: Duration = Duration::from_millis(250);
-/// So long a read may take before the storage counts as silent.
-const READ: Duration = Duration::from_secs(5);
-/// What mapping takes beside the waits for monitors and lock.
-const REST: Duration = Duration::from_secs(2);
+const MONITORS_TIMEOUT: Duration = Duration::from_secs(5);
+const MAP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const UNMAP_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a read may take before the storage counts as unresponsive.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that mapping takes in addition to waiting for the monitors and the lock.
+const MAP_OVERHEAD: Duration = Duration::from_secs(2);
 
-/// An image.
+/// An RBD image as a resource.
 #[derive(Debug)]
 pub struct Rbd {
-    common: Common,
+    common: ResourceInfo,
     label: String,
     spec: Arc<kinds::Rbd>,
     notifier: Notifier,
-    calls: Calls,
-    /// Reads apart from the rest: they wait as long as the storage is silent.
-    reads: Calls,
-    /// Whether it was told that the storage is silent.
-    silent: bool,
+    calls: BlockingCalls,
+    /// Runs read tests separately from other calls, because they block while the storage is
+    /// unresponsive.
+    reads: BlockingCalls,
+    /// Whether the storage has been logged as unresponsive.
+    unresponsive: bool,
 }
 
 impl Rbd {
-    /// Nothing is touched yet.
-    pub fn new(common: &Common, spec: &kinds::Rbd, notifier: &Notifier) -> Self {
+    pub fn new(common: &ResourceInfo, spec: &kinds::Rbd, notifier: &Notifier) -> Self {
         Self {
             common: common.clone(),
             label: common.name(),
             spec: Arc::new(spec.clone()),
             notifier: notifier.clone(),
-            calls: Calls::default(),
-            reads: Calls::default(),
-            silent: false,
+            calls: BlockingCalls::default(),
+            reads: BlockingCalls::default(),
+            unresponsive: false,
         }
     }
 
@@ -85,33 +86,35 @@ impl Rbd {
         self.common.failed(operation, self.spec.full_name(), cause, remedy)
     }
 
-    /// Makes a call of the driver on a thread that may wait.
+    /// Runs a driver call on a blocking thread.
     async fn call<T: Send + 'static>(
         &self,
         operation: Operation,
-        what: &'static str,
+        description: &'static str,
         until: Instant,
         call: impl FnOnce(&kinds::Rbd) -> T + Send + 'static,
     ) -> Result<T, ResourceError> {
         let spec = Arc::clone(&self.spec);
-        self.calls.run(what, until, move || call(&spec)).await.map_err(|hung| {
+        self.calls.run(description, until, move || call(&spec)).await.map_err(|hung| {
             self.failed(operation, hung.to_string(), "check `ceph -s`, and dmesg for libceph and rbd messages")
         })
     }
 
-    /// Waits for what a start that was dropped has left under way: the driver shows a mapping only when it is done.
-    async fn settled(&self, operation: Operation, until: Instant) -> Result<(), ResourceError> {
+    /// Waits for a call that a cancelled start left running, because the driver shows a mapping
+    /// only once it is complete.
+    async fn wait_for_pending_calls(&self, operation: Operation, until: Instant) -> Result<(), ResourceError> {
         self.call(operation, "the RBD mapping query", until, |_| ()).await
     }
 
     fn find(&self, operation: Operation) -> Result<Option<Mapping>, ResourceError> {
-        find(&self.spec)
-            .map_err(|e| self.common.refused(operation, "/sys/bus/rbd", "cannot read the directory", &e, "check dmesg"))
+        find(&self.spec).map_err(|e| {
+            self.common.io_error(operation, "/sys/bus/rbd", "cannot read the directory", &e, "check dmesg")
+        })
     }
 
     async fn map(&mut self) -> Result<(), ResourceError> {
-        let until = limit(self.common.timeouts.start);
-        self.settled(Operation::Start, until).await?;
+        let until = deadline(self.common.timeouts.start);
+        self.wait_for_pending_calls(Operation::Start, until).await?;
         let (mapping, is_new) = match self.find(Operation::Start)? {
             Some(mapping) => (mapping, false),
             None => (self.map_new(until).await?, true),
@@ -130,8 +133,8 @@ impl Rbd {
         let client = match self.claim(&mapping, until).await {
             Ok(client) => client,
             Err(refused) => {
-                // Of a new mapping nothing was written, and nothing must be. What was there before may be in use: a stop takes it away,
-                // once all that stands on it has ended.
+                // A new mapping has not been written to, and must not be. An existing one may be in
+                // use, so it is left to the stop, which runs after its dependents have stopped.
                 let undo = move |spec: &_| unmap(spec, mapping.id, true);
                 if is_new && let Err(error) = self.call(Operation::Start, "the unmap request", until, undo).await? {
                     warn!(
@@ -152,7 +155,8 @@ impl Rbd {
         Ok(())
     }
 
-    /// Tells the log by which client this node will write, and returns its address. The error says why it must not.
+    /// Records the client in the Raft log, and returns its address. After an error, the client must
+    /// not write.
     async fn claim(&self, mapping: &Mapping, until: Instant) -> Result<String, String> {
         let mapping = mapping.clone();
         let address =
@@ -165,16 +169,16 @@ impl Rbd {
         Ok(client.address)
     }
 
-    /// Maps it, again and again while that may help.
+    /// Maps the image, and retries transient errors until the deadline.
     async fn map_new(&self, until: Instant) -> Result<Mapping, ResourceError> {
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let monitors = MONITORS.min(left / 2);
-            let attempt = move |spec: &kinds::Rbd| map(spec, monitors, left.saturating_sub(monitors + REST));
+            let monitors = MONITORS_TIMEOUT.min(left / 2);
+            let attempt = move |spec: &kinds::Rbd| map(spec, monitors, left.saturating_sub(monitors + MAP_OVERHEAD));
             let error = match self.call(Operation::Start, "the map request", until, attempt).await? {
                 Ok(()) => break,
                 Err(MapError::Kernel(error)) => error,
-                Err(MapError::Said(cause)) => {
+                Err(MapError::Command(cause)) => {
                     let remedy = format!("check `rbd info {}`, `ceph -s` and dmesg", self.spec.full_name());
                     return Err(self.failed(Operation::Start, cause, remedy));
                 }
@@ -184,9 +188,9 @@ impl Rbd {
                     return Err(self.failed(Operation::Start, cause, remedy));
                 }
             };
-            if may_pass(&error) && Instant::now() + monitors + AGAIN < until {
+            if is_transient(&error) && Instant::now() + monitors + MAP_RETRY_INTERVAL < until {
                 warn!(resource = self.label, image = self.spec.full_name(), %error, "cannot map RBD image yet");
-                sleep(AGAIN).await;
+                sleep(MAP_RETRY_INTERVAL).await;
                 continue;
             }
             let errno = error.raw_os_error();
@@ -194,8 +198,8 @@ impl Rbd {
             let (cause, remedy) =
                 self.call(Operation::Start, "the failure diagnosis", until, move |spec| explain(spec, &error)).await?;
             let mut failed = self.failed(Operation::Start, cause, remedy);
-            if let ResourceError::Failed { errno: place, .. } = &mut failed {
-                *place = errno;
+            if let ResourceError::Failed { errno: slot, .. } = &mut failed {
+                *slot = errno;
             }
             return Err(failed);
         }
@@ -205,23 +209,23 @@ impl Rbd {
         })
     }
 
-    /// Its name among the devices, for where udev does not make it.
+    /// Creates the link in /dev/rbd, in case udev does not.
     fn link(&self, mapping: &Mapping) -> Result<(), ResourceError> {
         let link = self.spec.link();
         put_link(&link, &mapping.device()).map_err(|e| {
             let remedy = "check that /dev is writable";
-            self.common.refused(Operation::Start, link.display().to_string(), "cannot create the link", &e, remedy)
+            self.common.io_error(Operation::Start, link.display().to_string(), "cannot create the link", &e, remedy)
         })
     }
 
     async fn unmap(&mut self) -> Result<(), ResourceError> {
         let timeout = self.common.timeouts.stop;
-        let (begin, until) = (Instant::now(), limit(timeout));
-        self.settled(Operation::Stop, until).await?;
+        let (begin, until) = (Instant::now(), deadline(timeout));
+        self.wait_for_pending_calls(Operation::Stop, until).await?;
         let mut force = false;
         loop {
             let Some(mapping) = self.find(Operation::Stop)? else {
-                self.forget_link();
+                self.remove_dangling_link();
                 return Ok(());
             };
             let done = self
@@ -232,9 +236,9 @@ impl Rbd {
                 Err(error) => error,
             };
             let busy = matches!(error.raw_os_error(), Some(libc::EBUSY | libc::EINPROGRESS));
-            if busy && begin.elapsed() + PASSING < timeout / 4 {
-                // Who looks at a device in passing (udev) is soon gone.
-                sleep(PASSING).await;
+            if busy && begin.elapsed() + UNMAP_RETRY_INTERVAL < timeout / 4 {
+                // udev, for example, opens a device briefly.
+                sleep(UNMAP_RETRY_INTERVAL).await;
                 continue;
             }
             let device = mapping.device();
@@ -242,7 +246,7 @@ impl Rbd {
                 let cause = format!("cannot unmap {} ({error})", device.display());
                 return Err(self.failed(Operation::Stop, cause, "check dmesg and `ceph -s`"));
             }
-            let search = move |_: &_| device::users(mapping.device(), mapping.dev).unwrap_or_default().join("; ");
+            let search = move |_: &_| block_device::users(mapping.device(), mapping.dev).unwrap_or_default().join("; ");
             let users = self.call(Operation::Stop, "the search for processes using the image", until, search).await?;
             if self.spec.force && !force {
                 warn!(
@@ -266,23 +270,23 @@ impl Rbd {
         }
     }
 
-    /// Takes the name away if it leads nowhere.
-    fn forget_link(&self) {
+    fn remove_dangling_link(&self) {
         let link = self.spec.link();
         if link.is_symlink() && !link.exists() {
             drop(fs::remove_file(link));
         }
     }
 
-    /// It is mapped; and where the storage answers, it lets this client read.
-    async fn look(&mut self) -> Result<Health, ResourceError> {
+    /// Checks that the image is mapped and, if the storage responds, that this client can read it.
+    async fn check_health(&mut self) -> Result<Health, ResourceError> {
         let Some(mapping) = self.find(Operation::Monitor)? else { return Ok(Health::Stopped) };
-        let until = limit(self.common.timeouts.monitor.min(READ));
+        let until = deadline(self.common.timeouts.monitor.min(READ_TIMEOUT));
         let (device, shown) = (mapping.device(), mapping.device());
-        let read = self.reads.run("the read test", until, move || device::read_block(&device)).await;
+        let read = self.reads.run("the read test", until, move || block_device::read_block(&device)).await;
         match &read {
-            // To stop what waits for its storage helps nobody: it goes on by itself when that is back.
-            Err(hung) if !self.silent => {
+            // Unresponsive storage is not a failure. Stopping would not help, and I/O resumes when
+            // the storage recovers.
+            Err(hung) if !self.unresponsive => {
                 warn!(
                     resource = self.label,
                     device = %shown.display(),
@@ -290,10 +294,10 @@ impl Rbd {
                     "Ceph storage is not responding; check `ceph -s`"
                 );
             }
-            Ok(_) if self.silent => info!(resource = self.label, "Ceph storage is responding again"),
+            Ok(_) if self.unresponsive => info!(resource = self.label, "Ceph storage is responding again"),
             _ => {}
         }
-        self.silent = read.is_err();
+        self.unresponsive = read.is_err();
         Ok(match read {
             Ok(Err(error)) => Health::Failed(format!(
                 "cannot read {}: {error}; the client may be blocklisted, so check `ceph osd blocklist ls` and dmesg",
@@ -304,28 +308,29 @@ impl Rbd {
     }
 }
 
-/// Makes a link, or corrects it.
+/// Creates a symbolic link, or corrects its target.
 fn put_link(link: &Path, target: &Path) -> io::Result<()> {
-    if fs::read_link(link).is_ok_and(|there| there == target || link.canonicalize().is_ok_and(|there| there == target))
+    if fs::read_link(link)
+        .is_ok_and(|current| current == target || link.canonicalize().is_ok_and(|current| current == target))
     {
         return Ok(());
     }
-    if let Some(folder) = link.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(dir) = link.parent() {
+        fs::create_dir_all(dir)?;
     }
     match fs::remove_file(link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     match symlink(target, link) {
-        // udev was as quick.
+        // udev created the link first.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         done => done,
     }
 }
 
 impl Build for kinds::Rbd {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Rbd::new(common, self, notifier))
     }
 }
@@ -339,45 +344,49 @@ impl Resource for Rbd {
         self.common.timeouts
     }
 
-    /// Loads the driver.
-    fn attend(&mut self) -> Work<'_, ()> {
+    /// Loads the kernel module.
+    fn start_standby(&mut self) -> Work<'_, ()> {
         if is_loaded(&self.spec) {
             return Work::ok(());
         }
         Work::pending(async move {
-            let modprobe = Caller::new(self.common.file("log"), self.common.file("json"));
+            let modprobe = CommandRunner::new(self.common.file("log"), self.common.file("json"));
             let module = module(&self.spec);
-            let words = ["modprobe", module].map(str::to_owned).to_vec();
+            let argv = ["modprobe", module].map(str::to_owned).to_vec();
             let remedy = "install a kernel that includes this module (Debian kernels do), or choose another `driver`";
-            match modprobe.call(words, Vec::new()).await {
+            match modprobe.call(argv, Vec::new()).await {
                 Ok(_) if is_loaded(&self.spec) => Ok(()),
                 Ok(answer) => Err(self.common.failed(
-                    Operation::Attend,
+                    Operation::StartStandby,
                     format!("kernel module {module}"),
-                    answer.words(),
+                    answer.describe(),
                     remedy,
                 )),
-                Err(error) => {
-                    Err(self.common.refused(Operation::Attend, "modprobe", "cannot run the command", &error, remedy))
-                }
+                Err(error) => Err(self.common.io_error(
+                    Operation::StartStandby,
+                    "modprobe",
+                    "cannot run the command",
+                    &error,
+                    remedy,
+                )),
             }
         })
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        let not = |why: String| Work::ok(Readiness::NotReady(why));
+        let not_ready = |reason: String| Work::ok(Readiness::NotReady(reason));
         if !is_loaded(&self.spec) {
             let module = module(&self.spec);
-            return not(format!("kernel module {module} is not loaded; run `modprobe {module}`"));
+            return not_ready(format!("kernel module {module} is not loaded; run `modprobe {module}`"));
         }
         if self.spec.driver == Driver::Nbd && !Path::new(SERVER).exists() {
-            return not(format!("{SERVER} not found; install rbd-nbd"));
+            return not_ready(format!("{SERVER} not found; install rbd-nbd"));
         }
         if let Err(error) = File::open(&self.spec.keyring) {
-            return not(format!("cannot read {}: {error}", self.spec.keyring.display()));
+            return not_ready(format!("cannot read {}: {error}", self.spec.keyring.display()));
         }
         if !self.spec.is_read_only() && !Path::new(TOOL).exists() {
-            return not(format!("{TOOL} not found, but it is required for fencing; install ceph-common"));
+            return not_ready(format!("{TOOL} not found, but it is required for fencing; install ceph-common"));
         }
         Work::ok(Readiness::Ready)
     }
@@ -396,7 +405,7 @@ impl Resource for Rbd {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look())
+        Work::pending(self.check_health())
     }
 
     fn monitor_interval(&self) -> Option<Duration> {
@@ -417,18 +426,18 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_waits_for_the_mapping_that_a_dropped_start_has_left_under_way() {
+    fn stop_waits_for_the_mapping_of_a_cancelled_start() {
         let dir = tempfile::tempdir().unwrap();
         block_on(async {
             let mut image = image(dir.path());
-            let (free, held) = channel::<()>();
+            let (release, held) = channel::<()>();
             let start = image.call(Operation::Start, "the mapping", Instant::now(), move |_| held.recv());
             start.await.unwrap_err();
             let usual = image.common.timeouts;
             image.common.timeouts = Timeouts::all(Duration::from_millis(50));
             let error = image.unmap().await.unwrap_err().to_string();
             assert!(error.contains("the mapping has been blocked"), "{error}");
-            free.send(()).unwrap();
+            release.send(()).unwrap();
             image.common.timeouts = usual;
             done(image.stop(&context(1))).await.unwrap();
         });

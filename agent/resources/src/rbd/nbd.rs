@@ -1,5 +1,5 @@
-//! Images behind the kernel's driver of network block devices, where it has none for images: Ceph's `rbd-nbd` (rbd-nbd(8)) is the
-//! server behind each device, and a client of Ceph of its own.
+//! Maps images with rbd-nbd(8), for kernels without the RBD driver. Each network block device has
+//! its own `rbd-nbd` server process, which is a separate Ceph client.
 
 use std::{
     fs::{self, OpenOptions},
@@ -11,37 +11,35 @@ use std::{
 
 use super::{
     driver::{MapError, Mapping},
-    tool::{self, TOOL, access, holders, is_of},
+    tool::{self, TOOL, connection_args, holders, is_same_cluster},
 };
-use crate::output::said;
+use crate::output::summarize;
 use baton_config::kinds::Rbd;
 use baton_host::process::run;
 
-/// The server.
 pub const SERVER: &str = "/usr/bin/rbd-nbd";
 const DEVICES: &str = "/sys/block";
-/// How long the end of a mapping may take: the server writes what it has.
-const UNMAP: Duration = Duration::from_secs(30);
-/// How long the question may take who holds the lock.
-const ASK: Duration = Duration::from_secs(15);
-/// How long a program of Ceph takes to start, on a slow machine.
-const START: Duration = Duration::from_secs(2);
+/// The timeout of an unmap, during which the server flushes its data.
+const UNMAP_TIMEOUT: Duration = Duration::from_secs(30);
+const LOCK_QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that a Ceph command needs to start on a slow machine.
+const STARTUP_MARGIN: Duration = Duration::from_secs(2);
 
-/// Whether the driver is there.
+/// Returns whether the `nbd` module is loaded.
 pub fn is_loaded() -> bool {
     Path::new(DEVICES).join("nbd0").exists()
 }
 
-/// Finds an image by the words of the server behind each device.
+/// Finds the mapping of an image by the command line of each device's server.
 pub fn find(spec: &Rbd) -> io::Result<Option<Mapping>> {
     for entry in fs::read_dir(DEVICES)? {
         let entry = entry?;
         let name = entry.file_name();
         let Some(id) = name.to_str().and_then(|n| n.strip_prefix("nbd")).and_then(|n| n.parse().ok()) else { continue };
-        // There is a number while a server is connected (drivers/block/nbd.c).
+        // The file `pid` exists while a server is connected (drivers/block/nbd.c).
         let text = |file: &str| fs::read_to_string(entry.path().join(file)).unwrap_or_default().trim_end().to_owned();
-        let Ok(words) = fs::read(format!("/proc/{}/cmdline", text("pid"))) else { continue };
-        let Some(exclusive) = serves(&words, spec) else { continue };
+        let Ok(args) = fs::read(format!("/proc/{}/cmdline", text("pid"))) else { continue };
+        let Some(exclusive) = serves(&args, spec) else { continue };
         let dev = text("dev");
         let Some((major, minor)) = dev.split_once(':') else { continue };
         if let (Ok(major), Ok(minor)) = (major.parse(), minor.parse()) {
@@ -51,50 +49,50 @@ pub fn find(spec: &Rbd) -> io::Result<Option<Mapping>> {
     Ok(None)
 }
 
-/// Whether a process with these words (each ends with NUL) serves the image, and if so, whether to nobody else.
-fn serves(words: &[u8], spec: &Rbd) -> Option<bool> {
-    let words: Vec<&str> = words.split(|b| *b == 0).filter_map(|word| std::str::from_utf8(word).ok()).collect();
-    let has = |wanted: &str| words.contains(&wanted);
-    let monitors = words.iter().skip_while(|word| **word != "-m").nth(1)?;
-    (has("map") && has(&spec.full_name()) && is_of(monitors, spec)).then(|| has("--exclusive"))
+/// Returns `None` unless this NUL-separated command line serves the image, and otherwise whether it
+/// does so exclusively.
+fn serves(args: &[u8], spec: &Rbd) -> Option<bool> {
+    let args: Vec<&str> = args.split(|b| *b == 0).filter_map(|arg| std::str::from_utf8(arg).ok()).collect();
+    let has = |wanted: &str| args.contains(&wanted);
+    let monitors = args.iter().skip_while(|arg| **arg != "-m").nth(1)?;
+    (has("map") && has(&spec.full_name()) && is_same_cluster(monitors, spec)).then(|| has("--exclusive"))
 }
 
-/// Maps an image.
 pub fn map(spec: &Rbd, monitors: Duration, lock: Duration) -> Result<(), MapError> {
-    match run(Path::new(SERVER), &words(spec, monitors), START + monitors + lock) {
+    match run(Path::new(SERVER), &map_args(spec, monitors), STARTUP_MARGIN + monitors + lock) {
         Ok(done) if done.success => Ok(()),
-        Ok(done) => Err(match number(&done.output) {
-            Some(number) => MapError::Kernel(io::Error::from_raw_os_error(number)),
-            None => MapError::Said(format!("rbd-nbd {}: {}", done.status, said(&done.output))),
+        Ok(done) => Err(match parse_errno(&done.output) {
+            Some(errno) => MapError::Kernel(io::Error::from_raw_os_error(errno)),
+            None => MapError::Command(format!("rbd-nbd {}: {}", done.status, summarize(&done.output))),
         }),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             Err(MapError::Kernel(io::Error::from_raw_os_error(libc::ETIMEDOUT)))
         }
-        Err(error) => Err(MapError::Said(format!("cannot run {SERVER} ({error})"))),
+        Err(error) => Err(MapError::Command(format!("cannot run {SERVER} ({error})"))),
     }
 }
 
-fn words(spec: &Rbd, monitors: Duration) -> Vec<String> {
-    let mut words = access(spec, monitors.as_secs().max(1));
-    words.push(if spec.is_read_only() { "--read-only" } else { "--exclusive" }.to_owned());
+fn map_args(spec: &Rbd, monitors: Duration) -> Vec<String> {
+    let mut args = connection_args(spec, monitors.as_secs().max(1));
+    args.push(if spec.is_read_only() { "--read-only" } else { "--exclusive" }.to_owned());
     let further = spec.options.iter().filter(|option| !["ro", "read_only"].contains(&option.as_str()));
-    words.extend(further.map(|option| format!("--{option}")));
-    words.extend(["map".to_owned(), spec.full_name()]);
-    words
+    args.extend(further.map(|option| format!("--{option}")));
+    args.extend(["map".to_owned(), spec.full_name()]);
+    args
 }
 
-/// The error's number in what a program of Ceph says: "… (2) No such file or directory".
-fn number(output: &str) -> Option<i32> {
+/// Extracts the errno from a Ceph message such as "… (2) No such file or directory".
+fn parse_errno(output: &str) -> Option<i32> {
     let after = output.rsplit('(').find_map(|rest| rest.split_once(") ")?.0.parse().ok());
-    after.filter(|number| *number > 0)
+    after.filter(|errno| *errno > 0)
 }
 
-/// The address of the server's client: it holds the lock, so nobody else does.
+/// Returns the address of the server's client, which is the only holder of the exclusive lock.
 pub fn address(spec: &Rbd) -> Result<String, String> {
-    let mut words = access(spec, tool::MONITORS_SECONDS);
-    words.extend(["lock", "list", &spec.full_name(), "--format", "json"].map(str::to_owned));
-    let done =
-        run(Path::new(TOOL), &words, ASK).map_err(|e| format!("cannot query the lock holder with {TOOL} ({e})"))?;
+    let mut args = connection_args(spec, tool::MONITORS_SECONDS);
+    args.extend(["lock", "list", &spec.full_name(), "--format", "json"].map(str::to_owned));
+    let done = run(Path::new(TOOL), &args, LOCK_QUERY_TIMEOUT)
+        .map_err(|e| format!("cannot query the lock holder with {TOOL} ({e})"))?;
     match holders(&done.output).as_deref() {
         Some([holder]) => Ok(holder.address.clone()),
         Some([]) => Err("the exclusive lock was lost immediately after mapping".to_owned()),
@@ -102,21 +100,23 @@ pub fn address(spec: &Rbd) -> Result<String, String> {
     }
 }
 
-/// Unmaps an image. The driver does that to a device in use as well, so what has claimed it is looked for first.
+/// Unmaps an image. The driver would also unmap a device that is in use, so this checks first,
+/// unless `force` is set.
 pub fn unmap(id: u32, force: bool) -> io::Result<()> {
     let device = format!("/dev/nbd{id}");
     if !force {
-        // open(2): O_EXCL of a block device without O_CREAT fails while something has it mounted or in use.
+        // Opening a block device with `O_EXCL` fails while it is mounted or otherwise claimed
+        // (open(2)).
         OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(&device)?;
     }
-    let done = run(Path::new(SERVER), &["unmap", &device], UNMAP)?;
+    let done = run(Path::new(SERVER), &["unmap", &device], UNMAP_TIMEOUT)?;
     if done.success {
         return Ok(());
     }
-    match number(&done.output) {
-        // Somebody else was as quick.
+    match parse_errno(&done.output) {
+        // The device has already been unmapped.
         Some(libc::EINVAL | libc::ENODEV) => Ok(()),
-        Some(number) => Err(io::Error::from_raw_os_error(number)),
+        Some(errno) => Err(io::Error::from_raw_os_error(errno)),
         None => Err(io::Error::other(format!("rbd-nbd {}: {}", done.status, done.output.trim_end()))),
     }
 }
@@ -133,10 +133,10 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_found_by_the_words_that_it_was_started_with() {
-        let said = words(&spec(), Duration::from_secs(5));
-        assert!(said.join(" ").ends_with("--client_mount_timeout=5 --exclusive --io-timeout=60 map rbd/prod/db"));
-        let line = ["rbd-nbd", &said.join("\0"), ""].join("\0");
+    fn server_is_identified_by_its_command_line() {
+        let built = map_args(&spec(), Duration::from_secs(5));
+        assert!(built.join(" ").ends_with("--client_mount_timeout=5 --exclusive --io-timeout=60 map rbd/prod/db"));
+        let line = ["rbd-nbd", &built.join("\0"), ""].join("\0");
         assert_eq!(serves(line.as_bytes(), &spec()), Some(true));
         let by_another_port = Rbd { monitors: vec!["192.0.2.1:3300".parse().unwrap()], ..spec() };
         assert_eq!(serves(line.as_bytes(), &by_another_port), Some(true));
@@ -144,12 +144,15 @@ mod tests {
         assert_eq!(serves(line.as_bytes(), &other), None);
         let snapshot = Rbd { snapshot: Some("monday".to_owned()), ..spec() };
         assert_eq!(serves(line.as_bytes(), &snapshot), None);
-        assert!(words(&snapshot, Duration::ZERO).contains(&"--read-only".to_owned()));
+        assert!(map_args(&snapshot, Duration::ZERO).contains(&"--read-only".to_owned()));
     }
 
     #[test]
-    fn errors_of_ceph_are_read_by_their_numbers() {
-        assert_eq!(number("rbd-nbd: failed to open (x) image: (2) No such file or directory\n"), Some(libc::ENOENT));
-        assert_eq!((number("nothing"), number("a (b) c")), (None, None));
+    fn errno_is_parsed_from_ceph_output() {
+        assert_eq!(
+            parse_errno("rbd-nbd: failed to open (x) image: (2) No such file or directory\n"),
+            Some(libc::ENOENT)
+        );
+        assert_eq!((parse_errno("nothing"), parse_errno("a (b) c")), (None, None));
     }
 }

@@ -1,5 +1,6 @@
-//! The kernel's driver: images are mapped and unmapped by what is written to its files
-//! (Documentation/ABI/testing/sysfs-bus-rbd; the options are those of rbd(8), "Kernel rbd (krbd) options").
+//! Maps images with the kernel's RBD driver, through its sysfs files.
+//!
+//! See Documentation/ABI/testing/sysfs-bus-rbd, and "Kernel rbd (krbd) options" in rbd(8).
 
 use std::{
     fs::{self, OpenOptions},
@@ -11,25 +12,25 @@ use std::{
 use super::{
     driver::{MapError, Mapping},
     key::KeyringKey,
-    tool::is_of,
+    tool::is_same_cluster,
 };
 use baton_config::kinds::Rbd;
 
 const BUS: &str = "/sys/bus/rbd";
-/// What sysfs calls the image itself, where a snapshot could stand.
+/// The snapshot name that sysfs uses for the image itself.
 const NO_SNAPSHOT: &str = "-";
-/// The port of the second version of Ceph's protocol, which must be asked for.
-const SECOND_VERSION: u16 = 3300;
+/// The monitor port for msgr2, which the kernel uses only with the option `ms_mode`.
+const MSGR2_PORT: u16 = 3300;
 
-/// Whether the driver is there.
+/// Returns whether the `rbd` module is loaded.
 pub fn is_loaded() -> bool {
     Path::new(BUS).exists()
 }
 
-/// Finds an image among those that are mapped on this machine.
+/// Finds the mapping of an image on this machine.
 ///
 /// # Errors
-/// The kernel's.
+/// sysfs cannot be read.
 pub fn find(spec: &Rbd) -> io::Result<Option<Mapping>> {
     let devices = match fs::read_dir(format!("{BUS}/devices")) {
         Ok(devices) => devices,
@@ -37,51 +38,52 @@ pub fn find(spec: &Rbd) -> io::Result<Option<Mapping>> {
         Err(error) => return Err(error),
     };
     for entry in devices {
-        if let Some(mapping) = look(&entry?.path(), spec) {
+        if let Some(mapping) = read_mapping(&entry?.path(), spec) {
             return Ok(Some(mapping));
         }
     }
     Ok(None)
 }
 
-/// A mapping, if it is of this image.
-fn look(folder: &Path, spec: &Rbd) -> Option<Mapping> {
-    // One that is being unmapped loses its files; older drivers know no namespaces.
-    let text = |file: &str| fs::read_to_string(folder.join(file)).map(|t| t.trim_end().to_owned()).ok();
+/// Reads the sysfs directory of a device, and returns its mapping if it belongs to this image.
+fn read_mapping(dir: &Path, spec: &Rbd) -> Option<Mapping> {
+    // Files may be missing during an unmap, and older drivers have no `pool_ns`.
+    let text = |file: &str| fs::read_to_string(dir.join(file)).map(|t| t.trim_end().to_owned()).ok();
     let is = |file: &str, value: &str| text(file).unwrap_or_default() == value;
-    let words = text("config_info")?;
+    let line = text("config_info")?;
     let named = is("pool", &spec.pool)
         && is("pool_ns", spec.namespace.as_deref().unwrap_or_default())
         && is("name", &spec.image)
         && is("current_snap", spec.snapshot.as_deref().unwrap_or(NO_SNAPSHOT));
-    if !named || !is_of(words.split(' ').next()?, spec) {
+    if !named || !is_same_cluster(line.split(' ').next()?, spec) {
         return None;
     }
-    let options: Vec<&str> = words.split(' ').nth(1)?.split(',').collect();
+    let options: Vec<&str> = line.split(' ').nth(1)?.split(',').collect();
     Some(Mapping {
         device: "rbd",
-        id: folder.file_name()?.to_str()?.parse().ok()?,
+        id: dir.file_name()?.to_str()?.parse().ok()?,
         address: Some(text("client_addr")?),
         dev: (text("major")?.parse().ok()?, text("minor")?.parse().ok()?),
         exclusive: ["exclusive", "noshare"].iter().all(|o| options.contains(o)),
     })
 }
 
-/// Maps an image, and waits until it is there: for the monitors and for the lock as long as said.
+/// Maps an image. Waits up to `monitors` for the monitors, and up to `lock` for the exclusive lock.
 ///
 /// # Errors
-/// [`MapError`].
+/// The key is unusable, or the kernel rejects the request.
 pub fn map(spec: &Rbd, monitors: Duration, lock: Duration) -> Result<(), MapError> {
     let user = format!("client.{}", spec.user);
-    // The kernel looks for the key while it maps.
+    // The kernel looks up the key during the write.
     let _key = KeyringKey::new(&spec.keyring, &user).map_err(MapError::Key)?;
-    write("add", &words(spec, &user, monitors, lock)).map_err(MapError::Kernel)
+    write("add", &map_request(spec, &user, monitors, lock)).map_err(MapError::Kernel)
 }
 
-/// Unmaps an image. With `force` also one that is in use, whose reads and writes fail from then on.
+/// Unmaps an image. `force` also unmaps one that is in use, whose I/O then fails. An image that is
+/// already unmapped is not an error.
 ///
 /// # Errors
-/// The kernel's: EBUSY while it is in use. What is unmapped already is no error.
+/// Returns EBUSY while the image is in use, or another error from the kernel.
 pub fn unmap(id: u32, force: bool) -> io::Result<()> {
     match write("remove", &format!("{id}{}", if force { " force" } else { "" })) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -89,20 +91,20 @@ pub fn unmap(id: u32, force: bool) -> io::Result<()> {
     }
 }
 
-fn words(spec: &Rbd, user: &str, monitors: Duration, lock: Duration) -> String {
+fn map_request(spec: &Rbd, user: &str, monitors: Duration, lock: Duration) -> String {
     let addresses: Vec<String> = spec.monitors.iter().map(ToString::to_string).collect();
     let mut options = vec![format!("name={}", spec.user), format!("key={user}")];
     let given = |name: &str| spec.options.iter().any(|o| o.split('=').next() == Some(name));
     if !given("mount_timeout") {
         options.push(format!("mount_timeout={}", monitors.as_secs().max(1)));
     }
-    if spec.monitors.iter().any(|m| m.port() == SECOND_VERSION) && !given("ms_mode") {
+    if spec.monitors.iter().any(|m| m.port() == MSGR2_PORT) && !given("ms_mode") {
         options.push("ms_mode=prefer-crc".to_owned());
     }
     if let Some(namespace) = &spec.namespace {
         options.push(format!("_pool_ns={namespace}"));
     }
-    // A client of its own can be shut out without harm to other images.
+    // A dedicated client can be blocklisted without affecting other images.
     options.push("noshare".to_owned());
     if !spec.is_read_only() {
         options.push("exclusive".to_owned());
@@ -113,11 +115,11 @@ fn words(spec: &Rbd, user: &str, monitors: Duration, lock: Duration) -> String {
     format!("{} {} {} {} {snapshot}", addresses.join(","), options.join(","), spec.pool, spec.image)
 }
 
-/// Writes to the driver's file of this name; there are two of them where all devices share one major number.
-fn write(file: &str, words: &str) -> io::Result<()> {
+/// Writes to a control file of the driver. Uses the `_single_major` variant if it exists.
+fn write(file: &str, line: &str) -> io::Result<()> {
     let single = format!("{BUS}/{file}_single_major");
     let path = if Path::new(&single).exists() { single } else { format!("{BUS}/{file}") };
-    OpenOptions::new().write(true).open(path)?.write_all(words.as_bytes())
+    OpenOptions::new().write(true).open(path)?.write_all(line.as_bytes())
 }
 
 #[cfg(test)]
@@ -125,7 +127,7 @@ pub(super) mod tests {
     use super::*;
     use baton_config::kinds::Driver;
 
-    /// An image for all tests of this kind.
+    /// Returns the image that the RBD tests use.
     pub fn spec() -> Rbd {
         Rbd {
             driver: Driver::Kernel,
@@ -142,11 +144,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_image_is_mapped_with_its_lock_and_a_client_of_its_own() {
-        let said = words(&spec(), "client.baton", Duration::from_secs(5), Duration::from_millis(100));
+    fn image_is_mapped_exclusively_with_a_dedicated_client() {
+        let request = map_request(&spec(), "client.baton", Duration::from_secs(5), Duration::from_millis(100));
         let expected = "192.0.2.1:3300,[2001:db8::1]:3300 name=baton,key=client.baton,mount_timeout=5,ms_mode=prefer-crc,\
                         _pool_ns=prod,noshare,exclusive,lock_timeout=1,queue_depth=64 rbd db -";
-        assert_eq!(said, expected);
+        assert_eq!(request, expected);
     }
 
     #[test]
@@ -158,8 +160,8 @@ pub(super) mod tests {
             options: vec!["mount_timeout=9".to_owned()],
             ..spec()
         };
-        let said = words(&spec, "client.baton", Duration::from_secs(5), Duration::from_secs(5));
-        assert_eq!(said, "192.0.2.1:6789 name=baton,key=client.baton,noshare,mount_timeout=9 rbd db monday");
+        let request = map_request(&spec, "client.baton", Duration::from_secs(5), Duration::from_secs(5));
+        assert_eq!(request, "192.0.2.1:6789 name=baton,key=client.baton,noshare,mount_timeout=9 rbd db monday");
         assert_eq!(spec.link(), Path::new("/dev/rbd/rbd/db@monday"));
     }
 }

@@ -1,25 +1,26 @@
-//! `kind = "script"`: a program that is called with `start`, `stop` or `monitor` as its last argument.
+//! `kind = "script"`: a command that is run with `start`, `stop` or `monitor` as its last argument.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::{diagnostic::Mistakes, kinds::keys::Keys, reader::Table, resources};
+use crate::{diagnostic::Diagnostics, kinds::keys::Keys, reader::Table, resources};
 
-/// The keys of a script.
+/// The configuration keys of a script.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Script {
-    /// The program by its whole path, and its arguments before the action; never empty.
+    /// The absolute path of the executable, followed by the arguments that precede the action.
+    /// Never empty.
     pub command: Vec<String>,
-    /// What its environment has beside what Baton tells.
+    /// Environment variables in addition to those that Baton sets.
     pub environment: BTreeMap<String, String>,
-    /// Whether it implements the action `reload`.
+    /// Whether the script implements the `reload` action.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reload: bool,
 }
 
 impl Keys for Script {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let environment = resources::environment(t, m);
         let reload = t.boolean(m, "reload").is_some_and(|reload| reload.value);
         let command = resources::command(t, "command", "/usr/local/sbin/service", m)?;
@@ -30,7 +31,7 @@ impl Keys for Script {
         true
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -38,7 +39,7 @@ impl Keys for Script {
         None
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         None
     }
 

@@ -1,4 +1,4 @@
-//! `kind = "script"`: a program that is called with `start`, `stop` or `monitor` as its last argument.
+//! `kind = "script"`: a command that is run with `start`, `stop` or `monitor` as its last argument.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
@@ -10,38 +10,37 @@ mod tests;
 use std::time::Duration;
 
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, ReloadStep, Resource, ResourceError, Timeouts, Work,
-    program_call::{Answer, Caller},
+    Build, Context, Health, Notifier, Operation, ReloadStep, Resource, ResourceError, ResourceInfo, Timeouts, Work,
+    command_runner::{CommandResult, CommandRunner},
 };
 use baton_cluster::ids::Epoch;
 use baton_config::kinds::Script as Spec;
-use baton_host::process::Ended;
+use baton_host::process::ExitReason;
 
-/// What a monitor answers where nothing runs, as OCF agents do (OCF_NOT_RUNNING).
-const STOPPED: i32 = 7;
+/// The exit code of `monitor` for a stopped service, as for OCF agents (`OCF_NOT_RUNNING`).
+const EXIT_NOT_RUNNING: i32 = 7;
 
-/// A script.
+/// A script as a resource.
 #[derive(Debug)]
 pub struct Script {
-    common: Common,
+    common: ResourceInfo,
     label: String,
     spec: Spec,
-    caller: Caller,
+    caller: CommandRunner,
     epoch: Epoch,
-    /// It was started, or found running, in this agent's life.
+    /// Whether this agent has started the service and not stopped it since.
     started: bool,
 }
 
 impl Script {
-    /// Nothing is called yet.
-    pub fn new(common: &Common, spec: Spec) -> Self {
-        let caller = Caller::new(common.file("log"), common.file("action"));
+    pub fn new(common: &ResourceInfo, spec: Spec) -> Self {
+        let caller = CommandRunner::new(common.file("log"), common.file("action"));
         Self { label: common.name(), common: common.clone(), spec, caller, epoch: 0, started: false }
     }
 
-    async fn call(&self, operation: Operation, action: &str) -> Result<Answer, ResourceError> {
-        let mut words = self.spec.command.clone();
-        words.push(action.to_owned());
+    async fn call(&self, operation: Operation, action: &str) -> Result<CommandResult, ResourceError> {
+        let mut argv = self.spec.command.clone();
+        argv.push(action.to_owned());
         let mut environment: Vec<(String, String)> =
             self.spec.environment.iter().map(|(name, value)| (name.clone(), value.clone())).collect();
         environment.extend(
@@ -54,30 +53,30 @@ impl Script {
             ]
             .map(|(name, value)| (name.to_owned(), value)),
         );
-        self.caller.call(words, environment).await.map_err(|e| {
+        self.caller.call(argv, environment).await.map_err(|e| {
             let remedy = "check that the script exists and is executable, and that the run directory is writable";
-            self.common.refused(operation, self.program(), &format!("cannot run the {action} action"), &e, remedy)
+            self.common.io_error(operation, self.program(), &format!("cannot run the {action} action"), &e, remedy)
         })
     }
 
-    /// An action that is well only with exit status 0.
-    async fn act(&self, operation: Operation, action: &str) -> Result<(), ResourceError> {
+    /// Runs an action that must exit with 0.
+    async fn run_action(&self, operation: Operation, action: &str) -> Result<(), ResourceError> {
         let answer = self.call(operation, action).await?;
-        if answer.ended == Ended::Code(0) { Ok(()) } else { Err(self.failed(operation, action, &answer)) }
+        if answer.ended == ExitReason::Code(0) { Ok(()) } else { Err(self.failed(operation, action, &answer)) }
     }
 
-    async fn look(&self, operation: Operation) -> Result<Health, ResourceError> {
+    async fn check_health(&self, operation: Operation) -> Result<Health, ResourceError> {
         let answer = self.call(operation, "monitor").await?;
         Ok(match answer.ended {
-            Ended::Code(0) => Health::Running,
-            Ended::Code(STOPPED) => Health::Stopped,
-            _ => Health::Failed(format!("{} monitor {}", self.program(), answer.words())),
+            ExitReason::Code(0) => Health::Running,
+            ExitReason::Code(EXIT_NOT_RUNNING) => Health::Stopped,
+            _ => Health::Failed(format!("{} monitor {}", self.program(), answer.describe())),
         })
     }
 
-    fn failed(&self, operation: Operation, action: &str, answer: &Answer) -> ResourceError {
+    fn failed(&self, operation: Operation, action: &str, answer: &CommandResult) -> ResourceError {
         let remedy = format!("see the full output in {}", self.caller.output().display());
-        self.common.failed(operation, format!("{} {action}", self.program()), answer.words(), remedy)
+        self.common.failed(operation, format!("{} {action}", self.program()), answer.describe(), remedy)
     }
 
     fn program(&self) -> &str {
@@ -86,7 +85,7 @@ impl Script {
 }
 
 impl Build for Spec {
-    fn build(&self, common: &Common, _notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, _notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Script::new(common, self.clone()))
     }
 }
@@ -101,24 +100,25 @@ impl Resource for Script {
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(async { self.look(Operation::Probe).await })
+        Work::pending(async { self.check_health(Operation::Probe).await })
     }
 
     fn start(&mut self, context: &Context) -> Work<'_, ()> {
         (self.epoch, self.started) = (context.epoch, true);
-        Work::pending(async { self.act(Operation::Start, "start").await })
+        Work::pending(async { self.run_action(Operation::Start, "start").await })
     }
 
     fn stop(&mut self, context: &Context) -> Work<'_, ()> {
         self.epoch = context.epoch;
         Work::pending(async {
-            // Many scripts fail to stop what never ran here: that must not keep the group from this node.
-            if !self.started && self.look(Operation::Stop).await? == Health::Stopped {
+            // Many scripts fail to stop a service that never ran. That must not make this node
+            // ineligible.
+            if !self.started && self.check_health(Operation::Stop).await? == Health::Stopped {
                 return Ok(());
             }
-            self.act(Operation::Stop, "stop").await?;
-            // A script whose stop does nothing must not lead to a second one elsewhere.
-            match self.look(Operation::Stop).await? {
+            self.run_action(Operation::Stop, "stop").await?;
+            // Verify the stop, because a service that kept running would then run on two nodes.
+            match self.check_health(Operation::Stop).await? {
                 Health::Running => Err(self.common.failed(
                     Operation::Stop,
                     format!("{} stop", self.program()),
@@ -140,12 +140,12 @@ impl Resource for Script {
                 Work::Done(Err(ResourceError::no_reload(&self.label, "`reload = true` is not set")))
             }
             ReloadStep::Validate => Work::ok(()),
-            ReloadStep::Apply => Work::pending(self.act(Operation::Reload, "reload")),
+            ReloadStep::Apply => Work::pending(self.run_action(Operation::Reload, "reload")),
         }
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(async { self.look(Operation::Monitor).await })
+        Work::pending(async { self.check_health(Operation::Monitor).await })
     }
 
     fn monitor_interval(&self) -> Option<Duration> {

@@ -1,4 +1,4 @@
-//! Real scripts on this machine.
+//! Tests with real shell scripts.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use super::*;
 use crate::common::tests::*;
 use baton_host::process;
 
-/// A service that is a sleeping process of its own session, with its number in a file.
+/// A service that sleeps in its own session and has a PID file.
 const SERVICE: &str = r#"
 pid=$(cat pid 2>/dev/null)
 case $BATON_ACTION in
@@ -23,7 +23,8 @@ esac"#;
 fn script(dir: &Path, body: &str) -> Script {
     let path = dir.join("service");
     fs::write(&path, format!("cd {}\n{body}\n", dir.display())).unwrap();
-    // Read by the shell, not executed: another test may start a program in this moment, which holds the open file for a while.
+    // Pass the file to the shell instead of executing it. A process that another test is spawning
+    // may still have it open for writing.
     let command = vec!["/bin/sh".to_owned(), path.to_str().unwrap().to_owned(), "web server".to_owned()];
     let environment = [("EXTRA".to_owned(), "more".to_owned())].into();
     Script::new(&common(dir, "unit"), Spec { command, environment, reload: true })
@@ -36,7 +37,7 @@ fn dir() -> (TempDir, PathBuf) {
 }
 
 #[test]
-fn a_service_is_started_looked_at_and_stopped() {
+fn service_is_started_monitored_and_stopped() {
     let (_keep, dir) = dir();
     block_on(async {
         let mut script = script(&dir, SERVICE);
@@ -51,7 +52,7 @@ fn a_service_is_started_looked_at_and_stopped() {
 }
 
 #[test]
-fn what_fails_says_how_it_ended_and_what_it_said() {
+fn failure_reports_exit_status_and_output() {
     let (_keep, dir) = dir();
     block_on(async {
         let mut script = script(&dir, "echo first; echo 'no such disk' >&2; exit 4");
@@ -61,8 +62,8 @@ fn what_fails_says_how_it_ended_and_what_it_said() {
             "{error}"
         );
         assert!(error.contains("g@unit.log"), "{error}");
-        let Health::Failed(why) = done(script.monitor()).await.unwrap() else { panic!("it is not well") };
-        assert!(why.contains("exited with 4"), "{why}");
+        let Health::Failed(reason) = done(script.monitor()).await.unwrap() else { panic!("it is not well") };
+        assert!(reason.contains("exited with 4"), "{reason}");
         let mut missing = Script::new(
             &common(&dir, "gone"),
             Spec { command: vec!["/nonexistent".into()], environment: Default::default(), reload: false },
@@ -73,7 +74,7 @@ fn what_fails_says_how_it_ended_and_what_it_said() {
 }
 
 #[test]
-fn what_never_ran_here_is_not_stopped() {
+fn stop_is_skipped_for_a_service_that_never_ran() {
     let (_keep, dir) = dir();
     block_on(async {
         let mut unit = script(&dir, "case $BATON_ACTION in monitor) exit 7;; start) exit 0;; esac; exit 1");
@@ -97,7 +98,7 @@ fn a_reload_runs_the_action_only_if_the_script_declares_it() {
 }
 
 #[test]
-fn a_stop_that_stops_nothing_fails() {
+fn stop_fails_if_the_service_keeps_running() {
     let (_keep, dir) = dir();
     block_on(async {
         let error = done(script(&dir, "exit 0").stop(&context(1))).await.unwrap_err().to_string();
@@ -106,13 +107,13 @@ fn a_stop_that_stops_nothing_fails() {
 }
 
 #[test]
-fn beyond_its_time_it_is_killed_with_its_children_before_the_next_action() {
+fn cancelled_action_is_killed_with_its_children_before_the_next() {
     let (_keep, dir) = dir();
     block_on(async {
         let mut script = script(&dir, "[ $BATON_ACTION = start ] || exit 7\nsleep 600 & echo $! > child; wait");
         let child = || fs::read_to_string(dir.join("child")).ok().and_then(|t| t.trim().parse::<u32>().ok());
         let start = Work::pending(async {
-            // It is dropped when the child runs, and not after some time.
+            // Cancel the start once the child is running, instead of after a fixed time.
             tokio::select! {
                 done = done(script.start(&context(1))) => done,
                 () = until(|| child().is_some()) => Err(script_error()),
@@ -120,18 +121,18 @@ fn beyond_its_time_it_is_killed_with_its_children_before_the_next_action() {
         });
         assert_eq!(done(start).await, Err(script_error()));
         let child = child().unwrap();
-        // `stop` exits with 7 here, which is a failure; that the child is gone is the point.
+        // `stop` exits with 7 and so fails. What matters is that the child has been killed.
         assert!(done(script.stop(&context(1))).await.is_err());
-        until(|| !process::lives(child)).await;
+        until(|| !process::is_alive(child)).await;
     });
 }
 
 #[test]
-fn what_an_agent_before_this_one_left_running_is_killed_first() {
+fn action_left_by_the_previous_agent_is_killed_first() {
     let (_keep, dir) = dir();
-    let words = ["/bin/sleep", "600"].map(str::to_owned);
-    let left = process::launch(process::Launch {
-        words: &words,
+    let argv = ["/bin/sleep", "600"].map(str::to_owned);
+    let leftover = process::launch(process::Launch {
+        argv: &argv,
         environment: &[],
         directory: &dir,
         account: None,
@@ -140,9 +141,9 @@ fn what_an_agent_before_this_one_left_running_is_killed_first() {
         output: fs::File::create(dir.join("out")).unwrap(),
     })
     .unwrap();
-    fs::write(dir.join("g@unit.action"), serde_json::to_vec(&left.identity().unwrap()).unwrap()).unwrap();
+    fs::write(dir.join("g@unit.action"), serde_json::to_vec(&leftover.identity().unwrap()).unwrap()).unwrap();
     block_on(async {
-        let mut script = script(&dir, &format!("kill -0 {} && exit 1; exit 7", left.pid()));
+        let mut script = script(&dir, &format!("kill -0 {} && exit 1; exit 7", leftover.pid()));
         assert_eq!(done(script.probe()).await, Ok(Health::Stopped));
     });
     assert!(!dir.join("g@unit.action").exists());

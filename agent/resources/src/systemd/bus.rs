@@ -1,4 +1,5 @@
-//! systemd over D-Bus (org.freedesktop.systemd1(5)): each question bounded in time, and a bus that failed is connected to anew.
+//! A D-Bus client for systemd (org.freedesktop.systemd1(5)). Every request has a timeout, and a
+//! failed connection is replaced.
 
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use tokio::{
 };
 use zbus::{Connection, ObjectPath, OwnedObjectPath, connection, fdo, proxy, proxy::CacheProperties};
 
-/// How long the bus may take for an answer. systemd answers none while it reloads its units, which takes seconds at most.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// How often, while a job runs, it is seen whether the bus answers still.
-const SEEN_EVERY: Duration = Duration::from_secs(2);
+/// The maximum wait for a reply. systemd does not reply while it reloads its units, which takes a
+/// few seconds at most.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between checks that the bus still responds while a job runs.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[proxy(
     interface = "org.freedesktop.systemd1.Manager",
@@ -44,7 +46,7 @@ trait Unit {
     fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
     #[zbus(property)]
     fn can_reload(&self) -> zbus::Result<bool>;
-    /// Its number and its path; number 0 where there is none.
+    /// The ID and path of the pending job. The ID is 0 if there is none.
     #[zbus(property)]
     fn job(&self) -> zbus::Result<(u32, OwnedObjectPath)>;
 }
@@ -59,84 +61,81 @@ trait Service {
     fn control_group(&self) -> zbus::Result<String>;
 }
 
-/// Why systemd could not be asked, or did not do what it was asked for.
+/// The reason why a request to systemd failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BusError {
-    /// Nobody answers: no bus, or one that refuses.
+    /// The bus or systemd is absent, or the connection was refused.
     #[error("cannot reach systemd over D-Bus ({0})")]
     Unreachable(String),
-    /// It did not answer in time.
     #[error("systemd did not respond over D-Bus within {0:?}")]
-    Silent(Duration),
-    /// It answered with an error.
+    NoReply(Duration),
+    /// systemd replied with an error.
     #[error("systemd refused the request ({0})")]
     Refused(String),
-    /// The job did not end in time.
     #[error("the systemd job did not finish within {0:?}")]
-    Slow(Duration),
-    /// The job ended otherwise than well.
+    JobTimeout(Duration),
+    /// The job finished with a result other than "done".
     #[error("the systemd job finished with result \"{0}\"")]
     Job(String),
 }
 
 impl BusError {
-    /// Whether it is the bus that failed, so that nothing is known of the unit.
-    pub fn is_of_the_bus(&self) -> bool {
+    /// Returns whether the bus itself failed, so that the state of the unit is unknown.
+    pub fn is_bus_failure(&self) -> bool {
         match self {
-            Self::Unreachable(_) | Self::Silent(_) => true,
-            Self::Refused(_) | Self::Slow(_) | Self::Job(_) => false,
+            Self::Unreachable(_) | Self::NoReply(_) => true,
+            Self::Refused(_) | Self::JobTimeout(_) | Self::Job(_) => false,
         }
     }
 }
 
-/// What systemd says of a unit.
+/// The properties of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
-    /// "loaded", "not-found", "masked", "error", "bad-setting".
+pub struct UnitState {
+    /// `LoadState`, such as "loaded", "not-found", "masked", "error" or "bad-setting".
     pub load: String,
-    /// "active", "reloading", "inactive", "failed", "activating", "deactivating".
+    /// `ActiveState`, such as "active", "reloading", "inactive", "failed", "activating" or
+    /// "deactivating".
     pub active: String,
-    /// Finer, by the kind of unit: "running", "auto-restart".
+    /// `SubState`, which depends on the unit type, such as "running" or "auto-restart".
     pub sub: String,
-    /// "enabled", "disabled", "static", "masked".
+    /// `UnitFileState`, such as "enabled", "disabled", "static" or "masked".
     pub file: String,
-    /// Which run of it this is; a restart has another one.
+    /// `InvocationID`, which changes on every restart.
     pub invocation: Vec<u8>,
-    /// Of a service: how its last run ended, "success", "exit-code".
+    /// The result of a service's last run, such as "success" or "exit-code".
     pub result: String,
-    /// Of a service: the exit status of its main process.
+    /// The exit status of a service's main process.
     pub status: i32,
-    /// Of a service: where its processes are, "/system.slice/nginx.service".
+    /// The cgroup of a service, such as "/system.slice/nginx.service".
     pub control_group: String,
-    /// Something is ordered of it that has not been done yet. A unit that waits for a dependency is "inactive" until its start begins.
-    pub ordered: bool,
-    /// Whether the unit has a way to reload.
+    /// Whether the unit has a pending job. A unit that waits for a dependency is "inactive" until
+    /// its start begins.
+    pub job_pending: bool,
     pub can_reload: bool,
 }
 
-impl State {
-    /// Whether it runs as it should.
-    pub fn runs(&self) -> bool {
+impl UnitState {
+    pub fn is_running(&self) -> bool {
         matches!(self.active.as_str(), "active" | "reloading" | "refreshing")
     }
 
-    /// Whether it does not run at all, and is not about to.
-    pub fn stopped(&self) -> bool {
-        matches!(self.active.as_str(), "inactive" | "failed") && !self.ordered
+    /// Returns whether the unit is stopped and has no pending job.
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.active.as_str(), "inactive" | "failed") && !self.job_pending
     }
 
-    /// In words: "failed (failed; exit-code, status 1)".
-    pub fn words(&self) -> String {
+    /// Formats the state, for example as "failed (failed; exit-code, status 1)".
+    pub fn describe(&self) -> String {
         let ended = match self.result.as_str() {
             "" | "success" => String::new(),
             result => format!("; {result}, status {}", self.status),
         };
-        let ordered = if self.ordered { ", with a pending job (see `systemctl list-jobs`)" } else { "" };
-        format!("{} ({}{ended}){ordered}", self.active, self.sub)
+        let pending = if self.job_pending { ", with a pending job (see `systemctl list-jobs`)" } else { "" };
+        format!("{} ({}{ended}){pending}", self.active, self.sub)
     }
 }
 
-/// What a job does with a unit.
 #[derive(Clone, Copy, Debug)]
 enum JobType {
     Start,
@@ -146,28 +145,27 @@ enum JobType {
     StopNow,
 }
 
-/// The way to systemd.
+/// A connection to systemd that is opened on demand.
 #[derive(Debug)]
 pub struct Bus {
-    /// The system bus, unless a test has its own.
+    /// The bus address for tests. `None` selects the system bus.
     address: Option<String>,
-    /// For one answer.
+    /// The timeout of one request.
     limit: Duration,
     connection: Mutex<Option<Connection>>,
 }
 
 impl Bus {
-    /// Nothing is connected yet.
     pub fn new(address: Option<String>, limit: Duration) -> Self {
-        Self { address, limit: limit.min(ANSWER_LIMIT), connection: Mutex::new(None) }
+        Self { address, limit: limit.min(REPLY_TIMEOUT), connection: Mutex::new(None) }
     }
 
-    /// The state of a unit; it is loaded if need be.
+    /// Returns the state of a unit, and loads the unit if necessary.
     ///
     /// # Errors
-    /// [`BusError`].
-    pub async fn state(&self, unit: &str) -> Result<State, BusError> {
-        self.ask(async |connection| {
+    /// The bus fails, or systemd rejects the request.
+    pub async fn state(&self, unit: &str) -> Result<UnitState, BusError> {
+        self.request(async |connection| {
             let manager = ManagerProxy::new(connection).await?;
             let path = manager.load_unit(unit).await?;
             read_state(connection, &path, unit).await
@@ -175,43 +173,43 @@ impl Bus {
         .await
     }
 
-    /// Starts a unit, and waits until the job has ended.
+    /// Starts a unit, and waits for the job to finish.
     ///
     /// # Errors
-    /// [`BusError`].
+    /// The bus fails, or the job is rejected, fails or times out.
     pub async fn start(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
         self.job(unit, JobType::Start, deadline).await
     }
 
-    /// Reloads a unit, and waits until the job has ended.
+    /// Reloads a unit, and waits for the job to finish.
     ///
     /// # Errors
-    /// [`BusError`].
+    /// As [`Self::start`].
     pub async fn reload(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
         self.job(unit, JobType::Reload, deadline).await
     }
 
-    /// Stops a unit, and waits until the job has ended. A start under way is cancelled.
+    /// Stops a unit, and waits for the job to finish. This cancels a start in progress.
     ///
     /// # Errors
-    /// [`BusError`].
+    /// As [`Self::start`].
     pub async fn stop(&self, unit: &str, deadline: Instant) -> Result<(), BusError> {
         // At shutdown every unit has a stop job that waits for Baton, so waiting for that job would deadlock.
-        let at_shutdown = self.state("shutdown.target").await?.ordered;
+        let at_shutdown = self.state("shutdown.target").await?.job_pending;
         self.job(unit, if at_shutdown { JobType::StopNow } else { JobType::Stop }, deadline).await
     }
 
     async fn job(&self, unit: &str, job_type: JobType, deadline: Instant) -> Result<(), BusError> {
         let began = Instant::now();
         let (mut removed, job) = self
-            .ask(async |connection| {
+            .request(async |connection| {
                 let manager = ManagerProxy::new(connection).await?;
-                manager.subscribe().await.or_else(subscribed_already)?;
-                // Before the job exists: it may end before the answer comes.
+                manager.subscribe().await.or_else(ignore_already_subscribed)?;
+                // Subscribe before creating the job, which may finish before the reply arrives.
                 let removed = manager.receive_job_removed().await?;
                 let job = match job_type {
                     JobType::Start => {
-                        // A unit that failed too often is not started otherwise.
+                        // systemd refuses to start a unit that has hit its start limit.
                         drop(manager.reset_failed_unit(unit).await);
                         manager.start_unit(unit, "replace").await?
                     }
@@ -234,31 +232,31 @@ impl Bus {
         };
         let mut ended = std::pin::pin!(ended);
         loop {
-            let look = deadline.min(Instant::now() + SEEN_EVERY);
-            match timeout_at(look, &mut ended).await {
+            let next_check = deadline.min(Instant::now() + LIVENESS_INTERVAL);
+            match timeout_at(next_check, &mut ended).await {
                 Ok(Ok(result)) if result == "done" => return Ok(()),
                 Ok(Ok(result)) => return Err(BusError::Job(result)),
                 Ok(Err(e)) => return Err(e),
-                // The bus may have gone silent meanwhile, or the job takes its time.
+                // Distinguish a slow job from an unresponsive bus.
                 Err(_) => {
                     self.state(unit).await?;
                     if Instant::now() >= deadline {
-                        return Err(BusError::Slow(began.elapsed()));
+                        return Err(BusError::JobTimeout(began.elapsed()));
                     }
                 }
             }
         }
     }
 
-    /// Calls a function whenever something of a unit has changed, and once at the beginning, until it says that it is enough.
+    /// Calls `changed` with the current state and after every change, until it returns `true`.
     ///
     /// # Errors
-    /// When the bus fails.
-    pub async fn watch(&self, unit: &str, mut changed: impl FnMut(&State) -> bool) -> Result<(), BusError> {
+    /// The bus fails.
+    pub async fn watch(&self, unit: &str, mut changed: impl FnMut(&UnitState) -> bool) -> Result<(), BusError> {
         let (connection, path, mut changes) = self
-            .ask(async |connection| {
+            .request(async |connection| {
                 let manager = ManagerProxy::new(connection).await?;
-                manager.subscribe().await.or_else(subscribed_already)?;
+                manager.subscribe().await.or_else(ignore_already_subscribed)?;
                 let path = manager.load_unit(unit).await?;
                 let properties = fdo::PropertiesProxy::builder(connection)
                     .destination("org.freedesktop.systemd1")
@@ -270,7 +268,7 @@ impl Bus {
             })
             .await?;
         loop {
-            let state = bounded(self.limit, read_state(&connection, &path, unit)).await?;
+            let state = with_timeout(self.limit, read_state(&connection, &path, unit)).await?;
             if changed(&state) {
                 return Ok(());
             }
@@ -281,8 +279,8 @@ impl Bus {
         }
     }
 
-    /// Asks something within the limit of an answer; a connection that fails is not used again.
-    async fn ask<T>(&self, question: impl AsyncFnOnce(&Connection) -> zbus::Result<T>) -> Result<T, BusError> {
+    /// Runs a request with a timeout. A connection that fails is discarded.
+    async fn request<T>(&self, call: impl AsyncFnOnce(&Connection) -> zbus::Result<T>) -> Result<T, BusError> {
         let mut held = self.connection.lock().await;
         let connection = match &*held {
             Some(connection) => connection.clone(),
@@ -291,33 +289,34 @@ impl Bus {
                     Some(address) => connection::Builder::address(address.as_str()),
                     None => connection::Builder::system(),
                 };
-                let connection = bounded(self.limit, builder.build()).await.map_err(|e| match e {
-                    BusError::Refused(words) => BusError::Unreachable(words),
+                let connection = with_timeout(self.limit, builder.build()).await.map_err(|e| match e {
+                    BusError::Refused(message) => BusError::Unreachable(message),
                     e => e,
                 })?;
                 held.insert(connection).clone()
             }
         };
-        // Held on: one question at a time, and none on a connection that has just failed.
-        let answer = bounded(self.limit, question(&connection)).await;
-        if answer.as_ref().is_err_and(BusError::is_of_the_bus) {
+        // The lock stays held, which serializes requests and keeps them off a connection that has
+        // just failed.
+        let reply = with_timeout(self.limit, call(&connection)).await;
+        if reply.as_ref().is_err_and(BusError::is_bus_failure) {
             *held = None;
         }
-        answer
+        reply
     }
 }
 
-async fn read_state(connection: &Connection, path: &OwnedObjectPath, name: &str) -> zbus::Result<State> {
+async fn read_state(connection: &Connection, path: &OwnedObjectPath, name: &str) -> zbus::Result<UnitState> {
     let unit = UnitProxy::builder(connection).path(path.clone()).cache_properties(CacheProperties::No).build().await?;
-    let mut state = State {
+    let mut state = UnitState {
         load: unit.load_state().await?,
         active: unit.active_state().await?,
         sub: unit.sub_state().await?,
         file: unit.unit_file_state().await?,
         invocation: unit.invocation_id().await?,
-        ordered: unit.job().await?.0 != 0,
+        job_pending: unit.job().await?.0 != 0,
         can_reload: unit.can_reload().await?,
-        ..State::default()
+        ..UnitState::default()
     };
     if name.ends_with(".service") && state.load == "loaded" {
         let service =
@@ -329,27 +328,27 @@ async fn read_state(connection: &Connection, path: &OwnedObjectPath, name: &str)
     Ok(state)
 }
 
-async fn bounded<T>(limit: Duration, question: impl Future<Output = zbus::Result<T>>) -> Result<T, BusError> {
-    match timeout(limit, question).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(zbus::Error::MethodError(name, words, _))) => {
+async fn with_timeout<T>(limit: Duration, call: impl Future<Output = zbus::Result<T>>) -> Result<T, BusError> {
+    match timeout(limit, call).await {
+        Ok(Ok(reply)) => Ok(reply),
+        Ok(Err(zbus::Error::MethodError(name, message, _))) => {
             let name = name.as_str();
-            let words = words.unwrap_or_else(|| name.to_owned());
-            // The bus answers for a systemd that is not there.
+            let message = message.unwrap_or_else(|| name.to_owned());
+            // The bus daemon returns these errors if systemd is absent.
             let absent =
                 ["ServiceUnknown", "NameHasNoOwner", "NoReply", "Disconnected", "Spawn", "TimedOut", "Timeout"];
             if name.starts_with("org.freedesktop.DBus.Error.") && absent.iter().any(|a| name.contains(a)) {
-                Err(BusError::Unreachable(words))
+                Err(BusError::Unreachable(message))
             } else {
-                Err(BusError::Refused(words))
+                Err(BusError::Refused(message))
             }
         }
         Ok(Err(e)) => Err(BusError::Unreachable(e.to_string())),
-        Err(_) => Err(BusError::Silent(limit)),
+        Err(_) => Err(BusError::NoReply(limit)),
     }
 }
 
-fn subscribed_already(e: zbus::Error) -> zbus::Result<()> {
+fn ignore_already_subscribed(e: zbus::Error) -> zbus::Result<()> {
     match &e {
         zbus::Error::MethodError(name, _, _) if name.as_str().ends_with("AlreadySubscribed") => Ok(()),
         _ => Err(e),

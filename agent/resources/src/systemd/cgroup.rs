@@ -1,18 +1,18 @@
-//! Finds the control group of a unit without asking systemd.
+//! Finds the cgroup of a unit without querying systemd.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// Where control groups are mounted: version 2, both, version 1 alone.
-pub(crate) const GROUP_ROOTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
-/// How deep slices lie in one another.
+/// The mount points of the hierarchy that systemd uses in unified, hybrid and legacy mode.
+pub(crate) const CGROUP_ROOTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
+/// The maximum nesting depth of slices.
 const SLICES_MAX: usize = 8;
 
-/// The control group of a unit, below the folder where a hierarchy is mounted. It lies in slices: `system.slice`, the one of its template
-/// in that, or one that the unit names.
-pub(crate) fn find_folder(root: &Path, unit: &str) -> Option<PathBuf> {
+/// Finds the cgroup of a unit in the hierarchy at `root`. The unit may be in `system.slice`, in the
+/// slice of its template, or in a slice that it configures.
+pub(crate) fn find_unit_cgroup(root: &Path, unit: &str) -> Option<PathBuf> {
     find_below(&root.join("system.slice"), unit, 0).or_else(|| find_below(root, unit, 0))
 }
 

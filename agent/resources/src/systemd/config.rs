@@ -3,25 +3,26 @@
 use serde::Serialize;
 
 use crate::{
-    diagnostic::Mistakes,
+    diagnostic::Diagnostics,
     kinds::keys::Keys,
-    reader::{At, Table},
+    reader::{Located, Table},
 };
 
-/// What can be started and stopped as a service is. Others (mounts, say) have a kind of their own, or none.
-const ENDINGS: [&str; 4] = [".service", ".target", ".socket", ".timer"];
-/// systemd's own bound (UNIT_NAME_MAX).
+/// The supported unit types. Others, such as mounts, have their own resource kind or are
+/// unsupported.
+const UNIT_SUFFIXES: [&str; 4] = [".service", ".target", ".socket", ".timer"];
+/// systemd's limit (`UNIT_NAME_MAX`).
 const NAME_BYTES_MAX: usize = 255;
 
-/// The keys of a systemd unit.
+/// The configuration keys of a systemd unit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Systemd {
-    /// The unit's whole name.
+    /// The full name of the unit, including its suffix.
     pub unit: String,
 }
 
 impl Keys for Systemd {
-    fn read(t: &mut Table<'_, '_>, m: &mut Mistakes<'_>) -> Option<Self> {
+    fn read(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<Self> {
         let unit = t.required(m, "unit", "set the unit, such as `unit = \"postgresql@15-main.service\"`")?;
         check(&unit, m).then_some(Self { unit: unit.value })
     }
@@ -30,7 +31,7 @@ impl Keys for Systemd {
         true
     }
 
-    fn storage(&self) -> Option<String> {
+    fn exclusive_storage(&self) -> Option<String> {
         None
     }
 
@@ -38,7 +39,7 @@ impl Keys for Systemd {
         Some(self.unit.clone())
     }
 
-    fn exclusive(&self, _local: bool) -> Option<String> {
+    fn exclusive_object(&self, _local: bool) -> Option<String> {
         None
     }
 
@@ -47,10 +48,10 @@ impl Keys for Systemd {
     }
 }
 
-fn check(unit: &At<String>, m: &mut Mistakes<'_>) -> bool {
+fn check(unit: &Located<String>, m: &mut Diagnostics<'_>) -> bool {
     let name = unit.value.as_str();
     let plain = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
-    let ending = ENDINGS.iter().find_map(|ending| name.strip_suffix(ending));
+    let ending = UNIT_SUFFIXES.iter().find_map(|ending| name.strip_suffix(ending));
     let help = if ending.is_some_and(|stem| stem.ends_with('@')) {
         "specify an instance of the template, such as `unit = \"postgresql@15-main.service\"`"
     } else if ending.is_some_and(|stem| !stem.is_empty()) && name.chars().all(plain) && name.len() <= NAME_BYTES_MAX {

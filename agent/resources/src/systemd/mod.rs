@@ -1,5 +1,7 @@
-//! `kind = "systemd"`: a unit of systemd, started and stopped over D-Bus, watched by its signals. A bus that is missing or silent
-//! neither hangs an operation nor makes a unit that runs look dead.
+//! `kind = "systemd"`: a systemd unit that is started, stopped and watched over D-Bus.
+//!
+//! A missing or unresponsive bus neither blocks an operation nor makes a running unit count as
+//! failed.
 
 // Compiled in baton-config, whose list of kinds names it; rustfmt needs this line.
 #[cfg(rustfmt)]
@@ -23,53 +25,52 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use self::bus::{Bus, BusError, State};
-pub(crate) use self::cgroup::{GROUP_ROOTS, find_folder};
+use self::bus::{Bus, BusError, UnitState};
+pub(crate) use self::cgroup::{CGROUP_ROOTS, find_unit_cgroup};
 use super::{
-    Build, Common, Context, Health, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError, Timeouts,
-    What, Work,
-    process::{cgroup::members, named},
-    program_call::Caller,
+    Build, Context, Health, HealthEvent, Notifier, Operation, Readiness, ReloadStep, Resource, ResourceError,
+    ResourceInfo, Timeouts, Work,
+    command_runner::CommandRunner,
+    process::{cgroup::members, describe_processes},
 };
 use baton_config::kinds;
-use baton_host::process::Ended;
+use baton_host::process::ExitReason;
 
-/// Of a time limit, the part after which the kind itself says what it waits for, in percent.
-const OWN_PART: u32 = 95;
-/// Of the time limit of a stop, the part that `systemctl` gets where the bus fails, in percent.
-const SYSTEMCTL_PART: u32 = 40;
-/// Of the time limit of an operation, the share that one answer of the bus may take.
-const BUS_SHARE: u32 = 8;
-/// Between two attempts to watch a unit again.
-const WATCH_AGAIN: Duration = Duration::from_secs(1);
-/// The path of `systemctl`.
+/// The share of an operation's timeout after which the resource gives up itself, so that it can
+/// report what it was waiting for.
+const INNER_TIMEOUT_PERCENT: u32 = 95;
+/// The share of the stop timeout that `systemctl` gets if the bus fails.
+const SYSTEMCTL_PERCENT: u32 = 40;
+/// One D-Bus request may take an operation's timeout divided by this.
+const BUS_TIMEOUT_DIVISOR: u32 = 8;
+const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub const SYSTEMCTL: &str = "/usr/bin/systemctl";
-/// Between two looks whether the processes of a unit have ended.
-const EMPTY_AGAIN: Duration = Duration::from_millis(20);
+/// The interval between checks of whether the unit's processes have exited.
+const CGROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A unit.
+/// A systemd unit as a resource.
 #[derive(Debug)]
 pub struct Systemd {
     label: String,
-    shared: Arc<Shared>,
+    shared: Arc<UnitHandle>,
     notifier: Notifier,
     systemctl: Vec<String>,
-    caller: Caller,
+    caller: CommandRunner,
     watch: Option<JoinHandle<()>>,
-    /// It was said that the unit is enabled.
+    /// Whether the warning about an enabled unit has been logged.
     warned: bool,
 }
 
 #[derive(Debug)]
-struct Shared {
-    common: Common,
+struct UnitHandle {
+    common: ResourceInfo,
     unit: String,
     bus: Bus,
     roots: Vec<PathBuf>,
-    /// The run that was started or adopted; none when it shall not run.
-    wanted: Mutex<Option<Vec<u8>>>,
-    /// Where its processes were last.
-    group: Mutex<Option<String>>,
+    /// The invocation ID that was started or adopted, or `None` if the unit should not be running.
+    expected_invocation: Mutex<Option<Vec<u8>>>,
+    /// The last known cgroup of the unit.
+    cgroup: Mutex<Option<String>>,
 }
 
 impl Drop for Systemd {
@@ -85,46 +86,46 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Systemd {
-    /// Nothing is asked yet. When this is dropped, the unit runs on.
-    pub fn new(common: &Common, spec: kinds::Systemd, notifier: &Notifier) -> Self {
-        let roots = GROUP_ROOTS.map(PathBuf::from).to_vec();
+    /// Creates the resource without connecting to the bus. Dropping it leaves the unit running.
+    pub fn new(common: &ResourceInfo, spec: kinds::Systemd, notifier: &Notifier) -> Self {
+        let roots = CGROUP_ROOTS.map(PathBuf::from).to_vec();
         Self::with(common, spec, notifier, None, roots, vec![SYSTEMCTL.to_owned()])
     }
 
     fn with(
-        common: &Common,
+        common: &ResourceInfo,
         spec: kinds::Systemd,
         notifier: &Notifier,
         address: Option<String>,
         roots: Vec<PathBuf>,
         systemctl: Vec<String>,
     ) -> Self {
-        // A bus that hangs must leave time for what is done without it.
-        let bus = Bus::new(address, common.timeouts.stop.min(common.timeouts.start) / BUS_SHARE);
-        let shared = Shared {
+        // A hung bus must leave time for the fallback.
+        let bus = Bus::new(address, common.timeouts.stop.min(common.timeouts.start) / BUS_TIMEOUT_DIVISOR);
+        let shared = UnitHandle {
             common: common.clone(),
             unit: spec.unit,
             bus,
             roots,
-            wanted: Mutex::new(None),
-            group: Mutex::new(None),
+            expected_invocation: Mutex::new(None),
+            cgroup: Mutex::new(None),
         };
         Self {
             label: common.name(),
             shared: Arc::new(shared),
             notifier: notifier.clone(),
             systemctl,
-            caller: Caller::new(common.file("log"), common.file("action")),
+            caller: CommandRunner::new(common.file("log"), common.file("action")),
             watch: None,
             warned: false,
         }
     }
 
-    /// The unit runs, and shall: its end is news from now on.
-    fn adopt(&mut self, state: &State) {
-        let before = lock(&self.shared.wanted).replace(state.invocation.clone());
+    /// Records the current invocation as expected, and starts reporting its exit as a failure.
+    fn adopt(&mut self, state: &UnitState) {
+        let before = lock(&self.shared.expected_invocation).replace(state.invocation.clone());
         if before.as_ref() != Some(&state.invocation) || self.watch.as_ref().is_none_or(JoinHandle::is_finished) {
-            // One that watched another run may be about to end.
+            // The watch of a previous invocation may be about to return.
             if let Some(watch) = self.watch.take() {
                 watch.abort();
             }
@@ -132,30 +133,31 @@ impl Systemd {
         }
     }
 
-    async fn look(&mut self, operation: Operation) -> Result<Health, ResourceError> {
+    async fn check_health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
         let state = match self.shared.state().await {
             Ok(state) => state,
-            Err(error) if error.is_of_the_bus() => return self.look_at_processes(operation, &error),
+            Err(error) if error.is_bus_failure() => return self.health_from_cgroup(operation, &error),
             Err(error) => return Err(self.shared.failed(operation, &error)),
         };
-        let wanted = lock(&self.shared.wanted).clone();
-        if state.runs() {
+        let wanted = lock(&self.shared.expected_invocation).clone();
+        if state.is_running() {
             if operation == Operation::Monitor && wanted.is_some_and(|w| w != state.invocation) {
                 return Ok(Health::Failed(format!("systemd restarted {}", self.shared.unit)));
             }
             self.adopt(&state);
             return Ok(Health::Running);
         }
-        if state.stopped() && (state.active == "inactive" || operation == Operation::Probe) {
+        if state.is_stopped() && (state.active == "inactive" || operation == Operation::Probe) {
             return Ok(Health::Stopped);
         }
-        Ok(Health::Failed(format!("{} is {}", self.shared.unit, state.words())))
+        Ok(Health::Failed(format!("{} is {}", self.shared.unit, state.describe())))
     }
 
-    /// Without the bus: a unit that has processes is not taken for dead.
-    fn look_at_processes(&self, operation: Operation, error: &BusError) -> Result<Health, ResourceError> {
-        let pids = self.shared.processes().map_err(|e| self.shared.unlisted(operation, &e))?;
-        let expected = lock(&self.shared.wanted).is_some();
+    /// Derives the health from the cgroup while the bus is down. A unit that has processes is never
+    /// reported as stopped.
+    fn health_from_cgroup(&self, operation: Operation, error: &BusError) -> Result<Health, ResourceError> {
+        let pids = self.shared.processes().map_err(|e| self.shared.cgroup_error(operation, &e))?;
+        let expected = lock(&self.shared.expected_invocation).is_some();
         match (pids.is_empty(), expected) {
             (true, _) => Ok(Health::Stopped),
             (false, true) => {
@@ -166,16 +168,16 @@ impl Systemd {
         }
     }
 
-    async fn start_up(&mut self) -> Result<(), ResourceError> {
+    async fn start_unit(&mut self) -> Result<(), ResourceError> {
         let shared = Arc::clone(&self.shared);
         let failed = |error: BusError| shared.failed(Operation::Start, &error);
-        let deadline = Instant::now() + shared.common.timeouts.start * OWN_PART / 100;
+        let deadline = Instant::now() + shared.common.timeouts.start * INNER_TIMEOUT_PERCENT / 100;
         let state = shared.state().await.map_err(failed)?;
-        if let Some((cause, remedy)) = unusable(&shared.unit, &state) {
+        if let Some((cause, remedy)) = load_problem(&shared.unit, &state) {
             return Err(shared.common.failed(Operation::Start, &shared.unit, cause, remedy));
         }
         self.warn_enabled(&state);
-        if state.runs() {
+        if state.is_running() {
             info!(resource = self.label, unit = shared.unit, "adopted running systemd unit");
             self.adopt(&state);
             return Ok(());
@@ -183,16 +185,16 @@ impl Systemd {
         let journal = format!("see `journalctl -u {}` and `systemctl status {0}`", shared.unit);
         match shared.bus.start(&shared.unit, deadline).await {
             Ok(()) => {}
-            Err(error @ (BusError::Job(_) | BusError::Slow(_))) => {
-                let state = shared.state().await.map_or_else(|e| e.to_string(), |state| state.words());
+            Err(error @ (BusError::Job(_) | BusError::JobTimeout(_))) => {
+                let state = shared.state().await.map_or_else(|e| e.to_string(), |state| state.describe());
                 let cause = format!("{error}; the unit is {state}");
                 return Err(shared.common.failed(Operation::Start, &shared.unit, cause, journal));
             }
             Err(error) => return Err(failed(error)),
         }
         let state = shared.state().await.map_err(failed)?;
-        if !state.runs() {
-            let cause = format!("the unit is {} after a successful start", state.words());
+        if !state.is_running() {
+            let cause = format!("the unit is {} after a successful start", state.describe());
             let remedy = format!("{journal}; a Type=oneshot unit needs RemainAfterExit=yes");
             return Err(shared.common.failed(Operation::Start, &shared.unit, cause, remedy));
         }
@@ -200,61 +202,68 @@ impl Systemd {
         Ok(())
     }
 
-    async fn end(&mut self) -> Result<(), ResourceError> {
+    async fn stop_unit(&mut self) -> Result<(), ResourceError> {
         let shared = Arc::clone(&self.shared);
-        // From now on its end is no news.
-        *lock(&shared.wanted) = None;
-        let limit = shared.common.timeouts.stop * OWN_PART / 100;
+        // The unit is expected to stop from here on.
+        *lock(&shared.expected_invocation) = None;
+        let limit = shared.common.timeouts.stop * INNER_TIMEOUT_PERCENT / 100;
         let deadline = Instant::now() + limit;
         let by_bus = async {
             let state = shared.state().await?;
-            if state.stopped() { Ok(()) } else { shared.bus.stop(&shared.unit, deadline).await }
+            if state.is_stopped() { Ok(()) } else { shared.bus.stop(&shared.unit, deadline).await }
         };
         let unreachable = match by_bus.await {
             Ok(()) => None,
-            Err(error) if error.is_of_the_bus() => {
+            Err(error) if error.is_bus_failure() => {
                 warn!(resource = self.label, %error, "D-Bus unavailable; stopping the unit with systemctl");
-                Some((error, self.by_systemctl().await))
+                Some((error, self.stop_with_systemctl().await))
             }
             Err(error) => return Err(shared.failed(Operation::Stop, &error)),
         };
-        // What systemd says is one thing; that nothing of it runs is what counts.
+        // Verify that no process remains, regardless of what systemd reports.
         loop {
-            let left = shared.processes().map_err(|e| shared.unlisted(Operation::Stop, &e))?;
-            if left.is_empty() {
+            let remaining = shared.processes().map_err(|e| shared.cgroup_error(Operation::Stop, &e))?;
+            if remaining.is_empty() {
                 return Ok(());
             }
-            // After a job that is done there is nothing to wait for but the kernel.
+            // After a finished job, wait for the kernel to remove the processes. After a failed
+            // `systemctl`, waiting is pointless.
             if Instant::now() > deadline || unreachable.as_ref().is_some_and(|(_, systemctl)| systemctl.is_some()) {
                 let cause = match &unreachable {
                     Some((bus, Some(systemctl))) => {
-                        format!("{bus}; systemctl failed ({systemctl}); {} is still running", named(&left))
+                        format!(
+                            "{bus}; systemctl failed ({systemctl}); {} is still running",
+                            describe_processes(&remaining)
+                        )
                     }
-                    Some((bus, None)) => format!("{bus}; {} is still running", named(&left)),
-                    None => format!("systemd reports the unit as stopped, but {} is still running", named(&left)),
+                    Some((bus, None)) => format!("{bus}; {} is still running", describe_processes(&remaining)),
+                    None => format!(
+                        "systemd reports the unit as stopped, but {} is still running",
+                        describe_processes(&remaining)
+                    ),
                 };
                 let remedy =
                     format!("check `systemctl status {}`, then kill these processes or reset the machine", shared.unit);
                 return Err(shared.common.failed(Operation::Stop, &shared.unit, cause, remedy));
             }
-            sleep(EMPTY_AGAIN).await;
+            sleep(CGROUP_POLL_INTERVAL).await;
         }
     }
 
-    /// Why it did not do it.
-    async fn by_systemctl(&self) -> Option<String> {
-        let mut words = self.systemctl.clone();
-        words.extend(["stop".to_owned(), self.shared.unit.clone()]);
-        let limit = self.shared.common.timeouts.stop * SYSTEMCTL_PART / 100;
-        match timeout(limit, self.caller.call(words, Vec::new())).await {
-            Ok(Ok(answer)) if answer.ended == Ended::Code(0) => None,
-            Ok(Ok(answer)) => Some(answer.words()),
+    /// Runs `systemctl stop`, and returns the reason if it fails.
+    async fn stop_with_systemctl(&self) -> Option<String> {
+        let mut argv = self.systemctl.clone();
+        argv.extend(["stop".to_owned(), self.shared.unit.clone()]);
+        let limit = self.shared.common.timeouts.stop * SYSTEMCTL_PERCENT / 100;
+        match timeout(limit, self.caller.call(argv, Vec::new())).await {
+            Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => None,
+            Ok(Ok(answer)) => Some(answer.describe()),
             Ok(Err(e)) => Some(e.to_string()),
             Err(_) => Some(format!("no response within {limit:?}")),
         }
     }
 
-    fn warn_enabled(&mut self, state: &State) {
+    fn warn_enabled(&mut self, state: &UnitState) {
         let enabled = matches!(state.file.as_str(), "enabled" | "enabled-runtime");
         if enabled && !self.warned {
             let unit = &self.shared.unit;
@@ -268,26 +277,26 @@ impl Systemd {
     }
 }
 
-impl Shared {
-    async fn state(&self) -> Result<State, BusError> {
+impl UnitHandle {
+    async fn state(&self) -> Result<UnitState, BusError> {
         let state = self.bus.state(&self.unit).await?;
         if !state.control_group.is_empty() {
-            *lock(&self.group) = Some(state.control_group.clone());
+            *lock(&self.cgroup) = Some(state.control_group.clone());
         }
         Ok(state)
     }
 
-    /// The processes of the unit, by its control group; none when there is none.
+    /// Returns the processes in the unit's cgroup. A missing cgroup has none.
     fn processes(&self) -> io::Result<Vec<u32>> {
-        let known = lock(&self.group).clone();
+        let known = lock(&self.cgroup).clone();
         let mut found = Vec::new();
         for root in &self.roots {
-            let folder = match &known {
+            let dir = match &known {
                 Some(group) => Some(root.join(group.trim_start_matches('/'))),
-                None => find_folder(root, &self.unit),
+                None => find_unit_cgroup(root, &self.unit),
             };
-            if let Some(folder) = folder.filter(|f| f.is_dir()) {
-                found.extend(members(&folder)?);
+            if let Some(dir) = dir.filter(|f| f.is_dir()) {
+                found.extend(members(&dir)?);
             }
         }
         found.sort_unstable();
@@ -295,35 +304,35 @@ impl Shared {
         Ok(found)
     }
 
-    /// Tells when the run that is wanted has ended.
+    /// Reports when the expected invocation stops or is replaced.
     async fn watch(self: Arc<Self>, notifier: Notifier) {
-        let mut said = false;
+        let mut warned = false;
         loop {
             let watched = self.bus.watch(&self.unit, |state| {
-                said = false;
-                let mut wanted = lock(&self.wanted);
+                warned = false;
+                let mut wanted = lock(&self.expected_invocation);
                 let Some(run) = &*wanted else { return true };
-                let restarted = state.runs() && *run != state.invocation;
-                if state.runs() && !restarted {
+                let restarted = state.is_running() && *run != state.invocation;
+                if state.is_running() && !restarted {
                     return false;
                 }
                 let status = if restarted {
                     format!("systemd restarted {}", self.unit)
                 } else {
-                    format!("{} is {}", self.unit, state.words())
+                    format!("{} is {}", self.unit, state.describe())
                 };
                 *wanted = None;
                 error!(resource = self.common.name(), status, "systemd unit stopped unexpectedly");
-                notifier.tell(self.common.event(What::Died { status, release: false }));
+                notifier.report(self.common.event(HealthEvent::Died { status, release: false }));
                 true
             });
             match watched.await {
                 Ok(()) => return,
                 Err(error) => {
-                    if !std::mem::replace(&mut said, true) {
+                    if !std::mem::replace(&mut warned, true) {
                         warn!(resource = self.common.name(), %error, "cannot watch the systemd unit; retrying");
                     }
-                    sleep(WATCH_AGAIN).await;
+                    sleep(WATCH_RETRY_INTERVAL).await;
                 }
             }
         }
@@ -331,23 +340,23 @@ impl Shared {
 
     fn failed(&self, operation: Operation, error: &BusError) -> ResourceError {
         let remedy = match error {
-            BusError::Unreachable(_) | BusError::Silent(_) => {
+            BusError::Unreachable(_) | BusError::NoReply(_) => {
                 "check that systemd is process 1, and check `systemctl status dbus`".to_owned()
             }
-            BusError::Refused(_) | BusError::Slow(_) | BusError::Job(_) => {
+            BusError::Refused(_) | BusError::JobTimeout(_) | BusError::Job(_) => {
                 format!("see `systemctl status {}` and `journalctl -u {0}`", self.unit)
             }
         };
         self.common.failed(operation, &self.unit, error.to_string(), remedy)
     }
 
-    fn unlisted(&self, operation: Operation, e: &io::Error) -> ResourceError {
-        self.common.refused(operation, &self.unit, "cannot read the unit's cgroup", e, "check /sys/fs/cgroup")
+    fn cgroup_error(&self, operation: Operation, e: &io::Error) -> ResourceError {
+        self.common.io_error(operation, &self.unit, "cannot read the unit's cgroup", e, "check /sys/fs/cgroup")
     }
 }
 
-/// Why a unit cannot be started here, and what to do.
-fn unusable(unit: &str, state: &State) -> Option<(String, String)> {
+/// Returns the cause and remedy if a unit is not loaded and so cannot be started.
+fn load_problem(unit: &str, state: &UnitState) -> Option<(String, String)> {
     match state.load.as_str() {
         "loaded" => None,
         "not-found" => {
@@ -362,7 +371,7 @@ fn unusable(unit: &str, state: &State) -> Option<(String, String)> {
 }
 
 impl Build for kinds::Systemd {
-    fn build(&self, common: &Common, notifier: &Notifier) -> Box<dyn Resource> {
+    fn build(&self, common: &ResourceInfo, notifier: &Notifier) -> Box<dyn Resource> {
         Box::new(Systemd::new(common, self.clone(), notifier))
     }
 }
@@ -377,31 +386,31 @@ impl Resource for Systemd {
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Probe))
+        Work::pending(self.check_health(Operation::Probe))
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.start_up())
+        Work::pending(self.start_unit())
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        Work::pending(self.end())
+        Work::pending(self.stop_unit())
     }
 
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         Work::pending(async move {
-            let Shared { bus, unit, common, .. } = &*self.shared;
+            let UnitHandle { bus, unit, common, .. } = &*self.shared;
             let failed = |error| self.shared.failed(Operation::Reload, &error);
             if !self.shared.state().await.map_err(failed)?.can_reload {
                 return Err(ResourceError::no_reload(&self.label, "its unit has no `ExecReload=`"));
             }
-            let deadline = Instant::now() + common.timeouts.start * OWN_PART / 100;
+            let deadline = Instant::now() + common.timeouts.start * INNER_TIMEOUT_PERCENT / 100;
             if step == ReloadStep::Apply { bus.reload(unit, deadline).await.map_err(failed) } else { Ok(()) }
         })
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        Work::pending(self.look(Operation::Monitor))
+        Work::pending(self.check_health(Operation::Monitor))
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
@@ -411,7 +420,7 @@ impl Resource for Systemd {
                 Err(error) => return Ok(Readiness::NotReady(error.to_string())),
             };
             self.warn_enabled(&state);
-            Ok(match unusable(&self.shared.unit, &state) {
+            Ok(match load_problem(&self.shared.unit, &state) {
                 None => Readiness::Ready,
                 Some((cause, remedy)) => Readiness::NotReady(format!("{cause}; {remedy}")),
             })

@@ -1,4 +1,4 @@
-//! The real systemd: booted as process 1 of a container, over its real bus.
+//! Tests against a real systemd, which runs with its own bus as process 1 of a container.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use super::*;
 use crate::{ResourceEvent, common::tests::*, process::cgroup};
-use baton_host::process::{Process, lives};
+use baton_host::process::{Process, is_alive};
 
 const BOOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/systemd/boot.sh");
 
@@ -21,7 +21,7 @@ struct Machine {
     init: u32,
     group: PathBuf,
     dir: tempfile::TempDir,
-    told: Arc<Mutex<Vec<ResourceEvent>>>,
+    events: Arc<Mutex<Vec<ResourceEvent>>>,
 }
 
 impl Machine {
@@ -29,7 +29,7 @@ impl Machine {
         let dir = tempfile::tempdir().unwrap();
         let hierarchies = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
         let hierarchy = hierarchies.into_iter().find(|h| h.join("cgroup.controllers").exists());
-        // All of the container's groups are below one, which is removed at the end.
+        // All cgroups of the container are below this one, which is removed at the end.
         let unique = format!("baton-test-{name}-{}-{}", std::process::id(), baton_host::clock::now());
         let group = hierarchy.expect("cgroup v2 is mounted").join(unique);
         fs::create_dir(&group).unwrap();
@@ -47,8 +47,8 @@ impl Machine {
             .stderr(log)
             .spawn()
             .unwrap();
-        let mut machine = Self { child, init: 0, group, dir, told: Arc::default() };
-        let deadline = Instant::now() + 4 * PATIENCE;
+        let mut machine = Self { child, init: 0, group, dir, events: Arc::default() };
+        let deadline = Instant::now() + 4 * TIMEOUT;
         let outer = machine.child.id();
         while machine.init == 0 || !machine.root().join("run/dbus/system_bus_socket").exists() {
             assert!(Instant::now() < deadline, "{:?}", fs::read_to_string(machine.dir.path().join("boot.log")));
@@ -79,7 +79,7 @@ impl Machine {
         assert!(out.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&out.stderr));
     }
 
-    /// Units of the container.
+    /// Installs unit files in the container.
     fn units(&self, units: &[(&str, &str)]) {
         for (name, text) in units {
             fs::write(self.root().join("run/systemd/system").join(name), text).unwrap();
@@ -88,11 +88,11 @@ impl Machine {
     }
 
     fn resource(&self, unit: &str) -> Systemd {
-        self.resource_by(unit, self.systemctl())
+        self.resource_with_systemctl(unit, self.systemctl())
     }
 
-    fn resource_by(&self, unit: &str, systemctl: Vec<String>) -> Systemd {
-        let sink = Arc::clone(&self.told);
+    fn resource_with_systemctl(&self, unit: &str, systemctl: Vec<String>) -> Systemd {
+        let sink = Arc::clone(&self.events);
         let notifier = Notifier::new(move |event| sink.lock().unwrap().push(event));
         let socket = self.root().join("run/dbus/system_bus_socket");
         let roots = vec![self.root().join("sys/fs/cgroup")];
@@ -106,9 +106,9 @@ impl Machine {
     }
 
     async fn died(&self) -> String {
-        until(|| !self.told.lock().unwrap().is_empty()).await;
-        match self.told.lock().unwrap().remove(0).what {
-            What::Died { status, release: false } => status,
+        until(|| !self.events.lock().unwrap().is_empty()).await;
+        match self.events.lock().unwrap().remove(0).kind {
+            HealthEvent::Died { status, release: false } => status,
             other => panic!("{other:?}"),
         }
     }
@@ -116,11 +116,11 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // Its process 1 dies with it, and everything with that.
+        // This kills process 1 of the container, and with it all others.
         drop(self.child.kill());
         drop(self.child.wait());
-        let deadline = Instant::now() + PATIENCE;
-        while lives(self.init) && Instant::now() < deadline {
+        let deadline = Instant::now() + TIMEOUT;
+        while is_alive(self.init) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
         cgroup::remove(&self.group);
@@ -154,7 +154,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         assert_eq!(done(good.monitor()).await, Ok(Health::Running));
         let pids = machine.pids("good.service");
         assert_eq!(pids.len(), 1);
-        // The next agent adopts it, and notices its death.
+        // The next agent adopts the unit and detects its exit.
         drop(good);
         let mut good = machine.resource("good.service");
         assert_eq!(done(good.probe()).await, Ok(Health::Running));
@@ -164,10 +164,10 @@ fn units_are_started_watched_adopted_and_stopped() {
         let status = machine.died().await;
         assert!(status.starts_with("good.service is ") && status.contains("signal, status 9"), "{status}");
         until(|| machine.pids("good.service").is_empty()).await;
-        let Health::Failed(why) = done(good.monitor()).await.unwrap() else { panic!("it has failed") };
-        assert!(why.contains("good.service is failed"), "{why}");
+        let Health::Failed(reason) = done(good.monitor()).await.unwrap() else { panic!("it has failed") };
+        assert!(reason.contains("good.service is failed"), "{reason}");
         done(good.start(&context(1))).await.unwrap();
-        // Somebody else restarts it.
+        // The unit is restarted outside Baton.
         machine.ctl(&["restart", "good.service"]);
         let status = machine.died().await;
         assert!(status.contains("good.service"), "{status}");
@@ -176,7 +176,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         assert_eq!(done(good.probe()).await, Ok(Health::Stopped));
         done(good.stop(&context(1))).await.unwrap();
 
-        // systemd restarts it by itself: Baton is told all the same, and a stop is one.
+        // An automatic restart by systemd is reported too, and a stop still stops the unit.
         let mut again = machine.resource("again.service");
         done(again.start(&context(1))).await.unwrap();
         kill(machine.pids("again.service")[0], Signal::KILL);
@@ -184,7 +184,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         done(again.stop(&context(1))).await.unwrap();
         assert!(machine.pids("again.service").is_empty());
 
-        // A start that is given up is cancelled by the stop.
+        // A stop cancels the job of a cancelled start.
         let mut slow = machine.resource("slow.service");
         tokio::select! {
             done = done(slow.start(&context(1))) => panic!("it never says that it is ready: {done:?}"),
@@ -193,16 +193,17 @@ fn units_are_started_watched_adopted_and_stopped() {
         done(slow.stop(&context(1))).await.unwrap();
         assert!(machine.pids("slow.service").is_empty());
 
-        // One that waits for another unit has no process yet, and is "inactive": the stop cancels its start all the same.
+        // A unit that waits for a dependency is "inactive" and has no process, but a stop must
+        // still cancel its start.
         let mut waits = machine.resource("waits.service");
         machine.ctl(&["start", "--no-block", "waits.service"]);
-        let Health::Failed(why) = done(waits.probe()).await.unwrap() else { panic!("it is about to start") };
-        assert!(why.contains("waits.service is inactive (dead), with a pending job"), "{why}");
+        let Health::Failed(reason) = done(waits.probe()).await.unwrap() else { panic!("it is about to start") };
+        assert!(reason.contains("waits.service is inactive (dead), with a pending job"), "{reason}");
         done(waits.stop(&context(1))).await.unwrap();
         assert_eq!(done(waits.probe()).await, Ok(Health::Stopped));
         machine.ctl(&["stop", "slow.service"]);
 
-        // An instance lies in a slice of its template, and is found there without a bus.
+        // An instance is in the slice of its template, and is found there without the bus.
         let mut instance = machine.resource("inst@a.service");
         done(instance.start(&context(1))).await.unwrap();
         assert_eq!(machine.pids("inst@a.service").len(), 1);
@@ -215,8 +216,8 @@ fn units_are_started_watched_adopted_and_stopped() {
             let mut unusable = machine.resource(unit);
             let error = done(unusable.start(&context(1))).await.unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
-            let Readiness::NotReady(why) = done(unusable.readiness()).await.unwrap() else { panic!("{unit}") };
-            assert!(why.contains(words), "{why}");
+            let Readiness::NotReady(reason) = done(unusable.readiness()).await.unwrap() else { panic!("{unit}") };
+            assert!(reason.contains(words), "{reason}");
             done(unusable.stop(&context(1))).await.unwrap();
         }
         let error = done(machine.resource("broken.service").start(&context(1))).await.unwrap_err().to_string();
@@ -231,12 +232,12 @@ fn units_are_started_watched_adopted_and_stopped() {
         let mut good = machine.resource("good.service");
         assert_eq!(done(good.readiness()).await, Ok(Readiness::Ready));
         assert!(good.warned, "an enabled unit is warned of");
-        assert!(machine.told.lock().unwrap().is_empty(), "{:?}", machine.told);
+        assert!(machine.events.lock().unwrap().is_empty(), "{:?}", machine.events);
     });
 }
 
 #[test]
-fn a_bus_that_hangs_or_is_gone_neither_hangs_nor_kills() {
+fn hung_or_missing_bus_neither_blocks_operations_nor_fails_the_unit() {
     let machine = Machine::boot("bus");
     machine.units(&[("good.service", SLEEPER)]);
     block_on(async {
@@ -247,7 +248,7 @@ fn a_bus_that_hangs_or_is_gone_neither_hangs_nor_kills() {
         assert_eq!(done(good.monitor()).await, Ok(Health::Running), "its processes live");
         done(good.stop(&context(1))).await.unwrap();
         assert!(machine.pids("good.service").is_empty());
-        // It is read off its control group, since nobody else says it.
+        // Without the bus, the state comes from the cgroup.
         assert_eq!(done(good.probe()).await, Ok(Health::Stopped));
         let error = done(good.start(&context(1))).await.unwrap_err().to_string();
         assert!(
@@ -259,25 +260,25 @@ fn a_bus_that_hangs_or_is_gone_neither_hangs_nor_kills() {
 
         machine.ctl(&["stop", "dbus.socket", "dbus.service"]);
         assert_eq!(done(good.monitor()).await, Ok(Health::Running));
-        let Readiness::NotReady(why) = done(good.readiness()).await.unwrap() else { panic!("there is no bus") };
-        assert!(why.contains("cannot reach systemd over D-Bus"), "{why}");
+        let Readiness::NotReady(reason) = done(good.readiness()).await.unwrap() else { panic!("there is no bus") };
+        assert!(reason.contains("cannot reach systemd over D-Bus"), "{reason}");
         let pid = machine.pids("good.service")[0];
-        // Neither the bus nor systemctl: the stop fails, and names what is left.
-        let mut helpless = machine.resource_by("good.service", vec!["/bin/false".to_owned()]);
+        // If both the bus and systemctl fail, the stop fails and lists the remaining processes.
+        let mut helpless = machine.resource_with_systemctl("good.service", vec!["/bin/false".to_owned()]);
         let error = done(helpless.stop(&context(1))).await.unwrap_err().to_string();
         assert!(error.contains(&format!("process {pid} (sleep, state S) is still running")), "{error}");
-        assert!(lives(pid));
+        assert!(is_alive(pid));
         done(good.stop(&context(1))).await.unwrap();
-        assert!(!lives(pid));
+        assert!(!is_alive(pid));
         done(helpless.stop(&context(1))).await.unwrap();
-        // The watch finds a bus that has come back.
+        // The watch reconnects when the bus returns.
         machine.ctl(&["start", "dbus.socket"]);
         until(|| machine.root().join("run/dbus/system_bus_socket").exists()).await;
         done(good.start(&context(1))).await.unwrap();
-        let before = machine.told.lock().unwrap().len();
+        let before = machine.events.lock().unwrap().len();
         machine.ctl(&["restart", "dbus.service"]);
         kill(machine.pids("good.service")[0], Signal::KILL);
-        until(|| machine.told.lock().unwrap().len() > before).await;
+        until(|| machine.events.lock().unwrap().len() > before).await;
         done(good.stop(&context(1))).await.unwrap();
     });
 }

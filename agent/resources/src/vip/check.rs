@@ -1,82 +1,89 @@
-//! Whether the VIPs of a configuration fit the addresses that this machine has.
+//! Checks the configured VIPs against the addresses of this machine.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
 use baton_config::{Config, Vip};
 use baton_netlink::{
     NetlinkError, RequestSocket,
-    address::{self, Present, host_prefix, share_network},
+    address::{self, AssignedAddress, host_prefix, share_network},
     link::{self, Link},
 };
 
 /// LOOPBACK_IFINDEX (include/net/flow.h).
 const LOOPBACK: u32 = 1;
 
-/// What does not seem to fit. The agent starts all the same: it may be an address that an agent before it has left on a device without any other.
-/// Nothing is said on a machine that is not the one of the configuration.
-pub fn check_here(config: &Config) -> Vec<String> {
+/// Returns warnings about VIPs that seem to conflict with this machine's addresses.
+///
+/// They are not errors, because a previous agent may have left a VIP as the only address of an
+/// interface. The list is empty on a machine that does not have the configured member's backplane
+/// address.
+pub fn check_local_addresses(config: &Config) -> Vec<String> {
     RequestSocket::open()
-        .and_then(|mut socket| look(config, &mut socket))
+        .and_then(|mut socket| find_problems(config, &mut socket))
         .unwrap_or_else(|error| vec![format!("cannot check the VIPs against this machine's addresses: {error}")])
 }
 
-fn look(config: &Config, socket: &mut RequestSocket) -> Result<Vec<String>, NetlinkError> {
+fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<String>, NetlinkError> {
     let (links, present) = (link::list(socket)?, address::list(socket, 0)?);
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     let is_me = |ip: IpAddr| present.iter().any(|found| found.ip == ip);
     let Some(me) = config.me().filter(|me| me.links.iter().any(|link| is_me(link.address))) else {
-        return Ok(doubts);
+        return Ok(warnings);
     };
     let vips = || config.shared.groups.values().flat_map(|group| &group.vips);
     let all: BTreeSet<IpAddr> = vips().map(|vip| vip.address).collect();
-    let own: Vec<&Present> = present.iter().filter(|found| found.index != LOOPBACK && !found.deprecated).collect();
-    let machine = Machine { links: &links, own: &own, vips: &all };
-    let fronts = me.front.iter().filter_map(|device| links.iter().find(|link| link.goes_by(device)));
-    doubts.extend(fronts.filter_map(|front| taken(front, links.iter())));
+    let own: Vec<&AssignedAddress> =
+        present.iter().filter(|found| found.index != LOOPBACK && !found.deprecated).collect();
+    let machine = LocalAddresses { links: &links, own: &own, vips: &all };
+    let interfaces = me.interfaces.iter().filter_map(|device| links.iter().find(|link| link.has_name(device)));
+    warnings.extend(interfaces.filter_map(|interface| enslaved_interface_warning(interface, links.iter())));
     for vip in vips() {
-        let Some(device) = vip.device.get(&me.id) else { continue };
-        doubts.extend(machine.is_own(vip, device));
-        doubts.extend(machine.is_elsewhere(vip, device));
+        let Some(device) = vip.interface.get(&me.id) else { continue };
+        warnings.extend(machine.check_not_local_address(vip, device));
+        warnings.extend(machine.check_subnet_interface(vip, device));
     }
-    Ok(doubts)
+    Ok(warnings)
 }
 
-/// What to do about a front, if another device takes its packets.
-pub fn taken<'l>(front: &Link, mut links: impl Iterator<Item = &'l Link>) -> Option<String> {
-    let taker = links.find(|link| front.port && Some(link.index) == front.controller)?;
-    let (front, taker) = (&front.name, &taker.name);
+/// Returns a warning if a client interface is a port of another interface, which then receives its
+/// packets.
+pub fn enslaved_interface_warning<'l>(interface: &Link, mut links: impl Iterator<Item = &'l Link>) -> Option<String> {
+    let controller = links.find(|link| interface.port && Some(link.index) == interface.controller)?;
+    let (interface, controller) = (&interface.name, &controller.name);
     Some(format!(
-        "interface {front} is a port of {taker}, which receives its packets, so clients may not reach the VIPs; list \
-         {taker} in this node's `interfaces`, or run `ip link set {front} nomaster`"
+        "interface {interface} is a port of {controller}, which receives its packets, so clients may not reach the VIPs; list \
+         {controller} in this node's `interfaces`, or run `ip link set {interface} nomaster`"
     ))
 }
 
-/// What a machine has. An address that an agent has left there is none of its own.
-struct Machine<'a> {
+/// The interfaces and addresses of this machine. Addresses that an agent left behind do not count
+/// as its own.
+struct LocalAddresses<'a> {
     links: &'a [Link],
-    own: &'a [&'a Present],
+    own: &'a [&'a AssignedAddress],
     vips: &'a BTreeSet<IpAddr>,
 }
 
-impl Machine<'_> {
+impl LocalAddresses<'_> {
     fn name(&self, index: u32) -> &str {
         self.links.iter().find(|link| link.index == index).map_or("?", |link| &link.name)
     }
 
-    /// The VIP is the machine's own address: where the group does not run the agent would take it away. One that stands on its front beside
-    /// the machine's own was left there by somebody else, and may go.
-    fn is_own(&self, vip: &Vip, device: &str) -> Option<String> {
+    /// Warns if the VIP is the machine's own address, which the agent would remove wherever the
+    /// group does not run. A VIP that is on its interface next to the machine's own address was
+    /// left by other software, and can be removed.
+    fn check_not_local_address(&self, vip: &Vip, device: &str) -> Option<String> {
         let found = self.own.iter().find(|found| found.ip == vip.address)?;
         let name = self.name(found.index);
-        let front = self.links.iter().find(|link| link.goes_by(device)).map(|link| link.index);
-        let beside = |other: &&&Present| {
+        let interface = self.links.iter().find(|link| link.has_name(device)).map(|link| link.index);
+        let beside = |other: &&&AssignedAddress| {
             let link_local = matches!(other.ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
             other.index == found.index
                 && other.ip.is_ipv4() == found.ip.is_ipv4()
                 && !self.vips.contains(&other.ip)
                 && !link_local
         };
-        if front == Some(found.index) && self.own.iter().any(|other| beside(&other)) {
+        if interface == Some(found.index) && self.own.iter().any(|other| beside(&other)) {
             return None;
         }
         Some(format!(
@@ -86,15 +93,15 @@ impl Machine<'_> {
         ))
     }
 
-    /// The VIP belongs to the network of another device than its front.
-    fn is_elsewhere(&self, vip: &Vip, device: &str) -> Option<String> {
-        let front = self.links.iter().find(|link| link.goes_by(device))?;
-        let covers = |found: &&&Present| {
+    /// Warns if the VIP is in the subnet of a different interface than the configured one.
+    fn check_subnet_interface(&self, vip: &Vip, device: &str) -> Option<String> {
+        let interface = self.links.iter().find(|link| link.has_name(device))?;
+        let covers = |found: &&&AssignedAddress| {
             let own = found.prefix < host_prefix(found.ip) && !self.vips.contains(&found.ip);
             own && share_network(found.ip, vip.address, found.prefix)
         };
         let mut networks = self.own.iter().filter(covers);
-        if networks.clone().any(|found| found.index == front.index) {
+        if networks.clone().any(|found| found.index == interface.index) {
             return None;
         }
         let other = self.name(networks.next()?.index);
@@ -112,19 +119,20 @@ mod tests {
 
     use super::*;
 
-    /// What is said of a VIP on `eth0` where a machine has these addresses on `eth0` (2) and `eth1` (3).
-    fn said(vip: &str, own: &[(u32, &str, u8)]) -> (bool, bool) {
-        let address = |(index, ip, prefix): &(u32, &str, u8)| Present {
+    /// Returns which of the two warnings a VIP on `eth0` gets, given these addresses on `eth0` (2)
+    /// and `eth1` (3).
+    fn warnings_for(vip: &str, own: &[(u32, &str, u8)]) -> (bool, bool) {
+        let address = |(index, ip, prefix): &(u32, &str, u8)| AssignedAddress {
             index: *index,
             ip: ip.parse().unwrap(),
             prefix: *prefix,
             unusable: false,
             deprecated: false,
         };
-        let present: Vec<Present> = own.iter().map(address).collect();
+        let present: Vec<AssignedAddress> = own.iter().map(address).collect();
         let link = |index, name: &str| Link { index, name: name.to_owned(), ..Link::default() };
         let address = vip.parse().unwrap();
-        let machine = Machine {
+        let machine = LocalAddresses {
             links: &[link(2, "eth0"), link(3, "eth1")],
             own: &present.iter().collect::<Vec<_>>(),
             vips: &BTreeSet::from([address]),
@@ -132,37 +140,42 @@ mod tests {
         let vip = Vip {
             address,
             prefix: 24,
-            device: BTreeMap::new(),
+            interface: BTreeMap::new(),
             label: None,
             scope: baton_config::AddressScope::Global,
         };
-        (machine.is_own(&vip, "eth0").is_some(), machine.is_elsewhere(&vip, "eth0").is_some())
+        (
+            machine.check_not_local_address(&vip, "eth0").is_some(),
+            machine.check_subnet_interface(&vip, "eth0").is_some(),
+        )
     }
 
     #[test]
     fn a_vip_must_not_be_the_machines_own_address() {
-        assert_eq!(said("192.0.2.1", &[(2, "192.0.2.1", 24)]), (true, false));
-        assert_eq!(said("198.51.100.1", &[(2, "192.0.2.1", 24), (3, "198.51.100.1", 32)]), (true, false));
-        // Left there by another program, beside the machine's own.
-        assert_eq!(said("192.0.2.10", &[(2, "192.0.2.1", 24), (2, "192.0.2.10", 24)]), (false, false));
-        assert_eq!(said("2001:db8::1", &[(2, "2001:db8::1", 64), (2, "fe80::1", 64)]), (true, false));
+        assert_eq!(warnings_for("192.0.2.1", &[(2, "192.0.2.1", 24)]), (true, false));
+        assert_eq!(warnings_for("198.51.100.1", &[(2, "192.0.2.1", 24), (3, "198.51.100.1", 32)]), (true, false));
+        // Another program left the VIP next to the machine's own address.
+        assert_eq!(warnings_for("192.0.2.10", &[(2, "192.0.2.1", 24), (2, "192.0.2.10", 24)]), (false, false));
+        assert_eq!(warnings_for("2001:db8::1", &[(2, "2001:db8::1", 64), (2, "fe80::1", 64)]), (true, false));
     }
 
     #[test]
-    fn a_front_is_no_part_of_another_device() {
+    fn client_interface_must_not_be_a_bridge_port() {
         let link = |index, name: &str| Link { index, name: name.to_owned(), ..Link::default() };
-        let said = |port| taken(&Link { controller: Some(3), port, ..link(2, "eth0") }, [link(3, "br0")].iter());
-        assert!(said(true).unwrap().contains("eth0 is a port of br0"));
-        // A VRF.
-        assert_eq!(said(false), None);
+        let warnings_for = |port| {
+            enslaved_interface_warning(&Link { controller: Some(3), port, ..link(2, "eth0") }, [link(3, "br0")].iter())
+        };
+        assert!(warnings_for(true).unwrap().contains("eth0 is a port of br0"));
+        // A VRF is a controller too, but does not take the packets.
+        assert_eq!(warnings_for(false), None);
     }
 
     #[test]
-    fn a_vip_belongs_to_the_network_of_its_front() {
+    fn vip_must_be_in_the_subnet_of_its_interface() {
         let both = [(2, "192.0.2.1", 24), (3, "198.51.100.1", 24)];
-        assert_eq!(said("192.0.2.10", &both), (false, false));
-        assert_eq!(said("198.51.100.10", &both), (false, true));
-        // A network that the machine has no address in may well be there.
-        assert_eq!(said("203.0.113.10", &both), (false, false));
+        assert_eq!(warnings_for("192.0.2.10", &both), (false, false));
+        assert_eq!(warnings_for("198.51.100.10", &both), (false, true));
+        // A subnet in which the machine has no address can still be on the link.
+        assert_eq!(warnings_for("203.0.113.10", &both), (false, false));
     }
 }

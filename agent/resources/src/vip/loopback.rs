@@ -1,35 +1,37 @@
-//! A group's addresses on loopback: there they accept what the peer forwards during a planned move, and no neighbour is told of
-//! them. IPv4 with host scope and IPv6 deprecated, so that nothing here chooses them as a source.
+//! A group's VIPs on the loopback interface. During a planned move, they accept the packets that
+//! the peer forwards, and are not announced. IPv4 addresses have host scope and IPv6 addresses are
+//! deprecated, so that the kernel never selects them as a source.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use super::{
-    Tally, VipSpec,
-    turns::{INLINE_IPV4_MAX, INLINE_IPV6_MAX, Progress, Rest},
+    ErrorList, VipSpec,
+    backlog::{Backlog, INLINE_IPV4_MAX, INLINE_IPV6_MAX, Progress},
 };
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, Address, AddressSet, Scope},
 };
 
-/// Loopback is the first device of every network namespace (LOOPBACK_IFINDEX, include/net/flow.h).
+/// Loopback is the first interface of every network namespace (LOOPBACK_IFINDEX,
+/// include/net/flow.h).
 const INDEX: u32 = 1;
 
-/// The addresses, prepared.
+/// The prepared requests for the VIPs on the loopback interface.
 #[derive(Debug)]
 pub(super) struct Loopback {
     set: AddressSet,
-    state: State,
-    /// What is left for turns, and whether the kernel has refused something of what is under way.
-    rest: Option<Rest>,
+    state: Presence,
+    /// The remaining work, and whether the kernel has refused part of the current operation.
+    backlog: Option<Backlog>,
     failed: bool,
 }
 
-/// Which of the addresses are there.
+/// Which of the addresses are present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum Presence {
     None,
-    /// Perhaps some: so it is at first.
+    /// Some may be present. This is the initial state.
     Some,
     All,
 }
@@ -40,73 +42,75 @@ impl Loopback {
         let address = |spec: &VipSpec| Address {
             ip: spec.ip,
             prefix: address::host_prefix(spec.ip),
-            device: Arc::clone(&device),
+            interface: Arc::clone(&device),
             index: INDEX,
             label: None,
             scope: Scope::Host,
             prefix_route: false,
             preferred: false,
         };
-        Ok(Self { set: AddressSet::new(specs.map(address).collect())?, state: State::Some, rest: None, failed: false })
+        Ok(Self {
+            set: AddressSet::new(specs.map(address).collect())?,
+            state: Presence::Some,
+            backlog: None,
+            failed: false,
+        })
     }
 
-    /// Adds all of them; those that are there stay. Many are left to turns.
-    pub(super) fn add(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        self.state = State::Some;
-        self.begin(Rest::Add(0..self.set.addresses().len()), requests, tally);
+    /// Adds all addresses and keeps existing ones. A large set goes to the backlog.
+    pub(super) fn add(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        self.state = Presence::Some;
+        self.begin(Backlog::Add(0..self.set.addresses().len()), requests, errors);
     }
 
-    /// Removes all of them. Many are left to turns.
-    pub(super) fn remove(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        if self.state != State::None {
-            self.state = State::Some;
-            self.begin(Rest::Delete(0..self.set.addresses().len()), requests, tally);
+    /// Removes all addresses. A large set goes to the backlog.
+    pub(super) fn remove(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        if self.state != Presence::None {
+            self.state = Presence::Some;
+            self.begin(Backlog::Delete(0..self.set.addresses().len()), requests, errors);
         }
     }
 
-    fn begin(&mut self, all: Rest, requests: &mut RequestSocket, tally: &mut Tally) {
-        (self.rest, self.failed) = (Some(all), false);
+    fn begin(&mut self, all: Backlog, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        (self.backlog, self.failed) = (Some(all), false);
         let v4 = self.set.addresses().iter().filter(|address| address.ip.is_ipv4()).count();
         if v4 <= INLINE_IPV4_MAX && self.set.addresses().len() - v4 <= INLINE_IPV6_MAX {
-            self.finish(requests, tally);
+            self.finish(requests, errors);
         }
     }
 
-    /// Does at once all that was left to turns.
-    pub(super) fn finish(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
+    /// Completes the backlog synchronously.
+    pub(super) fn finish(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
         while self.unfinished() {
-            self.turn(requests, tally);
+            self.run_slice(requests, errors);
         }
     }
 
-    /// Whether turns are needed to finish ([`Self::turn`]).
+    /// Returns whether [`Self::run_slice`] has work left.
     pub(super) fn unfinished(&self) -> bool {
-        self.rest.is_some()
+        self.backlog.is_some()
     }
 
-    /// Goes on for one turn with what was left.
-    pub(super) fn turn(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        let Some(rest) = self.rest.take() else { return };
-        let before = tally.failures.len();
-        let progress = rest.turn(&mut self.set, requests, tally);
-        self.failed |= tally.failures.len() > before;
+    /// Works on the backlog for one time slice.
+    pub(super) fn run_slice(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        let Some(rest) = self.backlog.take() else { return };
+        let before = errors.failures.len();
+        let progress = rest.run_slice(&mut self.set, requests, errors);
+        self.failed |= errors.failures.len() > before;
         match progress {
-            Progress::Left(rest) => self.rest = Some(rest),
-            Progress::Added if !self.failed => self.state = State::All,
-            Progress::Deleted if !self.failed => self.state = State::None,
-            Progress::Added | Progress::Deleted | Progress::Broken => {}
+            Progress::Remaining(rest) => self.backlog = Some(rest),
+            Progress::Added if !self.failed => self.state = Presence::All,
+            Progress::Deleted if !self.failed => self.state = Presence::None,
+            Progress::Added | Progress::Deleted | Progress::SocketFailed => {}
         }
     }
 
-    /// Whether all were put there, so that packets to them are accepted.
+    /// Returns whether all addresses were added, so that packets for them are accepted.
     pub(super) fn has_all(&self) -> bool {
-        self.state == State::All
+        self.state == Presence::All
     }
 
-    /// How many of them are there.
-    ///
-    /// # Errors
-    /// As [`address::list`].
+    /// Returns the number of VIPs on the loopback interface.
     pub(super) fn count(&self, requests: &mut RequestSocket) -> Result<usize, NetlinkError> {
         let ours: BTreeSet<IpAddr> = self.set.addresses().iter().map(|address| address.ip).collect();
         Ok(address::list(requests, INDEX)?.into_iter().filter(|present| ours.contains(&present.ip)).count())

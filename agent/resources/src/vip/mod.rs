@@ -1,21 +1,24 @@
-//! The `vip` kind: all virtual addresses of a group as one unit, IPv4 and IPv6, on any number of devices.
+//! The `vip` kind: all virtual addresses of a group as one resource, IPv4 and IPv6, on any number
+//! of interfaces.
 //!
-//! Everything is prepared when the agent starts: requests encoded, frames built, sockets open, multicast groups joined.
-//! `start` is then a few system calls, and is done when it returns. Only where a device carries more addresses than
-//! [`INLINE_IPV4_MAX`] or [`INLINE_IPV6_MAX`], which the kernel adds slowly (see [`address`]), does a future go on with them in short turns, after
+//! Everything is prepared in advance: requests are encoded, frames built, sockets opened and
+//! multicast groups joined. `start` then takes a few system calls and completes synchronously. The
+//! exception is an interface with more than [`INLINE_IPV4_MAX`] or [`INLINE_IPV6_MAX`] addresses,
+//! which the kernel adds slowly (see [`address`]). A future adds those in short time slices, after
 //! packets are accepted and all addresses are announced.
 //!
-//! On the device each has the prefix length /32 or /128, whatever the configuration says of its network. With a shorter one the VIP could be
-//! the first address of its network there: the kernel would make the node's own address "secondary" to it, add no route to the network,
-//! and nobody could be answered. [`subnets`] supplies what the prefix length would, where the node lacks it.
+//! Each VIP is added as /32 or /128, regardless of its configured prefix length. With a shorter
+//! prefix, the VIP could become the primary address of its subnet. The kernel would then make the
+//! node's own address secondary and add no route to the subnet, so no client would get a response.
+//! [`subnets`] adds the route that the prefix would provide if the node lacks it.
 
+mod backlog;
 mod check;
-mod front;
+mod interface;
 mod loopback;
 mod network;
 mod routes;
 mod subnets;
-mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,52 +27,49 @@ use std::{
     time::Duration,
 };
 
-pub use check::{check_here, taken};
-use front::{Front, Stamps};
+pub use backlog::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
+pub use check::{check_local_addresses, enslaved_interface_warning};
+use interface::{Timestamps, VipInterface};
 use loopback::Loopback;
-pub use routes::PathSpecs;
-use routes::Paths;
+use routes::Routing;
+pub use routes::RoutingSpec;
 use rustix::io::Errno;
-use subnets::Use;
-pub use turns::{INLINE_IPV4_MAX, INLINE_IPV6_MAX};
+use subnets::VipUsage;
 
 use super::{Context, Health, Milestone, Operation, Resource, ResourceError, Timeouts, Work};
 use baton_netlink::{
     NetlinkError, RequestSocket,
-    address::{self, AddressSet, Outcome, Present, Scope},
-    announce::Announced,
+    address::{self, AddressSet, AssignedAddress, Outcome, Scope},
+    announce::SendReport,
     watch::Event,
 };
 
-/// How often addresses are checked although the watch reports removals at once.
+/// The interval of the periodic check, which backs up the immediate netlink notifications.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
-/// Bounds the turns of thousands of IPv6 addresses; nothing else is awaited.
-const LIMIT: Duration = Duration::from_secs(30);
+/// Bounds the time slices for thousands of IPv6 addresses. Nothing else is awaited.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One virtual address, as the configuration names it.
+/// One VIP on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VipSpec {
-    /// The address.
     pub ip: IpAddr,
-    /// The prefix length of its network.
+    /// The prefix length of the VIP's subnet.
     pub prefix: u8,
-    /// The front device.
-    pub device: Arc<str>,
-    /// IPv4 label.
+    pub interface: Arc<str>,
+    /// The IPv4 address label.
     pub label: Option<String>,
-    /// Where the address is valid.
     pub scope: Scope,
-    /// Whether the node may choose the address as a source by itself.
+    /// Whether the kernel may select the address as a source.
     pub preferred: bool,
 }
 
 impl VipSpec {
-    /// An address on a device, with the recommended settings.
+    /// Returns a host address on an interface, with the recommended settings.
     pub fn host(ip: IpAddr, device: &str) -> Self {
         Self {
             ip,
             prefix: address::host_prefix(ip),
-            device: Arc::from(device),
+            interface: Arc::from(device),
             label: None,
             scope: Scope::Universe,
             preferred: false,
@@ -82,155 +82,170 @@ impl VipSpec {
 pub struct Vip {
     name: String,
     requests: RequestSocket,
-    fronts: Vec<Front>,
+    interfaces: Vec<VipInterface>,
     loopback: Loopback,
-    paths: Paths,
+    routing: Routing,
     started: bool,
-    /// Whether the addresses are known to be off the fronts: not while they may stand there as an earlier agent has left them.
-    at_rest: bool,
+    /// Whether the VIPs are known to be absent from the client interfaces. This is false while a
+    /// previous agent may have left them there.
+    known_absent: bool,
     repairs: u64,
     milestones: [Milestone; 2],
 }
 
 impl Vip {
-    /// Prepare a group's addresses. A device that does not exist yet is no error: it is prepared when it appears
-    /// ([`Resource::on_network`]); [`Self::missing`] names it.
+    /// Prepares a group's VIPs. A missing interface is not an error: it is prepared when it
+    /// appears, and [`Self::missing_interfaces`] lists it until then.
     ///
     /// # Errors
-    /// [`NetlinkError`] when an address or a device's settings cannot work, or a socket cannot be opened.
+    /// Fails if an address or an interface's settings are unusable, or if a socket cannot be
+    /// opened.
     pub fn new(name: &str, specs: Vec<VipSpec>) -> Result<Self, NetlinkError> {
         let mut requests = RequestSocket::open()?;
         let loopback = Loopback::new(specs.iter())?;
         let mut by_device: Vec<(Arc<str>, Vec<VipSpec>)> = Vec::new();
         for spec in specs {
-            match by_device.iter_mut().find(|(device, _)| *device == spec.device) {
+            match by_device.iter_mut().find(|(device, _)| *device == spec.interface) {
                 Some((_, specs)) => specs.push(spec),
-                None => by_device.push((Arc::clone(&spec.device), vec![spec])),
+                None => by_device.push((Arc::clone(&spec.interface), vec![spec])),
             }
         }
-        let mut fronts: Vec<_> = by_device.into_iter().map(|(device, specs)| Front::new(name, device, specs)).collect();
-        for front in &mut fronts {
-            match front.prepare(&mut requests) {
+        let mut interfaces: Vec<_> =
+            by_device.into_iter().map(|(device, specs)| VipInterface::new(name, device, specs)).collect();
+        for interface in &mut interfaces {
+            match interface.prepare(&mut requests) {
                 Ok(()) => {}
                 Err(error) if error.errno() == Some(Errno::NODEV) => {
-                    // The addresses themselves are checked all the same, with an index that stands for none.
-                    AddressSet::new(front.addresses(0))?;
+                    // Validate the addresses anyway, using a dummy interface index.
+                    AddressSet::new(interface.addresses(0))?;
                 }
                 Err(error) => return Err(error),
             }
         }
         let milestones = [Milestone { phase: "address", at: 0 }, Milestone { phase: "announce", at: 0 }];
-        let paths = Paths::new(PathSpecs::default(), &mut requests)?;
+        let paths = Routing::new(RoutingSpec::default(), &mut requests)?;
         let name = name.to_owned();
-        Ok(Self { name, requests, fronts, loopback, paths, started: false, at_rest: false, repairs: 0, milestones })
+        Ok(Self {
+            name,
+            requests,
+            interfaces,
+            loopback,
+            routing: paths,
+            started: false,
+            known_absent: false,
+            repairs: 0,
+            milestones,
+        })
     }
 
-    /// The same with routes and rules that go with the addresses.
+    /// Adds the routes and rules that move with the VIPs.
     ///
     /// # Errors
-    /// [`NetlinkError::Invalid`] for one that cannot be, or a transport error.
-    pub fn with_paths(mut self, specs: PathSpecs) -> Result<Self, NetlinkError> {
-        self.paths = Paths::new(specs, &mut self.requests)?;
+    /// Returns [`NetlinkError::Invalid`] for an invalid route or rule, or a transport error.
+    pub fn with_routing(mut self, specs: RoutingSpec) -> Result<Self, NetlinkError> {
+        self.routing = Routing::new(specs, &mut self.requests)?;
         Ok(self)
     }
 
-    /// Puts addresses only on devices of these numbers from now on: those that the gate is on. A device that is made again has
-    /// another number, and no gate. Routes leave only by them as well.
-    ///
-    /// # Errors
-    /// As [`Self::with_paths`].
-    pub fn confine(&mut self, gated: &BTreeSet<u32>) -> Result<(), NetlinkError> {
-        for front in &mut self.fronts {
-            front.confine(gated);
+    /// Restricts VIPs and routes to the interfaces with these indexes, to which the gate is
+    /// attached. An interface that is re-created has a new index and no gate.
+    pub fn restrict_to_gated(&mut self, gated: &BTreeSet<u32>) -> Result<(), NetlinkError> {
+        for interface in &mut self.interfaces {
+            interface.restrict_to_gated(gated);
         }
-        self.paths.confine(gated, &mut self.requests)
+        self.routing.restrict_to_gated(gated, &mut self.requests)
     }
 
-    /// The devices that do not exist.
-    pub fn missing(&self) -> Vec<&str> {
-        self.fronts.iter().filter(|front| front.ready.is_none()).map(|front| &*front.device).collect()
+    pub fn missing_interfaces(&self) -> Vec<&str> {
+        self.interfaces
+            .iter()
+            .filter(|interface| interface.prepared.is_none())
+            .map(|interface| &*interface.name)
+            .collect()
     }
 
-    /// How often something that was lost was put back.
+    /// Returns how often a lost address, route or rule was restored.
     pub fn repairs(&self) -> u64 {
         self.repairs
     }
 
-    /// Whether the addresses shall be here.
+    /// Returns whether the VIPs should be on this node.
     pub fn started(&self) -> bool {
         self.started
     }
 
     fn start_now(&mut self, operation: Operation) -> Result<(), ResourceError> {
-        (self.started, self.at_rest) = (true, false);
-        let mut tally = Tally::default();
-        let mut stamps = Stamps::default();
-        self.place_paths(&mut tally);
-        for front in &mut self.fronts {
-            front.bring_up(self.loopback.has_all(), &mut self.requests, &mut stamps, &mut tally);
+        (self.started, self.known_absent) = (true, false);
+        let mut errors = ErrorList::default();
+        let mut stamps = Timestamps::default();
+        self.install_routing(&mut errors);
+        for interface in &mut self.interfaces {
+            interface.bring_up(self.loopback.has_all(), &mut self.requests, &mut stamps, &mut errors);
         }
         self.milestones[0].at = stamps.added;
         self.milestones[1].at = stamps.announced;
-        tally.into_result(&self.name, operation)
+        errors.into_result(&self.name, operation)
     }
 
-    /// Routes and rules before anybody is told of the addresses: the first answer needs them. A route whose source is an address of
-    /// the group needs that first.
-    fn place_paths(&mut self, tally: &mut Tally) {
-        self.connect(Use::Owner, tally);
-        let sources = self.paths.sources();
-        for front in self.fronts.iter_mut().filter(|_| !sources.is_empty()) {
-            front.place(&sources, &mut self.requests);
+    /// Installs the routes and rules. This precedes the announcement, because the first response
+    /// needs them. A VIP that is the source of a route is added before that route.
+    fn install_routing(&mut self, errors: &mut ErrorList) {
+        self.apply_subnets(VipUsage::Owner, errors);
+        let sources = self.routing.sources();
+        for interface in self.interfaces.iter_mut().filter(|_| !sources.is_empty()) {
+            interface.add_unannounced(&sources, &mut self.requests);
         }
-        self.paths.own(&mut self.requests, tally);
+        self.routing.install_owner(&mut self.requests, errors);
     }
 
-    /// Puts in place what the VIPs' networks need on this node. A gateway of the group's routes may be in one of them.
-    fn connect(&mut self, usage: Use, tally: &mut Tally) {
-        for front in &mut self.fronts {
-            front.subnets.apply(usage, &mut self.requests, tally);
+    /// Installs what the VIPs' subnets need on this node. A gateway of the group's routes may be in
+    /// one of them.
+    fn apply_subnets(&mut self, usage: VipUsage, errors: &mut ErrorList) {
+        for interface in &mut self.interfaces {
+            interface.subnets.apply(usage, &mut self.requests, errors);
         }
     }
 
     fn stop_now(&mut self) -> Result<(), ResourceError> {
         self.started = false;
-        let mut tally = Tally::default();
-        self.paths.remove(&mut self.requests, &mut tally);
-        self.connect(Use::Stopped, &mut tally);
-        for front in &mut self.fronts {
-            front.take_down(false, &mut self.requests, &mut tally);
+        let mut errors = ErrorList::default();
+        self.routing.remove(&mut self.requests, &mut errors);
+        self.apply_subnets(VipUsage::Stopped, &mut errors);
+        for interface in &mut self.interfaces {
+            interface.take_down(false, &mut self.requests, &mut errors);
         }
-        self.loopback.remove(&mut self.requests, &mut tally);
-        self.at_rest = true;
-        tally.into_result(&self.name, Operation::Stop)
+        self.loopback.remove(&mut self.requests, &mut errors);
+        self.known_absent = true;
+        errors.into_result(&self.name, Operation::Stop)
     }
 
-    /// The addresses accept packets here, and nobody is told: for the target of a planned move.
+    /// Accepts packets for the VIPs without announcing them, on the target of a planned move.
     fn receive_now(&mut self) -> Result<(), ResourceError> {
-        let mut tally = Tally::default();
-        self.loopback.add(&mut self.requests, &mut tally);
-        self.connect(Use::Moving, &mut tally);
-        self.paths.beside(&mut self.requests, &mut tally);
-        tally.into_result(&self.name, Operation::Receive)
+        let mut errors = ErrorList::default();
+        self.loopback.add(&mut self.requests, &mut errors);
+        self.apply_subnets(VipUsage::Moving, &mut errors);
+        self.routing.install_moving(&mut self.requests, &mut errors);
+        errors.into_result(&self.name, Operation::Receive)
     }
 
-    /// The addresses leave the fronts, and go on accepting packets: for the old owner of a planned move.
+    /// Removes the VIPs from the client interfaces but keeps accepting their packets, on the old
+    /// owner of a planned move.
     fn drain_now(&mut self) -> Result<(), ResourceError> {
         self.started = false;
-        let mut tally = Tally::default();
-        self.loopback.add(&mut self.requests, &mut tally);
-        self.paths.beside(&mut self.requests, &mut tally);
-        for front in &mut self.fronts {
-            front.take_down(self.loopback.unfinished(), &mut self.requests, &mut tally);
+        let mut errors = ErrorList::default();
+        self.loopback.add(&mut self.requests, &mut errors);
+        self.routing.install_moving(&mut self.requests, &mut errors);
+        for interface in &mut self.interfaces {
+            interface.take_down(self.loopback.unfinished(), &mut self.requests, &mut errors);
         }
-        self.connect(Use::Moving, &mut tally);
+        self.apply_subnets(VipUsage::Moving, &mut errors);
         // The kernel removes all routes of an interface with its last address.
-        self.paths.restore_beside(&mut self.requests, &mut tally);
-        self.at_rest = true;
-        tally.into_result(&self.name, Operation::Drain)
+        self.routing.restore_moving(&mut self.requests, &mut errors);
+        self.known_absent = true;
+        errors.into_result(&self.name, Operation::Drain)
     }
 
-    /// The work of what was done already, and of what is left for turns.
+    /// Combines the synchronous result with a future for the backlog, if there is one.
     fn work(&mut self, done: Result<(), ResourceError>, operation: Operation) -> Work<'_, ()> {
         if self.unfinished() {
             Work::pending(async move {
@@ -242,86 +257,90 @@ impl Vip {
         }
     }
 
-    /// Go on in turns until nothing is left. Bounded by the number of addresses; the caller bounds the time.
+    /// Works off the backlog in time slices. The number of addresses bounds the work, and the
+    /// caller enforces the timeout.
     async fn finish(&mut self, operation: Operation) -> Result<(), ResourceError> {
-        let mut tally = Tally::default();
+        let mut errors = ErrorList::default();
         while self.unfinished() {
             tokio::task::yield_now().await;
-            // In a drain no address leaves a front before loopback has it.
+            // During a drain, no VIP leaves a client interface before it is on the loopback
+            // interface.
             if self.loopback.unfinished() {
-                self.loopback.turn(&mut self.requests, &mut tally);
+                self.loopback.run_slice(&mut self.requests, &mut errors);
                 continue;
             }
-            for front in &mut self.fronts {
-                front.turn(&mut self.requests, &mut tally);
+            for interface in &mut self.interfaces {
+                interface.run_slice(&mut self.requests, &mut errors);
             }
         }
-        tally.into_result(&self.name, operation)
+        errors.into_result(&self.name, operation)
     }
 
     fn unfinished(&self) -> bool {
-        self.loopback.unfinished() || self.fronts.iter().any(Front::unfinished)
+        self.loopback.unfinished() || self.interfaces.iter().any(VipInterface::unfinished)
     }
 
     fn health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
-        let (mut there, mut misfits, mut all, mut trouble) = (0, 0, 0, None);
-        let left =
-            self.loopback.count(&mut self.requests).map_err(|error| network(&self.name, operation, vec![error]))?;
-        for front in &self.fronts {
-            all += front.specs.len();
-            let Some(ready) = &front.ready else {
-                trouble.get_or_insert_with(|| format!("interface {} does not exist", front.device));
+        let (mut there, mut mismatched, mut all, mut problem) = (0, 0, 0, None);
+        let left = self
+            .loopback
+            .count(&mut self.requests)
+            .map_err(|error| network_error(&self.name, operation, vec![error]))?;
+        for interface in &self.interfaces {
+            all += interface.specs.len();
+            let Some(ready) = &interface.prepared else {
+                problem.get_or_insert_with(|| format!("interface {} does not exist", interface.name));
                 continue;
             };
             let present = address::list(&mut self.requests, ready.link.index)
-                .map_err(|error| network(&self.name, operation, vec![error]))?;
-            // Of several with one address the one that fits comes last, and counts.
-            let present = present.iter().filter(|found| !front.subnets.is_twin(found));
-            let found: BTreeMap<IpAddr, &Present> = present.map(|found| (found.ip, found)).collect();
-            for spec in &front.specs {
+                .map_err(|error| network_error(&self.name, operation, vec![error]))?;
+            // If an address exists several times, the correct form is listed last and wins.
+            let present = present.iter().filter(|found| !interface.subnets.is_twin(found));
+            let found: BTreeMap<IpAddr, &AssignedAddress> = present.map(|found| (found.ip, found)).collect();
+            for spec in &interface.specs {
                 match found.get(&spec.ip) {
-                    Some(found) if !front.is_misfit(found) => there += 1,
+                    Some(found) if !interface.is_mismatched(found) => there += 1,
                     Some(found) => {
-                        misfits += 1;
+                        mismatched += 1;
                         let how = if found.unusable {
                             "is tentative or a duplicate"
                         } else {
                             "has a subnet prefix instead of a host prefix"
                         };
-                        trouble.get_or_insert_with(|| format!("{}/{} {how}", spec.ip, found.prefix));
+                        problem.get_or_insert_with(|| format!("{}/{} {how}", spec.ip, found.prefix));
                     }
                     None => {
-                        trouble.get_or_insert_with(|| format!("{} is missing on {}", spec.ip, front.device));
+                        problem.get_or_insert_with(|| format!("{} is missing on {}", spec.ip, interface.name));
                     }
                 }
             }
         }
-        Ok(match (there, trouble) {
+        Ok(match (there, problem) {
             (_, None) => Health::Running,
-            (0, _) if left == 0 && misfits == 0 => Health::Stopped,
+            (0, _) if left == 0 && mismatched == 0 => Health::Stopped,
             (0, _) if left > 0 => Health::Failed(format!(
                 "{left} of {all} addresses are on the loopback interface, as during connection draining"
             )),
-            (_, Some(trouble)) => Health::Failed(format!("{there} of {all} addresses are assigned ({trouble})")),
+            (_, Some(problem)) => Health::Failed(format!("{there} of {all} addresses are assigned ({problem})")),
         })
     }
 }
 
-/// Collects what went wrong over several devices.
+/// Collects the errors from several interfaces.
 #[derive(Debug, Default)]
-struct Tally {
+struct ErrorList {
     failures: Vec<NetlinkError>,
 }
 
-impl Tally {
-    fn take(&mut self, result: Result<Outcome, NetlinkError>) {
+impl ErrorList {
+    fn collect(&mut self, result: Result<Outcome, NetlinkError>) {
         match result {
             Ok(outcome) => self.failures.extend(outcome.failures),
             Err(error) => self.failures.push(error),
         }
     }
 
-    fn fail(&mut self, error: NetlinkError) {
+    fn push(&mut self, error: NetlinkError) {
         self.failures.push(error);
     }
 
@@ -329,19 +348,20 @@ impl Tally {
         self.failures.extend(other.failures);
     }
 
-    /// The schedule announces again: a frame that was not taken is worth a line, not a failed start.
-    fn announced(&mut self, announced: Announced) {
+    /// Logs announcements that could not be sent. They do not fail the start, because they are
+    /// repeated on a schedule.
+    fn announced(&mut self, announced: SendReport) {
         for failure in announced.failures {
             tracing::warn!(error = %failure, "gratuitous ARP or unsolicited NA not yet sent for some VIPs");
         }
     }
 
     fn into_result(self, resource: &str, operation: Operation) -> Result<(), ResourceError> {
-        if self.failures.is_empty() { Ok(()) } else { Err(network(resource, operation, self.failures)) }
+        if self.failures.is_empty() { Ok(()) } else { Err(network_error(resource, operation, self.failures)) }
     }
 }
 
-fn network(resource: &str, operation: Operation, failures: Vec<NetlinkError>) -> ResourceError {
+fn network_error(resource: &str, operation: Operation, failures: Vec<NetlinkError>) -> ResourceError {
     ResourceError::Network { resource: resource.to_owned(), operation, failures }
 }
 
@@ -351,12 +371,12 @@ impl Resource for Vip {
     }
 
     fn timeouts(&self) -> Timeouts {
-        Timeouts::all(LIMIT)
+        Timeouts::all(TIMEOUT)
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
         let found = self.health(Operation::Probe);
-        self.at_rest |= !self.started && matches!(found, Ok(Health::Stopped));
+        self.known_absent |= !self.started && matches!(found, Ok(Health::Stopped));
         Work::Done(found)
     }
 
@@ -383,7 +403,7 @@ impl Resource for Vip {
     fn monitor(&mut self) -> Work<'_, Health> {
         let found = self.health(Operation::Monitor);
         if !self.started || !matches!(found, Ok(Health::Stopped | Health::Failed(_))) {
-            return Work::Done(self.restore_paths().and(found));
+            return Work::Done(self.restore_routing().and(found));
         }
         self.repairs += 1;
         let reason = match &found {
@@ -396,7 +416,7 @@ impl Resource for Vip {
             "restoring missing VIPs; check whether a network manager or script manages the interface"
         );
         let repaired = self.start_now(Operation::Monitor);
-        // What the repair could not do says more than what is missing.
+        // An error from the repair is more informative than the list of missing addresses.
         if self.unfinished() {
             return Work::pending(async move {
                 let rest = self.finish(Operation::Monitor).await;
@@ -407,11 +427,11 @@ impl Resource for Vip {
     }
 
     fn announce(&mut self) -> Work<'_, ()> {
-        let mut tally = Tally::default();
-        for front in &self.fronts {
-            front.announce(&mut tally);
+        let mut errors = ErrorList::default();
+        for interface in &self.interfaces {
+            interface.announce(&mut errors);
         }
-        Work::Done(tally.into_result(&self.name, Operation::Announce))
+        Work::Done(errors.into_result(&self.name, Operation::Announce))
     }
 
     fn on_network(&mut self, event: &Event) -> Work<'_, ()> {

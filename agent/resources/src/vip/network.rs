@@ -1,31 +1,31 @@
-//! What a group's addresses do when the network changes around them: what somebody removed comes back at once, and what somebody added
-//! where the group does not run goes.
+//! Repairs a group's VIPs after network changes. A removed VIP is restored immediately, and a VIP
+//! that is added while the group does not run here is removed.
 
 use tracing::warn;
 
 use super::{
-    Operation, ResourceError, Tally, Vip,
-    front::{Repair, Stamps},
-    subnets::Use,
+    ErrorList, Operation, ResourceError, Vip,
+    interface::{Repair, Timestamps},
+    subnets::VipUsage,
 };
 use baton_netlink::{NetlinkError, watch::Event};
 
 impl Vip {
     /// Adds the routes and rules that are missing.
-    pub(super) fn restore_paths(&mut self) -> Result<(), ResourceError> {
-        let mut tally = Tally::default();
-        self.restore_missing(&mut tally);
-        tally.into_result(&self.name, Operation::Monitor)
+    pub(super) fn restore_routing(&mut self) -> Result<(), ResourceError> {
+        let mut errors = ErrorList::default();
+        self.restore_missing(&mut errors);
+        errors.into_result(&self.name, Operation::Monitor)
     }
 
-    fn restore_missing(&mut self, tally: &mut Tally) {
-        for front in &mut self.fronts {
-            front.subnets.check_routes(&mut self.requests, tally);
+    fn restore_missing(&mut self, errors: &mut ErrorList) {
+        for interface in &mut self.interfaces {
+            interface.subnets.check_routes(&mut self.requests, errors);
         }
         if !self.started {
             return;
         }
-        let lost = self.paths.restore(&mut self.requests, tally);
+        let lost = self.routing.restore(&mut self.requests, errors);
         if lost > 0 {
             self.repairs += 1;
             warn!(resource = %self.name, lost, "restored missing routes or rules");
@@ -33,73 +33,73 @@ impl Vip {
     }
 
     pub(super) fn network_changed(&mut self, event: &Event) -> Result<(), ResourceError> {
-        let mut tally = Tally::default();
-        // The kernel takes routes away with their device or their source.
+        let mut errors = ErrorList::default();
+        // The kernel removes routes together with their interface or source address.
         let mut paths = match event {
             Event::Link { now, before } => {
-                self.paths.link_changed(now, before.as_ref(), &mut self.requests).unwrap_or_else(|error| {
-                    tally.fail(error);
+                self.routing.link_changed(now, before.as_ref(), &mut self.requests).unwrap_or_else(|error| {
+                    errors.push(error);
                     false
                 })
             }
             Event::Resynced => true,
-            Event::LinkGone(_) | Event::Address(_) | Event::AddressGone(_) | Event::PathGone => false,
+            Event::LinkRemoved(_) | Event::Address(_) | Event::AddressRemoved(_) | Event::RouteOrRuleRemoved => false,
         };
-        for at in 0..self.fronts.len() {
-            // First, so that the node's own address is no longer secondary to a VIP.
-            self.fronts[at].subnets.network_changed(event, &mut self.requests, &mut tally);
+        for at in 0..self.interfaces.len() {
+            // Do this first, so that the node's own address is no longer secondary to a VIP.
+            self.interfaces[at].subnets.network_changed(event, &mut self.requests, &mut errors);
             match self.repair_for(at, event) {
-                Ok(repair) => paths |= self.mend(at, repair, &mut tally),
-                Err(error) => tally.fail(error),
+                Ok(repair) => paths |= self.apply_repair(at, repair, &mut errors),
+                Err(error) => errors.push(error),
             }
         }
         if paths && self.started {
-            self.connect(Use::Owner, &mut tally);
-            self.paths.own(&mut self.requests, &mut tally);
-        } else if matches!(event, Event::PathGone | Event::Address(_) | Event::AddressGone(_)) {
-            // A gateway can be reached again once the node has its own address back.
-            self.restore_missing(&mut tally);
+            self.apply_subnets(VipUsage::Owner, &mut errors);
+            self.routing.install_owner(&mut self.requests, &mut errors);
+        } else if matches!(event, Event::RouteOrRuleRemoved | Event::Address(_) | Event::AddressRemoved(_)) {
+            // A gateway becomes reachable again once the node has its own address back.
+            self.restore_missing(&mut errors);
         }
-        tally.into_result(&self.name, Operation::Monitor)
+        errors.into_result(&self.name, Operation::Monitor)
     }
 
-    /// What a change calls for on a front.
+    /// Returns the repair that an event requires on one interface.
     fn repair_for(&mut self, at: usize, event: &Event) -> Result<Repair, NetlinkError> {
-        let (front, requests) = (&mut self.fronts[at], &mut self.requests);
+        let (interface, requests) = (&mut self.interfaces[at], &mut self.requests);
         let repair = match event {
-            Event::Link { now, before } => front.link_changed(now, before.as_ref(), requests)?,
-            Event::LinkGone(link) => {
-                if front.ready.as_ref().is_some_and(|ready| ready.link.index == link.index) {
-                    front.forget();
+            Event::Link { now, before } => interface.link_changed(now, before.as_ref(), requests)?,
+            Event::LinkRemoved(link) => {
+                if interface.prepared.as_ref().is_some_and(|ready| ready.link.index == link.index) {
+                    interface.forget();
                 }
                 Repair::Nothing
             }
-            Event::AddressGone(gone) => front.address_gone(gone),
-            Event::Address(found) => front.address_added(found, requests)?,
-            Event::Resynced if self.at_rest => Repair::Orphan,
-            Event::Resynced => front.check(requests)?,
-            Event::PathGone => Repair::Nothing,
+            Event::AddressRemoved(gone) => interface.address_gone(gone),
+            Event::Address(found) => interface.address_added(found, requests)?,
+            Event::Resynced if self.known_absent => Repair::Orphan,
+            Event::Resynced => interface.check(requests)?,
+            Event::RouteOrRuleRemoved => Repair::Nothing,
         };
         Ok(match repair {
-            Repair::Misfit(_) | Repair::Present | Repair::Orphan if self.at_rest => Repair::Orphan,
+            Repair::Mismatched(_) | Repair::Present | Repair::Orphan if self.known_absent => Repair::Orphan,
             _ if self.started => repair,
             _ => Repair::Nothing,
         })
     }
 
-    /// Does it. Returns whether routes may have gone with what was lost.
-    fn mend(&mut self, at: usize, repair: Repair, tally: &mut Tally) -> bool {
-        let (front, requests) = (&mut self.fronts[at], &mut self.requests);
+    /// Performs a repair. Returns whether routes may have been lost too.
+    fn apply_repair(&mut self, at: usize, repair: Repair, errors: &mut ErrorList) -> bool {
+        let (interface, requests) = (&mut self.interfaces[at], &mut self.requests);
         match repair {
             Repair::Nothing | Repair::Present => return false,
             Repair::Announce => {
-                front.announce(tally);
+                interface.announce(errors);
                 return false;
             }
             Repair::Orphan => {
-                let count = front.sweep(requests, tally);
+                let count = interface.sweep(requests, errors);
                 if count > 0 {
-                    let device = &*front.device;
+                    let device = &*interface.name;
                     warn!(
                         resource = %self.name,
                         interface = device,
@@ -109,25 +109,25 @@ impl Vip {
                 }
                 return false;
             }
-            Repair::Behind => {
-                // On loopback the addresses are accepted meanwhile.
-                self.loopback.add(requests, tally);
-                self.loopback.finish(requests, tally);
-                front.step_behind(requests, tally);
-                self.loopback.remove(requests, tally);
+            Repair::Reorder => {
+                // The loopback interface accepts packets for the VIPs in the meantime.
+                self.loopback.add(requests, errors);
+                self.loopback.finish(requests, errors);
+                interface.move_to_end(requests, errors);
+                self.loopback.remove(requests, errors);
                 return true;
             }
-            // Its removal by the agent itself is told as well.
-            Repair::One(position) => {
-                if !front.put_back(position, requests, tally) {
+            // The agent's own removals also cause this event, so the VIP may be present again.
+            Repair::Missing(position) => {
+                if !interface.restore(position, requests, errors) {
                     return false;
                 }
             }
-            Repair::Misfit(position) => {
-                front.renew_misfits(requests, tally);
-                front.put_back(position, requests, tally);
+            Repair::Mismatched(position) => {
+                interface.recreate_mismatched(requests, errors);
+                interface.restore(position, requests, errors);
             }
-            Repair::All => front.bring_up(false, requests, &mut Stamps::default(), tally),
+            Repair::All => interface.bring_up(false, requests, &mut Timestamps::default(), errors),
         }
         self.repairs += 1;
         true

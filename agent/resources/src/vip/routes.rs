@@ -1,7 +1,9 @@
-//! The routes and rules that go with a group's addresses: they are there on the node that serves the group, and nowhere else.
+//! The routes and rules that move with a group's VIPs. They exist only on the node that serves the
+//! group.
 //!
-//! While a planned move goes on, both nodes answer clients, so both have them; but only the owner's routes name an address of the
-//! group as preferred source. Elsewhere the node itself would speak by it, and the gate would drop all that it says.
+//! During a planned move, both nodes respond to clients, so both have them. Only the owner's routes
+//! use a VIP as the preferred source. On the other node, local traffic would originate from the
+//! VIP, and the gate would drop it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +13,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use super::Tally;
+use super::ErrorList;
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::Outcome,
@@ -21,66 +23,79 @@ use baton_netlink::{
     rule::Rule,
 };
 
-/// The routes and rules of a group on this machine, as the configuration has them.
+/// The configured routes and rules of a group on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PathSpecs {
-    /// The routes, in the order in which they are added, each with the device by which packets leave; none where they do not.
-    /// [`Route::index`] is not read.
+pub struct RoutingSpec {
+    /// The routes in the order in which they are added, each with its output interface if it has
+    /// one. [`Route::index`] is ignored.
     pub routes: Vec<(Route, Option<Arc<str>>)>,
-    /// The rules.
     pub rules: Vec<Rule>,
 }
 
-/// Them, prepared.
+/// The pre-encoded requests for a group's routes and rules.
 #[derive(Debug)]
-pub(super) struct Paths {
-    specs: PathSpecs,
-    /// The numbers of the devices; those that do not exist are missing.
-    devices: BTreeMap<Arc<str>, u32>,
-    /// The numbers of the devices that the gate is on; `None`: any.
+pub(super) struct Routing {
+    specs: RoutingSpec,
+    /// The indexes of the interfaces that exist.
+    interfaces: BTreeMap<Arc<str>, u32>,
+    /// The indexes of the interfaces to which the gate is attached, or `None` for any interface.
     gated: Option<BTreeSet<u32>>,
-    /// For the owner.
-    own: Batch,
-    /// For the other side of a planned move.
-    beside: Batch,
-    /// What is missing for the owner.
+    /// Installs everything on the owner.
+    install_owner: Batch,
+    /// Installs everything on the other node of a planned move.
+    install_moving: Batch,
+    /// Adds what is missing on the owner.
     restore: Batch,
-    /// What is missing for the other side of a planned move.
-    restore_beside: Batch,
+    /// Adds what is missing on the other node of a planned move.
+    restore_moving: Batch,
     remove: Batch,
-    /// Whether some may be there: not known at first.
-    perhaps: bool,
+    /// Whether any route or rule may be installed. This is initially true, because a previous agent
+    /// may have left some.
+    maybe_installed: bool,
 }
 
-impl Paths {
-    pub(super) fn new(specs: PathSpecs, requests: &mut RequestSocket) -> Result<Self, NetlinkError> {
+impl Routing {
+    pub(super) fn new(specs: RoutingSpec, requests: &mut RequestSocket) -> Result<Self, NetlinkError> {
         let batch = Batch::new;
         let (own, beside, restore, remove) = (batch(), batch(), batch(), batch());
         let devices = BTreeMap::new();
-        let mut paths =
-            Self { specs, devices, gated: None, own, beside, restore, restore_beside: batch(), remove, perhaps: true };
+        let mut paths = Self {
+            specs,
+            interfaces: devices,
+            gated: None,
+            install_owner: own,
+            install_moving: beside,
+            restore,
+            restore_moving: batch(),
+            remove,
+            maybe_installed: true,
+        };
         paths.prepare(requests)?;
         Ok(paths)
     }
 
-    /// From now on only devices of these numbers are used.
-    pub(super) fn confine(&mut self, gated: &BTreeSet<u32>, requests: &mut RequestSocket) -> Result<(), NetlinkError> {
+    /// Uses only the interfaces with these indexes from now on.
+    pub(super) fn restrict_to_gated(
+        &mut self,
+        gated: &BTreeSet<u32>,
+        requests: &mut RequestSocket,
+    ) -> Result<(), NetlinkError> {
         self.gated = Some(gated.clone());
         self.prepare(requests)
     }
 
-    /// The addresses that routes name as their source: they must be there before the routes.
+    /// Returns the source addresses of the routes, which must exist before the routes are added.
     pub(super) fn sources(&self) -> BTreeSet<IpAddr> {
         self.specs.routes.iter().filter_map(|(route, _)| route.source).collect()
     }
 
-    /// Finds the devices and encodes all requests.
+    /// Finds the interfaces and encodes all requests.
     fn prepare(&mut self, requests: &mut RequestSocket) -> Result<(), NetlinkError> {
-        self.devices.clear();
+        self.interfaces.clear();
         for device in self.specs.routes.iter().filter_map(|(_, device)| device.as_ref()) {
             match link::by_name(requests, device) {
                 Ok(link) if self.gated.as_ref().is_none_or(|gated| gated.contains(&link.index)) => {
-                    self.devices.insert(Arc::clone(device), link.index);
+                    self.interfaces.insert(Arc::clone(device), link.index);
                 }
                 Ok(_) => {}
                 Err(error) if error.errno() == Some(Errno::NODEV) => {}
@@ -88,79 +103,80 @@ impl Paths {
             }
         }
         let batch = Batch::new;
-        (self.own, self.beside, self.restore, self.remove) = (batch(), batch(), batch(), batch());
-        self.restore_beside = batch();
-        // What stands on another is added after it and removed before it.
+        (self.install_owner, self.install_moving, self.restore, self.remove) = (batch(), batch(), batch(), batch());
+        self.restore_moving = batch();
+        // An entry that depends on another is added after it and removed before it.
         let routes = self.specs.routes.len();
         for (at, rule) in self.specs.rules.iter().enumerate() {
             rule.push_remove(&mut self.remove, routes + at)?;
         }
         let ready: Vec<(usize, Route)> =
-            self.specs.routes.iter().enumerate().filter_map(|(at, spec)| Some((at, self.ready(spec)?))).collect();
+            self.specs.routes.iter().enumerate().filter_map(|(at, spec)| Some((at, self.resolve(spec)?))).collect();
         for (at, route) in ready.iter().rev() {
             route.push_remove(&mut self.remove, *at);
         }
         for (at, route) in ready {
-            route.push_place(&mut self.own, at);
-            route.push_restore(&mut self.restore, at);
+            route.push_replace(&mut self.install_owner, at);
+            route.push_add(&mut self.restore, at);
             let route = Route { source: None, ..route };
-            route.push_place(&mut self.beside, at);
-            route.push_restore(&mut self.restore_beside, at);
+            route.push_replace(&mut self.install_moving, at);
+            route.push_add(&mut self.restore_moving, at);
         }
         for (at, rule) in self.specs.rules.iter().enumerate() {
-            for batch in [&mut self.own, &mut self.beside, &mut self.restore] {
+            for batch in [&mut self.install_owner, &mut self.install_moving, &mut self.restore] {
                 rule.push_add(batch, routes + at)?;
             }
         }
         Ok(())
     }
 
-    /// A route with the number of its device; `None` while that does not exist.
-    fn ready(&self, (route, device): &(Route, Option<Arc<str>>)) -> Option<Route> {
+    /// Returns a route with its interface index, or `None` while the interface does not exist.
+    fn resolve(&self, (route, device): &(Route, Option<Arc<str>>)) -> Option<Route> {
         let index = match device {
-            Some(device) => Some(*self.devices.get(device)?),
+            Some(device) => Some(*self.interfaces.get(device)?),
             None => None,
         };
         Some(Route { index, ..route.clone() })
     }
 
-    /// Puts all in place for the owner.
-    pub(super) fn own(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        self.perhaps |= !self.own.is_empty();
-        self.missing(tally);
-        tally.take(run(requests, &mut self.own, &self.specs, "add", refused));
+    /// Installs all routes and rules on the owner.
+    pub(super) fn install_owner(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        self.maybe_installed |= !self.install_owner.is_empty();
+        self.report_missing_interfaces(errors);
+        errors.collect(run(requests, &mut self.install_owner, &self.specs, "add", is_harmless_on_install));
     }
 
-    /// Puts all in place for a node that serves flows of a planned move, and is not to speak by the addresses itself.
-    pub(super) fn beside(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        self.perhaps |= !self.beside.is_empty();
-        tally.take(run(requests, &mut self.beside, &self.specs, "add", refused));
+    /// Installs all routes and rules on a node that serves flows during a planned move, but must
+    /// not originate traffic from the VIPs.
+    pub(super) fn install_moving(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        self.maybe_installed |= !self.install_moving.is_empty();
+        errors.collect(run(requests, &mut self.install_moving, &self.specs, "add", is_harmless_on_install));
     }
 
-    /// Adds the routes of [`Self::beside`] that have gone missing.
-    pub(super) fn restore_beside(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        tally.take(run(requests, &mut self.restore_beside, &self.specs, "add", |_, errno| errno == Errno::EXIST));
+    /// Restores the missing routes of [`Self::install_moving`].
+    pub(super) fn restore_moving(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        errors.collect(run(requests, &mut self.restore_moving, &self.specs, "add", |_, errno| errno == Errno::EXIST));
     }
 
-    /// Adds what has gone missing on the owner. Returns how many that were.
-    pub(super) fn restore(&mut self, requests: &mut RequestSocket, tally: &mut Tally) -> usize {
+    /// Restores the missing routes and rules on the owner, and returns their number.
+    pub(super) fn restore(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) -> usize {
         let outcome = run(requests, &mut self.restore, &self.specs, "add", |_, errno| errno == Errno::EXIST);
         let there = outcome.as_ref().map_or(self.restore.len(), |o| o.unchanged + o.failures.len());
-        tally.take(outcome);
+        errors.collect(outcome);
         self.restore.len().saturating_sub(there)
     }
 
-    /// Removes all.
-    pub(super) fn remove(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        if !self.perhaps {
+    pub(super) fn remove(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        if !self.maybe_installed {
             return;
         }
         let outcome = run(requests, &mut self.remove, &self.specs, "delete", |_, errno| is_gone(errno));
-        self.perhaps = !outcome.as_ref().is_ok_and(|outcome| outcome.failures.is_empty());
-        tally.take(outcome);
+        self.maybe_installed = !outcome.as_ref().is_ok_and(|outcome| outcome.failures.is_empty());
+        errors.collect(outcome);
     }
 
-    /// A device changed. Returns whether routes over it may have gone and can be back now.
+    /// Tracks a change of an interface. Returns whether routes through it may have been lost and
+    /// can now be restored.
     pub(super) fn link_changed(
         &mut self,
         now: &Link,
@@ -168,16 +184,16 @@ impl Paths {
         requests: &mut RequestSocket,
     ) -> Result<bool, NetlinkError> {
         let mut devices = self.specs.routes.iter().filter_map(|(_, device)| device.as_ref());
-        let Some(device) = devices.find(|device| now.goes_by(device)) else { return Ok(false) };
-        if self.devices.get(device) != Some(&now.index) {
+        let Some(device) = devices.find(|device| now.has_name(device)) else { return Ok(false) };
+        if self.interfaces.get(device) != Some(&now.index) {
             self.prepare(requests)?;
         }
         Ok(now.up && !before.is_some_and(|before| before.up))
     }
 
-    fn missing(&self, tally: &mut Tally) {
-        for spec in self.specs.routes.iter().filter(|spec| self.ready(spec).is_none()) {
-            tally.fail(NetlinkError::Refused {
+    fn report_missing_interfaces(&self, errors: &mut ErrorList) {
+        for spec in self.specs.routes.iter().filter(|spec| self.resolve(spec).is_none()) {
+            errors.push(NetlinkError::Refused {
                 action: "add",
                 object: describe(spec),
                 errno: Errno::NODEV,
@@ -192,20 +208,21 @@ fn describe((route, device): &(Route, Option<Arc<str>>)) -> String {
     format!("{}{device}", route.describe())
 }
 
-/// What a delete may find: nothing there.
+/// Returns whether a failed deletion means that the object is already absent.
 fn is_gone(errno: Errno) -> bool {
     matches!(errno, Errno::SRCH | Errno::NOENT | Errno::NODEV | Errno::NETUNREACH | Errno::ADDRNOTAVAIL)
 }
 
-/// When all is put in place: the old form may not be there, and a rule may be there already. An IPv6 route that is there is another's.
-fn refused(is_rule: bool, errno: Errno) -> bool {
+/// During an installation, the old form of a route may be absent, and a rule may already exist. An
+/// existing IPv6 route belongs to other software, so that is an error.
+fn is_harmless_on_install(is_rule: bool, errno: Errno) -> bool {
     errno == Errno::SRCH || is_rule && errno == Errno::EXIST
 }
 
 fn run(
     requests: &mut RequestSocket,
     batch: &mut Batch,
-    specs: &PathSpecs,
+    specs: &RoutingSpec,
     action: &'static str,
     harmless: impl Fn(bool, Errno) -> bool,
 ) -> Result<Outcome, NetlinkError> {

@@ -7,10 +7,10 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use super::{Tally, VipSpec};
+use super::{ErrorList, VipSpec};
 use baton_netlink::{
     NetlinkError, RequestSocket,
-    address::{self, Address, AddressSet, Present, Scope, host_prefix, map_host_bits, share_network},
+    address::{self, Address, AddressSet, AssignedAddress, Scope, host_prefix, map_host_bits, share_network},
     route::{Route, next_hop},
     watch::Event,
 };
@@ -18,14 +18,13 @@ use baton_netlink::{
 /// The metrics of the connected routes begin here. Each group has its own, so that it removes no other group's route.
 const METRIC_BASE: u32 = 0xff00_0000;
 
-/// What the node does with the group's VIPs.
+/// How the node currently uses the group's VIPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
-    /// Nothing.
+pub(super) enum VipUsage {
     Stopped,
-    /// It answers some clients during a planned move, but must not send from a VIP by itself.
+    /// The node serves some clients during a planned move, but must not originate traffic from a
+    /// VIP.
     Moving,
-    /// It owns them.
     Owner,
 }
 
@@ -38,7 +37,7 @@ pub(super) struct Subnets {
     /// The interface, while it exists.
     index: Option<u32>,
     /// `None` until the first change: an earlier agent may have left a twin or a route.
-    usage: Option<Use>,
+    usage: Option<VipUsage>,
 }
 
 #[derive(Debug)]
@@ -48,8 +47,8 @@ struct Subnet {
     has_own_address: bool,
     /// Whether the node was found to have no route to the network although it has an address there.
     lacks_route: bool,
-    /// The use for which the route, and perhaps the twin, are in place.
-    applied: Use,
+    /// The usage for which the route, and possibly the twin, are installed.
+    applied: VipUsage,
 }
 
 impl Subnet {
@@ -57,12 +56,12 @@ impl Subnet {
         map_host_bits(self.vip.ip, self.vip.prefix, |_, _| 0)
     }
 
-    fn wants_twin(&self, usage: Use) -> bool {
-        usage == Use::Owner && !self.has_own_address && self.vip.ip.is_ipv4()
+    fn wants_twin(&self, usage: VipUsage) -> bool {
+        usage == VipUsage::Owner && !self.has_own_address && self.vip.ip.is_ipv4()
     }
 
     fn twin(&self, index: u32) -> Result<AddressSet, NetlinkError> {
-        let VipSpec { ip, prefix, device, .. } = &self.vip;
+        let VipSpec { ip, prefix, interface: device, .. } = &self.vip;
         AddressSet::new(vec![Address { preferred: false, ..Address::vip(*ip, *prefix, device, index) }])
     }
 
@@ -84,7 +83,7 @@ impl Subnets {
             vip: vip.clone(),
             has_own_address: true,
             lacks_route: false,
-            applied: Use::Stopped,
+            applied: VipUsage::Stopped,
         };
         let mut networks = BTreeSet::new();
         let subnets = specs.iter().filter(is_routable).map(subnet);
@@ -101,7 +100,7 @@ impl Subnets {
             return Ok(());
         }
         let present = address::list(requests, index)?;
-        let own: Vec<&Present> = present.iter().filter(|found| self.is_own(found)).collect();
+        let own: Vec<&AssignedAddress> = present.iter().filter(|found| self.is_own(found)).collect();
         for subnet in &mut self.subnets {
             subnet.has_own_address = own.iter().any(|own| share_network(own.ip, subnet.vip.ip, own.prefix));
             subnet.lacks_route = subnet.has_own_address && !subnet.is_on_link(requests);
@@ -114,22 +113,22 @@ impl Subnets {
     }
 
     /// Whether an address is the node's own. The twins of other groups are deprecated.
-    fn is_own(&self, found: &Present) -> bool {
+    fn is_own(&self, found: &AssignedAddress) -> bool {
         found.prefix < host_prefix(found.ip) && !found.deprecated && !self.vips.contains(&found.ip)
     }
 
     /// Whether an address is a twin that should be there.
-    pub(super) fn is_twin(&self, found: &Present) -> bool {
+    pub(super) fn is_twin(&self, found: &AssignedAddress) -> bool {
         let is_it = |subnet: &Subnet| (subnet.vip.ip, subnet.vip.prefix) == (found.ip, found.prefix);
-        self.subnets.iter().any(|subnet| is_it(subnet) && subnet.wants_twin(self.usage.unwrap_or(Use::Owner)))
+        self.subnets.iter().any(|subnet| is_it(subnet) && subnet.wants_twin(self.usage.unwrap_or(VipUsage::Owner)))
     }
 
     /// Adds or removes the twins and routes. Where the node has its own address and route, this makes no system call.
-    pub(super) fn apply(&mut self, usage: Use, requests: &mut RequestSocket, tally: &mut Tally) {
-        let inherited = self.usage.replace(usage).is_none() && usage == Use::Stopped;
+    pub(super) fn apply(&mut self, usage: VipUsage, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        let inherited = self.usage.replace(usage).is_none() && usage == VipUsage::Stopped;
         let Some(index) = self.index else { return };
         for subnet in &mut self.subnets {
-            let wanted = if subnet.has_own_address && !subnet.lacks_route { Use::Stopped } else { usage };
+            let wanted = if subnet.has_own_address && !subnet.lacks_route { VipUsage::Stopped } else { usage };
             let has_twin = subnet.wants_twin(wanted);
             let route = Route {
                 index: Some(index),
@@ -138,48 +137,49 @@ impl Subnets {
                 ..Route::to(subnet.network(), subnet.vip.prefix)
             };
             let before = std::mem::replace(&mut subnet.applied, wanted);
-            if inherited || (before != Use::Stopped && before != wanted) {
-                tally.take(route.set_for_group(requests, false).map(|()| Default::default()));
+            if inherited || (before != VipUsage::Stopped && before != wanted) {
+                errors.collect(route.set_for_group(requests, false).map(|()| Default::default()));
             }
             if has_twin {
-                tally.take(subnet.twin(index).and_then(|mut twin| twin.add(requests)));
-            } else if before == Use::Owner && subnet.vip.ip.is_ipv4() {
-                tally.take(subnet.twin(index).and_then(|mut twin| twin.delete(requests)));
+                errors.collect(subnet.twin(index).and_then(|mut twin| twin.add(requests)));
+            } else if before == VipUsage::Owner && subnet.vip.ip.is_ipv4() {
+                errors.collect(subnet.twin(index).and_then(|mut twin| twin.delete(requests)));
             }
-            if wanted != Use::Stopped {
-                // An interface that is down takes no route, and gets it when it comes up.
+            if wanted != VipUsage::Stopped {
+                // An interface that is down accepts no route. The route is added when it comes up.
                 let added = route.set_for_group(requests, true);
-                tally.failures.extend(added.err().filter(|error| error.errno() != Some(rustix::io::Errno::NETDOWN)));
+                errors.failures.extend(added.err().filter(|error| error.errno() != Some(rustix::io::Errno::NETDOWN)));
             }
         }
     }
 
-    /// Follows the node's own addresses.
-    pub(super) fn network_changed(&mut self, event: &Event, requests: &mut RequestSocket, tally: &mut Tally) {
+    /// Tracks changes of the node's own addresses.
+    pub(super) fn network_changed(&mut self, event: &Event, requests: &mut RequestSocket, errors: &mut ErrorList) {
         let Some(index) = self.index else { return };
         let concerns_us = match event {
-            Event::Address(found) | Event::AddressGone(found) => found.index == index && self.is_own(found),
+            Event::Address(found) | Event::AddressRemoved(found) => found.index == index && self.is_own(found),
             Event::Link { now, .. } => now.index == index,
             Event::Resynced => true,
-            Event::LinkGone(_) | Event::PathGone => false,
+            Event::LinkRemoved(_) | Event::RouteOrRuleRemoved => false,
         };
         if !concerns_us {
             return;
         }
-        tally.failures.extend(self.attach(index, requests).err());
+        errors.failures.extend(self.attach(index, requests).err());
         if let Some(usage) = self.usage {
-            self.apply(usage, requests, tally);
+            self.apply(usage, requests, errors);
         }
     }
 
     /// Finds connected routes that were removed, and restores them if the group uses them.
-    pub(super) fn check_routes(&mut self, requests: &mut RequestSocket, tally: &mut Tally) {
-        for subnet in self.subnets.iter_mut().filter(|subnet| subnet.has_own_address && subnet.applied == Use::Stopped)
+    pub(super) fn check_routes(&mut self, requests: &mut RequestSocket, errors: &mut ErrorList) {
+        for subnet in
+            self.subnets.iter_mut().filter(|subnet| subnet.has_own_address && subnet.applied == VipUsage::Stopped)
         {
             subnet.lacks_route = !subnet.is_on_link(requests);
         }
         if let Some(usage) = self.usage {
-            self.apply(usage, requests, tally);
+            self.apply(usage, requests, errors);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Stops of filesystems that are in use.
+//! Tests of stopping a filesystem that is in use.
 
 use std::{fs, time::Duration};
 
@@ -8,56 +8,56 @@ use baton_resources::Resource as _;
 use crate::lab::{context, isolated, run, text, until};
 
 #[test]
-fn who_holds_it_is_named_and_left_alone_if_the_configuration_says_so() {
+fn busy_fail_lists_holders_without_killing_them() {
     isolated(|lab| {
         let device = lab.device(Some("ext4"));
         let mut spec = lab.spec(&device, "ext4");
         spec.busy = Busy::Fail;
-        let mut resource = lab.within(&spec, Duration::from_secs(10));
+        let mut resource = lab.resource_with_timeout(&spec, Duration::from_secs(10));
         lab.start(&mut resource);
-        let folder = spec.mount.display().to_string();
-        let opener = lab.holder("sh", &["-c", &format!("exec 9>{folder}/file; echo ready; sleep 600 9>&- & wait")]);
+        let dir = spec.mount.display().to_string();
+        let opener = lab.spawn_holder("sh", &["-c", &format!("exec 9>{dir}/file; echo ready; sleep 600 9>&- & wait")]);
         fs::copy("/bin/busybox", spec.mount.join("busybox")).unwrap();
-        let runner = lab.holder(&format!("{folder}/busybox"), &["sh", "-c", "echo ready; read x < /dev/zero; true"]);
-        let walker = lab.holder("sh", &["-c", &format!("cd {folder}; echo ready; read x < /dev/zero; true")]);
-        let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
-        for words in [
-            format!("stop of files/data ({folder}) failed: in use by "),
+        let runner = lab.spawn_holder(&format!("{dir}/busybox"), &["sh", "-c", "echo ready; read x < /dev/zero; true"]);
+        let walker = lab.spawn_holder("sh", &["-c", &format!("cd {dir}; echo ready; read x < /dev/zero; true")]);
+        let error = lab.complete(resource.stop(&context())).unwrap_err().to_string();
+        for expected in [
+            format!("stop of files/data ({dir}) failed: in use by "),
             format!("{opener}"),
             format!("busybox (process {runner}: executable, mapped files)"),
             "stop them".to_owned(),
         ] {
-            assert!(error.contains(&words), "no \"{words}\" in {error}");
+            assert!(error.contains(&expected), "no \"{expected}\" in {error}");
         }
         for pid in [opener, runner, walker] {
-            assert!(!lab.ended(pid), "{pid} was ended");
+            assert!(!lab.has_exited(pid), "{pid} was ended");
         }
-        // The same with leave to end them.
+        // With `busy = "kill"`, the stop terminates the holders.
         spec.busy = Busy::Kill;
         let mut resource = lab.resource(&spec);
         lab.stop(&mut resource);
         for pid in [opener, runner, walker] {
-            until(|| lab.ended(pid), "it lives still");
+            until(|| lab.has_exited(pid), "it lives still");
         }
     });
 }
 
 #[test]
-fn one_that_does_not_heed_sigterm_is_killed() {
+fn holder_that_ignores_sigterm_is_killed() {
     isolated(|lab| {
         let device = lab.device(Some("xfs"));
         let spec = lab.spec(&device, "xfs");
-        let mut resource = lab.within(&spec, Duration::from_secs(12));
+        let mut resource = lab.resource_with_timeout(&spec, Duration::from_secs(12));
         lab.start(&mut resource);
         let script = format!("trap '' TERM; cd {}; echo ready; while :; do sleep 1; done", spec.mount.display());
-        let stubborn = lab.holder("sh", &["-c", &script]);
+        let stubborn = lab.spawn_holder("sh", &["-c", &script]);
         lab.stop(&mut resource);
-        until(|| lab.ended(stubborn), "it lives still");
+        until(|| lab.has_exited(stubborn), "it lives still");
     });
 }
 
 #[test]
-fn copies_in_other_mount_namespaces_and_mounts_beneath_go_too() {
+fn stop_removes_submounts_and_copies_in_other_namespaces() {
     isolated(|lab| {
         let device = lab.device(Some("ext4"));
         let spec = lab.spec(&device, "ext4");
@@ -68,13 +68,14 @@ fn copies_in_other_mount_namespaces_and_mounts_beneath_go_too() {
         fs::create_dir(spec.mount.join("below")).unwrap();
         run("mount", &["--bind", text(&spec.mount), text(&bound)]);
         run("mount", &["-t", "tmpfs", "below", text(&spec.mount.join("below"))]);
-        // A namespace with a copy that nobody uses, and one whose process stands on it.
-        let idle = lab.holder("unshare", &["--mount", "sh", "-c", "echo ready; exec sleep 600"]);
+        // One namespace has an unused copy of the mount, and another has a process inside the
+        // mount.
+        let idle = lab.spawn_holder("unshare", &["--mount", "sh", "-c", "echo ready; exec sleep 600"]);
         let script = format!("cd {}; echo ready; exec sleep 600", spec.mount.display());
-        let inside = lab.holder("unshare", &["--mount", "sh", "-c", &script]);
+        let inside = lab.spawn_holder("unshare", &["--mount", "sh", "-c", &script]);
         lab.stop(&mut resource);
-        until(|| lab.ended(inside), "it lives still");
-        assert!(!lab.ended(idle), "nobody had to be ended for a copy that nobody uses");
+        until(|| lab.has_exited(inside), "it lives still");
+        assert!(!lab.has_exited(idle), "nobody had to be ended for a copy that nobody uses");
         let seen = fs::read_to_string(format!("/proc/{idle}/mountinfo")).unwrap();
         assert!(!seen.contains(text(&device)), "{seen}");
         lab.start(&mut resource);
@@ -83,17 +84,17 @@ fn copies_in_other_mount_namespaces_and_mounts_beneath_go_too() {
 }
 
 #[test]
-fn what_no_signal_ends_is_named_with_what_does() {
+fn kernel_holders_are_reported_with_a_remedy() {
     isolated(|lab| {
         let device = lab.device(Some("ext4"));
         let spec = lab.spec(&device, "ext4");
-        let mut resource = lab.within(&spec, Duration::from_secs(12));
+        let mut resource = lab.resource_with_timeout(&spec, Duration::from_secs(12));
         lab.start(&mut resource);
         let image = spec.mount.join("image");
         fs::write(&image, vec![0; 1 << 20]).unwrap();
         let inner = crate::lab::output("losetup", &["--find", "--show", text(&image)]);
-        let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
-        // Ended before anything is asserted, so that no device stays behind.
+        let error = lab.complete(resource.stop(&context())).unwrap_err().to_string();
+        // Detach before asserting, so that a failure leaks no loop device.
         run("losetup", &["-d", inner.trim()]);
         assert!(error.contains(&format!("(run `losetup -d {}`)", inner.trim())), "{error}");
         let swap = spec.mount.join("swap");
@@ -101,10 +102,10 @@ fn what_no_signal_ends_is_named_with_what_does() {
         fs::set_permissions(&swap, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         run("mkswap", &["-q", text(&swap)]);
         run("swapon", &[text(&swap)]);
-        let error = lab.settle(resource.stop(&context())).unwrap_err().to_string();
+        let error = lab.complete(resource.stop(&context())).unwrap_err().to_string();
         run("swapoff", &[text(&swap)]);
         assert!(error.contains(&format!("(run `swapoff {}`)", swap.display())), "{error}");
-        // With the usual time.
+        // Use the default timeout.
         lab.stop(&mut lab.resource(&spec));
     });
 }

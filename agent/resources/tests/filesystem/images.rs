@@ -1,24 +1,26 @@
-//! What happens to an image of Ceph that is mapped already. Files stand for those of the kernel's driver, which few machines have loaded.
+//! Tests of an RBD image that is already mapped. Regular files imitate the driver's sysfs files,
+//! because few machines have the module loaded.
 
 use std::{fs, path::Path, thread};
 
 use baton_config::kinds::{self, Driver};
 use baton_resources::{Health, Notifier, Resource as _, rbd::Rbd};
 
-use crate::lab::{Lab, PATIENCE, context, isolated, run, until};
+use crate::lab::{Lab, TIMEOUT, context, isolated, run, until};
 
 const DEVICE: &str = "/sys/bus/rbd/devices/0";
-/// What the driver is told to unmap.
+/// The control file for unmap requests.
 const REMOVE: &str = "/sys/bus/rbd/remove";
 
-/// The image "db", mapped by the first version of Ceph's protocol; and the resource, which names the monitor by the port of the second.
+/// Fakes a mapping of the image "db" through the msgr1 port, and returns a resource that is
+/// configured with the msgr2 port.
 fn mapped(lab: &Lab) -> Rbd {
     run("mount", &["-t", "tmpfs", "driver", "/sys/bus"]);
     fs::create_dir_all(DEVICE).unwrap();
     fs::write(REMOVE, "").unwrap();
-    let words = "192.0.2.1:6789 name=baton,noshare,exclusive rbd db -";
+    let config_info = "192.0.2.1:6789 name=baton,noshare,exclusive rbd db -";
     for (file, text) in [
-        ("config_info", words),
+        ("config_info", config_info),
         ("pool", "rbd"),
         ("pool_ns", ""),
         ("name", "db"),
@@ -41,31 +43,31 @@ fn mapped(lab: &Lab) -> Rbd {
         options: Vec::new(),
         force: true,
     };
-    // Without a way to the log every claim is refused.
-    Rbd::new(&lab.common(PATIENCE), &spec, &Notifier::new(|_| {}))
+    // This notifier has no access to the Raft log, so every claim fails.
+    Rbd::new(&lab.common(TIMEOUT), &spec, &Notifier::new(|_| {}))
 }
 
 #[test]
-fn an_image_that_was_mapped_before_is_left_to_the_stop_when_its_client_is_refused() {
+fn refused_claim_does_not_unmap_an_existing_mapping() {
     isolated(|lab| {
         let mut image = mapped(lab);
-        assert!(lab.settle(image.start(&context())).is_err());
+        assert!(lab.complete(image.start(&context())).is_err());
         assert_eq!(fs::read_to_string(REMOVE).unwrap(), "", "what may be in use was taken away");
-        assert_eq!(lab.settle(image.probe()), Ok(Health::Running));
+        assert_eq!(lab.complete(image.probe()), Ok(Health::Running));
     });
 }
 
 #[test]
-fn a_stop_unmaps_what_was_mapped_by_another_port_of_the_monitors() {
+fn stop_unmaps_an_image_mapped_through_another_monitor_port() {
     isolated(|lab| {
         let mut image = mapped(lab);
         let driver = thread::spawn(|| {
             until(|| !fs::read_to_string(REMOVE).unwrap().is_empty(), "nothing is unmapped");
             fs::remove_dir_all(DEVICE).unwrap();
         });
-        lab.settle(image.stop(&context())).unwrap();
+        lab.complete(image.stop(&context())).unwrap();
         driver.join().unwrap();
         assert_eq!(fs::read_to_string(REMOVE).unwrap(), "0");
-        assert_eq!(lab.settle(image.probe()), Ok(Health::Stopped));
+        assert_eq!(lab.complete(image.probe()), Ok(Health::Stopped));
     });
 }

@@ -1,4 +1,4 @@
-//! A mount namespace with loop devices, and the resources that mount them.
+//! The fixture for filesystem tests: a mount namespace with loop devices.
 
 use std::{
     fs,
@@ -11,42 +11,42 @@ use std::{
 
 use baton_cluster::ids::GroupId;
 use baton_config::kinds::{self, Busy, Fsck};
-use baton_resources::{Common, Context, Health, Others, Resource, filesystem::Filesystem};
+use baton_resources::{Context, Health, PeerNodes, Resource, ResourceInfo, filesystem::Filesystem};
 
-use crate::resource_support::{self, Bench, timeouts};
-pub use crate::resource_support::{PATIENCE, output, text, until};
+use crate::resource_support::{self, Harness, timeouts};
+pub use crate::resource_support::{TIMEOUT, output, text, until};
 
-/// Runs a test in namespaces of its own.
+/// Runs a test in its own namespaces.
 pub fn isolated(test: impl FnOnce(&mut Lab)) {
     resource_support::isolated(&[], || test(&mut Lab::new()));
 }
 
-/// The files, devices and processes of a test; all are gone with it.
+/// The files, devices and processes of a test. Dropping it removes them all.
 pub struct Lab {
-    bench: Bench,
+    bench: Harness,
     devices: Vec<PathBuf>,
     children: Vec<Child>,
 }
 
 impl Deref for Lab {
-    type Target = Bench;
+    type Target = Harness;
 
-    fn deref(&self) -> &Bench {
+    fn deref(&self) -> &Harness {
         &self.bench
     }
 }
 
 impl Lab {
     fn new() -> Self {
-        Self { bench: Bench::new(), devices: Vec::new(), children: Vec::new() }
+        Self { bench: Harness::new(), devices: Vec::new(), children: Vec::new() }
     }
 
-    /// A path of the test's own.
+    /// Returns a path in the test's temporary directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.bench.dir.path().join(name)
     }
 
-    /// A loop device with a filesystem, or with none.
+    /// Creates a loop device, and formats it if a type is given.
     pub fn device(&mut self, fs_type: Option<&str>) -> PathBuf {
         let image = self.path(&format!("image{}", self.devices.len()));
         let size = if fs_type == Some("xfs") { 320 << 20 } else { 32 << 20 };
@@ -63,7 +63,7 @@ impl Lab {
         device
     }
 
-    /// A filesystem resource as a file with the required keys alone has it; the folder is "srv" unless changed.
+    /// Returns a filesystem configuration that mounts on "srv" in the temporary directory.
     pub fn spec(&self, device: &Path, fs_type: &str) -> kinds::Filesystem {
         kinds::Filesystem {
             device: text(device).to_owned(),
@@ -77,14 +77,14 @@ impl Lab {
         }
     }
 
-    /// What a resource of any kind knows of itself.
-    pub fn common(&self, limit: Duration) -> Common {
-        Common {
+    /// Returns the settings that all resource kinds share.
+    pub fn common(&self, limit: Duration) -> ResourceInfo {
+        ResourceInfo {
             group: GroupId::new("files"),
             name: "data".into(),
             node: "n1".into(),
             nodes: vec!["n1".into(), "n2".into()],
-            others: Others::default(),
+            peers: PeerNodes::default(),
             timeouts: timeouts(limit),
             monitor_interval: None,
             run_dir: self.path("run"),
@@ -93,55 +93,54 @@ impl Lab {
         }
     }
 
-    /// The resource, with a limit for its operations.
-    pub fn within(&self, spec: &kinds::Filesystem, limit: Duration) -> Filesystem {
+    pub fn resource_with_timeout(&self, spec: &kinds::Filesystem, limit: Duration) -> Filesystem {
         Filesystem::new(&self.common(limit), spec)
     }
 
-    /// The resource, with time enough.
+    /// Creates the resource with a generous timeout.
     pub fn resource(&self, spec: &kinds::Filesystem) -> Filesystem {
-        self.within(spec, PATIENCE)
+        self.resource_with_timeout(spec, TIMEOUT)
     }
 
     pub fn start(&self, resource: &mut Filesystem) {
-        self.settle(resource.start(&context())).unwrap();
-        assert_eq!(self.settle(resource.monitor()), Ok(Health::Running));
+        self.complete(resource.start(&context())).unwrap();
+        assert_eq!(self.complete(resource.monitor()), Ok(Health::Running));
     }
 
     pub fn stop(&self, resource: &mut Filesystem) {
-        self.settle(resource.stop(&context())).unwrap();
-        assert_eq!(self.settle(resource.probe()), Ok(Health::Stopped));
+        self.complete(resource.stop(&context())).unwrap();
+        assert_eq!(self.complete(resource.probe()), Ok(Health::Stopped));
     }
 
-    /// Why a start fails.
-    pub fn refused(&self, resource: &mut Filesystem) -> String {
-        self.settle(resource.start(&context())).unwrap_err().to_string()
+    /// Runs a start that must fail, and returns its error message.
+    pub fn start_error(&self, resource: &mut Filesystem) -> String {
+        self.complete(resource.start(&context())).unwrap_err().to_string()
     }
 
-    /// Puts a folder over that of the system's programs, in this namespace alone.
-    pub fn lend_programs(&self) {
+    /// Mounts a writable overlay on /usr/sbin, in this namespace only.
+    pub fn overlay_sbin(&self) {
         let memory = self.path("memory");
         fs::create_dir(&memory).unwrap();
         run("mount", &["-t", "tmpfs", "programs", text(&memory)]);
         let (upper, work) = (memory.join("upper"), memory.join("work"));
-        for folder in [&upper, &work] {
-            fs::create_dir(folder).unwrap();
+        for dir in [&upper, &work] {
+            fs::create_dir(dir).unwrap();
         }
         let options = format!("lowerdir=/usr/sbin,upperdir={},workdir={}", upper.display(), work.display());
         run("mount", &["-t", "overlay", "overlay", "-o", &options, "/usr/sbin"]);
     }
 
-    /// A program of the system as the test has it, in shell; the system's own is hidden.
-    pub fn program(&self, name: &str, script: &str) {
+    /// Replaces a command in /usr/sbin with a shell script.
+    pub fn fake_command(&self, name: &str, script: &str) {
         let path = Path::new("/usr/sbin").join(name);
-        // It may be a link.
+        // The existing file may be a symbolic link.
         drop(fs::remove_file(&path));
         fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// Starts a program that is ended with the test, and waits until it says that it is ready by a line.
-    pub fn holder(&mut self, program: &str, args: &[&str]) -> u32 {
+    /// Spawns a process that is killed at the end of the test, and waits until it prints "ready".
+    pub fn spawn_holder(&mut self, program: &str, args: &[&str]) -> u32 {
         let mut child = Command::new(program).args(args).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut line).unwrap();
@@ -151,8 +150,8 @@ impl Lab {
         pid
     }
 
-    /// Whether a program that was started has ended, and takes its status.
-    pub fn ended(&mut self, pid: u32) -> bool {
+    /// Returns whether a spawned process has exited, and reaps it if so.
+    pub fn has_exited(&mut self, pid: u32) -> bool {
         let child = self.children.iter_mut().find(|c| c.id() == pid).unwrap();
         child.try_wait().unwrap().is_some()
     }
@@ -180,7 +179,7 @@ pub fn context() -> Context {
     Context::new(GroupId::new("files"), 7)
 }
 
-/// Runs a program that must do well.
+/// Runs a command that must succeed.
 pub fn run(program: &str, args: &[&str]) {
     output(program, args);
 }

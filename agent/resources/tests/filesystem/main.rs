@@ -1,11 +1,11 @@
-//! Filesystems as resources, on real ones: loop devices, in mount namespaces of the test's own. And images of Ceph and
-//! volumes of LVM, by files that look like those of the kernel.
+//! Tests of filesystem resources on real loop devices, in private mount namespaces. The RBD and LVM
+//! tests use fake sysfs files.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod busy;
 mod images;
 mod lab;
-mod life;
+mod lifecycle;
 mod refused;
 #[path = "../resource_support/mod.rs"]
 mod resource_support;

@@ -1,4 +1,5 @@
-//! The soft stop after a move: what is under way ends undisturbed, and nothing that waits is lost.
+//! Tests of the soft stop after a move: open connections finish undisturbed, and no queued
+//! connection is lost.
 
 use std::{
     sync::{
@@ -41,50 +42,54 @@ fn up(lab: &Lab, drain: DrainMode) -> Node {
     let mut spec = lab.spec("lb1");
     spec.drain = drain;
     let mut node = lab.node("lb1", spec);
-    lab.settle(node.haproxy.attend()).unwrap();
+    lab.complete(node.haproxy.start_standby()).unwrap();
     lab.ready(&mut node);
     node
 }
 
 #[test]
-fn a_long_connection_ends_undisturbed_while_a_fresh_worker_stands_by() {
+fn long_connection_survives_a_soft_stop() {
     isolated(|lab| {
         let mut node = up(lab, DrainMode::Soft);
-        assert_eq!(node.haproxy.notes(), Vec::<String>::new());
-        node.ask("set server b/s1 weight 42");
+        assert_eq!(node.haproxy.config_warnings(), Vec::<String>::new());
+        node.query("set server b/s1 weight 42");
         let old = Process::open(node.worker()).unwrap();
         let mut long = Client::connect(8001);
         long.echo("before");
-        lab.settle(node.haproxy.drain(&context())).unwrap();
+        lab.complete(node.haproxy.drain(&context())).unwrap();
         assert_ne!(node.worker(), old.pid());
-        assert_eq!(node.haproxy.leaving(), 1);
+        assert_eq!(node.haproxy.draining_workers(), 1);
         lab.ready(&mut node);
-        assert!(node.ask("show servers state").contains(" s1 127.0.0.1 2 0 42 5 "), "what was set at run time is kept");
+        assert!(
+            node.query("show servers state").contains(" s1 127.0.0.1 2 0 42 5 "),
+            "what was set at run time is kept"
+        );
         long.echo("meanwhile");
         Client::connect(8001).echo("new");
-        lab.settle(node.haproxy.drained(&context())).unwrap();
+        lab.complete(node.haproxy.drained(&context())).unwrap();
         long.echo("after");
-        assert!(!old.ended());
+        assert!(!old.has_exited());
         drop(long);
-        until(|| old.ended() && node.haproxy.leaving() == 0, || "the old worker does not end".into());
-        // Its end was no death, and the fresh worker is watched as the old one was.
-        assert!(node.events.try_iter().all(|e| !matches!(e.what, baton_resources::What::Died { .. })));
+        until(|| old.has_exited() && node.haproxy.draining_workers() == 0, || "the old worker does not end".into());
+        // The old worker's exit is not a failure, and the new worker is watched.
+        assert!(node.events.try_iter().all(|e| !matches!(e.kind, baton_resources::HealthEvent::Died { .. })));
         crate::lab::kill(node.worker());
-        assert!(matches!(node.life(), baton_resources::What::Died { .. }));
-        assert_eq!(node.life(), baton_resources::What::Restarted);
+        assert!(matches!(node.lifecycle_event(), baton_resources::HealthEvent::Died { .. }));
+        assert_eq!(node.lifecycle_event(), baton_resources::HealthEvent::Restarted);
     });
 }
 
 #[test]
-fn connections_that_wait_to_be_accepted_are_taken_over() {
+fn queued_connections_pass_to_the_new_worker() {
     isolated(|lab| {
         let mut node = up(lab, DrainMode::Soft);
         let mut first = Client::connect(8002);
         first.echo("first");
-        // The frontend takes one connection; these wait in the kernel's queue, each with a request.
+        // The frontend accepts one connection, so these wait in the accept queue, each with a
+        // request.
         let mut waiting: Vec<_> = (0..20).map(|_| Client::connect(8002)).collect();
         waiting.iter_mut().for_each(|c| c.send("waiting"));
-        lab.settle(node.haproxy.drain(&context())).unwrap();
+        lab.complete(node.haproxy.drain(&context())).unwrap();
         first.echo("first again");
         for mut client in waiting {
             assert_eq!(client.receive(7), "waiting");
@@ -110,9 +115,10 @@ fn no_new_connection_fails_during_soft_stops() {
             })
             .collect();
         for round in 1..=5 {
-            // Twice at once: a master that has just reloaded may not hear the second.
-            lab.settle(node.haproxy.drain(&context())).unwrap();
-            lab.settle(node.haproxy.drain(&context())).unwrap();
+            // Drain twice in a row, because a master that has just reloaded may miss the second
+            // signal.
+            lab.complete(node.haproxy.drain(&context())).unwrap();
+            lab.complete(node.haproxy.drain(&context())).unwrap();
             until(|| served.load(SeqCst) > round * 50, || "the clients stand still".into());
         }
         stop.store(true, SeqCst);
@@ -121,19 +127,19 @@ fn no_new_connection_fails_during_soft_stops() {
 }
 
 #[test]
-fn left_alone_it_stays_as_it_is() {
+fn drain_mode_leave_keeps_the_worker() {
     isolated(|lab| {
         let mut node = up(lab, DrainMode::Leave);
         let worker = node.worker();
         let mut client = Client::connect(8001);
-        lab.settle(node.haproxy.drain(&context())).unwrap();
+        lab.complete(node.haproxy.drain(&context())).unwrap();
         client.echo("x");
-        assert_eq!((node.worker(), node.haproxy.leaving()), (worker, 0));
+        assert_eq!((node.worker(), node.haproxy.draining_workers()), (worker, 0));
     });
 }
 
 #[test]
-fn settings_that_make_a_drain_rough_are_named() {
+fn settings_that_disrupt_a_drain_are_reported() {
     isolated(|lab| {
         echo_server(9001);
         let rough = CFG
@@ -141,8 +147,8 @@ fn settings_that_make_a_drain_rough_are_named() {
             .replace("level admin", "level admin\n    hard-stop-after 5s");
         lab.write("lb1.cfg", &rough);
         let mut node = lab.node("lb1", lab.spec("lb1"));
-        lab.settle(node.haproxy.attend()).unwrap();
-        let notes = node.haproxy.notes();
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        let notes = node.haproxy.config_warnings();
         assert!(notes.iter().any(|n| n.contains("option idle-close-on-response")), "{notes:?}");
         assert!(notes.iter().any(|n| n.contains("`hard-stop-after 5s` closes")), "{notes:?}");
         assert_eq!(notes.len(), 2);

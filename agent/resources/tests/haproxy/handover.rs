@@ -1,10 +1,12 @@
-//! Two HAProxys: what one hands over to the other, and whether their stick tables are in step.
+//! Tests with two HAProxy instances: the transfer of runtime state, and stick table
+//! synchronization.
 
 use baton_resources::Resource as _;
 
 use crate::lab::{Client, Lab, Node, context, echo_server, isolated, kill, until};
 
-/// A node's configuration; the two differ in socket, port, and their name among the peers, which Baton gives them.
+/// Returns a node's configuration. The nodes differ in socket and port, and Baton sets their local
+/// peer names.
 fn cfg(node: &str, port: u16) -> String {
     format!(
         "global
@@ -57,19 +59,20 @@ fn pair_with(lab: &Lab, cfg: impl Fn(&str, u16) -> String) -> (Node, Node) {
     let up = |name: &str, port| {
         lab.write(&format!("{name}.cfg"), &cfg(name, port));
         let mut node = lab.node(name, lab.spec(name));
-        lab.settle(node.haproxy.attend()).unwrap();
+        lab.complete(node.haproxy.start_standby()).unwrap();
         lab.ready(&mut node);
         node
     };
     (up("lb1", 8001), up("lb2", 8002))
 }
 
-/// Waits until a node may be moved to: HAProxys that have both just started take some seconds to agree that neither knows more.
-fn learnt(lab: &Lab, node: &mut Node) {
+/// Waits until a node can receive a move. Two instances that have just started need a few seconds
+/// to finish their initial synchronization.
+fn wait_for_peer_sync(lab: &Lab, node: &mut Node) {
     let last = std::cell::RefCell::new(None);
     until(
         || {
-            let refused = lab.settle(node.haproxy.receive(&context())).map_err(|e| e.to_string()).err();
+            let refused = lab.complete(node.haproxy.receive(&context())).map_err(|e| e.to_string()).err();
             assert!(
                 refused.iter().all(|r| r.contains("still synchronizing") || r.contains("no session")),
                 "{refused:?}"
@@ -80,17 +83,19 @@ fn learnt(lab: &Lab, node: &mut Node) {
     );
 }
 
-/// Columns of `show servers state` that the operator sets: name, address, admin state without the configuration's bits, weight.
+/// Returns the columns of `show servers state` that an operator sets: name, address, admin state
+/// without the bits from the configuration, and weight.
 fn servers(node: &Node) -> Vec<String> {
-    let text = node.ask("show servers state");
+    let text = node.query("show servers state");
     let rows = text.lines().skip(2).filter(|l| !l.is_empty()).map(|l| l.split(' ').collect::<Vec<_>>());
     rows.map(|r| format!("{}/{} {}:{} {} {}", r[1], r[3], r[4], r[18], r[6].parse::<u32>().unwrap() & 9, r[7]))
         .collect()
 }
 
-/// Entries of a list, with their addresses in memory: an entry that was not touched keeps its own.
+/// Returns the entries of a map or ACL with their memory addresses, which change only if an entry
+/// is replaced.
 fn entries(node: &Node, list: &str) -> Vec<String> {
-    node.ask(list).lines().filter(|l| !l.is_empty()).map(str::to_owned).collect()
+    node.query(list).lines().filter(|l| !l.is_empty()).map(str::to_owned).collect()
 }
 
 fn without_address(entries: &[String]) -> Vec<&str> {
@@ -98,7 +103,7 @@ fn without_address(entries: &[String]) -> Vec<&str> {
 }
 
 #[test]
-fn weights_states_addresses_maps_and_acls_go_over_and_only_what_differs_is_touched() {
+fn import_applies_only_changed_servers_maps_and_acls() {
     isolated(|lab| {
         let (mut old, mut new) = pair(lab);
         let maps = [lab.path("a.map"), lab.path("b.map"), lab.path("denied.lst")].map(|p| p.display().to_string());
@@ -119,25 +124,25 @@ fn weights_states_addresses_maps_and_acls_go_over_and_only_what_differs_is_touch
             format!("add map {a} /z six\\;seven\\\\"),
             format!("add acl {denied} 10.8.0.0/16"),
         ] {
-            old.ask(&command);
+            old.query(&command);
         }
-        // More than one command can carry.
+        // Add more entries than fit in one command.
         let many: String = (0..2_000).map(|n| format!("/many/{n} value {n}\n")).collect();
         for part in many.lines().collect::<Vec<_>>().chunks(100) {
-            old.ask(&format!("add map {a} <<\n{}\n", part.join("\n")));
+            old.query(&format!("add map {a} <<\n{}\n", part.join("\n")));
         }
-        learnt(lab, &mut new);
-        let state = lab.settle(old.haproxy.export()).unwrap();
+        wait_for_peer_sync(lab, &mut new);
+        let state = lab.complete(old.haproxy.export()).unwrap();
         assert_ne!(servers(&new), servers(&old));
-        lab.settle(new.haproxy.import(&state)).unwrap();
+        lab.complete(new.haproxy.import(&state)).unwrap();
         assert_eq!(servers(&new), servers(&old));
         let expected =
             ["b/s1 127.0.0.1:9001 0 7", "b/s2 127.0.0.1:9002 8 50", "b/s3 127.0.0.9:9009 1 1", "b/s4 -:0 0 0"];
         assert_eq!(servers(&new)[..4], expected);
         assert!(servers(&new).contains(&"web/s1 127.0.0.1:9004 0 1".to_owned()), "{:?}", servers(&new));
-        assert!(new.ask("show stat web 4 -1").contains("web,s2,"));
+        assert!(new.query("show stat web 4 -1").contains("web,s2,"));
         let down = |node: &Node| {
-            node.ask("show stat web 4 -1").lines().any(|l| l.starts_with("web,s2,") && l.contains(",DOWN,"))
+            node.query("show stat web 4 -1").lines().any(|l| l.starts_with("web,s2,") && l.contains(",DOWN,"))
         };
         assert!(down(&old) && down(&new), "a state that an operator forced goes over where no check finds its own");
         for list in [format!("show map {a}"), format!("show acl {denied}")] {
@@ -147,101 +152,101 @@ fn weights_states_addresses_maps_and_acls_go_over_and_only_what_differs_is_touch
         }
         assert!(entries(&new, &format!("show map {a}")).iter().any(|e| e.ends_with(" /z six;seven\\")));
         assert_eq!(entries(&new, &format!("show map {b}")), untouched, "a map that is equal is left alone");
-        // Once more changes nothing at all.
+        // A second import changes nothing.
         let before = entries(&new, &format!("show map {a}"));
-        lab.settle(new.haproxy.import(&state)).unwrap();
+        lab.complete(new.haproxy.import(&state)).unwrap();
         assert_eq!(entries(&new, &format!("show map {a}")), before);
-        // And back again: the state of the first is what is wanted now.
-        old.ask("set server b/s1 weight 99");
-        let state = lab.settle(new.haproxy.export()).unwrap();
-        lab.settle(old.haproxy.import(&state)).unwrap();
+        // Importing in the other direction overwrites a later change on the first node.
+        old.query("set server b/s1 weight 99");
+        let state = lab.complete(new.haproxy.export()).unwrap();
+        lab.complete(old.haproxy.import(&state)).unwrap();
         assert_eq!(servers(&old), servers(&new));
     });
 }
 
 #[test]
-fn what_cannot_be_taken_over_is_refused_and_what_is_unknown_is_passed_over() {
+fn import_rejects_invalid_state_and_skips_unknown_servers() {
     isolated(|lab| {
         let (mut old, mut new) = pair(lab);
-        let state = String::from_utf8(lab.settle(old.haproxy.export()).unwrap()).unwrap();
+        let state = String::from_utf8(lab.complete(old.haproxy.export()).unwrap()).unwrap();
         let before = servers(&new);
-        for (bad, words) in [
+        for (bad, expected) in [
             ("nonsense".to_owned(), "invalid HAProxy state"),
             (state.replace("\"version\":1", "\"version\":9"), "version 9"),
             (state.replace("\"s1\"", "\"s1;disable frontend f\""), "invalid backend or server name"),
             (state.replace("\"weight\":50", "\"weight\":5000"), "b/s2 has the invalid weight 5000"),
         ] {
-            let error = lab.settle(new.haproxy.import(bad.as_bytes())).unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            let error = lab.complete(new.haproxy.import(bad.as_bytes())).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
         assert_eq!(servers(&new), before);
-        // A server that only the other node has is no reason to stay where it is.
+        // A server that exists only on the other node does not prevent the import.
         let more = state.replace("\"s3\"", "\"s33\"").replace("\"weight\":50", "\"weight\":51");
-        lab.settle(new.haproxy.import(more.as_bytes())).unwrap();
+        lab.complete(new.haproxy.import(more.as_bytes())).unwrap();
         assert!(servers(&new).contains(&"b/s2 127.0.0.1:9002 0 51".to_owned()));
-        // A stats socket that may not change anything says so.
+        // A stats socket without admin rights is reported.
         let cfg = cfg("lb3", 8003).replace(" level admin", " level user").replace("700", "701");
         lab.write("lb3.cfg", &cfg);
         let mut user = lab.node("lb3", lab.spec("lb3"));
-        lab.settle(user.haproxy.attend()).unwrap();
+        lab.complete(user.haproxy.start_standby()).unwrap();
         assert!(
-            user.haproxy.notes().iter().any(|n| n.contains("is missing `level admin`")),
+            user.haproxy.config_warnings().iter().any(|n| n.contains("is missing `level admin`")),
             "{:?}",
-            user.haproxy.notes()
+            user.haproxy.config_warnings()
         );
-        assert!(lab.settle(user.haproxy.import(more.as_bytes())).is_err());
+        assert!(lab.complete(user.haproxy.import(more.as_bytes())).is_err());
     });
 }
 
 #[test]
-fn entries_that_expired_while_the_other_node_was_away_hold_up_no_move() {
+fn entries_that_expired_while_the_peer_was_down_do_not_block_a_move() {
     isolated(|lab| {
         let brief = |name: &str, port| cfg(name, port).replace("expire 10m", "expire 500ms");
         let (mut old, mut new) = pair_with(lab, brief);
-        learnt(lab, &mut new);
+        wait_for_peer_sync(lab, &mut new);
         let master = baton_host::process::Process::open(new.worker()).unwrap().parent().unwrap();
         drop(new);
         kill(master);
-        until(|| !old.ask("show peers").contains("last_status=ESTA"), || "the session stays".into());
+        until(|| !old.query("show peers").contains("last_status=ESTA"), || "the session stays".into());
         for _ in 0..3 {
             Client::connect(8001).echo("x");
         }
-        until(|| old.ask("show table t").contains("used:0"), || "the entry stays".into());
+        until(|| old.query("show table t").contains("used:0"), || "the entry stays".into());
         let mut new = lab.node("lb2", lab.spec("lb2"));
-        lab.settle(new.haproxy.attend()).unwrap();
+        lab.complete(new.haproxy.start_standby()).unwrap();
         lab.ready(&mut new);
-        learnt(lab, &mut new);
-        lab.settle(old.haproxy.export()).unwrap();
+        wait_for_peer_sync(lab, &mut new);
+        lab.complete(old.haproxy.export()).unwrap();
     });
 }
 
 #[test]
-fn stick_tables_are_in_step_before_a_move_and_a_lost_session_refuses_it() {
+fn move_requires_synchronized_stick_tables_and_a_peer_session() {
     isolated(|lab| {
         let (mut old, mut new) = pair(lab);
         for _ in 0..20 {
             Client::connect(8001).echo("x");
         }
-        learnt(lab, &mut new);
-        lab.settle(old.haproxy.export()).unwrap();
-        let table = new.ask("show table t");
+        wait_for_peer_sync(lab, &mut new);
+        lab.complete(old.haproxy.export()).unwrap();
+        let table = new.query("show table t");
         assert!(table.contains("key=127.0.0.1") && table.contains("conn_cnt=20"), "{table}");
-        // The other node is gone: nothing can be in step.
+        // The tables cannot be in sync once the other node is gone.
         let worker = new.worker();
         let master = baton_host::process::Process::open(worker).unwrap().parent().unwrap();
         drop(new);
         kill(master);
-        until(|| !old.ask("show peers").contains("last_status=ESTA"), || "the session stays".into());
-        let error = lab.settle(old.haproxy.export()).unwrap_err().to_string();
+        until(|| !old.query("show peers").contains("last_status=ESTA"), || "the session stays".into());
+        let error = lab.complete(old.haproxy.export()).unwrap_err().to_string();
         assert!(error.contains("peers mesh: no session with another node (lb2 is "), "{error}");
-        // That node is dead, which is no reason against this one.
+        // A dead peer does not affect this node's readiness.
         lab.ready(&mut old);
         let mut spec = lab.spec("lb1");
         spec.peers = Some("other".into());
         let mut misnamed = lab.node("lb1", spec);
         drop(old);
-        lab.settle(misnamed.haproxy.attend()).unwrap();
-        let error = lab.settle(misnamed.haproxy.export()).unwrap_err().to_string();
+        lab.complete(misnamed.haproxy.start_standby()).unwrap();
+        let error = lab.complete(misnamed.haproxy.export()).unwrap_err().to_string();
         assert!(error.contains("no section \"peers other\""), "{error}");
     });
 }

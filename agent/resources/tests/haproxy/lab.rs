@@ -1,4 +1,4 @@
-//! A network namespace with HAProxys, servers behind them, and the resources that look after them.
+//! The fixture for HAProxy tests: a network namespace with HAProxy instances and backend servers.
 
 use std::{
     cell::RefCell,
@@ -16,11 +16,11 @@ use std::{
 };
 
 use baton_cluster::ids::{GroupId, VoterId};
-use baton_config::{self as config, DrainMode, Managed, OnFailure};
+use baton_config::{self as config, DrainMode, HaproxyFailurePolicy, ManagedBy};
 use baton_host::process::{Identity, Process};
-use baton_kernel::{Chain, Exits, KernelConfig, run::Programs};
+use baton_kernel::{Chain, ExitMonitor, KernelConfig, test_run::Programs};
 use baton_resources::{
-    Context, Notifier, Operation, Readiness, Resource, ResourceError, ResourceEvent, What, Work,
+    Context, HealthEvent, Notifier, Operation, Readiness, Resource, ResourceError, ResourceEvent, Work,
     haproxy::{Haproxy, Setup},
 };
 use rustix::process::Signal;
@@ -28,16 +28,16 @@ use tempfile::TempDir;
 
 use crate::namespace::Namespace;
 
-/// The longest that anything is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout of every wait.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs a test in a network namespace of its own.
+/// Runs a test in its own network namespace.
 pub fn isolated(test: impl FnOnce(&mut Lab) + Send + 'static) {
     Namespace::new().run(move || test(&mut Lab::new()));
 }
 
-/// Early notice of ends, of a kernel side that does nothing else.
-fn exits() -> Exits {
+/// Loads the BPF programs only for their early notification of process exits.
+fn exits() -> ExitMonitor {
     let config = KernelConfig {
         cluster: "test".into(),
         cluster_id: 1,
@@ -50,7 +50,7 @@ fn exits() -> Exits {
         port: 7700,
         incarnation: 1,
         links: Vec::new(),
-        fronts: Vec::new(),
+        client_interfaces: Vec::new(),
         others: Vec::new(),
         vips: Vec::new(),
         macs: Vec::new(),
@@ -62,11 +62,12 @@ fn exits() -> Exits {
         .expect("run as root, in the first process namespace")
 }
 
-/// The files of a test. HAProxys that were started are ended with it.
+/// The files of a test. Dropping it stops the HAProxy instances that were started.
 pub struct Lab {
     dir: TempDir,
-    /// Whether deaths are noticed as they begin, or only once they are over.
-    pub exits: Option<Arc<Exits>>,
+    /// Detects a process exit as it begins. If this is `None`, an exit is detected once it is
+    /// complete.
+    pub exits: Option<Arc<ExitMonitor>>,
     runtime: tokio::runtime::Runtime,
 }
 
@@ -76,37 +77,37 @@ impl Lab {
         Self { dir: tempfile::tempdir().unwrap(), exits: Some(Arc::new(exits())), runtime }
     }
 
-    /// A path of the test's own.
+    /// Returns a path in the test's temporary directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Writes a file; `DIR` in it is the test's directory.
+    /// Writes a file, replacing `DIR` with the test's directory.
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path(name);
         fs::write(&path, text.replace("DIR", self.dir.path().to_str().unwrap())).unwrap();
         path
     }
 
-    /// HAProxy's part of a configuration, as a file without more than `config` has it.
+    /// Returns the default HAProxy settings for a node.
     pub fn spec(&self, node: &str) -> config::Haproxy {
         config::Haproxy {
             config: [(VoterId(1), self.path(&format!("{node}.cfg")))].into(),
             binary: "/usr/sbin/haproxy".into(),
-            managed: Managed::Process,
+            managed: ManagedBy::Process,
             socket: None,
             backends_min: 1,
             peers: None,
-            on_failure: OnFailure::Move,
+            on_failure: HaproxyFailurePolicy::Move,
             restarts: 3,
             restart_window: 60_000_000_000,
             drain: DrainMode::Soft,
         }
     }
 
-    /// The resource of a node, not attended yet.
+    /// Creates the resource of a node without starting HAProxy.
     pub fn node(&self, node: &str, spec: config::Haproxy) -> Node {
-        let (tell, events) = channel();
+        let (sender, events) = channel();
         let setup = Setup {
             group: GroupId::new("web"),
             name: format!("web/haproxy-{node}"),
@@ -116,7 +117,7 @@ impl Lab {
             spec,
             realtime: false,
         };
-        let notifier = Notifier::new(move |event| drop(tell.send(event)));
+        let notifier = Notifier::new(move |event| drop(sender.send(event)));
         Node {
             haproxy: Haproxy::new(setup, notifier, self.exits.clone()),
             events,
@@ -124,9 +125,9 @@ impl Lab {
         }
     }
 
-    /// The result of an operation.
-    pub fn settle<T>(&self, work: Work<'_, T>) -> Result<T, ResourceError> {
-        self.runtime.block_on(work.within(PATIENCE * 2, "haproxy", Operation::Monitor))
+    /// Runs an operation to completion.
+    pub fn complete<T>(&self, work: Work<'_, T>) -> Result<T, ResourceError> {
+        self.runtime.block_on(work.within(TIMEOUT * 2, "haproxy", Operation::Monitor))
     }
 
     /// Waits until a node is ready.
@@ -134,16 +135,16 @@ impl Lab {
         let last = RefCell::new(Readiness::Ready);
         until(
             || {
-                last.replace(self.settle(node.haproxy.readiness()).unwrap());
+                last.replace(self.complete(node.haproxy.readiness()).unwrap());
                 *last.borrow() == Readiness::Ready
             },
             || format!("not ready: {:?}", last.borrow()),
         );
     }
 
-    /// Why a node is not ready.
+    /// Returns the reason why a node is not ready, or "ready".
     pub fn reason(&self, node: &mut Node) -> String {
-        match self.settle(node.haproxy.readiness()).unwrap() {
+        match self.complete(node.haproxy.readiness()).unwrap() {
             Readiness::Ready => "ready".into(),
             Readiness::NotReady(reason) => reason,
         }
@@ -158,7 +159,7 @@ impl Drop for Lab {
             let master: Identity = serde_json::from_value(record["master"].clone()).unwrap();
             if let Ok(process) = Process::find(&master) {
                 drop(process.signal(Signal::TERM));
-                process.end(Duration::from_secs(2));
+                process.terminate(Duration::from_secs(2));
             }
         }
     }
@@ -172,29 +173,29 @@ pub struct Node {
 }
 
 impl Node {
-    /// The next event of those that a test is about: being ill for want of a first check is none.
-    pub fn event(&self) -> What {
-        let event = self.events.recv_timeout(PATIENCE).expect("an event");
+    /// Returns the next event of this resource.
+    pub fn event(&self) -> HealthEvent {
+        let event = self.events.recv_timeout(TIMEOUT).expect("an event");
         assert_eq!((event.group.to_string().as_str(), event.resource.starts_with("web/haproxy-")), ("web", true));
-        event.what
+        event.kind
     }
 
-    /// The next death or restart.
-    pub fn life(&self) -> What {
+    /// Returns the next exit or restart event, skipping changes in health.
+    pub fn lifecycle_event(&self) -> HealthEvent {
         loop {
             match self.event() {
-                What::Ill(_) | What::Well => {}
+                HealthEvent::Degraded(_) | HealthEvent::Recovered => {}
                 what => return what,
             }
         }
     }
 
-    /// An answer of the runtime API.
-    pub fn ask(&self, command: &str) -> String {
-        ask(&self.socket, command)
+    /// Runs a command of the runtime API.
+    pub fn query(&self, command: &str) -> String {
+        query(&self.socket, command)
     }
 
-    /// The number of the serving process.
+    /// Returns the PID of the current worker.
     pub fn worker(&self) -> u32 {
         self.haproxy.worker().expect("it runs")
     }
@@ -204,13 +205,13 @@ pub fn context() -> Context {
     Context::new(GroupId::new("web"), 7)
 }
 
-/// An answer of the runtime API; the test fails when there is none.
-pub fn ask(socket: &Path, command: &str) -> String {
+/// Runs a command of the runtime API, and panics if there is no response.
+pub fn query(socket: &Path, command: &str) -> String {
     let mut stream = UnixStream::connect(socket).unwrap();
     writeln!(stream, "{command}").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Sends SIGKILL to a process.
@@ -219,17 +220,17 @@ pub fn kill(pid: u32) {
 }
 
 /// Waits for a condition.
-pub fn until(mut condition: impl FnMut() -> bool, otherwise: impl FnOnce() -> String) {
-    let limit = Instant::now() + PATIENCE;
+pub fn until(mut condition: impl FnMut() -> bool, on_timeout: impl FnOnce() -> String) {
+    let limit = Instant::now() + TIMEOUT;
     while !condition() {
         if Instant::now() > limit {
-            panic!("waited in vain: {}", otherwise());
+            panic!("waited in vain: {}", on_timeout());
         }
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// A server that sends back what it gets, on this port of the loopback, to the end of the test's process.
+/// Starts an echo server on this loopback port. It runs until the test process exits.
 pub fn echo_server(port: u16) {
     let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
     thread::spawn(move || {
@@ -253,8 +254,8 @@ pub struct Client(TcpStream);
 impl Client {
     pub fn connect(port: u16) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let stream = TcpStream::connect_timeout(&address, PATIENCE).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(stream)
     }
 

@@ -1,9 +1,9 @@
-//! The haproxy resource against the real HAProxy, in network namespaces of the tests' own.
+//! Tests of the HAProxy resource against a real HAProxy, in private network namespaces.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod drain;
 mod handover;
 mod lab;
-mod life;
+mod lifecycle;
 #[path = "../../../kernel/tests/programs/support/namespace.rs"]
 mod namespace;

@@ -1,43 +1,43 @@
-//! Namespaces with agents, and the resources that they run.
+//! The fixture for OCF tests.
 
 use std::{fs, ops::Deref, os::unix::fs::PermissionsExt as _, path::PathBuf, time::Duration};
 
 use baton_cluster::ids::GroupId;
-use baton_config::kinds::{self, GivenTimes, OCF_ROOT, OcfRole};
-use baton_resources::{Common, Context, Notifier, Others, Resource as _, ocf::Ocf};
+use baton_config::kinds::{self, ExplicitTimes, OCF_ROOT, OcfRole};
+use baton_resources::{Context, Notifier, PeerNodes, Resource as _, ResourceInfo, ocf::Ocf};
 
-use crate::resource_support::{self, Bench, timeouts};
-pub use crate::resource_support::{PATIENCE, output, text, until};
+use crate::resource_support::{self, Harness, timeouts};
+pub use crate::resource_support::{TIMEOUT, output, text, until};
 
-/// Runs a test in namespaces of its own; the network is one of them.
+/// Runs a test in its own namespaces, including a network namespace.
 pub fn isolated(test: impl FnOnce(&mut Lab)) {
     resource_support::isolated(&["--net"], || test(&mut Lab::new()));
 }
 
 /// The files of a test.
 pub struct Lab {
-    bench: Bench,
+    bench: Harness,
 }
 
 impl Deref for Lab {
-    type Target = Bench;
+    type Target = Harness;
 
-    fn deref(&self) -> &Bench {
+    fn deref(&self) -> &Harness {
         &self.bench
     }
 }
 
 impl Lab {
     fn new() -> Self {
-        Self { bench: Bench::new() }
+        Self { bench: Harness::new() }
     }
 
-    /// A path of the test's own.
+    /// Returns a path in the test's temporary directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.bench.dir.path().join(name)
     }
 
-    /// One of the installed agents.
+    /// Returns the configuration for one of the installed agents.
     pub fn spec(&self, agent: &str, parameters: &[(&str, &str)]) -> kinds::Ocf {
         kinds::Ocf {
             provider: "heartbeat".into(),
@@ -46,11 +46,12 @@ impl Lab {
             parameters: parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect(),
             role: OcfRole::Started,
             replicas: false,
-            given: GivenTimes { start: true, stop: true, monitor: true, interval: true },
+            given: ExplicitTimes { start: true, stop: true, monitor: true, interval: true },
         }
     }
 
-    /// An agent of the test's own: `$STATE` is a file that is there while it runs, `$1` the action.
+    /// Writes an agent that runs `body` before each action. `$1` is the action, and the file
+    /// `$STATE` exists while the resource runs.
     pub fn broken(&self, body: &str) -> kinds::Ocf {
         let path = self.path("resource.d/test/Broken");
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -73,14 +74,13 @@ impl Lab {
         }
     }
 
-    /// The resource, with a limit for its operations.
-    pub fn within(&self, spec: &kinds::Ocf, limit: Duration) -> Ocf {
-        let common = Common {
+    pub fn resource_with_timeout(&self, spec: &kinds::Ocf, limit: Duration) -> Ocf {
+        let common = ResourceInfo {
             group: GroupId::new("net"),
             name: "agent".into(),
             node: "n1".into(),
             nodes: vec!["n1".into(), "n2".into()],
-            others: Others::default(),
+            peers: PeerNodes::default(),
             timeouts: timeouts(limit),
             monitor_interval: Some(Duration::from_secs(10)),
             run_dir: self.path("run"),
@@ -91,35 +91,35 @@ impl Lab {
     }
 
     pub fn resource(&self, spec: &kinds::Ocf) -> Ocf {
-        self.within(spec, PATIENCE)
+        self.resource_with_timeout(spec, TIMEOUT)
     }
 
-    /// As the executor does it: what has roles is promoted.
+    /// Starts the resource and promotes it if it has roles, as the executor does.
     pub fn start(&self, resource: &mut Ocf) {
-        self.settle(resource.start(&context())).unwrap();
+        self.complete(resource.start(&context())).unwrap();
         if resource.has_roles() {
-            self.settle(resource.promote(&context())).unwrap();
+            self.complete(resource.promote(&context())).unwrap();
         }
     }
 
-    /// As the executor does it: what has roles is demoted first.
+    /// Demotes the resource if it has roles and stops it, as the executor does.
     pub fn stop(&self, resource: &mut Ocf) {
         if resource.has_roles() {
-            self.settle(resource.demote(&context())).unwrap();
+            self.complete(resource.demote(&context())).unwrap();
         }
-        self.settle(resource.stop(&context())).unwrap();
+        self.complete(resource.stop(&context())).unwrap();
     }
 
-    /// Asserts that a start fails in these words.
-    pub fn refused(&self, resource: &mut Ocf, words: &[&str]) {
-        has(&self.settle(resource.start(&context())).unwrap_err().to_string(), words);
+    /// Asserts that a start fails with a message that contains all of these strings.
+    pub fn assert_start_fails(&self, resource: &mut Ocf, expected: &[&str]) {
+        assert_contains(&self.complete(resource.start(&context())).unwrap_err().to_string(), expected);
     }
 }
 
-/// Asserts that a text has these words.
-pub fn has(text: &str, words: &[&str]) {
-    for words in words {
-        assert!(text.contains(words), "no \"{words}\" in {text}");
+/// Asserts that a text contains all of these strings.
+pub fn assert_contains(text: &str, expected: &[&str]) {
+    for expected in expected {
+        assert!(text.contains(expected), "no \"{expected}\" in {text}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! OCF agents as resources: those of Debian's resource-agents, and broken ones.
+//! Tests of OCF resources, with the agents from Debian's resource-agents and with broken ones.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod broken;

@@ -1,4 +1,5 @@
-//! What tests of resources share: namespaces of their own, a runtime as the executor has one, programs that must do well.
+//! Shared helpers of the resource tests: private namespaces, a runtime like the executor's, and
+//! commands that must succeed.
 
 use std::{
     path::Path,
@@ -10,63 +11,62 @@ use std::{
 use baton_resources::{Operation, ResourceError, Timeouts, Work};
 use tempfile::TempDir;
 
-/// The longest that anything is waited for.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of every wait.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Set for the part of a test that runs in namespaces.
+/// The environment variable that is set when a test runs inside its namespaces.
 const INSIDE: &str = "BATON_TEST_INSIDE";
 
-/// Runs a test in a mount and a process namespace of its own, and in `further` ones (options of unshare(1)): what is ended there
-/// is nobody else's, and all of it ends with the test.
-pub fn isolated(further: &[&str], test: impl FnOnce()) {
+/// Runs a test in its own mount and PID namespaces, and in `extra_namespaces` (options of
+/// unshare(1)). The test cannot kill unrelated processes, and its own processes end with it.
+pub fn isolated(extra_namespaces: &[&str], test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         return test();
     }
     let name = thread::current().name().unwrap().to_owned();
     let mut command = Command::new("unshare");
-    command.args(further).args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-    // The first process of a namespace takes the status of those whose parents have ended: a shell does, a test does not.
+    command.args(extra_namespaces).args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+    // Process 1 has to reap orphans, which a shell does and the test binary does not.
     command.args(["sh", "-c", "\"$0\" \"$@\"; exit $?"]).arg(std::env::current_exe().unwrap());
     let out = command.args(["--exact", &name, "--nocapture", "--test-threads=1"]).env(INSIDE, "1").output().unwrap();
-    let said = String::from_utf8_lossy(&out.stdout);
+    let stdout = String::from_utf8_lossy(&out.stdout);
     assert!(
-        out.status.success() && said.contains("1 passed"),
-        "in its namespaces (run as root): {said}{}",
+        out.status.success() && stdout.contains("1 passed"),
+        "in its namespaces (run as root): {stdout}{}",
         String::from_utf8_lossy(&out.stderr)
     );
 }
 
-/// A folder of the test's own, and what carries out the operations of resources.
-pub struct Bench {
-    /// The folder; it goes with the bench.
+/// A temporary directory, and a runtime for resource operations.
+pub struct Harness {
     pub dir: TempDir,
     runtime: tokio::runtime::Runtime,
 }
 
-impl Bench {
+impl Harness {
     pub fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         Self { dir: tempfile::tempdir().unwrap(), runtime }
     }
 
-    /// The result of an operation.
-    pub fn settle<T>(&self, work: Work<'_, T>) -> Result<T, ResourceError> {
-        self.runtime.block_on(work.within(PATIENCE * 2, "the resource of the test", Operation::Monitor))
+    /// Runs an operation to completion.
+    pub fn complete<T>(&self, work: Work<'_, T>) -> Result<T, ResourceError> {
+        self.runtime.block_on(work.within(TIMEOUT * 2, "the resource of the test", Operation::Monitor))
     }
 
-    /// Begins an operation, and gives it up after a while.
-    pub fn give_up<T>(&self, work: Work<'_, T>, after: Duration) -> Option<Result<T, ResourceError>> {
+    /// Runs an operation, and cancels it if it is still pending after the given time.
+    pub fn cancel_after<T>(&self, work: Work<'_, T>, after: Duration) -> Option<Result<T, ResourceError>> {
         let Work::Pending(future) = work else { panic!("it is done already") };
         self.runtime.block_on(async { tokio::time::timeout(after, future).await.ok() })
     }
 }
 
-/// One limit for all operations.
+/// Returns the same timeout for all operations.
 pub fn timeouts(limit: Duration) -> Timeouts {
     Timeouts::all(limit)
 }
 
-/// What a program says, which must do well.
+/// Runs a command that must succeed, and returns its standard output.
 pub fn output(program: &str, args: &[&str]) -> String {
     let out = Command::new(program).args(args).output().unwrap();
     assert!(out.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&out.stderr));
@@ -74,10 +74,10 @@ pub fn output(program: &str, args: &[&str]) -> String {
 }
 
 /// Waits for a condition.
-pub fn until(mut condition: impl FnMut() -> bool, otherwise: &str) {
-    let limit = Instant::now() + PATIENCE;
+pub fn until(mut condition: impl FnMut() -> bool, message: &str) {
+    let limit = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < limit, "waited in vain: {otherwise}");
+        assert!(Instant::now() < limit, "waited in vain: {message}");
         thread::sleep(Duration::from_millis(5));
     }
 }

@@ -1,4 +1,5 @@
-//! More IPv4 addresses than one call takes: they come and go in turns, and packets to them are accepted all the while.
+//! Tests with more IPv4 addresses than one call handles. They are added and removed in batches, and
+//! packets to them are accepted throughout.
 
 use std::net::IpAddr;
 
@@ -19,52 +20,54 @@ fn many() -> Vip {
     Vip::new("web-vip", (0..COUNT).map(|n| VipSpec::host(address(n), "front")).collect()).unwrap()
 }
 
-fn on(device: &str) -> usize {
+fn count_on(device: &str) -> usize {
     lab::ip(&format!("-4 -o address show dev {device}")).matches(" 198.18.").count()
 }
 
-/// The routes by which packets are accepted before their addresses stand.
-fn early() -> Vec<String> {
+/// Returns the local routes that accept packets before the addresses are assigned.
+fn local_routes() -> Vec<String> {
     let routes = lab::ip("route show table local proto static");
     routes.split_whitespace().filter(|word| word.starts_with("198.18.")).map(str::to_owned).collect()
 }
 
-/// Runs work that is left to turns; `before` looks at what the call itself has done.
-fn in_turns(work: Work<'_, ()>, before: impl FnOnce()) {
+/// Completes work that continues in batches. `before` checks the effect of the synchronous part.
+fn run_batched(work: Work<'_, ()>, before: impl FnOnce()) {
     let Work::Pending(rest) = work else { panic!("all done in one call") };
     before();
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(rest).unwrap();
 }
 
 #[test]
-fn packets_are_accepted_at_once_and_the_addresses_follow() {
+fn packets_are_accepted_before_all_addresses_are_added() {
     lab::run(|_| {
         let (mut vip, blocks) = (many(), ["198.18.0.0/24", "198.18.1.0/26", "198.18.1.64/27", "198.18.1.96/30"]);
-        in_turns(vip.start(&context()), || assert_eq!((early(), on("front")), (blocks.map(str::to_owned).into(), 0)));
-        assert_eq!((early().len(), on("front")), (0, COUNT));
+        run_batched(vip.start(&context()), || {
+            assert_eq!((local_routes(), count_on("front")), (blocks.map(str::to_owned).into(), 0))
+        });
+        assert_eq!((local_routes().len(), count_on("front")), (0, COUNT));
         assert_eq!(done(vip.monitor()), Ok(Health::Running));
-        in_turns(vip.stop(&context()), || assert_eq!(on("front"), COUNT));
-        assert_eq!((early().len(), on("front")), (0, 0));
+        run_batched(vip.stop(&context()), || assert_eq!(count_on("front"), COUNT));
+        assert_eq!((local_routes().len(), count_on("front")), (0, 0));
 
-        // An agent that ended in between has left routes alone, and the next one takes them away.
+        // An agent that exited in between leaves only the routes, and the next agent removes them.
         drop(vip.start(&context()));
-        in_turns(many().stop(&context()), || assert_eq!(early(), blocks));
-        assert_eq!((early().len(), on("front")), (0, 0));
+        run_batched(many().stop(&context()), || assert_eq!(local_routes(), blocks));
+        assert_eq!((local_routes().len(), count_on("front")), (0, 0));
     });
 }
 
 #[test]
-fn in_a_planned_move_loopback_has_them_before_a_front_loses_them() {
+fn planned_move_adds_to_loopback_before_removing_from_the_interface() {
     lab::run(|_| {
         let mut vip = many();
-        in_turns(vip.receive(&context()), || assert_eq!(on("lo"), 0));
-        in_turns(vip.start(&context()), || assert_eq!((on("lo"), early().len()), (COUNT, 0)));
-        assert_eq!(on("front"), COUNT);
-        in_turns(vip.stop(&context()), || ());
-        assert_eq!((on("lo"), on("front")), (0, 0));
+        run_batched(vip.receive(&context()), || assert_eq!(count_on("lo"), 0));
+        run_batched(vip.start(&context()), || assert_eq!((count_on("lo"), local_routes().len()), (COUNT, 0)));
+        assert_eq!(count_on("front"), COUNT);
+        run_batched(vip.stop(&context()), || ());
+        assert_eq!((count_on("lo"), count_on("front")), (0, 0));
 
-        in_turns(vip.start(&context()), || assert!(!early().is_empty()));
-        in_turns(vip.drain(&context()), || assert_eq!((on("lo"), on("front")), (0, COUNT)));
-        assert_eq!((on("lo"), on("front")), (COUNT, 0));
+        run_batched(vip.start(&context()), || assert!(!local_routes().is_empty()));
+        run_batched(vip.drain(&context()), || assert_eq!((count_on("lo"), count_on("front")), (0, COUNT)));
+        assert_eq!((count_on("lo"), count_on("front")), (COUNT, 0));
     });
 }

@@ -1,4 +1,5 @@
-//! Figures of the critical path, printed, never judged. `BATON_MEASURE=IPv6-1000` chooses one row.
+//! Prints timings of the failover path without asserting on them. `BATON_MEASURE=IPv6-1000` selects
+//! one row.
 //!
 //! `cargo test --release -p baton-resources --test vip measure -- --ignored --nocapture`
 
@@ -47,7 +48,7 @@ fn the_critical_path() {
     });
 }
 
-/// The parts: addresses in one call, announcements in one call.
+/// Measures the individual steps: adding, announcing and deleting the addresses, each in one call.
 fn sets(row: &str, ips: Vec<IpAddr>, runs: usize) {
     let front = lab::link();
     let mut socket = RequestSocket::open().unwrap();
@@ -72,7 +73,8 @@ fn sets(row: &str, ips: Vec<IpAddr>, runs: usize) {
     show(&format!("{row} delete in one call"), deletes);
 }
 
-/// The whole: the resource's start until packets are accepted and announced, and until every address is there.
+/// Measures the resource's start, until packets are accepted and announced, and until every address
+/// is assigned.
 fn resource(row: &str, ips: Vec<IpAddr>, runs: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let begin = Instant::now();
@@ -84,11 +86,11 @@ fn resource(row: &str, ips: Vec<IpAddr>, runs: usize) {
         let begin = Instant::now();
         let work = vip.start(&context);
         served.push(begin.elapsed());
-        runtime.block_on(work.within(lab::PATIENCE, "measured", Operation::Start)).unwrap();
+        runtime.block_on(work.within(lab::TIMEOUT, "measured", Operation::Start)).unwrap();
         complete.push(begin.elapsed());
         let begin = Instant::now();
         let work = vip.stop(&context);
-        runtime.block_on(work.within(lab::PATIENCE, "measured", Operation::Stop)).unwrap();
+        runtime.block_on(work.within(lab::TIMEOUT, "measured", Operation::Stop)).unwrap();
         stopped.push(begin.elapsed());
     }
     show(&format!("{row} start: accepted and announced"), served);

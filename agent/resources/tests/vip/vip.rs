@@ -1,4 +1,4 @@
-//! The `vip` resource: a group's addresses as one unit.
+//! Tests of the `vip` resource, which manages a group's addresses as one unit.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use baton_netlink::{
 };
 use baton_resources::{
     Context, Health, Operation, Resource, ResourceError, Work,
-    vip::{INLINE_IPV6_MAX, PathSpecs, Vip, VipSpec},
+    vip::{INLINE_IPV6_MAX, RoutingSpec, Vip, VipSpec},
 };
 
 use crate::lab;
@@ -28,7 +28,8 @@ pub fn context() -> Context {
     Context::new(GroupId::new("web"), 7)
 }
 
-/// VIP work never goes on as a future: that is what the critical path relies on.
+/// Returns the result of work that must have completed synchronously, as the failover path
+/// requires.
 pub fn done<T>(work: Work<'_, T>) -> Result<T, ResourceError> {
     match work {
         Work::Done(result) => result,
@@ -44,14 +45,14 @@ pub fn has(device: &str, ip: &str) -> bool {
 }
 
 #[test]
-fn starts_and_stops_as_a_unit_over_several_devices() {
+fn starts_and_stops_as_a_unit_over_several_interfaces() {
     lab::run(|lab| {
         lab::ip("link add second type veth peer name third");
         lab::ip("link set second up");
         lab::ip("link set third up");
         let mut vip = Vip::new("web-vip", specs(["front", "second"])).unwrap();
         assert_eq!(done(vip.probe()), Ok(Health::Stopped));
-        assert!(vip.missing().is_empty());
+        assert!(vip.missing_interfaces().is_empty());
         for _ in 0..2 {
             done(vip.start(&context())).unwrap();
             assert!(has("front", V4) && has("second", V6));
@@ -68,7 +69,7 @@ fn starts_and_stops_as_a_unit_over_several_devices() {
 }
 
 #[test]
-fn probe_tells_a_part_from_the_whole() {
+fn probe_reports_a_partially_assigned_group() {
     lab::run(|_| {
         let mut vip = Vip::new("web-vip", specs(["front", "front"])).unwrap();
         lab::ip(&format!("address add {V4}/32 dev front"));
@@ -82,7 +83,7 @@ fn probe_tells_a_part_from_the_whole() {
 fn a_start_that_fails_names_the_address_and_a_later_one_works() {
     lab::run(|_| {
         let mut vip = Vip::new("web-vip", specs(["front", "later"])).unwrap();
-        assert_eq!(vip.missing(), ["later"]);
+        assert_eq!(vip.missing_interfaces(), ["later"]);
         let error = done(vip.start(&context())).unwrap_err();
         assert!(matches!(error, ResourceError::Network { operation: Operation::Start, .. }));
         assert!(
@@ -94,7 +95,7 @@ fn a_start_that_fails_names_the_address_and_a_later_one_works() {
         lab::ip("link set later up");
         done(vip.start(&context())).unwrap();
         assert!(has("later", V6));
-        // The device is made again: another index, no event delivered.
+        // The interface is re-created with another index, and no event is delivered.
         lab::ip("link del later");
         lab::ip("link add later type veth peer name other");
         lab::ip("link set later up");
@@ -106,16 +107,16 @@ fn a_start_that_fails_names_the_address_and_a_later_one_works() {
 }
 
 #[test]
-fn a_device_without_the_gate_gets_no_address() {
+fn interface_without_the_gate_gets_no_address() {
     lab::run(|_| {
         lab::ip("link add gated type veth peer name other");
         lab::ip("link set gated up");
         let find = |device| link::by_name(&mut RequestSocket::open().unwrap(), device).unwrap();
         let mut vip = Vip::new("web-vip", specs(["front", "gated"])).unwrap();
-        vip.confine(&[find("front").index, find("gated").index].into()).unwrap();
+        vip.restrict_to_gated(&[find("front").index, find("gated").index].into()).unwrap();
         done(vip.start(&context())).unwrap();
         assert!(has("gated", V6));
-        // The device is made again under its name: the programs of the gate went with the former one.
+        // The interface is re-created with the same name, but without the gate's programs.
         lab::ip("link del gated");
         lab::ip("link add gated type veth peer name other");
         lab::ip("link set gated up");
@@ -130,7 +131,7 @@ fn a_device_without_the_gate_gets_no_address() {
 }
 
 #[test]
-fn what_is_lost_comes_back_by_events_and_by_the_monitor() {
+fn lost_addresses_are_restored_by_events_and_by_the_monitor() {
     lab::run(|_| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -140,62 +141,69 @@ fn what_is_lost_comes_back_by_events_and_by_the_monitor() {
 
             for ip in [V4, V6] {
                 lab::ip(&format!("address del {ip}{} dev front", if ip == V4 { "/32" } else { "/128" }));
-                follow(&mut watch, &mut vip, |_| has("front", ip)).await;
+                feed_events_until(&mut watch, &mut vip, |_| has("front", ip)).await;
             }
             assert_eq!(vip.repairs(), 2);
 
-            // Switched off, the device loses its IPv6 address; it comes back with the link.
+            // An interface that goes down loses its IPv6 address, which is restored when the link
+            // comes up.
             lab::ip("link set front down");
             lab::ip("link set front up");
-            follow(&mut watch, &mut vip, |e| matches!(e, Event::Link { now, .. } if now.ready()) && has("front", V6))
-                .await;
+            feed_events_until(&mut watch, &mut vip, |e| {
+                matches!(e, Event::Link { now, .. } if now.ready()) && has("front", V6)
+            })
+            .await;
 
-            // Made again, as another device of the same name.
+            // Re-create the interface with the same name.
             lab::ip("link del front");
             lab::ip("link add front type veth peer name other");
             lab::ip("link set other up");
             lab::ip("link set front up");
-            follow(&mut watch, &mut vip, |e| {
+            feed_events_until(&mut watch, &mut vip, |e| {
                 matches!(e, Event::Link { now, .. } if now.name == "front" && now.ready())
                     && has("front", V4)
                     && has("front", V6)
             })
             .await;
 
-            // Lost in an overflow of the watch: no event of its own.
+            // An overflow of the watch loses the event for this removal.
             lab::ip(&format!("address del {V4}/32 dev front"));
             done(vip.on_network(&Event::Resynced)).unwrap();
             assert!(has("front", V4));
 
-            // Without events the monitor finds it.
+            // Without events, the monitor detects the removal.
             lab::ip(&format!("address del {V4}/32 dev front"));
             assert_eq!(done(vip.monitor()), Ok(Health::Running));
             assert!(has("front", V4));
 
-            // Stopped, it leaves the addresses of others alone and puts nothing back.
+            // A stopped resource restores nothing.
             done(vip.stop(&context())).unwrap();
             lab::ip(&format!("address add {V4}/32 dev front"));
             lab::ip(&format!("address del {V4}/32 dev front"));
             lab::ip("link set front down");
-            follow(&mut watch, &mut vip, |e| matches!(e, Event::Link { now, .. } if now.name == "front" && !now.up))
-                .await;
+            feed_events_until(
+                &mut watch,
+                &mut vip,
+                |e| matches!(e, Event::Link { now, .. } if now.name == "front" && !now.up),
+            )
+            .await;
             assert!(!has("front", V4));
         });
     });
 }
 
-/// Feed events to the resource until a condition holds.
-pub async fn follow(watch: &mut Watch, vip: &mut Vip, enough: impl Fn(&Event) -> bool) {
+/// Feeds events to the resource until a condition holds.
+pub async fn feed_events_until(watch: &mut Watch, vip: &mut Vip, condition: impl Fn(&Event) -> bool) {
     let work = async {
         loop {
             let event = watch.next().await.unwrap();
             done(vip.on_network(&event)).unwrap();
-            if enough(&event) {
+            if condition(&event) {
                 return;
             }
         }
     };
-    tokio::time::timeout(lab::PATIENCE, work).await.expect("the condition came about");
+    tokio::time::timeout(lab::TIMEOUT, work).await.expect("the condition came about");
 }
 
 fn many() -> Vec<VipSpec> {
@@ -212,7 +220,7 @@ fn present() -> usize {
 }
 
 #[test]
-fn many_ipv6_addresses_are_accepted_at_once_and_follow_in_turns() {
+fn many_ipv6_addresses_are_routed_first_and_added_in_batches() {
     lab::run(|_| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let all = many().len();
@@ -229,17 +237,17 @@ fn many_ipv6_addresses_are_accepted_at_once_and_follow_in_turns() {
         assert_eq!(present(), all);
         assert_eq!(done(vip.monitor()), Ok(Health::Running));
 
-        // A stop that ran into its time limit is made good by the next one.
+        // The next stop completes one that was cancelled by its timeout.
         assert!(matches!(vip.stop(&context), Work::Pending(_)), "dropped at once");
         assert!(present() > 0);
-        runtime.block_on(vip.stop(&context).within(lab::PATIENCE, "web-vip", Operation::Stop)).unwrap();
+        runtime.block_on(vip.stop(&context).within(lab::TIMEOUT, "web-vip", Operation::Stop)).unwrap();
         assert_eq!(present(), 0);
         assert!(!lab::ip("-6 route show table local").contains("2001:db8::ff:"));
 
-        // What the monitor misses it puts back, in turns as well.
-        runtime.block_on(vip.start(&context).within(lab::PATIENCE, "web-vip", Operation::Start)).unwrap();
+        // The monitor also restores missing addresses in batches.
+        runtime.block_on(vip.start(&context).within(lab::TIMEOUT, "web-vip", Operation::Start)).unwrap();
         lab::ip("-6 address flush dev front scope global");
-        let health = runtime.block_on(vip.monitor().within(lab::PATIENCE, "web-vip", Operation::Monitor));
+        let health = runtime.block_on(vip.monitor().within(lab::TIMEOUT, "web-vip", Operation::Monitor));
         assert_eq!(health, Ok(Health::Running));
         assert_eq!(present(), all);
     });
@@ -258,7 +266,7 @@ fn a_stop_removes_the_address_whatever_its_prefix() {
 }
 
 #[test]
-fn a_changed_ethernet_address_is_announced() {
+fn changed_mac_address_is_announced() {
     lab::run(|lab| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -271,16 +279,17 @@ fn a_changed_ethernet_address_is_announced() {
             }
             let new = Mac([2, 0, 0, 0, 0xba, 0x11]);
             lab::ip(&format!("link set front address {new}"));
-            follow(&mut watch, &mut vip, |e| matches!(e, Event::Link { now, .. } if now.mac == Some(new))).await;
+            feed_events_until(&mut watch, &mut vip, |e| matches!(e, Event::Link { now, .. } if now.mac == Some(new)))
+                .await;
             for ip in vips {
-                lab::until("the neighbour follows", || lab.neighbour(ip).contains(&new.to_string()));
+                lab::wait_until("the neighbour follows", || lab.neighbour(ip).contains(&new.to_string()));
             }
         });
     });
 }
 
 #[test]
-fn work_that_takes_too_long_is_ended_and_named() {
+fn timed_out_work_names_the_operation() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let endless: Work<'_, ()> = Work::pending(std::future::pending());
     let limit = std::time::Duration::from_millis(1);
@@ -301,12 +310,12 @@ fn a_vip_has_no_roles() {
 }
 
 #[test]
-fn during_a_planned_move_the_addresses_stand_on_loopback() {
+fn addresses_are_on_loopback_during_a_planned_move() {
     lab::run(|_| {
         lab::ip("link set lo up");
         let mut vip = Vip::new("web-vip", specs(["front", "front"])).unwrap();
         let on = |device: &str| [V4, V6].map(|ip| has(device, ip));
-        // The target: nobody is told before the start.
+        // The target announces nothing before the start.
         for _ in 0..2 {
             done(vip.receive(&context())).unwrap();
             assert_eq!((on("lo"), on("front")), ([true; 2], [false; 2]));
@@ -314,10 +323,10 @@ fn during_a_planned_move_the_addresses_stand_on_loopback() {
         assert!(matches!(done(vip.probe()), Ok(Health::Failed(_))), "an agent that starts finds and removes them");
         done(vip.start(&context())).unwrap();
         assert_eq!(on("front"), [true; 2]);
-        // The old owner.
+        // The old owner drains.
         done(vip.drain(&context())).unwrap();
         assert_eq!((on("lo"), on("front")), ([true; 2], [false; 2]));
-        // What is lost on the front while it drains is not put back.
+        // During a drain, the addresses are not restored to the client-facing interface.
         assert!(!vip.started());
         done(vip.stop(&context())).unwrap();
         assert_eq!((on("lo"), on("front")), ([false; 2], [false; 2]));
@@ -339,50 +348,56 @@ fn routes_and_rules_go_with_the_addresses() {
         let kind = Kind::Blackhole;
         routes.push((Route { kind, table: 100, ..Route::to(ip("198.51.100.0"), 24) }, None));
         let (from, device, mark) = (Some((ip(V4), 32)), None, None);
-        let rules = vec![Rule { ipv6: false, priority: 1_000, table: 100, from, to: None, device, mark }];
-        // A table exists from its first route on, and only then can it be shown.
+        let rules = vec![Rule { ipv6: false, priority: 1_000, table: 100, from, to: None, interface: device, mark }];
+        // A table can be shown only after it has had a route.
         for (family, net) in [("-4", "198.18.0.0/15"), ("-6", "2001:db8:9::/48")] {
             lab::ip(&format!("{family} route add blackhole {net} table 100"));
             lab::ip(&format!("{family} route del blackhole {net} table 100"));
         }
         let before = tables_of(&tables());
         let prepared = || Vip::new("web-vip", specs(["front", "front"])).unwrap();
-        let mut vip = prepared().with_paths(PathSpecs { routes: routes.clone(), rules }).unwrap();
+        let mut vip = prepared().with_routing(RoutingSpec { routes: routes.clone(), rules }).unwrap();
         let all =
             [&format!("default via 192.0.2.2 dev front proto 211 src {V4}"), "blackhole 198.51.100.0/24", "lookup 100"];
         let v6 = format!("default via 2001:db8::2 dev front proto 211 src {V6}");
-        let is_whole = || all.iter().chain([&v6.as_str()]).all(|line| tables_of(&tables()).contains(line));
+        let is_complete = || all.iter().chain([&v6.as_str()]).all(|line| tables_of(&tables()).contains(line));
         for _ in 0..2 {
             done(vip.start(&context())).unwrap();
-            assert!(is_whole(), "{}", tables_of(&tables()));
+            assert!(is_complete(), "{}", tables_of(&tables()));
         }
-        // Somebody removes them; the kernel does so, in its main table, when their source goes.
+        // Remove them externally. In the main table, the kernel also removes a route when its
+        // source address goes away.
         lab::ip("rule del priority 1000");
         lab::ip("route del default table 100");
         assert_eq!(done(vip.monitor()), Ok(Health::Running));
-        assert!(is_whole() && vip.repairs() == 1, "{}", tables_of(&tables()));
+        assert!(is_complete() && vip.repairs() == 1, "{}", tables_of(&tables()));
         lab::ip(&format!("address del {V4}/32 dev front"));
         lab::ip("route flush table 100");
-        assert!(!is_whole());
-        let gone =
-            address::Present { index: lab::link().index, ip: ip(V4), prefix: 32, unusable: false, deprecated: true };
-        done(vip.on_network(&Event::AddressGone(gone))).unwrap();
-        assert!(is_whole(), "{}", tables_of(&tables()));
-        // While a move drains, this node still answers, and does not speak by the addresses itself.
+        assert!(!is_complete());
+        let gone = address::AssignedAddress {
+            index: lab::link().index,
+            ip: ip(V4),
+            prefix: 32,
+            unusable: false,
+            deprecated: true,
+        };
+        done(vip.on_network(&Event::AddressRemoved(gone))).unwrap();
+        assert!(is_complete(), "{}", tables_of(&tables()));
+        // During a drain, this node still replies, but no longer uses the VIPs as source addresses.
         done(vip.drain(&context())).unwrap();
         let drains = tables_of(&tables());
         assert!(drains.contains("default via 192.0.2.2") && !drains.contains("src"), "{drains}");
         done(vip.receive(&context())).unwrap();
         done(vip.start(&context())).unwrap();
-        assert!(is_whole(), "{}", tables_of(&tables()));
+        assert!(is_complete(), "{}", tables_of(&tables()));
         done(vip.stop(&context())).unwrap();
         assert_eq!(tables_of(&tables()), before);
-        // One that somebody else has set up is neither taken over nor removed.
+        // A route that someone else has added is neither replaced nor removed.
         lab::ip("route add default via 192.0.2.2 table 100");
         let own = lab::ip("route show table 100");
         done(vip.start(&context())).unwrap();
         let both = lab::ip("route show table 100");
-        assert!(is_whole() && both.contains(&own) && !both.starts_with(&own), "{both}");
+        assert!(is_complete() && both.contains(&own) && !both.starts_with(&own), "{both}");
         done(vip.stop(&context())).unwrap();
         assert_eq!(lab::ip("route show table 100"), own);
     });
@@ -393,30 +408,32 @@ fn tables_of(shown: &[String]) -> String {
 }
 
 #[test]
-fn an_address_that_the_kernel_calls_a_duplicate_is_made_anew() {
+fn address_that_failed_dad_is_recreated() {
     lab::run(|lab| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             lab::write_sysctl("ipv6/conf/front/accept_dad", "1");
-            // A stranger has the address, so that duplicate address detection fails here.
-            lab.there(|| lab::ip(&format!("address add {V6}/128 dev peer nodad")));
-            let spoil = || {
+            // Another host has the address, so duplicate address detection fails here.
+            lab.in_peer(|| lab::ip(&format!("address add {V6}/128 dev peer nodad")));
+            let add_duplicate = || {
                 lab::ip(&format!("address add {V6}/64 dev front"));
-                lab::until("the duplicate to be found", || lab::ip("-6 address show dev front").contains("dadfailed"));
+                lab::wait_until("the duplicate to be found", || {
+                    lab::ip("-6 address show dev front").contains("dadfailed")
+                });
             };
-            spoil();
+            add_duplicate();
             let mut watch = Watch::open().unwrap();
             let mut vip = Vip::new("web-vip", specs(["front", "front"])).unwrap();
             done(vip.start(&context())).unwrap();
             assert!(has("front", V6), "{}", lab::ip("-6 address show dev front"));
 
-            // Taken away and added by somebody else while nobody looked.
+            // The address is replaced externally before any event is processed.
             lab::ip(&format!("address del {V6}/128 dev front"));
-            spoil();
-            follow(&mut watch, &mut vip, |_| has("front", V6)).await;
+            add_duplicate();
+            feed_events_until(&mut watch, &mut vip, |_| has("front", V6)).await;
 
             lab::ip(&format!("address del {V6}/128 dev front"));
-            spoil();
+            add_duplicate();
             assert_eq!(done(vip.monitor()), Ok(Health::Running));
         });
     });

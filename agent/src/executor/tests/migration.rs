@@ -1,5 +1,5 @@
-//! Two executors and a guest that planned moves take along as it runs, while moves are given up and nodes fail at any moment: it never runs
-//! twice, and never goes on with a memory that is older than its disk.
+//! Live-migrates a guest between two executors while moves are aborted and nodes fail at random.
+//! The guest must never run twice, and never resume with memory that is older than its disk.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -19,72 +19,73 @@ const MOVES: u64 = 6;
 const LIMIT: Duration = Duration::from_secs(30);
 const GUEST: &str = "guest";
 
-/// What is of the guest on a node.
+/// The state of the guest on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Copy {
-    Nothing,
-    Runs,
-    /// It came from the other node, and knows the disk as it was in this state.
-    Still(u64),
+enum GuestState {
+    Absent,
+    Running,
+    /// The guest arrived from the other node, and its memory matches this version of the disk.
+    Paused(u64),
 }
 
 struct World {
-    copies: [Copy; 2],
-    /// Grows with each write.
+    copies: [GuestState; 2],
+    /// The disk's version, which increases with each write.
     disk: u64,
-    /// The node whose guest is on its way to the other one, without anybody who waits for that.
-    adrift: Option<usize>,
+    /// The node whose guest is migrating to the other node. This stays set if the future is
+    /// dropped.
+    in_flight: Option<usize>,
     violations: Vec<String>,
     random: SmallRng,
-    /// How often a guest went on after a move, and how often it began anew.
-    went_on: u32,
+    /// How often the guest resumed after a move, and how often it booted.
+    resumed: u32,
     booted: u32,
 }
 
-type Shared = Arc<Mutex<World>>;
+type SharedWorld = Arc<Mutex<World>>;
 
-fn lock(world: &Shared) -> MutexGuard<'_, World> {
+fn lock(world: &SharedWorld) -> MutexGuard<'_, World> {
     world.lock().unwrap()
 }
 
 impl World {
     fn runs(&mut self, at: usize) {
-        if self.copies[1 - at] == Copy::Runs {
+        if self.copies[1 - at] == GuestState::Running {
             self.violations.push(format!("it runs on both nodes: {:?}", self.copies));
         }
-        self.copies[at] = Copy::Runs;
+        self.copies[at] = GuestState::Running;
         self.disk += 1;
     }
 
-    /// The way to the other node ends well, or not.
-    fn arrive(&mut self, from: usize, well: bool) {
-        // Also one that failed may have left something there.
-        if self.copies[1 - from] != Copy::Runs && (well || self.random.random_ratio(1, 2)) {
-            self.copies[1 - from] = Copy::Still(self.disk);
+    /// Ends a migration, successfully or not.
+    fn arrive(&mut self, from: usize, succeeded: bool) {
+        // Even a failed migration can leave a paused guest on the target.
+        if self.copies[1 - from] != GuestState::Running && (succeeded || self.random.random_ratio(1, 2)) {
+            self.copies[1 - from] = GuestState::Paused(self.disk);
         }
-        if well {
-            self.copies[from] = Copy::Nothing;
+        if succeeded {
+            self.copies[from] = GuestState::Absent;
         } else {
             self.disk += 1;
         }
     }
 
-    /// A migration that nobody waits for is called off: it may have been over already.
-    fn call_off(&mut self, at: usize) {
-        if self.adrift.take_if(|from| *from == at).is_some() && self.copies[at] == Copy::Runs {
-            let well = self.random.random_ratio(1, 2);
-            self.arrive(at, well);
+    /// Aborts a migration whose future was dropped. The migration may have completed already.
+    fn abort_in_flight(&mut self, at: usize) {
+        if self.in_flight.take_if(|from| *from == at).is_some() && self.copies[at] == GuestState::Running {
+            let succeeded = self.random.random_ratio(1, 2);
+            self.arrive(at, succeeded);
         }
     }
 }
 
-/// The guest as one of the nodes has it.
-struct Here {
+/// The guest's resource on one node.
+struct FakeGuest {
     at: usize,
-    world: Shared,
+    world: SharedWorld,
 }
 
-impl Resource for Here {
+impl Resource for FakeGuest {
     fn name(&self) -> &str {
         GUEST
     }
@@ -99,18 +100,18 @@ impl Resource for Here {
 
     fn start(&mut self, context: &Context) -> Work<'_, ()> {
         let (at, mut world) = (self.at, lock(&self.world));
-        world.call_off(at);
+        world.abort_in_flight(at);
         match world.copies[at] {
-            Copy::Runs => {}
-            Copy::Still(memory) if context.arrived => {
+            GuestState::Running => {}
+            GuestState::Paused(memory) if context.migrated => {
                 if memory != world.disk {
                     let disk = world.disk;
                     world.violations.push(format!("it goes on with the memory of {memory}, and the disk is at {disk}"));
                 }
-                world.went_on += 1;
+                world.resumed += 1;
                 world.runs(at);
             }
-            Copy::Still(_) | Copy::Nothing => {
+            GuestState::Paused(_) | GuestState::Absent => {
                 world.booted += 1;
                 world.runs(at);
             }
@@ -120,23 +121,23 @@ impl Resource for Here {
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         let mut world = lock(&self.world);
-        world.call_off(self.at);
-        if world.copies[self.at] == Copy::Runs {
+        world.abort_in_flight(self.at);
+        if world.copies[self.at] == GuestState::Running {
             world.disk += 1;
         }
-        world.copies[self.at] = Copy::Nothing;
+        world.copies[self.at] = GuestState::Absent;
         Work::ok(())
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
         let mut world = lock(&self.world);
         let dies = world.random.random_ratio(1, 40);
-        if world.copies[self.at] == Copy::Runs && !dies {
+        if world.copies[self.at] == GuestState::Running && !dies {
             world.disk += 1;
             return Work::ok(Health::Running);
         }
-        if dies && world.copies[self.at] == Copy::Runs {
-            world.copies[self.at] = Copy::Nothing;
+        if dies && world.copies[self.at] == GuestState::Running {
+            world.copies[self.at] = GuestState::Absent;
         }
         Work::ok(Health::Stopped)
     }
@@ -154,42 +155,42 @@ impl Resource for Here {
         Work::pending(async move {
             let takes = {
                 let mut world = lock(&world);
-                world.adrift = Some(at);
+                world.in_flight = Some(at);
                 Duration::from_micros(world.random.random_range(0..3_000))
             };
             tokio::time::sleep(takes).await;
             let mut world = lock(&world);
-            world.adrift = None;
-            let well = world.copies[at] == Copy::Runs && world.random.random_ratio(4, 5);
-            world.arrive(at, well);
-            if well { Ok(()) } else { Err(refusal(Operation::Migrate)) }
+            world.in_flight = None;
+            let succeeded = world.copies[at] == GuestState::Running && world.random.random_ratio(4, 5);
+            world.arrive(at, succeeded);
+            if succeeded { Ok(()) } else { Err(refusal(Operation::Migrate)) }
         })
     }
 
-    fn stay(&mut self) -> Work<'_, Health> {
+    fn abort_migration(&mut self) -> Work<'_, Health> {
         let mut world = lock(&self.world);
-        world.call_off(self.at);
-        Work::ok(if world.copies[self.at] == Copy::Runs { Health::Running } else { Health::Stopped })
+        world.abort_in_flight(self.at);
+        Work::ok(if world.copies[self.at] == GuestState::Running { Health::Running } else { Health::Stopped })
     }
 }
 
-/// Both nodes, and what the core of each does.
+/// Two executors, driven as their cores would drive them.
 struct Pair {
     executors: [(Executor, UnboundedReceiver<Input>); 2],
-    boards: [Arc<HandoverInbox>; 2],
+    inboxes: [Arc<HandoverInbox>; 2],
     reports: [Vec<Report>; 2],
 }
 
 impl Pair {
-    fn new(world: &Shared) -> Self {
+    fn new(world: &SharedWorld) -> Self {
         let boards = [Arc::<HandoverInbox>::default(), Arc::default()];
         let executors = [0, 1].map(|at| {
-            let resource = Box::new(Here { at, world: Arc::clone(world) });
+            let resource = Box::new(FakeGuest { at, world: Arc::clone(world) });
             let slot = Slot { policy: Policy::Restart, ..Slot::plain(GUEST, "test", resource) };
             let (threshold, failure_timeout) = (u32::MAX, 1);
             let stack = Stack {
                 slots: vec![slot],
-                knowledge: true,
+                transfers_state: true,
                 stops_first: true,
                 threshold,
                 failure_timeout,
@@ -197,41 +198,41 @@ impl Pair {
             };
             start_with(stack, Arc::clone(&boards[at]))
         });
-        Self { executors, boards, reports: [Vec::new(), Vec::new()] }
+        Self { executors, inboxes: boards, reports: [Vec::new(), Vec::new()] }
     }
 
     fn send(&self, node: usize, job: Job) {
         self.executors[node].0.send(job);
     }
 
-    fn publish(&self, node: usize, change: impl FnOnce(&mut Wanted)) {
+    fn publish(&self, node: usize, change: impl FnOnce(&mut DesiredState)) {
         self.executors[node].0.publish(&group(), |wanted| {
             change(wanted);
             true
         });
     }
 
-    /// A planned move away from a node is given up.
-    fn stay(&self, node: usize) {
+    /// Aborts the planned move away from a node.
+    fn abort_move(&self, node: usize) {
         self.publish(node, |wanted| wanted.leaving = None);
     }
 
-    /// The log gives the group to the other node.
+    /// Assigns the group to the other node.
     fn lose(&self, node: usize) {
-        self.publish(node, |wanted| (wanted.owned, wanted.elsewhere, wanted.leaving) = (None, true, None));
+        self.publish(node, |wanted| (wanted.owned, wanted.owned_elsewhere, wanted.leaving) = (None, true, None));
     }
 
     fn start(&mut self, node: usize, epoch: Epoch, by_move: Option<Index>) {
-        begin(&self.executors[node].0, &group(), epoch, by_move);
+        request_start(&self.executors[node].0, &group(), epoch, by_move);
         self.until(node, |report| matches!(report, Report::Started(_, e) if *e == epoch));
     }
 
     fn stop(&mut self, node: usize, epoch: Epoch) {
-        end(&self.executors[node].0, epoch);
+        request_stop(&self.executors[node].0, epoch);
         self.until(node, |report| matches!(report, Report::Stopped(_, e) if *e == epoch));
     }
 
-    /// Delivers letters, and keeps all else.
+    /// Delivers the handover messages, and keeps all other reports.
     fn pump(&mut self) {
         for from in [0, 1] {
             while let Ok(input) = self.executors[from].1.try_recv() {
@@ -241,7 +242,7 @@ impl Pair {
                         PeerMessage::Handover { group, movement, resources, refused },
                     )) => {
                         let known = refused.map_or(Ok(resources), Err);
-                        self.boards[1 - from].put(group, movement, known);
+                        self.inboxes[1 - from].put(group, movement, known);
                     }
                     Input::Executor(report) => self.reports[from].push(report),
                     other => panic!("{other:?}"),
@@ -250,7 +251,7 @@ impl Pair {
         }
     }
 
-    /// Waits for a report of a node; what came before it is forgotten.
+    /// Waits for a matching report from a node, and discards the reports before it.
     fn until(&mut self, node: usize, wanted: impl Fn(&Report) -> bool) -> Report {
         let deadline = Instant::now() + LIMIT;
         loop {
@@ -264,16 +265,17 @@ impl Pair {
     }
 }
 
-/// Moves the guest to and fro, as the log would allow it. Returns how often it went on, and how often it began anew.
+/// Moves the guest back and forth in ways that the Raft log allows. Returns how often it resumed
+/// and how often it booted.
 fn run(seed: u64) -> (u32, u32) {
     let mut random = SmallRng::seed_from_u64(seed);
     let world = Arc::new(Mutex::new(World {
-        copies: [Copy::Nothing; 2],
+        copies: [GuestState::Absent; 2],
         disk: 0,
-        adrift: None,
+        in_flight: None,
         violations: Vec::new(),
         random: SmallRng::seed_from_u64(random.random()),
-        went_on: 0,
+        resumed: 0,
         booted: 0,
     }));
     let mut pair = Pair::new(&world);
@@ -282,14 +284,14 @@ fn run(seed: u64) -> (u32, u32) {
     for movement in 1..=MOVES {
         let target = 1 - owner;
         pair.publish(owner, |wanted| wanted.leaving = Some((movement, VoterId(1))));
-        pair.executors[target].0.publish(&group(), |wanted| wanted.order(Stage::Receiving(movement)));
-        // What must not bring it back while it may be there.
+        pair.executors[target].0.publish(&group(), |wanted| wanted.set_stage(Stage::Receiving(movement)));
+        // Neither of these may restart the guest while it could be on the target.
         if random.random_ratio(1, 2) {
             std::thread::sleep(Duration::from_micros(random.random_range(0..4_000)));
             pair.send(owner, super::restart(GUEST));
             pair.send(owner, Job::Died(group(), GUEST.to_owned(), "it has ended".to_owned()));
         }
-        // A conclusion gives it to the target, which waits for the owner's word still.
+        // A conclusion assigns the group to the target, which is still waiting for the handover.
         if random.random_ratio(1, 8) {
             pair.lose(owner);
             pair.stop(owner, epoch);
@@ -304,24 +306,25 @@ fn run(seed: u64) -> (u32, u32) {
             matches!(answer, Report::Received(..))
         };
         match random.random_range(0..10) {
-            // The log gives it to the target by this very move, or by a conclusion that came first.
-            fate @ 0..=5 if received => {
+            // The target gets the group through this move, or through an earlier conclusion.
+            outcome @ 0..=5 if received => {
                 pair.stop(owner, epoch);
                 pair.lose(owner);
                 epoch += 1;
-                pair.start(target, epoch, (fate > 0).then_some(movement));
+                pair.start(target, epoch, (outcome > 0).then_some(movement));
                 owner = target;
             }
-            // The move is given up when the owner has stopped.
+            // The move is aborted after the owner has stopped.
             6 if received => {
                 pair.stop(owner, epoch);
-                pair.stay(owner);
+                pair.abort_move(owner);
                 pair.start(owner, epoch, None);
                 pair.stop(target, 0);
             }
-            // It is given up, the guest goes on, and then the target gets it otherwise, before it has heard of the first.
+            // The move is aborted and the guest continues. The target then gets the group through a
+            // conclusion, before it learns of the abort.
             7..=8 if received => {
-                pair.stay(owner);
+                pair.abort_move(owner);
                 std::thread::sleep(Duration::from_micros(random.random_range(0..4_000)));
                 pair.lose(owner);
                 pair.stop(owner, epoch);
@@ -329,19 +332,19 @@ fn run(seed: u64) -> (u32, u32) {
                 pair.start(target, epoch, None);
                 owner = target;
             }
-            // The owner has lost it and has it again, and sees the last of that alone.
+            // The owner loses the group and regains it, and sees only the final state.
             9 => {
                 pair.publish(owner, |wanted| {
                     (wanted.owned, wanted.leaving) = (Some(epoch + 2), None);
-                    wanted.order_stop(epoch);
+                    wanted.request_stop(epoch);
                 });
                 epoch += 2;
                 pair.start(owner, epoch, None);
                 pair.stop(target, 0);
             }
-            // It is given up before the owner has stopped.
+            // The move is aborted before the owner has stopped.
             _ => {
-                pair.stay(owner);
+                pair.abort_move(owner);
                 pair.stop(target, 0);
             }
         }
@@ -351,12 +354,12 @@ fn run(seed: u64) -> (u32, u32) {
     pair.stop(owner, epoch);
     let world = lock(&world);
     assert!(world.violations.is_empty(), "seed {seed}: {:#?}", world.violations);
-    assert_ne!(world.copies[owner], Copy::Runs);
-    (world.went_on, world.booted)
+    assert_ne!(world.copies[owner], GuestState::Running);
+    (world.resumed, world.booted)
 }
 
 #[test]
-fn what_goes_along_never_runs_twice_nor_with_an_old_memory() {
+fn migrated_guest_never_runs_twice_or_resumes_with_stale_memory() {
     let next = std::sync::atomic::AtomicU64::new(0);
     let sum = Mutex::new((0, 0));
     std::thread::scope(|scope| {
@@ -367,13 +370,13 @@ fn what_goes_along_never_runs_twice_nor_with_an_old_memory() {
                     if seed >= SEEDS {
                         return;
                     }
-                    let (went_on, booted) = run(seed);
+                    let (resumed, booted) = run(seed);
                     let mut sum = sum.lock().unwrap();
-                    *sum = (sum.0 + went_on, sum.1 + booted);
+                    *sum = (sum.0 + resumed, sum.1 + booted);
                 }
             });
         }
     });
-    let (went_on, booted) = sum.into_inner().unwrap();
-    assert!(went_on > 1_000 && booted > 1_000, "went on {went_on} times, began anew {booted} times");
+    let (resumed, booted) = sum.into_inner().unwrap();
+    assert!(resumed > 1_000 && booted > 1_000, "went on {resumed} times, began anew {booted} times");
 }

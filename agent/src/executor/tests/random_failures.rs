@@ -1,4 +1,5 @@
-//! The executor on random stacks whose resources fail, hang and take their time, against what must hold whatever happens.
+//! Runs the executor on random stacks whose resources fail, hang and are slow, and checks the
+//! ordering invariants.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -12,50 +13,51 @@ use baton_cluster::ids::Epoch;
 use baton_resources::{Context, Health, Operation, Resource, ResourceError, Timeouts, Work};
 
 const SEEDS: u64 = 200;
-/// Far above what an operation here takes, unless it hangs.
+/// The timeout, which is far longer than any operation that does not hang.
 const LIMIT: Duration = Duration::from_millis(60);
 const RESOURCES_MAX: usize = 7;
 
-/// What a resource of the model does.
+/// The state of a resource in the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Down,
-    /// Something is being done to it.
+    /// An operation is in progress.
     Busy(Operation),
-    /// It was started, and has yet to be promoted.
+    /// The resource is started but not promoted.
     Passive,
-    /// It runs, in the active role if it has roles.
+    /// The resource is running, and promoted if it has roles.
     Up,
-    /// A start, a stop or a change of role failed or was dropped: something of it may be there, also in the active role.
-    Unsure,
+    /// An operation failed or was canceled, so the resource may be partly running, even in the
+    /// promoted role.
+    Unknown,
 }
 
-/// One resource of the model.
 #[derive(Clone, Debug)]
-struct Part {
+struct ModelResource {
     state: State,
     requires: Vec<usize>,
     roles: bool,
-    /// It stays passive when it is stopped, as a replica does.
+    /// Whether a stop leaves the resource passive, like a replica.
     replica: bool,
-    /// The epoch in which it was started last.
+    /// The epoch of the last start.
     epoch: Epoch,
 }
 
-/// The model of one stack, and what was done against its rules.
+/// The model of one stack, and the violations of its rules.
 struct World {
-    parts: Vec<Part>,
+    parts: Vec<ModelResource>,
     violations: Vec<String>,
     random: SmallRng,
-    /// Nothing fails any more: everything must come to an end.
+    /// Whether failures are disabled, so that every operation must complete.
     calm: bool,
-    /// How often each kind of action failed: all of them must have.
+    /// The number of failures per operation. The test requires each operation to fail at least
+    /// once.
     failed: BTreeMap<Operation, u32>,
 }
 
 impl World {
     fn begin(&mut self, at: usize, operation: Operation) {
-        let Part { state, requires, roles, .. } = &self.parts[at];
+        let ModelResource { state, requires, roles, .. } = &self.parts[at];
         let busy = matches!(state, State::Busy(_));
         let upwards = matches!(operation, Operation::Start | Operation::Promote);
         let bad = if upwards {
@@ -64,7 +66,7 @@ impl World {
             let mut on_it = (0..self.parts.len()).filter(|other| self.parts[*other].requires.contains(&at));
             on_it.find(|other| !self.is_down(*other))
         };
-        // Nothing is promoted that was not started, and nothing is stopped that may have the active role.
+        // A resource must be started before it is promoted, and demoted before it is stopped.
         let skipped = match operation {
             Operation::Promote => !matches!(state, State::Passive | State::Up),
             Operation::Stop => *roles && !matches!(state, State::Passive | State::Down),
@@ -76,9 +78,9 @@ impl World {
         self.parts[at].state = State::Busy(operation);
     }
 
-    /// What an operation that went well leaves.
+    /// Returns the state after a successful operation.
     fn after(&self, at: usize, operation: Operation, before: State) -> State {
-        let Part { roles, replica, .. } = self.parts[at];
+        let ModelResource { roles, replica, .. } = self.parts[at];
         match operation {
             Operation::Start if roles && before != State::Up => State::Passive,
             Operation::Demote if before == State::Down => State::Down,
@@ -94,65 +96,65 @@ impl World {
     }
 
     fn is_down(&self, at: usize) -> bool {
-        let Part { state, replica, .. } = self.parts[at];
+        let ModelResource { state, replica, .. } = self.parts[at];
         state == State::Down || replica && state == State::Passive
     }
 
-    /// How long an operation takes, and whether it goes well.
-    fn fate(&mut self, operation: Operation) -> (Duration, bool) {
+    /// Draws the duration of an operation and whether it succeeds.
+    fn draw_outcome(&mut self, operation: Operation) -> (Duration, bool) {
         let hangs = !self.calm && self.random.random_ratio(1, 40);
         let took =
             if hangs { Duration::from_secs(60) } else { Duration::from_micros(self.random.random_range(0..2_000)) };
-        let well = self.calm || !self.random.random_ratio(1, 10);
-        if hangs || !well {
+        let succeeds = self.calm || !self.random.random_ratio(1, 10);
+        if hangs || !succeeds {
             *self.failed.entry(operation).or_default() += 1;
         }
-        (took, well)
+        (took, succeeds)
     }
 }
 
-type Shared = Arc<Mutex<World>>;
+type SharedWorld = Arc<Mutex<World>>;
 
-fn lock(world: &Shared) -> MutexGuard<'_, World> {
+fn lock(world: &SharedWorld) -> MutexGuard<'_, World> {
     world.lock().unwrap()
 }
 
-struct Modelled {
+struct FakeResource {
     at: usize,
     name: String,
-    world: Shared,
+    world: SharedWorld,
 }
 
-/// An operation under way: what it leaves when it is dropped before its end.
-struct UnderWay(usize, Shared);
+/// Sets a resource's state to unknown if its operation is dropped before it completes.
+struct OperationGuard(usize, SharedWorld);
 
-impl UnderWay {
+impl OperationGuard {
     fn ends(self, state: State) {
         lock(&self.1).parts[self.0].state = state;
         std::mem::forget(self);
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for OperationGuard {
     fn drop(&mut self) {
-        lock(&self.1).parts[self.0].state = State::Unsure;
+        lock(&self.1).parts[self.0].state = State::Unknown;
     }
 }
 
-impl Modelled {
+impl FakeResource {
     fn change(&mut self, operation: Operation) -> Work<'_, ()> {
         let (at, world) = (self.at, Arc::clone(&self.world));
         Work::pending(async move {
-            let (took, well, to) = {
+            let (took, succeeds, to) = {
                 let mut world = lock(&world);
                 let before = world.parts[at].state;
                 world.begin(at, operation);
-                let (took, well) = world.fate(operation);
-                (took, well, world.after(at, operation, before))
+                let (took, succeeds) = world.draw_outcome(operation);
+                (took, succeeds, world.after(at, operation, before))
             };
-            let under_way = UnderWay(at, world);
+            let under_way = OperationGuard(at, world);
             tokio::time::sleep(took).await;
-            if well {
+            if succeeds {
                 under_way.ends(to);
                 return Ok(());
             }
@@ -173,14 +175,14 @@ fn refusal(name: &str, operation: Operation) -> ResourceError {
     }
 }
 
-impl Resource for Modelled {
+impl Resource for FakeResource {
     fn name(&self) -> &str {
         &self.name
     }
 
     fn timeouts(&self) -> Timeouts {
-        // Where nothing hangs any more, a busy processor must not look like that.
-        Timeouts::all(if lock(&self.world).calm { super::LIMIT } else { LIMIT })
+        // Once nothing hangs, a busy CPU must not cause a timeout.
+        Timeouts::all(if lock(&self.world).calm { super::TIMEOUT } else { LIMIT })
     }
 
     fn probe(&mut self) -> Work<'_, Health> {
@@ -219,10 +221,10 @@ impl Resource for Modelled {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        let (took, well) = lock(&self.world).fate(Operation::Monitor);
+        let (took, succeeds) = lock(&self.world).draw_outcome(Operation::Monitor);
         Work::pending(async move {
             tokio::time::sleep(took).await;
-            Ok(if well { Health::Running } else { Health::Failed("the dice".to_owned()) })
+            Ok(if succeeds { Health::Running } else { Health::Failed("the dice".to_owned()) })
         })
     }
 
@@ -231,13 +233,13 @@ impl Resource for Modelled {
     }
 }
 
-fn stack(random: &mut SmallRng) -> (Stack, Shared) {
+fn stack(random: &mut SmallRng) -> (Stack, SharedWorld) {
     let count = random.random_range(1..=RESOURCES_MAX);
-    let parts: Vec<Part> = (0..count)
+    let parts: Vec<ModelResource> = (0..count)
         .map(|at| {
             let roles = random.random_ratio(1, 3);
             let requires = (0..at).filter(|_| random.random_ratio(1, 2)).collect();
-            Part { state: State::Down, requires, roles, replica: roles && random.random_ratio(1, 2), epoch: 0 }
+            ModelResource { state: State::Down, requires, roles, replica: roles && random.random_ratio(1, 2), epoch: 0 }
         })
         .collect();
     let requires: Vec<Vec<usize>> = parts.iter().map(|part| part.requires.clone()).collect();
@@ -245,7 +247,7 @@ fn stack(random: &mut SmallRng) -> (Stack, Shared) {
     let world = World { parts, violations, random: SmallRng::seed_from_u64(random.random()), calm: false, failed };
     let world = Arc::new(Mutex::new(world));
     let slots = requires.into_iter().enumerate().map(|(at, requires)| {
-        let resource = Modelled { at, name: format!("r{at}"), world: Arc::clone(&world) };
+        let resource = FakeResource { at, name: format!("r{at}"), world: Arc::clone(&world) };
         let policy = if random.random_ratio(1, 4) { Policy::Move } else { Policy::Restart };
         Slot { requires, policy, ..Slot::plain(&format!("r{at}"), "test", Box::new(resource)) }
     });
@@ -254,7 +256,8 @@ fn stack(random: &mut SmallRng) -> (Stack, Shared) {
     (Stack { slots, stops_first: true, threshold, failure_timeout, ..Stack::default() }, world)
 }
 
-/// Plays the core: starts, stops at random moments, and stops what has failed. Returns which kinds of action failed, how often.
+/// Acts as the core: starts the group, and stops it at random moments and after failures. Returns
+/// the number of failures per operation.
 fn run(seed: u64) -> BTreeMap<Operation, u32> {
     let mut random = SmallRng::seed_from_u64(seed);
     let (stack, world) = stack(&mut random);
@@ -264,11 +267,12 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
         assert!(world.violations.is_empty(), "seed {seed}, {at}: {:#?}", world.violations);
     };
     let stop = |reports: &mut _, epoch: Epoch| {
-        end(&executor, epoch);
+        request_stop(&executor, epoch);
         loop {
             match next(reports) {
                 Report::Stopped(_, e) if e == epoch => break,
-                // Of a start that was under way, or of a stop that nobody has waited for.
+                // These come from a start that was in progress, or from a stop that the test did
+                // not wait for.
                 Report::Started(..) | Report::StartFailed(..) | Report::Failed(..) | Report::Stopped(..) => {}
                 other => panic!("seed {seed}: {other:?}"),
             }
@@ -277,7 +281,7 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
         assert!((0..world.parts.len()).all(|at| world.is_down(at)), "seed {seed}: stopped with {:?}", world.parts);
     };
     for epoch in 1..=random.random_range(1..=4) {
-        begin(&executor, &group(), epoch, None);
+        request_start(&executor, &group(), epoch, None);
         if random.random_ratio(1, 2) {
             std::thread::sleep(Duration::from_micros(random.random_range(0..20_000)));
         } else {
@@ -289,8 +293,9 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
         }
         check("before the stop");
         if random.random_ratio(1, 3) {
-            // The next start is ordered at once: the task may see it without the orders before it.
-            end(&executor, epoch);
+            // Request the next start immediately, so that the reconciler may see it together with
+            // the stop.
+            request_stop(&executor, epoch);
             continue;
         }
         stop(&mut reports, epoch);
@@ -298,7 +303,7 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
     }
     stop(&mut reports, 8);
     lock(&world).calm = true;
-    begin(&executor, &group(), 9, None);
+    request_start(&executor, &group(), 9, None);
     let report = next(&mut reports);
     assert!(matches!(report, Report::Started(_, 9)), "seed {seed}: nothing fails any more, but {report:?}");
     let states = lock(&world).states();
@@ -309,7 +314,7 @@ fn run(seed: u64) -> BTreeMap<Operation, u32> {
 }
 
 #[test]
-fn order_holds_whatever_fails() {
+fn dependency_order_holds_under_random_failures() {
     let next = std::sync::atomic::AtomicU64::new(0);
     let failed = Mutex::new(BTreeMap::<Operation, u32>::new());
     std::thread::scope(|scope| {

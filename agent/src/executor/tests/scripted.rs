@@ -1,4 +1,4 @@
-//! The executor on resources that do as a test says, and write down what is asked of them.
+//! Tests of the executor with scripted resources that record their operations.
 
 use std::{
     sync::{
@@ -19,49 +19,49 @@ use baton_telemetry::{
     run::{GroupRun, RunState},
 };
 
-/// The machine on which they run.
+/// The simulated machine on which the resources run.
 #[derive(Default)]
 struct Machine {
     running: BTreeSet<&'static str>,
-    /// What was asked: "start db".
-    asked: Vec<String>,
-    /// What the storage says of its replicas, if it has some.
+    /// The recorded operations, such as "start db".
+    calls: Vec<String>,
+    /// The replica state that the storage reports, if it has replicas.
     replica: Option<Replica>,
-    /// What operators have in hand.
-    alone: BTreeSet<&'static str>,
+    /// The resources that were told that they are unmanaged.
+    unmanaged: BTreeSet<&'static str>,
 }
 
-type Shared = Arc<Mutex<Machine>>;
+type SharedMachine = Arc<Mutex<Machine>>;
 
-fn lock(machine: &Shared) -> MutexGuard<'_, Machine> {
+fn lock(machine: &SharedMachine) -> MutexGuard<'_, Machine> {
     machine.lock().unwrap()
 }
 
 struct Scripted {
     name: &'static str,
-    machine: Shared,
-    /// So many starts fail.
+    machine: SharedMachine,
+    /// The number of starts that fail.
     broken: u32,
-    /// A start and a migration wait for a permit of it.
+    /// A start, a migration and a drain each wait for a permit from this semaphore.
     hold: Option<Arc<Semaphore>>,
     migrates: bool,
-    /// It runs on every node, and refuses to receive.
+    /// Whether the resource runs on every node and refuses planned moves.
     strict: bool,
 }
 
 impl Scripted {
-    fn new(name: &'static str, machine: &Shared) -> Self {
+    fn new(name: &'static str, machine: &SharedMachine) -> Self {
         Self { name, machine: Arc::clone(machine), broken: 0, hold: None, migrates: false, strict: false }
     }
 
-    /// What requires the slots of these numbers, and is started again where it fails.
+    /// Returns a slot that requires the given slots and is restarted on failure.
     fn on(self, requires: &[usize]) -> Slot {
         let requires = requires.to_vec();
         Slot { requires, policy: Policy::Restart, ..Slot::plain(self.name, "test", Box::new(self)) }
     }
 
     fn note(&self, what: &str) {
-        lock(&self.machine).asked.push(format!("{what} {}", self.name));
+        lock(&self.machine).calls.push(format!("{what} {}", self.name));
     }
 
     fn ends(&self) {
@@ -109,8 +109,8 @@ impl Resource for Scripted {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        let runs = lock(&self.machine).running.contains(self.name);
-        Work::ok(if runs { Health::Running } else { Health::Stopped })
+        let wait_for_run = lock(&self.machine).running.contains(self.name);
+        Work::ok(if wait_for_run { Health::Running } else { Health::Stopped })
     }
 
     fn monitor_interval(&self) -> Option<Duration> {
@@ -121,8 +121,8 @@ impl Resource for Scripted {
         Work::ok(lock(&self.machine).replica.unwrap_or(Replica::None))
     }
 
-    fn leave_alone(&mut self, on: bool) {
-        let alone = &mut lock(&self.machine).alone;
+    fn set_unmanaged(&mut self, on: bool) {
+        let alone = &mut lock(&self.machine).unmanaged;
         if on {
             alone.insert(self.name)
         } else {
@@ -156,26 +156,33 @@ impl Resource for Scripted {
 
 fn stack(slots: Vec<Slot>) -> Stack {
     let knowledge = slots.iter().any(|slot| slot.resource.migrates());
-    Stack { slots, knowledge, stops_first: true, threshold: 3, failure_timeout: u64::MAX, ..Stack::default() }
+    Stack {
+        slots,
+        transfers_state: knowledge,
+        stops_first: true,
+        threshold: 3,
+        failure_timeout: u64::MAX,
+        ..Stack::default()
+    }
 }
 
-/// The executor of an agent that goes on with what the one before it has left.
+/// Starts an executor that adopts what the previous agent left running.
 fn adopting(slots: Vec<Slot>) -> (Executor, UnboundedReceiver<Input>) {
     let (executor_context, reports) = executor_context(History::in_memory());
     let executor_context = ExecutorContext { adopted: BTreeSet::from([group()]), ..executor_context };
     (Executor::start(BTreeMap::from([(group(), stack(slots))]), executor_context).unwrap(), reports)
 }
 
-/// Operators have switched this.
-fn switch(executor: &Executor, maintenance: bool, unmanaged: &[&str]) {
+/// Sets the admin flags of the group.
+fn set_mode(executor: &Executor, maintenance: bool, unmanaged: &[&str]) {
     let unmanaged = unmanaged.iter().map(|name| (*name).to_owned()).collect();
     executor.publish(&group(), |wanted| {
-        wanted.mode = Some(Mode { maintenance, unmanaged });
+        wanted.mode = Some(AdminMode { maintenance, unmanaged });
         true
     });
 }
 
-/// A planned move away from here goes on.
+/// Begins a planned move away from this node.
 fn leave(executor: &Executor, group: &str, movement: Index) {
     executor.publish(&GroupId::new(group), |wanted| {
         wanted.leaving = Some((movement, VoterId(2)));
@@ -183,8 +190,8 @@ fn leave(executor: &Executor, group: &str, movement: Index) {
     });
 }
 
-/// Waits until the group runs like this.
-fn runs(reports: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) {
+/// Waits for a run report that satisfies the predicate.
+fn wait_for_run(reports: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) {
     loop {
         match report(reports) {
             Report::Run(_, run) if so(&run) => return,
@@ -194,198 +201,198 @@ fn runs(reports: &mut UnboundedReceiver<Input>, so: impl Fn(&GroupRun) -> bool) 
     }
 }
 
-fn all_run(reports: &mut UnboundedReceiver<Input>) {
-    runs(reports, |run| run.resources.iter().all(|r| r.state == RunState::Running));
+fn wait_until_all_run(reports: &mut UnboundedReceiver<Input>) {
+    wait_for_run(reports, |run| run.resources.iter().all(|r| r.state == RunState::Running));
 }
 
 #[test]
-fn a_restart_in_maintenance_leaves_alone_what_was_stopped_by_hand() {
-    let machine = Shared::default();
+fn agent_restart_in_maintenance_does_not_start_stopped_resources() {
+    let machine = SharedMachine::default();
     lock(&machine).running.extend(["data", "db"]);
     let [data, db, guest] = ["data", "db", "guest"].map(|name| Scripted::new(name, &machine));
-    // One that runs may fail its start: it is not touched for that.
+    // The start of a running resource can fail, which must not cause a restart.
     let db = Scripted { broken: 1, ..db };
     let (executor, mut reports) = adopting(vec![data.on(&[]), db.on(&[0]), guest.on(&[])]);
-    switch(&executor, true, &[]);
-    begin(&executor, &group(), 1, None);
+    set_mode(&executor, true, &[]);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
-    assert_eq!(lock(&machine).asked, ["start data", "start db"]);
-    assert_eq!(lock(&machine).alone, BTreeSet::from(["data", "db", "guest"]));
-    switch(&executor, false, &[]);
-    all_run(&mut reports);
-    assert!(lock(&machine).alone.is_empty());
+    assert_eq!(lock(&machine).calls, ["start data", "start db"]);
+    assert_eq!(lock(&machine).unmanaged, BTreeSet::from(["data", "db", "guest"]));
+    set_mode(&executor, false, &[]);
+    wait_until_all_run(&mut reports);
+    assert!(lock(&machine).unmanaged.is_empty());
     assert!(lock(&machine).running.contains("guest"), "it is started when the maintenance is over");
 }
 
-/// The executor of a node whose lease comes and goes.
+/// Starts an executor whose lease is controlled by `held`.
 fn leased(slots: Vec<Slot>, held: &Arc<AtomicBool>) -> (Executor, UnboundedReceiver<Input>) {
     let ((executor_context, reports), held) = (executor_context(History::in_memory()), Arc::clone(held));
-    let executor_context = ExecutorContext { leased: Box::new(move || held.load(SeqCst)), ..executor_context };
+    let executor_context = ExecutorContext { holds_lease: Box::new(move || held.load(SeqCst)), ..executor_context };
     (Executor::start(BTreeMap::from([(group(), stack(slots))]), executor_context).unwrap(), reports)
 }
 
 #[test]
-fn what_fails_without_a_lease_is_left_until_there_is_one() {
-    let (machine, held) = (Shared::default(), Arc::new(AtomicBool::new(true)));
+fn failure_without_a_lease_is_repaired_once_the_lease_returns() {
+    let (machine, held) = (SharedMachine::default(), Arc::new(AtomicBool::new(true)));
     let (executor, mut reports) = leased(vec![Scripted::new("disk", &machine).on(&[])], &held);
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     held.store(false, SeqCst);
     lock(&machine).running.clear();
-    runs(&mut reports, |run| run.resources[0].state == RunState::Failed);
-    assert_eq!(lock(&machine).asked, ["start disk"]);
+    wait_for_run(&mut reports, |run| run.resources[0].state == RunState::Failed);
+    assert_eq!(lock(&machine).calls, ["start disk"]);
     held.store(true, SeqCst);
-    all_run(&mut reports);
-    assert_eq!(lock(&machine).asked, ["start disk", "stop disk", "start disk"]);
+    wait_until_all_run(&mut reports);
+    assert_eq!(lock(&machine).calls, ["start disk", "stop disk", "start disk"]);
 }
 
 #[test]
 fn a_start_that_fails_without_a_lease_does_not_count() {
-    let (machine, held) = (Shared::default(), Arc::new(AtomicBool::new(false)));
-    // As many failures as are too many.
+    let (machine, held) = (SharedMachine::default(), Arc::new(AtomicBool::new(false)));
+    // This many failures would reach the threshold.
     let disk = Scripted { broken: 3, ..Scripted::new("disk", &machine) };
     let (executor, mut reports) = leased(vec![disk.on(&[])], &held);
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     asked(&machine, "stop disk");
     held.store(true, SeqCst);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
 }
 
 #[test]
-fn storage_is_not_taken_from_under_what_runs_on_it() {
-    let machine = Shared::default();
+fn dependents_are_stopped_before_their_storage() {
+    let machine = SharedMachine::default();
     lock(&machine).running.extend(["data", "db"]);
     let data = Scripted { broken: 1, ..Scripted::new("data", &machine) };
     let (executor, mut reports) = adopting(vec![data.on(&[]), Scripted::new("db", &machine).on(&[0])]);
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
-    assert_eq!(lock(&machine).asked, ["start data", "stop db", "stop data", "start data", "start db"]);
+    assert_eq!(lock(&machine).calls, ["start data", "stop db", "stop data", "start data", "start db"]);
 }
 
 #[test]
-fn what_is_unmanaged_is_left_alone_and_started_when_it_is_managed_again() {
-    let machine = Shared::default();
+fn unmanaged_resource_is_untouched_until_managed_again() {
+    let machine = SharedMachine::default();
     let [guest, page] = ["guest", "page"].map(|name| Scripted::new(name, &machine));
     let (executor, mut reports) = start(stack(vec![guest.on(&[]), page.on(&[0])]));
-    switch(&executor, false, &["guest"]);
-    begin(&executor, &group(), 1, None);
+    set_mode(&executor, false, &["guest"]);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
-    assert_eq!(lock(&machine).asked, ["start page"]);
-    assert_eq!(lock(&machine).alone, BTreeSet::from(["guest"]));
-    switch(&executor, false, &[]);
-    all_run(&mut reports);
-    assert_eq!(lock(&machine).asked, ["start page", "start guest"]);
-    // It is taken out again, and ended by hand: what requires it is not restarted for that.
-    switch(&executor, false, &["guest"]);
-    runs(&mut reports, |run| run.resources[0].state == RunState::Unmanaged);
+    assert_eq!(lock(&machine).calls, ["start page"]);
+    assert_eq!(lock(&machine).unmanaged, BTreeSet::from(["guest"]));
+    set_mode(&executor, false, &[]);
+    wait_until_all_run(&mut reports);
+    assert_eq!(lock(&machine).calls, ["start page", "start guest"]);
+    // The guest is unmanaged again and stopped manually. That must not restart its dependents.
+    set_mode(&executor, false, &["guest"]);
+    wait_for_run(&mut reports, |run| run.resources[0].state == RunState::Unmanaged);
     lock(&machine).running.remove("guest");
     executor.send(Job::Died(group(), "guest".into(), "shut down".into()));
-    runs(&mut reports, |run| run.resources[0].last_error.is_some());
-    assert_eq!(lock(&machine).asked, ["start page", "start guest"]);
-    switch(&executor, false, &[]);
-    all_run(&mut reports);
+    wait_for_run(&mut reports, |run| run.resources[0].last_error.is_some());
+    assert_eq!(lock(&machine).calls, ["start page", "start guest"]);
+    set_mode(&executor, false, &[]);
+    wait_until_all_run(&mut reports);
     assert!(lock(&machine).running.contains("guest"));
 }
 
-/// "data", "db" on it, and "page" on that.
-fn site(machine: &Shared) -> Stack {
+/// Returns a stack in which "page" requires "db", which requires "data".
+fn site(machine: &SharedMachine) -> Stack {
     let [data, db, page] = ["data", "db", "page"].map(|name| Scripted::new(name, machine));
     stack(vec![data.on(&[]), db.on(&[0]), page.on(&[1])])
 }
 
-/// It runs, and then "db" is unmanaged.
-fn with_a_database_of_the_operators(machine: &Shared, site: Stack) -> (Executor, UnboundedReceiver<Input>) {
+/// Starts the stack, and then makes "db" unmanaged.
+fn start_with_unmanaged_database(machine: &SharedMachine, site: Stack) -> (Executor, UnboundedReceiver<Input>) {
     let (executor, mut reports) = start(site);
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
-    switch(&executor, false, &["db"]);
-    runs(&mut reports, |run| run.resources[1].state == RunState::Unmanaged);
-    lock(machine).asked.clear();
+    set_mode(&executor, false, &["db"]);
+    wait_for_run(&mut reports, |run| run.resources[1].state == RunState::Unmanaged);
+    lock(machine).calls.clear();
     (executor, reports)
 }
 
 #[test]
-fn a_stop_leaves_what_is_unmanaged_its_storage() {
-    let machine = Shared::default();
-    let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
-    end(&executor, 1);
-    runs(&mut reports, |run| {
+fn stop_keeps_the_storage_of_an_unmanaged_resource() {
+    let machine = SharedMachine::default();
+    let (executor, mut reports) = start_with_unmanaged_database(&machine, site(&machine));
+    request_stop(&executor, 1);
+    wait_for_run(&mut reports, |run| {
         run.blocked.as_ref().is_some_and(|why| why.contains("db is unmanaged and may still be running"))
     });
-    assert_eq!(lock(&machine).asked, ["stop page"]);
+    assert_eq!(lock(&machine).calls, ["stop page"]);
     lock(&machine).running.remove("db");
     executor.send(Job::Cleanup(group(), None));
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
-    switch(&executor, false, &[]);
-    runs(&mut reports, |run| run.resources.iter().all(|r| r.state == RunState::Stopped));
+    set_mode(&executor, false, &[]);
+    wait_for_run(&mut reports, |run| run.resources.iter().all(|r| r.state == RunState::Stopped));
     assert!(lock(&machine).running.is_empty());
 }
 
 #[test]
-fn what_another_node_has_by_now_is_taken_also_from_under_what_is_unmanaged() {
+fn lost_group_releases_storage_even_under_an_unmanaged_resource() {
     for blocked_before in [false, true] {
-        let machine = Shared::default();
-        let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
+        let machine = SharedMachine::default();
+        let (executor, mut reports) = start_with_unmanaged_database(&machine, site(&machine));
         if blocked_before {
-            end(&executor, 1);
-            runs(&mut reports, |run| run.blocked.is_some());
+            request_stop(&executor, 1);
+            wait_for_run(&mut reports, |run| run.blocked.is_some());
         }
         executor.publish(&group(), |wanted| {
-            wanted.elsewhere = true;
+            wanted.owned_elsewhere = true;
             true
         });
-        end(&executor, 1);
-        runs(&mut reports, |run| run.resources[0].state == RunState::Stopped);
-        assert_eq!(lock(&machine).asked[0], "stop page");
+        request_stop(&executor, 1);
+        wait_for_run(&mut reports, |run| run.resources[0].state == RunState::Stopped);
+        assert_eq!(lock(&machine).calls[0], "stop page");
         assert_eq!(lock(&machine).running, BTreeSet::from(["db"]));
     }
 }
 
 #[test]
-fn a_restart_leaves_what_is_unmanaged_its_storage() {
-    let machine = Shared::default();
-    let (executor, mut reports) = with_a_database_of_the_operators(&machine, site(&machine));
+fn restart_keeps_the_storage_of_an_unmanaged_resource() {
+    let machine = SharedMachine::default();
+    let (executor, mut reports) = start_with_unmanaged_database(&machine, site(&machine));
     executor.send(Job::Died(group(), "data".into(), "killed".into()));
-    runs(&mut reports, |run| run.resources[0].failures == 1 && run.resources[2].state == RunState::Running);
-    assert_eq!(lock(&machine).asked, ["stop page", "start data", "start page"]);
-    // To start it again is no restart.
+    wait_for_run(&mut reports, |run| run.resources[0].failures == 1 && run.resources[2].state == RunState::Running);
+    assert_eq!(lock(&machine).calls, ["stop page", "start data", "start page"]);
+    // Starting a running resource again would not be a restart, so the request is refused.
     executor.send(super::restart("data"));
     assert!(matches!(next(&mut reports), Report::Answer(_, Err(why)) if why.contains("was not restarted")));
     executor.send(Job::Cleanup(group(), None));
-    runs(&mut reports, |run| run.resources[0].failures == 0);
-    end(&executor, 1);
-    runs(&mut reports, |run| run.blocked.is_some());
-    assert_eq!(lock(&machine).asked[3..], ["stop page"]);
+    wait_for_run(&mut reports, |run| run.resources[0].failures == 0);
+    request_stop(&executor, 1);
+    wait_for_run(&mut reports, |run| run.blocked.is_some());
+    assert_eq!(lock(&machine).calls[3..], ["stop page"]);
 }
 
 #[test]
-fn the_next_agent_leaves_alone_what_is_unmanaged_until_the_log_says_otherwise() {
-    let (machine, dir) = (Shared::default(), tempfile::tempdir().unwrap());
+fn unmanaged_flag_survives_an_agent_restart() {
+    let (machine, dir) = (SharedMachine::default(), tempfile::tempdir().unwrap());
     let file = dir.path().join("web.unmanaged");
     let site = || Stack { unmanaged: Some(file.clone()), ..site(&machine) };
-    drop(with_a_database_of_the_operators(&machine, site()));
+    drop(start_with_unmanaged_database(&machine, site()));
     let (executor, mut reports) = start(site());
-    switch(&executor, false, &["db"]);
-    end(&executor, 0);
-    runs(&mut reports, |run| run.blocked.is_some());
+    set_mode(&executor, false, &["db"]);
+    request_stop(&executor, 0);
+    wait_for_run(&mut reports, |run| run.blocked.is_some());
     assert_eq!(lock(&machine).running, BTreeSet::from(["data", "db"]));
     drop(executor);
-    // It is managed again while no agent runs.
+    // The resource becomes managed again while no agent is running.
     let (executor, mut reports) = start(site());
-    switch(&executor, false, &[]);
-    end(&executor, 0);
+    set_mode(&executor, false, &[]);
+    request_stop(&executor, 0);
     assert!(matches!(next(&mut reports), Report::Stopped(_, 0)));
     assert!(lock(&machine).running.is_empty());
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "[]");
 }
 
 #[test]
-fn a_replica_that_stays_behind_is_told_of_until_the_log_knows_and_it_has_caught_up() {
-    let machine = Shared::default();
+fn lagging_replica_is_reported_behind_and_then_caught_up() {
+    let machine = SharedMachine::default();
     lock(&machine).replica = Some(Replica::Behind);
     let disk = Scripted::new("disk", &machine).on(&[]);
     let (executor, mut reports) = start(Stack { replicas: vec![VoterId(2)], ..stack(vec![disk]) });
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     assert!(matches!(next(&mut reports), Report::Behind(_, VoterId(2))));
     executor.publish(&group(), |wanted| {
@@ -396,7 +403,7 @@ fn a_replica_that_stays_behind_is_told_of_until_the_log_knows_and_it_has_caught_
     loop {
         match next(&mut reports) {
             Report::CaughtUp(_, VoterId(2), 7) => break,
-            // It was on its way.
+            // This report was sent before the update.
             Report::Behind(..) => {}
             other => panic!("{other:?}"),
         }
@@ -404,63 +411,64 @@ fn a_replica_that_stays_behind_is_told_of_until_the_log_knows_and_it_has_caught_
 }
 
 #[test]
-fn services_drain_after_the_addresses_and_not_at_all_where_the_group_is_back_by_then() {
-    let (machine, hold) = (Shared::default(), Arc::new(Semaphore::new(0)));
+fn services_drain_after_the_vips_unless_the_group_returns() {
+    let (machine, hold) = (SharedMachine::default(), Arc::new(Semaphore::new(0)));
     let vip = Scripted { hold: Some(Arc::clone(&hold)), ..Scripted::new("vip", &machine) };
     let (executor, mut reports) = start(stack(vec![Scripted::new("proxy", &machine).on(&[]), vip.on(&[0])]));
     let asked = |last: &str| {
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
-        while lock(&machine).asked.last().is_none_or(|asked| asked != last) {
-            assert!(std::time::Instant::now() < deadline, "no `{last}` in {:?}", lock(&machine).asked);
+        while lock(&machine).calls.last().is_none_or(|asked| asked != last) {
+            assert!(std::time::Instant::now() < deadline, "no `{last}` in {:?}", lock(&machine).calls);
             std::thread::yield_now();
         }
-        std::mem::take(&mut lock(&machine).asked)
+        std::mem::take(&mut lock(&machine).calls)
     };
-    executor.publish(&group(), |wanted| wanted.order(Stage::Draining(1)));
+    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Draining(1)));
     assert_eq!(asked("drain vip"), ["drain vip"]);
-    executor.publish(&group(), |wanted| wanted.order(Stage::Running { epoch: 3, by_move: None }));
+    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Running { epoch: 3, by_move: None }));
     hold.add_permits(3);
     assert!(matches!(next(&mut reports), Report::Started(_, 3)));
     assert_eq!(asked("start vip"), ["start proxy", "start vip"]);
-    executor.publish(&group(), |wanted| wanted.order(Stage::Draining(3)));
+    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Draining(3)));
     assert_eq!(asked("drain proxy"), ["drain vip", "drain proxy"]);
 }
 
 #[test]
-fn who_cannot_receive_says_so_before_anything_is_sent() {
-    let machine = Shared::default();
+fn target_refuses_a_move_before_the_migration_starts() {
+    let machine = SharedMachine::default();
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
     let proxy = Scripted { strict: true, ..Scripted::new("proxy", &machine) };
     let (executor, mut reports) = start(stack(vec![guest.on(&[]), proxy.on(&[])]));
-    executor.publish(&group(), |wanted| wanted.order(Stage::Receiving(7)));
-    // Nothing has come of the owner.
+    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Receiving(7)));
+    // The refusal comes before any handover message from the owner.
     assert!(matches!(next(&mut reports), Report::ReceiveFailed(_, 7, why) if why.contains("it will not")));
 }
 
 #[test]
-fn what_has_come_as_it_runs_does_not_wait_for_others_to_start() {
-    let (machine, handovers, slow) = (Shared::default(), Arc::<HandoverInbox>::default(), GroupId::new("slow"));
+fn migrated_guest_bypasses_the_start_limit() {
+    let (machine, handovers, slow) = (SharedMachine::default(), Arc::<HandoverInbox>::default(), GroupId::new("slow"));
     let hold = Arc::new(Semaphore::new(0));
     let waits = Scripted { hold: Some(Arc::clone(&hold)), ..Scripted::new("slow", &machine) };
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
     let stacks = BTreeMap::from([(slow.clone(), stack(vec![waits.on(&[])])), (group(), stack(vec![guest.on(&[])]))]);
     let (executor_context, mut reports) = executor_context(History::in_memory());
-    let executor_context = ExecutorContext { handovers: Arc::clone(&handovers), starts_at_once: 1, ..executor_context };
+    let executor_context =
+        ExecutorContext { handovers: Arc::clone(&handovers), max_concurrent_starts: 1, ..executor_context };
     let executor = Executor::start(stacks, executor_context).unwrap();
-    begin(&executor, &slow, 1, None);
+    request_start(&executor, &slow, 1, None);
     asked(&machine, "start slow");
     handovers.put(group(), 7, Ok(BTreeMap::from([("guest".to_owned(), "sent".to_owned())])));
-    executor.publish(&group(), |wanted| wanted.order(Stage::Receiving(7)));
+    executor.publish(&group(), |wanted| wanted.set_stage(Stage::Receiving(7)));
     assert!(matches!(next(&mut reports), Report::Received(_, 7)));
-    begin(&executor, &group(), 2, Some(7));
+    request_start(&executor, &group(), 2, Some(7));
     assert!(matches!(next(&mut reports), Report::Started(id, 2) if id == group()));
     hold.add_permits(1);
     assert!(matches!(next(&mut reports), Report::Started(id, 1) if id == slow));
 }
 
 #[test]
-fn only_a_few_are_sent_at_once() {
-    let machine = Shared::default();
+fn concurrent_migrations_are_limited() {
+    let machine = SharedMachine::default();
     let hold = Arc::new(Semaphore::new(0));
     let names = ["a", "b", "c"];
     let stacks = names.map(|name| {
@@ -471,7 +479,7 @@ fn only_a_few_are_sent_at_once() {
     let executor = Executor::start(BTreeMap::from(stacks), executor_context).unwrap();
     hold.add_permits(names.len());
     for name in names {
-        begin(&executor, &GroupId::new(name), 1, None);
+        request_start(&executor, &GroupId::new(name), 1, None);
         assert!(matches!(next(&mut reports), Report::Started(..)));
     }
     for name in ["a", "b"] {
@@ -490,15 +498,15 @@ fn only_a_few_are_sent_at_once() {
     assert!(lock(&machine).running.contains("c"), "it has not been touched");
     hold.add_permits(names.len());
     assert_eq!((answer("a", 1), answer("b", 1)), (None, None));
-    // It is its turn, and need not wait longer as one that could not be sent.
+    // A deferred migration gets no backoff, unlike a failed one.
     leave(&executor, "c", 2);
     assert_eq!(answer("c", 2), None);
 }
 
-/// Waits until this was asked.
-fn asked(machine: &Shared, what: &str) {
+/// Waits until the operation has been recorded.
+fn asked(machine: &SharedMachine, what: &str) {
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
-    while !lock(machine).asked.iter().any(|asked| asked == what) {
+    while !lock(machine).calls.iter().any(|asked| asked == what) {
         assert!(std::time::Instant::now() < deadline, "nobody asked to {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -506,20 +514,20 @@ fn asked(machine: &Shared, what: &str) {
 
 #[test]
 fn a_group_that_was_lost_and_regained_unseen_is_stopped_before_it_starts() {
-    let machine = Shared::default();
+    let machine = SharedMachine::default();
     let guest = Scripted { migrates: true, ..Scripted::new("guest", &machine) };
     let (executor, mut reports) = start(stack(vec![guest.on(&[])]));
-    begin(&executor, &group(), 1, None);
+    request_start(&executor, &group(), 1, None);
     assert!(matches!(next(&mut reports), Report::Started(_, 1)));
     leave(&executor, "web", 7);
     assert!(matches!(next(&mut reports), Report::Message(..)));
-    // By epoch 3 another node has had it, and the task sees that alone.
+    // Another node owned the group in epoch 2, but the reconciler sees only the final state.
     executor.publish(&group(), |wanted| {
         (wanted.owned, wanted.leaving) = (Some(3), None);
-        wanted.order_stop(1);
-        wanted.order(Stage::Running { epoch: 3, by_move: None })
+        wanted.request_stop(1);
+        wanted.set_stage(Stage::Running { epoch: 3, by_move: None })
     });
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     assert!(matches!(next(&mut reports), Report::Started(_, 3)));
-    assert_eq!(lock(&machine).asked, ["start guest", "send guest", "stop guest", "start guest"]);
+    assert_eq!(lock(&machine).calls, ["start guest", "send guest", "stop guest", "start guest"]);
 }

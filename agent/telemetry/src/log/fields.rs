@@ -7,7 +7,7 @@ use tracing_subscriber::{
     fmt::format::{DefaultFields, FormatFields, Writer},
 };
 
-use baton_host::shown;
+use baton_host::sanitize;
 
 /// The default `key=value` format without terminal control sequences.
 ///
@@ -18,7 +18,7 @@ impl<'writer> FormatFields<'writer> for PlainFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&shown::plain(&text))
+        writer.write_str(&sanitize::strip_controls(&text))
     }
 }
 

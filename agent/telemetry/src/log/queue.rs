@@ -1,4 +1,5 @@
-//! Log lines on their way to a thread that writes them: a journal that does not read, or a disk that hangs, holds up no takeover.
+//! A queue of log lines for a writer thread, so that a blocked journal or a hung disk cannot delay
+//! a failover.
 
 use std::{
     io::{self, Write},
@@ -11,39 +12,40 @@ use std::{
     time::Duration,
 };
 
-/// Lines that may wait: several for each group of the largest cluster. More are dropped, and counted.
-const WAITING_MAX: usize = 4_096;
+/// The capacity of the queue, which allows several lines per group in the largest cluster. Further
+/// lines are dropped and counted.
+const QUEUE_LINES_MAX: usize = 4_096;
 
 enum Item {
     Line(Vec<u8>),
-    /// Answered when all before it is written.
+    /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// The end at which lines are put in. Each call of `write` is one line.
-pub(super) struct Queue {
+/// The sending end of the queue. Each call of `write` is one line.
+pub(super) struct LogQueue {
     items: SyncSender<Item>,
     dropped: Arc<AtomicU64>,
 }
 
-impl Queue {
-    /// Starts the thread, which calls `open` for where it writes to.
+impl LogQueue {
+    /// Starts the writer thread, which calls `open` to obtain its output.
     pub fn start<W: Write>(open: impl FnOnce() -> W + Send + 'static) -> io::Result<Self> {
-        let (items, waiting) = sync_channel(WAITING_MAX);
+        let (items, waiting) = sync_channel(QUEUE_LINES_MAX);
         let dropped = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&dropped);
-        thread::Builder::new().name("stderr".into()).spawn(move || copy(&waiting, &counted, open()))?;
+        thread::Builder::new().name("stderr".into()).spawn(move || write_lines(&waiting, &counted, open()))?;
         Ok(Self { items, dropped })
     }
 
-    /// Waits until all is written, at most so long. Returns whether it is.
+    /// Waits at most `limit` until all lines are written. Returns whether they were.
     pub fn drain(&self, limit: Duration) -> bool {
         let (done, written) = sync_channel(1);
         self.items.try_send(Item::Flush(done)).is_ok() && written.recv_timeout(limit).is_ok()
     }
 }
 
-impl Write for &Queue {
+impl Write for &LogQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.items.try_send(Item::Line(line.to_vec())).is_err() {
             self.dropped.fetch_add(1, Relaxed);
@@ -56,8 +58,8 @@ impl Write for &Queue {
     }
 }
 
-/// Errors are ignored: there is no other place to report them.
-fn copy(waiting: &Receiver<Item>, dropped: &AtomicU64, mut out: impl Write) {
+/// Writes the queued lines. Errors are ignored, because there is nowhere to report them.
+fn write_lines(waiting: &Receiver<Item>, dropped: &AtomicU64, mut out: impl Write) {
     for item in waiting {
         let lost = dropped.swap(0, Relaxed);
         if lost > 0 {
@@ -80,26 +82,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_waits_for_a_reader_and_what_is_dropped_is_counted() {
+    fn blocked_output_drops_and_counts_lines() {
         let (reader, writer) = io::pipe().unwrap();
-        let queue = Queue::start(|| writer).unwrap();
-        // More than pipe and queue hold.
-        let lines = 3 * WAITING_MAX;
+        let queue = LogQueue::start(|| writer).unwrap();
+        // This is more than the pipe and the queue can hold.
+        let lines = 3 * QUEUE_LINES_MAX;
         (0..lines).for_each(|n| (&queue).write_all(format!("{n:099}\n").as_bytes()).unwrap());
         assert!(!queue.drain(Duration::from_millis(10)));
         drop(queue);
         let text = io::read_to_string(reader).unwrap();
         let kept: Vec<usize> = text.lines().filter_map(|line| line.parse().ok()).collect();
         let count = |line: &str| line.strip_prefix(" WARN ")?.rsplit_once(" count=")?.1.parse::<usize>().ok();
-        assert!(kept.is_sorted() && kept.len() >= WAITING_MAX);
+        assert!(kept.is_sorted() && kept.len() >= QUEUE_LINES_MAX);
         assert_eq!(kept.len() + text.lines().filter_map(count).sum::<usize>(), lines);
     }
 
     #[test]
-    fn what_is_drained_is_written() {
+    fn drain_waits_for_queued_lines() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let out = file.reopen().unwrap();
-        let queue = Queue::start(|| out).unwrap();
+        let queue = LogQueue::start(|| out).unwrap();
         (&queue).write_all(b"last words\n").unwrap();
         assert!(queue.drain(Duration::from_secs(60)));
         assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "last words\n");

@@ -1,4 +1,4 @@
-//! Both texts on a full snapshot; promtool judges the classic one.
+//! Tests both text formats with a full snapshot. promtool validates the classic format.
 
 use std::{
     io::Write as _,
@@ -12,8 +12,8 @@ use crate::{
 };
 use baton_cluster::entry::Cause;
 
-fn full() -> (Snapshot, Stats) {
-    let mut h = Log2::default();
+fn full_snapshot() -> (MetricsSnapshot, Stats) {
+    let mut h = Log2Histogram::default();
     for n in [900, 5_000, 70_000, 3_000_000_000] {
         h.add(n);
     }
@@ -52,30 +52,30 @@ fn full() -> (Snapshot, Stats) {
         draining_on: Some("lb2".into()),
         stopped: true,
         conflicts: 2,
-        unseen: Some(true),
+        probe_failed: Some(true),
         failed_checks: vec!["uplink".into()],
         at_risk: true,
         run: Some(run),
     };
-    let snapshot = Snapshot {
+    let snapshot = MetricsSnapshot {
         cluster: "lb".into(),
         node: "lb1".into(),
         health: HealthLevel::Degraded,
         quorum: true,
         leader: Some("lb2".into()),
-        lease: LeaseMetrics { margin_ns: Some(45_000_000), lapsed: 0, enforced: true },
+        lease: LeaseMetrics { margin_ns: Some(45_000_000), expiries: 0, enforced: true },
         peers: vec![peer("lb2"), peer("arbiter")],
         groups: vec![group],
         maintenance: vec![("node", "lb2".into())],
         fence_devices: vec![("ipmi-lb2".into(), true)],
         discarded: vec![("forged", 2), ("malformed", 3)],
         rejected: vec![("rpc_handshake", 1)],
-        ..Snapshot::default()
+        ..MetricsSnapshot::default()
     };
     let mut stats = Stats { total: h, ..Stats::default() };
     stats.failovers.insert(Cause::Silent, 2);
     stats.downtime.insert("web".into(), 1_500_000_000);
-    stats.phases.insert(PhaseName::Silent, h);
+    stats.phases.insert(PhaseName::FailureDetected, h);
     stats.phases.insert(PhaseName::Announced, h);
     (snapshot, stats)
 }
@@ -94,9 +94,9 @@ fn promtool(text: &str) -> (bool, String) {
 }
 
 #[test]
-fn promtool_finds_nothing_to_complain_of() {
-    let (snapshot, stats) = full();
-    for (snapshot, stats) in [(snapshot, stats), (Snapshot::default(), Stats::default())] {
+fn promtool_accepts_the_output() {
+    let (snapshot, stats) = full_snapshot();
+    for (snapshot, stats) in [(snapshot, stats), (MetricsSnapshot::default(), Stats::default())] {
         let text = render(&snapshot, &stats, Format::Classic).unwrap();
         let (good, complaints) = promtool(&text);
         assert!(good && complaints.is_empty(), "{complaints}\n{text}");
@@ -106,8 +106,8 @@ fn promtool_finds_nothing_to_complain_of() {
 }
 
 #[test]
-fn the_numbers_are_in_the_text() {
-    let (snapshot, stats) = full();
+fn output_contains_the_expected_samples() {
+    let (snapshot, stats) = full_snapshot();
     let text = render(&snapshot, &stats, Format::Classic).unwrap();
     for line in [
         "baton_heartbeats_lost_total{peer=\"arbiter\",link=\"1\"} 1",
@@ -143,7 +143,7 @@ fn the_numbers_are_in_the_text() {
 #[test]
 fn counters_that_alerts_depend_on_start_at_zero() {
     let group = GroupMetrics { name: "web".into(), ..GroupMetrics::default() };
-    let snapshot = Snapshot { groups: vec![group], ..Snapshot::default() };
+    let snapshot = MetricsSnapshot { groups: vec![group], ..MetricsSnapshot::default() };
     let text = render(&snapshot, &Stats::default(), Format::Classic).unwrap();
     let causes = "initial silent no_lease wedged front_down order standby shutdown resource restart";
     let failovers = causes.split(' ').map(|cause| format!("baton_failovers_total{{cause=\"{cause}\"}} 0"));
@@ -159,8 +159,8 @@ fn counters_that_alerts_depend_on_start_at_zero() {
 }
 
 #[test]
-fn open_metrics_ends_as_it_must() {
-    let (snapshot, stats) = full();
+fn open_metrics_output_has_units_and_eof() {
+    let (snapshot, stats) = full_snapshot();
     let text = render(&snapshot, &stats, Format::OpenMetrics).unwrap();
     assert!(text.ends_with("# EOF\n"));
     assert!(

@@ -1,8 +1,8 @@
-//! The wording of records.
+//! Tests the text output of records.
 
 use super::*;
 
-fn record() -> Record {
+fn record() -> FailoverRecord {
     let line = r#"{"seq":4,"recorded_by":"lb2","group":"web","epoch":8,"cause":"silent","from":"lb1","to":"lb2",
             "wall_ns":0,"total_ns":4700000,"phases":[{"phase":"silent","at_ns":1000,"took_ns":0},
             {"phase":"floor_raised","at_ns":2000,"took_ns":1000},{"phase":"promised","at_ns":4000,"took_ns":2000}]}"#;
@@ -11,14 +11,14 @@ fn record() -> Record {
 
 #[test]
 fn the_headline_is_the_downtime() {
-    let with = |downtime, ongoing| Record { downtime_ns: Some(downtime), ongoing, ..record() };
+    let with = |downtime, ongoing| FailoverRecord { downtime_ns: Some(downtime), ongoing, ..record() };
     assert_eq!(
-        with(5_000_000_000, false).head(),
+        with(5_000_000_000, false).headline(),
         "lb2#4 1970-01-01 00:00:00.000Z failover web@8: lb1 -> lb2, downtime 5 s, because the owner was unreachable"
     );
     assert_eq!(with(0, false).outcome(), "no downtime");
     assert_eq!(with(2_000_000_000, true).outcome(), "downtime over 2 s");
-    assert_eq!(Record { to: None, ..with(1, true) }.outcome(), "not served");
+    assert_eq!(FailoverRecord { to: None, ..with(1, true) }.outcome(), "not served");
     assert_eq!(record().outcome(), "took 4.7 ms", "older agents recorded no downtime");
 }
 

@@ -1,9 +1,9 @@
-//! The recorder with its threads and its file.
+//! Tests the recorder with its threads and its file.
 
 use std::{fs, io::Write as _, time::Instant};
 
 use super::*;
-use baton_cluster::entry::Switch;
+use baton_cluster::entry::AdminFlag;
 
 const A: VoterId = VoterId(1);
 const B: VoterId = VoterId(2);
@@ -12,8 +12,8 @@ fn names() -> BTreeMap<VoterId, Arc<str>> {
     [(A, "lb1".into()), (B, "lb2".into())].into()
 }
 
-/// Waits for a condition; the limit is for a machine that hangs.
-fn until<T>(mut condition: impl FnMut() -> Option<T>) -> T {
+/// Waits for a condition. The long timeout allows for a stalled machine.
+fn wait_for<T>(mut condition: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = condition() {
@@ -24,21 +24,21 @@ fn until<T>(mut condition: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn changed(epoch: u64) -> Fact {
-    Fact::OwnerChanged { group: GroupId::new("web"), epoch, from: Some(A), to: Some(B), cause: Cause::Silent }
+fn owner_changed(epoch: u64) -> ClusterEvent {
+    ClusterEvent::OwnerChanged { group: GroupId::new("web"), epoch, from: Some(A), to: Some(B), cause: Cause::Silent }
 }
 
 #[test]
-fn a_takeover_arrives_in_memory_at_followers_and_in_the_file() {
+fn failover_reaches_memory_subscribers_and_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let history = History::open(dir.path()).unwrap();
-    let mut news = history.follow();
+    let mut subscription = history.subscribe();
     let recorder = Recorder::start(B, names(), history.clone()).unwrap();
     let group = GroupId::new("web");
     let now = clock::now();
-    recorder.mark(now, Mark::LastBeat { node: A });
-    recorder.fact(now + 10, Fact::Silent(A));
-    recorder.fact(now + 20, changed(5));
+    recorder.mark(now, Mark::LastHeartbeat { node: A });
+    recorder.fact(now + 10, ClusterEvent::Unreachable(A));
+    recorder.fact(now + 20, owner_changed(5));
     for mark in [
         Mark::GateOpen { group: group.clone(), epoch: 5 },
         Mark::Announced { group: group.clone(), epoch: 5 },
@@ -47,58 +47,59 @@ fn a_takeover_arrives_in_memory_at_followers_and_in_the_file() {
     ] {
         recorder.mark(now + 30, mark);
     }
-    let event = until(|| news.try_recv().ok());
+    let event = wait_for(|| subscription.try_recv().ok());
     let record = event.failover().unwrap();
     assert_eq!(
         (record.seq, record.group.as_deref(), record.from.as_deref(), record.to.as_deref()),
         (1, Some("web"), Some("lb1"), Some("lb2"))
     );
-    assert_eq!((record.total_ns, record.at(PhaseName::Silent)), (30, Some(now + 10)));
+    assert_eq!((record.total_ns, record.at(PhaseName::FailureDetected)), (30, Some(now + 10)));
     assert_eq!(history.since(0), std::slice::from_ref(&event));
     assert!(history.since(1).is_empty());
     let stats = history.stats();
-    assert_eq!((stats.failovers[&Cause::Silent], stats.phases[&PhaseName::Silent].count()), (1, 1));
+    assert_eq!((stats.failovers[&Cause::Silent], stats.phases[&PhaseName::FailureDetected].count()), (1, 1));
 
-    // A crash in the middle of a line must cost that line alone, and numbers go on.
+    // A crash in the middle of a line must lose only that line, and the sequence numbers must
+    // continue.
     let path = dir.path().join("failovers.jsonl");
-    until(|| fs::read_to_string(&path).ok().filter(|t| t.ends_with("}\n")));
+    wait_for(|| fs::read_to_string(&path).ok().filter(|t| t.ends_with("}\n")));
     fs::OpenOptions::new().append(true).open(&path).unwrap().write_all(b"{\"seq\":9,\"rec").unwrap();
     let again = History::open(dir.path()).unwrap();
     assert_eq!(again.since(0)[0], event);
     again.add((*event).clone());
-    until(|| (History::open(dir.path()).unwrap().since(0).len() == 2).then_some(()));
+    wait_for(|| (History::open(dir.path()).unwrap().since(0).len() == 2).then_some(()));
     assert_eq!(History::open(dir.path()).unwrap().since(1)[0].seq(), 2);
 }
 
 #[test]
-fn what_operators_switch_is_told_at_once_with_names() {
+fn admin_flags_are_recorded_immediately_with_names() {
     let history = History::in_memory();
     let recorder = Recorder::start(B, names(), history.clone()).unwrap();
-    recorder.fact(clock::now(), Fact::Standby(A, true));
-    recorder.fact(clock::now(), Fact::Switched(Switch::Stopped(GroupId::new("web")), true));
-    recorder.notice(Notice::of(Happened::CleanedUp, &GroupId::new("web"), "cleared 2 failures"));
-    until(|| (history.since(0).len() == 3).then_some(()));
-    let told: Vec<String> = history.since(0).iter().map(|event| event.render()).collect();
-    assert!(told[0].starts_with("lb2#1 20") && told[0].ends_with("an operator put lb1 in standby mode"), "{told:?}");
-    assert!(told[1].ends_with("an operator stopped web"), "{told:?}");
-    assert!(told[2].ends_with("an operator cleaned up web on lb2: cleared 2 failures"), "{told:?}");
+    recorder.fact(clock::now(), ClusterEvent::Standby(A, true));
+    recorder.fact(clock::now(), ClusterEvent::AdminFlagChanged(AdminFlag::Stopped(GroupId::new("web")), true));
+    recorder.notice(Notice::for_group(NoticeKind::CleanedUp, &GroupId::new("web"), "cleared 2 failures"));
+    wait_for(|| (history.since(0).len() == 3).then_some(()));
+    let lines: Vec<String> = history.since(0).iter().map(|event| event.render()).collect();
+    assert!(lines[0].starts_with("lb2#1 20") && lines[0].ends_with("an operator put lb1 in standby mode"), "{lines:?}");
+    assert!(lines[1].ends_with("an operator stopped web"), "{lines:?}");
+    assert!(lines[2].ends_with("an operator cleaned up web on lb2: cleared 2 failures"), "{lines:?}");
 }
 
 #[test]
-fn the_end_of_the_recorder_tells_what_is_under_way() {
+fn dropping_the_recorder_flushes_open_records() {
     let history = History::in_memory();
     let recorder = Recorder::start(B, names(), history.clone()).unwrap();
-    recorder.fact(clock::now(), changed(2));
+    recorder.fact(clock::now(), owner_changed(2));
     drop(recorder);
-    until(|| history.since(0).first().cloned());
+    wait_for(|| history.since(0).first().cloned());
 }
 
 #[test]
 fn memory_stays_within_its_bound() {
     let history = History::in_memory();
     let recorder = Recorder::start(A, names(), history.clone()).unwrap();
-    recorder.fact(clock::now(), changed(1));
-    let model = until(|| history.since(0).first().cloned());
+    recorder.fact(clock::now(), owner_changed(1));
+    let model = wait_for(|| history.since(0).first().cloned());
     for _ in 0..1_000 {
         history.add((*model).clone());
     }
@@ -112,24 +113,24 @@ fn observer() -> (History, Recorder, Nanos) {
     let history = History::in_memory();
     let recorder = Recorder::start(VoterId(3), names(), history.clone()).unwrap();
     let start = clock::now() - 1_000;
-    recorder.service(start, GroupId::new("web"), 1, Service::Up);
+    recorder.service(start, GroupId::new("web"), 1, ServiceState::Up);
     (history, recorder, start)
 }
 
-fn first_record(history: &History) -> Record {
-    until(|| history.since(0).iter().find_map(|event| event.failover().cloned()))
+fn first_record(history: &History) -> FailoverRecord {
+    wait_for(|| history.since(0).iter().find_map(|event| event.failover().cloned()))
 }
 
-fn moved(cause: Cause) -> Fact {
-    Fact::OwnerChanged { group: GroupId::new("web"), epoch: 2, from: Some(A), to: Some(B), cause }
+fn moved(cause: Cause) -> ClusterEvent {
+    ClusterEvent::OwnerChanged { group: GroupId::new("web"), epoch: 2, from: Some(A), to: Some(B), cause }
 }
 
 #[test]
 fn a_failover_reports_the_downtime_since_the_resource_failed() {
     let ((history, recorder, start), web) = (observer(), GroupId::new("web"));
-    recorder.service(start + 100, web.clone(), 1, Service::Failed("web/app: exit code 1".into()));
+    recorder.service(start + 100, web.clone(), 1, ServiceState::Failed("web/app: exit code 1".into()));
     recorder.fact(clock::now(), moved(Cause::Resource));
-    recorder.service(start + 800, web, 2, Service::Up);
+    recorder.service(start + 800, web, 2, ServiceState::Up);
     let record = first_record(&history);
     assert_eq!((record.downtime_ns, record.error.as_deref()), (Some(700), Some("web/app: exit code 1")));
     assert_eq!(history.stats().downtime["web"], 700);
@@ -139,12 +140,12 @@ fn a_failover_reports_the_downtime_since_the_resource_failed() {
 fn a_lossless_move_has_no_downtime_and_names_the_operator() {
     let ((history, recorder, _), group) = (observer(), GroupId::new("web"));
     recorder.request(MoveRequest { operator: "root on lb1".into(), group: Some(group.clone()), standby: None });
-    let reason = MoveReason::Order;
-    let moving = Fact::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
+    let reason = MoveReason::Requested;
+    let moving = ClusterEvent::Moving { group: group.clone(), epoch: 1, to: B, ready: false, steers: true, reason };
     recorder.fact(clock::now(), moving);
     recorder.fact(clock::now(), moved(Cause::Order));
-    recorder.service(clock::now(), group, 2, Service::Up);
-    let head = first_record(&history).head();
+    recorder.service(clock::now(), group, 2, ServiceState::Up);
+    let head = first_record(&history).headline();
     assert!(head.ends_with("switchover web@2: lb1 -> lb2, no downtime, because root on lb1 requested it"), "{head}");
 }
 
@@ -152,7 +153,7 @@ fn a_lossless_move_has_no_downtime_and_names_the_operator() {
 fn a_failed_start_is_a_failure_on_every_member() {
     let (history, recorder, start) = observer();
     recorder.fact(clock::now(), moved(Cause::Silent));
-    recorder.service(start + 100, GroupId::new("web"), 2, Service::StartFailed("no disk".into()));
+    recorder.service(start + 100, GroupId::new("web"), 2, ServiceState::StartFailed("no disk".into()));
     let record = first_record(&history);
     assert!(record.is_failure() && record.ongoing && record.outcome() == "start failed", "{record:?}");
     assert!(history.stats().downtime["web"] >= 900, "the current outage is counted");
@@ -161,8 +162,8 @@ fn a_failed_start_is_a_failure_on_every_member() {
 #[test]
 fn an_outage_without_a_failover_is_an_event() {
     let ((history, recorder, start), web) = (observer(), GroupId::new("web"));
-    recorder.service(start + 100, web.clone(), 1, Service::Down("no quorum".into()));
-    recorder.service(start + 100 + 5_000 * MILLISECOND, web, 1, Service::Up);
-    let line = until(|| history.since(0).first().map(|event| event.render()));
+    recorder.service(start + 100, web.clone(), 1, ServiceState::Down("no quorum".into()));
+    recorder.service(start + 100 + 5_000 * MILLISECOND, web, 1, ServiceState::Up);
+    let line = wait_for(|| history.since(0).first().map(|event| event.render()));
     assert!(line.ends_with("service restored for web, downtime 5 s: no quorum"), "{line}");
 }

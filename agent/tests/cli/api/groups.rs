@@ -1,11 +1,11 @@
-//! Groups, resources and maintenance on the command line.
+//! Tests the commands for groups, resources and maintenance mode.
 
 use baton_api::status::{FenceStatus, GroupStatus, StatusReport};
 use baton_telemetry::run::RunState;
 
 use super::{servers::Servers, text};
 
-/// Exit code, standard output, standard error.
+/// Runs a command, and returns its exit code, standard output and standard error.
 fn baton(servers: &Servers, line: &str) -> (Option<i32>, String, String) {
     let arguments: Vec<&str> = line.split(' ').collect();
     let out = servers.baton(&arguments);
@@ -14,7 +14,7 @@ fn baton(servers: &Servers, line: &str) -> (Option<i32>, String, String) {
 
 fn status(servers: &Servers) -> StatusReport {
     let mut status = servers.backend.status.lock().unwrap().clone();
-    status.find_warnings();
+    status.add_warnings();
     status
 }
 
@@ -29,9 +29,10 @@ fn groups_are_listed_and_shown_with_their_resources() {
 
     let (code, shown, _) = baton(&servers, "group show web");
     assert_eq!(code, Some(0));
-    for words in ["web: serving, owner lb1, epoch 3", "On lb1 (local):", "daemon", "script", "running", "exit status 7"]
+    for expected in
+        ["web: serving, owner lb1, epoch 3", "On lb1 (local):", "daemon", "script", "running", "exit status 7"]
     {
-        assert!(shown.contains(words), "no \"{words}\" in\n{shown}");
+        assert!(shown.contains(expected), "no \"{expected}\" in\n{shown}");
     }
     let (_, json, _) = baton(&servers, "group show web --json");
     assert_eq!(serde_json::from_str::<GroupStatus>(&json).unwrap(), status(&servers).groups[0]);
@@ -47,22 +48,22 @@ fn groups_are_listed_and_shown_with_their_resources() {
 #[test]
 fn a_group_is_stopped_and_started() {
     let servers = Servers::start();
-    let (code, said, _) = baton(&servers, "group stop web");
-    assert_eq!((code, &*said), (Some(0), "web is stopped; run `baton group start web` to start it again\n"));
+    let (code, output, _) = baton(&servers, "group stop web");
+    assert_eq!((code, &*output), (Some(0), "web is stopped; run `baton group start web` to start it again\n"));
     assert!(status(&servers).groups[0].stopped);
     let (_, table, _) = baton(&servers, "status");
     assert!(table.contains("stopped") && table.contains("web was stopped by an operator"), "{table}");
     assert!(!table.contains("web has no owner"), "nobody is alarmed by what was ordered:\n{table}");
-    let (code, said, _) = baton(&servers, "group start web");
-    assert_eq!((code, &*said), (Some(0), "web is running on lb1\n"));
-    let (code, said, _) = baton(&servers, "group stop --no-wait web");
-    assert_eq!((code, &*said), (Some(0), "switched\n"));
+    let (code, output, _) = baton(&servers, "group start web");
+    assert_eq!((code, &*output), (Some(0), "web is running on lb1\n"));
+    let (code, output, _) = baton(&servers, "group stop --no-wait web");
+    assert_eq!((code, &*output), (Some(0), "switched\n"));
     servers.backend.status.lock().unwrap().quorum = false;
     assert_eq!(baton(&servers, "group start web").0, Some(4));
 }
 
 #[test]
-fn a_group_that_waits_for_a_fence_says_so_and_hears_an_operators_word() {
+fn pending_fence_is_shown_and_can_be_confirmed_manually() {
     let servers = Servers::start();
     let fence =
         FenceStatus { node: "lb2".into(), epoch: 2, waits_ns: Some(1), why: Some("nobody has confirmed".into()) };
@@ -74,12 +75,12 @@ fn a_group_that_waits_for_a_fence_says_so_and_hears_an_operators_word() {
     assert!(list.contains("waiting until lb2 is fenced"), "{list}");
     let confirmed = (Some(0), "web is no longer waiting for lb2 to be fenced\n".to_owned(), String::new());
     assert_eq!(baton(&servers, "fence confirm lb2"), confirmed);
-    let (_, said, _) = baton(&servers, "fence confirm lb2");
-    assert_eq!(said, "no group is waiting for lb2 to be fenced; nothing to do\n");
+    let (_, output, _) = baton(&servers, "fence confirm lb2");
+    assert_eq!(output, "no group is waiting for lb2 to be fenced; nothing to do\n");
 }
 
 #[test]
-fn an_operator_gives_up_the_writes_that_a_replica_lacks() {
+fn accept_loss_makes_an_outdated_replica_eligible() {
     let servers = Servers::start();
     servers.backend.status.lock().unwrap().groups[0].outdated = vec!["lb1".into(), "lb2".into()];
     let accepted = (Some(0), "lb2 may now run web with the data that it has\n".to_owned(), String::new());
@@ -88,7 +89,7 @@ fn an_operator_gives_up_the_writes_that_a_replica_lacks() {
 }
 
 #[test]
-fn a_group_that_cannot_be_stopped_is_loud() {
+fn blocked_group_is_reported_by_stop_status_and_page() {
     let servers = Servers::start();
     {
         let mut status = servers.backend.status.lock().unwrap();
@@ -109,33 +110,33 @@ fn a_group_that_cannot_be_stopped_is_loud() {
 }
 
 #[test]
-fn maintenance_is_of_the_cluster_a_node_or_a_group() {
+fn maintenance_applies_to_the_cluster_a_node_or_a_group() {
     let servers = Servers::start();
-    for (option, sign) in [
+    for (option, notice) in [
         ("", "the cluster is in maintenance"),
         (" --node lb2", "lb2 is in maintenance"),
         (" --group web", "web is in maintenance"),
     ] {
-        let (code, said, error) = baton(&servers, &format!("maintenance on{option}"));
+        let (code, output, error) = baton(&servers, &format!("maintenance on{option}"));
         assert_eq!(code, Some(0), "{error}");
-        assert!(said.starts_with(sign) && said.contains(&format!("`baton maintenance off{option}`")), "{said}");
-        assert!(status(&servers).warnings.iter().any(|w| w.contains(sign)), "{option}");
-        assert!(baton(&servers, "status").1.contains(sign), "{option}");
+        assert!(output.starts_with(notice) && output.contains(&format!("`baton maintenance off{option}`")), "{output}");
+        assert!(status(&servers).warnings.iter().any(|w| w.contains(notice)), "{option}");
+        assert!(baton(&servers, "status").1.contains(notice), "{option}");
         assert_eq!(baton(&servers, &format!("maintenance off{option}")).0, Some(0));
-        assert!(!baton(&servers, "status").1.contains(sign), "{option}");
+        assert!(!baton(&servers, "status").1.contains(notice), "{option}");
     }
     assert_eq!(baton(&servers, "maintenance on --node lb2 --group web").0, Some(2));
     assert_eq!(baton(&servers, "maintenance on --node lb9").0, Some(3));
-    let both = servers.say(b"{\"request\":\"maintenance\",\"node\":\"lb2\",\"group\":\"web\",\"on\":true}\n");
+    let both = servers.send_raw(b"{\"request\":\"maintenance\",\"node\":\"lb2\",\"group\":\"web\",\"on\":true}\n");
     assert!(both.contains("\"kind\":\"refused\"") && both.contains("either a node or a group"), "{both}");
 }
 
 #[test]
-fn resources_are_restarted_left_alone_and_cleaned_up() {
+fn resources_can_be_restarted_unmanaged_and_cleaned_up() {
     let servers = Servers::start();
-    let (code, said, _) = baton(&servers, "resource restart web data");
+    let (code, output, _) = baton(&servers, "resource restart web data");
     assert_eq!(code, Some(0));
-    assert!(said.starts_with("lb1: restarted data"), "{said}");
+    assert!(output.starts_with("lb1: restarted data"), "{output}");
     let (code, _, error) = baton(&servers, "resource restart web daemon");
     assert_eq!(code, Some(3));
     assert!(error.contains("daemon is unmanaged"), "{error}");
@@ -146,9 +147,12 @@ fn resources_are_restarted_left_alone_and_cleaned_up() {
         "{error}"
     );
 
-    let (code, said, _) = baton(&servers, "resource unmanage web data");
+    let (code, output, _) = baton(&servers, "resource unmanage web data");
     assert_eq!(code, Some(0));
-    assert!(said.contains("web/data is unmanaged") && said.contains("`baton resource manage web data`"), "{said}");
+    assert!(
+        output.contains("web/data is unmanaged") && output.contains("`baton resource manage web data`"),
+        "{output}"
+    );
     assert!(baton(&servers, "status").1.contains("data unmanaged"));
     assert_eq!(baton(&servers, "resource manage web data").0, Some(0));
     assert_eq!(status(&servers).groups[0].unmanaged, Vec::<String>::new());
@@ -162,17 +166,18 @@ fn resources_are_restarted_left_alone_and_cleaned_up() {
 }
 
 #[test]
-fn drbd_asks_by_its_own_names() {
+fn outdate_request_accepts_drbd_resource_names() {
     let servers = Servers::start();
-    let ask = |resource: &str, peer: &str| {
+    let outdate = |resource: &str, peer: &str| {
         let request = format!(r#"{{"request":"outdate_replica","resource":"{resource}","peer":"{peer}"}}"#);
-        servers.say(format!("{request}\n").as_bytes())
+        servers.send_raw(format!("{request}\n").as_bytes())
     };
-    let yes = ask("r0", "10.0.0.2");
+    let yes = outdate("r0", "10.0.0.2");
     assert!(yes.contains(r#""response":"done""#) && yes.contains("VoterId(2)") && yes.contains("of web"), "{yes}");
-    let other = ask("r1", "10.0.0.2");
+    let other = outdate("r1", "10.0.0.2");
     assert!(other.contains("refused") && other.contains("no group on lb1 uses the DRBD resource"), "{other}");
-    // Of two nodes the other one is meant, wherever they replicate, and where DRBD has forgotten that.
-    assert_eq!(ask("r0", "192.168.7.2"), yes);
-    assert_eq!(servers.say(b"{\"request\":\"outdate_replica\",\"resource\":\"r0\"}\n"), yes);
+    // With two nodes, the peer is the other node, even if the replication address is unknown to
+    // Baton or DRBD does not provide one.
+    assert_eq!(outdate("r0", "192.168.7.2"), yes);
+    assert_eq!(servers.send_raw(b"{\"request\":\"outdate_replica\",\"resource\":\"r0\"}\n"), yes);
 }

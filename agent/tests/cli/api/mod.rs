@@ -1,4 +1,5 @@
-//! The servers of the agent and the command line against each other; and the servers against what nobody should send.
+//! Tests the command line against the agent's control and HTTP servers, and both servers against
+//! malformed input.
 
 mod groups;
 mod operator;
@@ -16,14 +17,14 @@ use std::{
 };
 
 use baton_api::{
-    control::{Control, ControlError},
+    control::{ControlError, ControlSocket},
     status::StatusReport,
 };
 use baton_cluster::ids::GroupId;
 use baton_resources::Operation;
 use baton_telemetry::{
     event::Event,
-    notice::{Happened, Notice},
+    notice::{Notice, NoticeKind},
 };
 use rand::{Rng as _, RngCore as _, SeedableRng as _, rngs::StdRng};
 
@@ -39,12 +40,12 @@ fn unwrapped(text: &str) -> String {
 }
 
 #[test]
-fn status_is_a_table_for_people_and_json_for_programs() {
+fn status_prints_a_table_or_json() {
     let servers = Servers::start();
     let out = servers.baton(&["status"]);
     let table = text(&out.stdout);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
-    for words in [
+    for expected in [
         "Cluster lb, seen from lb1",
         "3/3 members online",
         "Lease: 50 ms (not enforced)",
@@ -53,12 +54,12 @@ fn status_is_a_table_for_people_and_json_for_programs() {
         "warning: the lease is not enforced",
         "warning: configuration mismatch with lb2",
     ] {
-        assert!(table.contains(words), "no \"{words}\" in\n{table}");
+        assert!(table.contains(expected), "no \"{expected}\" in\n{table}");
     }
     assert!(!table.contains('\u{1b}'), "no colours when it is no terminal");
     let verbose = text(&servers.baton(&["status", "--verbose"]).stdout);
-    for words in ["45ms of 50ms remaining", "192.0.2.10/24 (eth0)", "120us/400us", "10 of 1000"] {
-        assert!(verbose.contains(words), "no \"{words}\" in\n{verbose}");
+    for expected in ["45ms of 50ms remaining", "192.0.2.10/24 (eth0)", "120us/400us", "10 of 1000"] {
+        assert!(verbose.contains(expected), "no \"{expected}\" in\n{verbose}");
     }
     let json = servers.baton(&["status", "--json"]);
     let parsed: StatusReport = serde_json::from_slice(&json.stdout).unwrap();
@@ -71,11 +72,11 @@ fn status_is_a_table_for_people_and_json_for_programs() {
 }
 
 #[test]
-fn what_programs_say_is_for_the_operator_and_not_for_the_open_port() {
+fn command_output_is_shown_in_the_cli_but_not_over_http() {
     let servers = Servers::start();
-    let said = format!("the check failed: {}", baton_host::shown::quoted("s3cret\u{1b}[2J is wrong"));
-    servers.backend.status.lock().unwrap().groups[0].why = said.clone();
-    servers.backend.status.lock().unwrap().warnings.push(said);
+    let message = format!("the check failed: {}", baton_host::sanitize::quote_output("s3cret\u{1b}[2J is wrong"));
+    servers.backend.status.lock().unwrap().groups[0].why = message.clone();
+    servers.backend.status.lock().unwrap().warnings.push(message);
     for path in ["/", "/status"] {
         let page = servers.get(path, "*/*");
         assert!(
@@ -88,19 +89,19 @@ fn what_programs_say_is_for_the_operator_and_not_for_the_open_port() {
 }
 
 #[test]
-fn orders_are_carried_out_or_refused_with_their_reason() {
+fn requests_are_executed_or_refused_with_a_reason() {
     let servers = Servers::start();
     let moved = servers.baton(&["move", "web", "lb2"]);
     assert_eq!(moved.status.code(), Some(0), "{}", text(&moved.stderr));
     assert_eq!(text(&moved.stdout), "web is running on lb2\n");
-    for (args, code, words) in [
+    for (args, code, expected) in [
         (["move", "webb", "lb2"], 3, "unknown group \"webb\" (did you mean \"web\"?); the groups are: web"),
         (["move", "web", "lb9"], 3, "unknown member \"lb9\" (did you mean \"lb1\"?)"),
         (["move", "web", "arbiter"], 3, "arbiter owns nothing"),
     ] {
         let out = servers.baton(&args);
         assert_eq!(out.status.code(), Some(code));
-        assert!(text(&out.stderr).contains(words), "{}", text(&out.stderr));
+        assert!(text(&out.stderr).contains(expected), "{}", text(&out.stderr));
     }
     assert_eq!(servers.baton(&["standby", "lb2"]).status.code(), Some(0));
     assert_eq!(servers.backend.status.lock().unwrap().groups[0].owner.as_deref(), Some("lb1"));
@@ -111,8 +112,8 @@ fn orders_are_carried_out_or_refused_with_their_reason() {
     assert_eq!(servers.baton(&["move", "web", "lb1"]).status.code(), Some(4));
 }
 
-/// A configuration of the servers' cluster with one more group, `db`.
-fn with_db(servers: &Servers) -> String {
+/// Writes a configuration of the fake cluster with an additional group `db`, and returns its path.
+fn config_with_db(servers: &Servers) -> String {
     let key = servers.dir.path().join("cluster.key");
     assert_eq!(servers.baton(&["keygen", key.to_str().unwrap()]).status.code(), Some(0));
     let file = servers.dir.path().join("plan.toml");
@@ -131,7 +132,7 @@ fn with_db(servers: &Servers) -> String {
 #[test]
 fn a_plan_starts_from_the_running_cluster() {
     let servers = Servers::start();
-    let file = with_db(&servers);
+    let file = config_with_db(&servers);
     let out = servers.baton(&["plan", &file]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     // The configuration of lb2 differs, so it is the last choice.
@@ -142,7 +143,7 @@ fn a_plan_starts_from_the_running_cluster() {
     assert!(out.contains("1. start web on lb2\n2. start db on lb2, when web is running\n"), "{out}");
     let out = text(&servers.baton(&["plan", &file, "--move", "web", "lb2"]).stdout);
     assert!(out.contains("1. move web from lb1 to lb2\n2. start db on lb1, when web is running\n"), "{out}");
-    servers.backend.status.lock().unwrap().voters[1].life = baton_api::status::Life::Silent;
+    servers.backend.status.lock().unwrap().voters[1].liveness = baton_api::status::Liveness::Unreachable;
     let out = servers.baton(&["plan", &file, "--move", "web", "lb2"]);
     assert_eq!(out.status.code(), Some(3));
     assert!(text(&out.stderr).contains("cannot move web to lb2: the node is unreachable"), "{}", text(&out.stderr));
@@ -153,18 +154,18 @@ fn a_plan_starts_from_the_running_cluster() {
 }
 
 #[test]
-fn events_are_told_and_followed() {
+fn events_are_listed_and_streamed() {
     let servers = Servers::start();
     assert!(text(&servers.baton(&["events"]).stderr).contains("no matching events"));
     servers.backend.history.add(record(1));
     servers.backend.history.add(record(2));
-    let told = text(&servers.baton(&["events"]).stdout);
+    let output = text(&servers.baton(&["events"]).stdout);
     let expected = "#1 2024-12-31 23:59:59.999Z failover web@1: lb2 -> lb1, downtime 71 ms, \
         because the owner was unreachable";
-    assert!(told.contains(expected), "{told}");
+    assert!(output.contains(expected), "{output}");
     assert!(
-        told.lines().any(|l| l.contains("71ms") && l.contains("+71ms") && l.contains("gratuitous ARP sent")),
-        "{told}"
+        output.lines().any(|l| l.contains("71ms") && l.contains("+71ms") && l.contains("gratuitous ARP sent")),
+        "{output}"
     );
     let json = text(&servers.baton(&["events", "--json", "--since", "1"]).stdout);
     assert_eq!(json.lines().count(), 1);
@@ -176,37 +177,37 @@ fn events_are_told_and_followed() {
         .spawn()
         .unwrap();
     let out = follower.stdout.take().unwrap();
-    let (heard, hear) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         for line in std::io::BufRead::lines(std::io::BufReader::new(out)) {
-            if heard.send(serde_json::from_str::<Event>(&line.unwrap()).unwrap().seq()).is_err() {
+            if sender.send(serde_json::from_str::<Event>(&line.unwrap()).unwrap().seq()).is_err() {
                 return;
             }
         }
     });
     let limit = Duration::from_secs(20);
-    assert_eq!((hear.recv_timeout(limit), hear.recv_timeout(limit)), (Ok(1), Ok(2)));
+    assert_eq!((receiver.recv_timeout(limit), receiver.recv_timeout(limit)), (Ok(1), Ok(2)));
     servers.backend.history.add(record(3));
-    assert_eq!(hear.recv_timeout(limit), Ok(3));
+    assert_eq!(receiver.recv_timeout(limit), Ok(3));
     follower.kill().unwrap();
     follower.wait().unwrap();
 }
 
 #[test]
-fn events_tell_of_more_than_changes_of_owner() {
+fn events_include_notices_as_well_as_failovers() {
     let servers = Servers::start();
     let (web, db) = (GroupId::new("web"), GroupId::new("db"));
     servers.backend.history.add(record(1));
     // Events are listed by time.
     let add = |notice: Notice| servers.backend.history.add(Notice { wall_ns: record(1).wall_ns + 1, ..notice });
     add(Notice::failed(&db, "data", Operation::Start, "start of db/data: it is busy; end it"));
-    add(Notice::of(Happened::GroupStopped, &web, ""));
-    let told = text(&servers.baton(&["events"]).stdout);
-    let last: Vec<&str> = told.lines().rev().take(2).collect();
+    add(Notice::for_group(NoticeKind::GroupStopped, &web, ""));
+    let output = text(&servers.baton(&["events"]).stdout);
+    let last: Vec<&str> = output.lines().rev().take(2).collect();
     assert!(
         last[1].contains("db/data failed on") && last[1].ends_with("(start): start of db/data: it is busy; end it")
     );
-    assert!(last[0].contains("#3 ") && last[0].ends_with("an operator stopped web"), "{told}");
+    assert!(last[0].contains("#3 ") && last[0].ends_with("an operator stopped web"), "{output}");
     let lines = |options: &[&str]| {
         let arguments = [&["events", "--json"], options].concat();
         text(&servers.baton(&arguments).stdout).lines().count()
@@ -222,12 +223,16 @@ fn events_tell_of_more_than_changes_of_owner() {
 }
 
 #[test]
-fn nonsense_on_the_control_socket_is_answered_with_no() {
+fn control_socket_rejects_malformed_requests() {
     let servers = Servers::start();
     let bad = |bytes: &[u8]| {
-        let answer = servers.say(bytes);
-        assert!(answer.contains("\"kind\":\"bad_request\""), "{:?} -> {answer}", text(&bytes[..bytes.len().min(60)]));
-        answer
+        let response = servers.send_raw(bytes);
+        assert!(
+            response.contains("\"kind\":\"bad_request\""),
+            "{:?} -> {response}",
+            text(&bytes[..bytes.len().min(60)])
+        );
+        response
     };
     bad(b"\n");
     bad(b"{\"request\":\"stat");
@@ -237,11 +242,11 @@ fn nonsense_on_the_control_socket_is_answered_with_no() {
     bad(b"{\"request\":\"events\",\"since\":-1}\n");
     bad(&[b"[".repeat(4000), b"\n".to_vec()].concat());
     assert!(bad(&b"x".repeat(1 << 20)).contains("the limit is 4096 bytes"));
-    assert_eq!(servers.say(b""), "");
-    // A good request after a bad one, on one connection, and two at once.
-    let answer = servers.say(b"nonsense\n{\"request\":\"status\"}\n{\"request\":\"events\"}\n");
-    let lines: Vec<&str> = answer.lines().collect();
-    assert_eq!(lines.len(), 3, "{answer}");
+    assert_eq!(servers.send_raw(b""), "");
+    // A connection stays usable after an invalid request, and requests can be pipelined.
+    let response = servers.send_raw(b"nonsense\n{\"request\":\"status\"}\n{\"request\":\"events\"}\n");
+    let lines: Vec<&str> = response.lines().collect();
+    assert_eq!(lines.len(), 3, "{response}");
     for (line, start) in
         lines.iter().zip(["{\"response\":\"error\"", "{\"response\":\"status\"", "{\"response\":\"end\""])
     {
@@ -252,57 +257,59 @@ fn nonsense_on_the_control_socket_is_answered_with_no() {
     for _ in 0..200 {
         let mut bytes = vec![0; random.random_range(0..8_000)];
         random.fill_bytes(&mut bytes);
-        let answer = servers.say(&bytes);
-        assert!(answer.lines().all(|l| l.contains("bad_request")), "seed {seed}: {answer}");
+        let response = servers.send_raw(&bytes);
+        assert!(response.lines().all(|l| l.contains("bad_request")), "seed {seed}: {response}");
     }
-    servers.still_answers();
+    servers.assert_responsive();
 }
 
 #[test]
-fn a_crowd_of_silent_clients_shuts_nobody_out_for_good() {
+fn idle_clients_do_not_block_the_control_socket_permanently() {
     let servers = Servers::start();
-    let crowd: Vec<UnixStream> = (0..40).map(|_| servers.connect()).collect();
-    // Those who found no place are told so; the others are thrown out when they say nothing.
-    let told: Vec<String> = crowd
+    let clients: Vec<UnixStream> = (0..40).map(|_| servers.connect()).collect();
+    // Clients above the connection limit get a `busy` error. The others are disconnected when they
+    // time out.
+    let output: Vec<String> = clients
         .into_iter()
         .map(|mut stream| {
-            let mut answer = String::new();
-            drop(stream.read_to_string(&mut answer));
-            answer
+            let mut response = String::new();
+            drop(stream.read_to_string(&mut response));
+            response
         })
         .collect();
-    assert_eq!(told.iter().filter(|a| a.contains("\"kind\":\"busy\"")).count(), 8, "{told:?}");
-    servers.still_answers();
+    assert_eq!(output.iter().filter(|a| a.contains("\"kind\":\"busy\"")).count(), 8, "{output:?}");
+    servers.assert_responsive();
 }
 
 #[test]
-fn the_socket_is_for_root_alone_and_one_agent_alone() {
+fn control_socket_is_root_only_and_exclusive_to_one_agent() {
     let servers = Servers::start();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o7777;
     assert_eq!(mode(&servers.socket()), 0o600);
     assert_eq!(mode(servers.socket().parent().unwrap()), 0o700);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let _inside = runtime.enter();
-    assert!(matches!(Control::bind(&servers.socket()), Err(ControlError::InUse { .. })));
+    assert!(matches!(ControlSocket::bind(&servers.socket()), Err(ControlError::InUse { .. })));
     let file = servers.dir.path().join("file");
     std::fs::write(&file, "precious").unwrap();
-    assert!(matches!(Control::bind(&file), Err(ControlError::NoSocket { .. })));
+    assert!(matches!(ControlSocket::bind(&file), Err(ControlError::NotASocket { .. })));
     assert_eq!(std::fs::read(&file).unwrap(), b"precious");
-    // One that a dead agent left behind is replaced.
+    // A stale socket of a crashed agent is replaced.
     let stale = servers.dir.path().join("stale.sock");
     drop(std::os::unix::net::UnixListener::bind(&stale).unwrap());
-    // What the other tests start has a copy of it until it is a program of its own.
+    // A child process of another test may hold a copy of the descriptor until it calls `exec`.
     while std::os::unix::net::UnixStream::connect(&stale).is_ok() {
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
     assert!(stale.exists());
-    let control = Control::bind(&stale).unwrap();
+    let control = ControlSocket::bind(&stale).unwrap();
     drop(control);
     assert!(!stale.exists(), "an agent that ends cleans up");
 }
 
-/// Rights belong to threads as far as the kernel is concerned: this one becomes somebody else.
-fn asked_by_a_member_of(gid: u32, socket: std::path::PathBuf, requests: &'static str) -> std::io::Result<String> {
+/// Sends requests as an unprivileged user in group `gid`. Linux keeps credentials per thread, so
+/// only a temporary thread changes its identity.
+fn send_with_gid(gid: u32, socket: std::path::PathBuf, requests: &'static str) -> std::io::Result<String> {
     std::thread::spawn(move || {
         rustix::thread::set_thread_groups(&[])?;
         rustix::thread::set_thread_gid(rustix::fs::Gid::from_raw(gid))?;
@@ -310,45 +317,48 @@ fn asked_by_a_member_of(gid: u32, socket: std::path::PathBuf, requests: &'static
         let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
         stream.write_all(requests.as_bytes())?;
         stream.shutdown(std::net::Shutdown::Write)?;
-        let mut answers = String::new();
-        stream.read_to_string(&mut answers)?;
-        Ok(answers)
+        let mut responses = String::new();
+        stream.read_to_string(&mut responses)?;
+        Ok(responses)
     })
     .join()
     .unwrap()
 }
 
 #[test]
-fn members_of_the_status_group_look_and_order_nothing() {
+fn status_group_has_read_only_access() {
     let servers = Servers::start();
     std::fs::set_permissions(servers.dir.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
     let socket = servers.dir.path().join("shown/control.sock");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let inside = runtime.enter();
-    let control = Control::bind(&socket).unwrap();
+    let control = ControlSocket::bind(&socket).unwrap();
     assert!(matches!(
-        Control::bind(&servers.dir.path().join("x")).unwrap().show_to("no-such-group"),
-        Err(ControlError::NoGroup { .. })
+        ControlSocket::bind(&servers.dir.path().join("x")).unwrap().allow_read_access("no-such-group"),
+        Err(ControlError::UnknownGroup { .. })
     ));
     let mut control = control;
-    control.show_to("daemon").unwrap();
+    control.allow_read_access("daemon").unwrap();
     runtime.spawn(control.serve(servers.backend.clone()));
     drop(inside);
-    const ASKED: &str = "{\"request\":\"status\"}\n{\"request\":\"standby\",\"node\":\"lb1\",\"on\":true}\n";
-    // Debian's number of "daemon".
-    let answers = asked_by_a_member_of(1, socket.clone(), ASKED).unwrap();
-    let [status, order] = answers.lines().collect::<Vec<_>>()[..] else { panic!("{answers}") };
+    const REQUESTS: &str = "{\"request\":\"status\"}\n{\"request\":\"standby\",\"node\":\"lb1\",\"on\":true}\n";
+    // On Debian, the group "daemon" has GID 1.
+    let responses = send_with_gid(1, socket.clone(), REQUESTS).unwrap();
+    let [status, standby] = responses.lines().collect::<Vec<_>>()[..] else { panic!("{responses}") };
     assert!(status.contains("\"response\":\"status\""), "{status}");
-    assert!(order.contains("\"kind\":\"refused\"") && order.contains("only root can change the cluster"), "{order}");
-    let stranger = asked_by_a_member_of(65_533, socket, ASKED);
-    assert_eq!(stranger.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
+    assert!(
+        standby.contains("\"kind\":\"refused\"") && standby.contains("only root can change the cluster"),
+        "{standby}"
+    );
+    let unauthorized = send_with_gid(65_533, socket, REQUESTS);
+    assert_eq!(unauthorized.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
 }
 
 #[test]
 fn http_serves_metrics_status_and_a_page() {
     let servers = Servers::start();
     servers.backend.history.add(record(1));
-    let body = |answer: String| answer.split_once("\r\n\r\n").unwrap().1.to_owned();
+    let body = |response: String| response.split_once("\r\n\r\n").unwrap().1.to_owned();
     let classic = servers.get("/metrics", "text/plain");
     assert!(classic.contains("content-type: text/plain; version=0.0.4"), "{classic}");
     let mut promtool = Command::new("promtool")
@@ -359,12 +369,12 @@ fn http_serves_metrics_status_and_a_page() {
         .spawn()
         .unwrap();
     promtool.stdin.take().unwrap().write_all(body(classic.clone()).as_bytes()).unwrap();
-    let judged = promtool.wait_with_output().unwrap();
+    let checked = promtool.wait_with_output().unwrap();
     assert!(
-        judged.status.success() && judged.stdout.is_empty() && judged.stderr.is_empty(),
+        checked.status.success() && checked.stdout.is_empty() && checked.stderr.is_empty(),
         "{}{}",
-        text(&judged.stdout),
-        text(&judged.stderr)
+        text(&checked.stdout),
+        text(&checked.stderr)
     );
     assert!(classic.contains("baton_failovers_total{cause=\"silent\"} 1"));
     let open = servers.get("/metrics", "application/openmetrics-text; version=1.0.0");
@@ -384,15 +394,15 @@ fn http_serves_metrics_status_and_a_page() {
 }
 
 #[test]
-fn nonsense_on_the_http_port_is_survived() {
+fn http_server_survives_malformed_requests() {
     let servers = Servers::start();
     let seed = StdRng::from_os_rng().random();
     let mut random = StdRng::seed_from_u64(seed);
     for _ in 0..100 {
         let mut bytes = vec![0; random.random_range(0..8_000)];
         random.fill_bytes(&mut bytes);
-        let answer = servers.http(&bytes);
-        assert!(!answer.starts_with("HTTP/1.1 200"), "seed {seed}: {answer}");
+        let response = servers.http(&bytes);
+        assert!(!response.starts_with("HTTP/1.1 200"), "seed {seed}: {response}");
     }
     let long = "x".repeat(1 << 20);
     let post = format!(
@@ -405,9 +415,9 @@ fn nonsense_on_the_http_port_is_survived() {
         (post, "HTTP/1.1 405"),
         ("GET / HTTP/9.9\r\n\r\n".to_owned(), "HTTP/1.1 400"),
     ] {
-        let answer = servers.http(bytes.as_bytes());
-        assert!(answer.is_empty() || answer.starts_with(code), "{}", &answer[..answer.len().min(80)]);
+        let response = servers.http(bytes.as_bytes());
+        assert!(response.is_empty() || response.starts_with(code), "{}", &response[..response.len().min(80)]);
     }
     assert!(!servers.http(b"GET / HTTP/1.1\r\nHos").starts_with("HTTP/1.1 200"));
-    servers.still_answers();
+    servers.assert_responsive();
 }

@@ -1,13 +1,13 @@
-//! What the operator at 3 a.m. types: explanations, standing orders, and a report for whoever helps.
+//! Tests explanations, directives and the support bundle.
 
 use std::{collections::BTreeMap, fs, io::Read as _};
 
 use baton_api::explain::Explanation;
-use baton_cluster::placement::Unfit;
+use baton_cluster::placement::Ineligibility;
 
 use super::{servers::Servers, text, unwrapped};
 
-/// Exit code, standard output, standard error.
+/// Runs a command, and returns its exit code, standard output and standard error.
 fn baton(servers: &Servers, line: &str) -> (Option<i32>, String, String) {
     let arguments: Vec<&str> = line.split(' ').collect();
     let out = servers.baton(&arguments);
@@ -17,26 +17,27 @@ fn baton(servers: &Servers, line: &str) -> (Option<i32>, String, String) {
 #[test]
 fn a_group_is_explained_with_the_next_command() {
     let servers = Servers::start();
-    let (code, said, error) = baton(&servers, "explain web");
+    let (code, output, error) = baton(&servers, "explain web");
     assert_eq!(code, Some(0), "{error}");
     let expected = "web is on lb1 (reason: the owner was unreachable). State: serving.\n";
-    assert!(said.starts_with(expected) && !said.contains("Next steps:"), "{said}");
-    assert!(said.contains("arbiter") && said.contains("no: arbiters cannot run groups"), "{said}");
+    assert!(output.starts_with(expected) && !output.contains("Next steps:"), "{output}");
+    assert!(output.contains("arbiter") && output.contains("no: arbiters cannot run groups"), "{output}");
     {
         let mut status = servers.backend.status.lock().unwrap();
         status.groups[0].owner = None;
         status.groups[0].candidates.clear();
-        status.groups[0].against =
-            [("lb1", Unfit::Refuses), ("lb2", Unfit::FrontDown)].map(|(node, why)| (node.to_owned(), vec![why])).into();
+        status.groups[0].obstacles = [("lb1", Ineligibility::Refuses), ("lb2", Ineligibility::InterfaceDown)]
+            .map(|(node, why)| (node.to_owned(), vec![why]))
+            .into();
     }
-    let (_, said, _) = baton(&servers, "explain web");
+    let (_, output, _) = baton(&servers, "explain web");
     for words in [
         "web has no owner because no node is eligible",
         "no: a resource failed on the node",
         "`baton group cleanup web`",
         "`ip -brief link` on lb2",
     ] {
-        assert!(said.contains(words), "no \"{words}\" in\n{said}");
+        assert!(output.contains(words), "no \"{words}\" in\n{output}");
     }
     let (_, json, _) = baton(&servers, "explain web --json");
     assert_eq!(serde_json::from_str::<Explanation>(&json).unwrap().owner, None);
@@ -45,7 +46,7 @@ fn a_group_is_explained_with_the_next_command() {
 }
 
 #[test]
-fn what_the_next_failure_would_stop_is_in_the_status_and_on_the_page() {
+fn failure_risk_is_shown_in_the_status_and_on_the_page() {
     let servers = Servers::start();
     servers.backend.status.lock().unwrap().voters[1].standby = true;
     let risk = "a failure of lb1 would stop web: no other node is eligible (lb2: the node is in standby mode)";
@@ -56,17 +57,20 @@ fn what_the_next_failure_would_stop_is_in_the_status_and_on_the_page() {
 }
 
 #[test]
-fn bans_and_loans_are_given_with_an_end_and_cleared() {
+fn bans_and_temporary_moves_can_be_timed_and_cleared() {
     let servers = Servers::start();
-    let (code, said, error) = baton(&servers, "ban web lb2");
-    assert_eq!((code, &*said), (Some(0), "web is banned from lb2 until you run `baton unban web`\n"), "{error}");
-    let (_, said, _) = baton(&servers, "ban web lb1 --for 2h");
-    assert!(said.starts_with("web is banned from lb1 until 2") && said.contains("`baton unban web`"), "{said}");
+    let (code, output, error) = baton(&servers, "ban web lb2");
+    assert_eq!((code, &*output), (Some(0), "web is banned from lb2 until you run `baton unban web`\n"), "{error}");
+    let (_, output, _) = baton(&servers, "ban web lb1 --for 2h");
+    assert!(output.starts_with("web is banned from lb1 until 2") && output.contains("`baton unban web`"), "{output}");
     assert!(baton(&servers, "status").1.contains("web is banned from lb2. Run `baton unban web` to lift the ban"));
     assert_eq!(baton(&servers, "clear web").1, "web has no bans and no scheduled move back\n");
     assert!(!baton(&servers, "status").1.contains("banned"));
-    let (_, said, _) = baton(&servers, "move web lb2 --for 90m");
-    assert!(said.starts_with("web will move back to lb1 at 2") && said.ends_with("web is running on lb2\n"), "{said}");
+    let (_, output, _) = baton(&servers, "move web lb2 --for 90m");
+    assert!(
+        output.starts_with("web will move back to lb1 at 2") && output.ends_with("web is running on lb2\n"),
+        "{output}"
+    );
     assert_eq!(baton(&servers, "ban web lb2 --for soon").0, Some(2));
     assert_eq!(baton(&servers, "ban web lb9").0, Some(3));
 }
@@ -74,16 +78,16 @@ fn bans_and_loans_are_given_with_an_end_and_cleared() {
 #[test]
 fn the_whole_cluster_is_stopped_and_started() {
     let servers = Servers::start();
-    let (code, said, error) = baton(&servers, "cluster stop");
+    let (code, output, error) = baton(&servers, "cluster stop");
     assert_eq!(code, Some(0), "{error}");
-    assert!(said.starts_with("web is stopped\nall groups are stopped, and stay stopped"), "{said}");
+    assert!(output.starts_with("web is stopped\nall groups are stopped, and stay stopped"), "{output}");
     let (_, status, _) = baton(&servers, "status");
     assert!(status.contains("`baton cluster start`") && !status.contains("web has no owner"), "{status}");
     assert_eq!(baton(&servers, "cluster start").1, "web is on lb1\nthe cluster is started\n");
 }
 
-/// Everything in a report, by name.
-fn unpacked(file: &std::path::Path) -> BTreeMap<String, String> {
+/// Returns the files of a support bundle by name.
+fn unpack(file: &std::path::Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(fs::File::open(file).unwrap()));
     let entries = archive.entries().unwrap().map(|entry| {
         let mut entry = entry.unwrap();
@@ -96,7 +100,7 @@ fn unpacked(file: &std::path::Path) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_report_has_everything_but_the_secrets() {
+fn support_bundle_is_complete_and_contains_no_secrets() {
     let servers = Servers::start();
     let dir = servers.dir.path();
     let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
@@ -126,13 +130,13 @@ fn a_report_has_everything_but_the_secrets() {
     let arguments = ["report", &target, "--log", &path("agent.log"), "--config", &path("baton.toml")];
     let out = servers.baton(&arguments);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
-    let files = unpacked(target.as_ref());
+    let files = unpack(target.as_ref());
     for (name, content) in &files {
         for secret in secrets {
             assert!(!content.contains(secret), "{secret} is in {name}:\n{content}");
         }
     }
-    for (name, words) in [
+    for (name, expected) in [
         ("status.txt", "Cluster lb, seen from lb1"),
         ("status.json", "access denied for [removed]"),
         ("metrics.txt", "baton_quorum 1"),
@@ -142,7 +146,7 @@ fn a_report_has_everything_but_the_secrets() {
         ("log.txt", "the last line"),
     ] {
         let content = files.get(name).unwrap_or_else(|| panic!("no {name} in {:?}", files.keys()));
-        assert!(content.contains(words), "no \"{words}\" in {name}:\n{content}");
+        assert!(content.contains(expected), "no \"{expected}\" in {name}:\n{content}");
     }
     assert!(files.contains_key("events.jsonl") && files.contains_key("journal.txt"));
     assert_eq!(servers.baton(&arguments).status.code(), Some(1), "what is there is not overwritten");

@@ -1,4 +1,4 @@
-//! The real servers of the agent, with a cluster in one variable behind them.
+//! The agent's real control and HTTP servers, on top of a fake cluster.
 
 use std::{
     collections::BTreeMap,
@@ -13,40 +13,40 @@ use std::{
 };
 
 use baton_api::{
-    Backend, OrderError, control::Control, http::Http, outlook, protocol::ErrorKind, resource_order::ResourceOrder,
-    status::*,
+    Backend, RequestError, control::ControlSocket, http::HttpServer, protocol::ErrorKind,
+    resource_request::ResourceRequest, risks, status::*,
 };
 use baton_cluster::{
-    entry::{Attribute, Cause, Scope, StandingOrder, Switch},
+    entry::{AdminFlag, Attribute, Cause, Directive, Scope},
     ids::{GroupId, Role, VoterId},
-    message::Order,
+    message::AdminRequest,
     placement::Constraints,
-    storage_questions::Ask,
+    storage_requests::StorageRequest,
     timing::Timing,
 };
 use baton_config::{
-    AddressScope, Drbd, Group, Hook, Kind, Link, OnConflict, OnFailed, Resource, Script, Shared, Vip, Voter,
+    AddressScope, ClusterConfig, Drbd, FailurePolicy, Group, Hook, Kind, Link, OnConflict, Resource, Script, Vip, Voter,
 };
 use baton_resources::ocf::peers::Peers;
 use baton_telemetry::{
     history::History,
-    metrics::Snapshot,
-    record::{Phase, PhaseName, Record},
+    metrics::MetricsSnapshot,
+    record::{FailoverRecord, Phase, PhaseName},
     run::{GroupRun, ResourceState, RunState},
 };
 use tempfile::TempDir;
 
-/// A cluster in one variable: orders are carried out at once, or refused.
-pub struct Fake {
-    shared: Shared,
+/// A cluster that consists of one status. Requests are applied or refused immediately.
+pub struct FakeBackend {
+    shared: ClusterConfig,
     pub status: Mutex<StatusReport>,
     pub history: History,
-    /// What OCF agents had the cluster remember.
-    remembered: Mutex<BTreeMap<String, String>>,
+    /// The cluster-wide attributes that OCF agents have set.
+    attributes: Mutex<BTreeMap<String, String>>,
 }
 
-impl Backend for Fake {
-    fn shared(&self) -> &Shared {
+impl Backend for FakeBackend {
+    fn cluster_config(&self) -> &ClusterConfig {
         &self.shared
     }
 
@@ -60,26 +60,26 @@ impl Backend for Fake {
 
     fn status(&self) -> impl Future<Output = StatusReport> + Send {
         let mut status = self.status.lock().unwrap().clone();
-        status.find_warnings();
-        outlook::add(&self.shared, &mut status);
+        status.add_warnings();
+        risks::add(&self.shared, &mut status);
         async move { status }
     }
 
-    fn runs(&self, group: GroupId) -> impl Future<Output = Vec<NodeRun>> + Send {
+    fn group_runs(&self, group: GroupId) -> impl Future<Output = Vec<NodeRun>> + Send {
         let status = self.status.lock().unwrap();
         let found = status.groups.iter().find(|g| g.name == *group.0).map(|g| g.runs.clone());
         async move { found.unwrap_or_default() }
     }
 
-    async fn overview(&self) -> (StatusReport, Snapshot) {
+    async fn overview(&self) -> (StatusReport, MetricsSnapshot) {
         (self.status().await, self.metrics().await)
     }
 
-    async fn metrics(&self) -> Snapshot {
-        Snapshot { cluster: "lb".into(), node: "lb1".into(), quorum: true, ..Snapshot::default() }
+    async fn metrics(&self) -> MetricsSnapshot {
+        MetricsSnapshot { cluster: "lb".into(), node: "lb1".into(), quorum: true, ..MetricsSnapshot::default() }
     }
 
-    async fn restart(&self, within: u64, exit: bool) -> Result<String, OrderError> {
+    async fn restart(&self, within: u64, exit: bool) -> Result<String, RequestError> {
         let mut status = self.status.lock().unwrap();
         let number = status.id;
         status.incarnation += 1;
@@ -88,30 +88,30 @@ impl Backend for Fake {
         Ok(format!("restarts within {within} ns, exit {exit}"))
     }
 
-    async fn resource_order(&self, resource_order: ResourceOrder) -> Result<String, OrderError> {
+    async fn resource_request(&self, resource_order: ResourceRequest) -> Result<String, RequestError> {
         match resource_order {
-            ResourceOrder::Restart { resource, .. } if resource == "daemon" => {
+            ResourceRequest::Restart { resource, .. } if resource == "daemon" => {
                 let message = "lb1: daemon is unmanaged; `baton resource manage web daemon` ends that".into();
-                Err(OrderError { kind: ErrorKind::Refused, message })
+                Err(RequestError { kind: ErrorKind::Refused, message })
             }
-            ResourceOrder::Restart { resource, .. } => Ok(format!("lb1: restarted {resource}")),
-            ResourceOrder::Reload { .. } => Err("it cannot be reloaded".to_owned().into()),
-            ResourceOrder::Cleanup { resource, .. } => {
+            ResourceRequest::Restart { resource, .. } => Ok(format!("lb1: restarted {resource}")),
+            ResourceRequest::Reload { .. } => Err("it cannot be reloaded".to_owned().into()),
+            ResourceRequest::Cleanup { resource, .. } => {
                 Ok(format!("lb1: {} forgotten", resource.as_deref().unwrap_or("all")))
             }
         }
     }
 
-    async fn check_leaving(&self, _node: VoterId, _group: Option<GroupId>) -> Result<(), OrderError> {
+    async fn check_lossless_release(&self, _node: VoterId, _group: Option<GroupId>) -> Result<(), RequestError> {
         Ok(())
     }
 
-    async fn keep_off(&self, node: VoterId) -> Result<String, OrderError> {
+    async fn keep_off(&self, node: VoterId) -> Result<String, RequestError> {
         Ok(format!("{node} stays off"))
     }
 
-    async fn vouch(&self, node: VoterId, forget: bool) -> Result<String, OrderError> {
-        let refused = |message: &str| Err(OrderError { kind: ErrorKind::Refused, message: message.to_owned() });
+    async fn confirm_peer_off(&self, node: VoterId, forget: bool) -> Result<String, RequestError> {
+        let refused = |message: &str| Err(RequestError { kind: ErrorKind::Refused, message: message.to_owned() });
         let mut status = self.status.lock().unwrap();
         let (me, name) = (status.node.clone(), self.shared.name_of(node));
         match &mut status.pair {
@@ -124,54 +124,54 @@ impl Backend for Fake {
     }
 
     async fn peers(&self) -> Peers {
-        Peers { here: "lb1".into(), cluster: self.remembered.lock().unwrap().clone(), ..Peers::default() }
+        Peers { here: "lb1".into(), cluster: self.attributes.lock().unwrap().clone(), ..Peers::default() }
     }
 
-    async fn remember(&self, what: Attribute) -> Result<String, OrderError> {
+    async fn set_attribute(&self, what: Attribute) -> Result<String, RequestError> {
         if let Attribute::Set { node: None, name, value: Some(value), .. } = what {
-            self.remembered.lock().unwrap().insert(name, value);
+            self.attributes.lock().unwrap().insert(name, value);
         }
         Ok("it is remembered".into())
     }
 
-    async fn ask_log(&self, group: GroupId, ask: Ask) -> Result<String, OrderError> {
+    async fn query_storage(&self, group: GroupId, ask: StorageRequest) -> Result<String, RequestError> {
         Ok(format!("{ask:?} of {group}"))
     }
 
-    async fn plan(&self, order: Order) -> Result<String, OrderError> {
-        Ok(format!("{order:?} would be carried out"))
+    async fn dry_run(&self, request: AdminRequest) -> Result<String, RequestError> {
+        Ok(format!("{request:?} would be carried out"))
     }
 
-    fn order(&self, order: Order) -> impl Future<Output = Result<String, OrderError>> + Send {
+    fn submit(&self, request: AdminRequest) -> impl Future<Output = Result<String, RequestError>> + Send {
         let mut status = self.status.lock().unwrap();
-        let answer = match order {
+        let response = match request {
             _ if !status.quorum => {
-                Err(OrderError { kind: ErrorKind::NoQuorum, message: "no quorum: nobody can decide".into() })
+                Err(RequestError { kind: ErrorKind::NoQuorum, message: "no quorum: nobody can decide".into() })
             }
-            Order::Move { to: VoterId(3), .. } => {
-                Err(OrderError { kind: ErrorKind::Refused, message: "arbiter owns nothing".into() })
+            AdminRequest::Move { to: VoterId(3), .. } => {
+                Err(RequestError { kind: ErrorKind::Refused, message: "arbiter owns nothing".into() })
             }
-            Order::Move { to, .. } => {
+            AdminRequest::Move { to, .. } => {
                 let name = self.shared.name_of(to).to_string();
                 status.groups[0].owner = Some(name.clone());
                 status.groups[0].epoch += 1;
                 Ok(format!("web moves to {name}"))
             }
-            Order::Voter { voter, on } => {
+            AdminRequest::Voter { voter, on } => {
                 status.voters.iter_mut().filter(|v| v.id == voter).for_each(|v| v.votes = on);
                 Ok("the voters change".into())
             }
-            Order::Switch { what, on } => {
+            AdminRequest::SetFlag { what, on } => {
                 let of = |group: &GroupId| group.to_string();
                 match what {
-                    Switch::Maintenance(Scope::Cluster) => status.maintenance = on,
-                    Switch::Maintenance(Scope::Node(node)) => {
+                    AdminFlag::Maintenance(Scope::Cluster) => status.maintenance = on,
+                    AdminFlag::Maintenance(Scope::Node(node)) => {
                         status.voters.iter_mut().filter(|v| v.id == node).for_each(|v| v.maintenance = on);
                     }
-                    Switch::Maintenance(Scope::Group(group)) => {
+                    AdminFlag::Maintenance(Scope::Group(group)) => {
                         status.groups.iter_mut().filter(|g| g.name == of(&group)).for_each(|g| g.maintenance = on);
                     }
-                    Switch::Stopped(group) => {
+                    AdminFlag::Stopped(group) => {
                         for g in status.groups.iter_mut().filter(|g| g.name == of(&group)) {
                             g.stopped = on;
                             g.owner = (!on).then(|| "lb1".into());
@@ -179,7 +179,7 @@ impl Backend for Fake {
                             g.runs[0].run.resources.iter_mut().for_each(|r| r.state = state);
                         }
                     }
-                    Switch::Unmanaged(group, resource) => {
+                    AdminFlag::Unmanaged(group, resource) => {
                         for g in status.groups.iter_mut().filter(|g| g.name == of(&group)) {
                             g.unmanaged.retain(|r| *r != resource);
                             if on {
@@ -190,28 +190,30 @@ impl Backend for Fake {
                 }
                 Ok("switched".into())
             }
-            Order::Standing(what) => {
+            AdminRequest::Directive(what) => {
                 let name = |node: &VoterId| self.shared.name_of(*node).to_string();
                 let web = &mut status.groups[0];
                 match &what {
-                    StandingOrder::Ban { node, until, .. } => {
+                    Directive::Ban { node, until, .. } => {
                         web.bans.insert(name(node), *until);
                     }
-                    StandingOrder::Lend { until, .. } => web.lent = web.owner.clone().map(|owner| (owner, *until)),
-                    StandingOrder::Clear { .. } => (web.bans, web.lent) = (BTreeMap::new(), None),
-                    StandingOrder::Halt(on) => {
+                    Directive::BeginTemporaryMove { until, .. } => {
+                        web.returns_to = web.owner.clone().map(|owner| (owner, *until))
+                    }
+                    Directive::Clear { .. } => (web.bans, web.returns_to) = (BTreeMap::new(), None),
+                    Directive::StopCluster(on) => {
                         status.groups[0].owner = (!on).then(|| "lb1".into());
                         status.stopped = *on;
                     }
-                    StandingOrder::Allow { .. } | StandingOrder::Keep { .. } => {}
+                    Directive::Unban { .. } | Directive::EndTemporaryMove { .. } => {}
                 }
                 Ok("ordered".into())
             }
-            Order::Off { group, .. } => {
+            AdminRequest::ConfirmOff { group, .. } => {
                 status.groups.iter_mut().filter(|g| *g.name == *group.0).for_each(|g| g.fence = None);
                 Ok("it is off".into())
             }
-            Order::Accept { group, node } => {
+            AdminRequest::AcceptOutdated { group, node } => {
                 let node = self.shared.name_of(node);
                 status
                     .groups
@@ -220,7 +222,7 @@ impl Backend for Fake {
                     .for_each(|g| g.outdated.retain(|n| **n != *node));
                 Ok("it is given up".into())
             }
-            Order::Standby { node, on } => {
+            AdminRequest::Standby { node, on } => {
                 let name = self.shared.name_of(node).to_string();
                 for v in status.voters.iter_mut().filter(|v| v.name == name) {
                     v.standby = on;
@@ -230,17 +232,17 @@ impl Backend for Fake {
                 Ok("done".into())
             }
         };
-        async move { answer }
+        async move { response }
     }
 }
 
-/// A resource of the configuration.
+/// Builds the configuration of a script resource.
 fn resource(name: &str) -> Resource {
     Resource {
         name: name.into(),
         kind: Kind::Script(Script { command: vec!["/bin/true".into()], environment: BTreeMap::new(), reload: false }),
         requires: Vec::new(),
-        on_failure: OnFailed::Restart,
+        on_failure: FailurePolicy::Restart,
         start_timeout_ns: 1_000_000_000,
         stop_timeout_ns: 1_000_000_000,
         monitor_timeout_ns: 1_000_000_000,
@@ -249,7 +251,7 @@ fn resource(name: &str) -> Resource {
     }
 }
 
-/// How the group runs on its owner.
+/// Builds the state of the group's resources on its owner.
 fn run() -> GroupRun {
     let resource = |name: &str, failures, last_error: Option<&str>| ResourceState {
         name: name.into(),
@@ -268,7 +270,7 @@ fn run() -> GroupRun {
     }
 }
 
-fn shared() -> Shared {
+fn shared() -> ClusterConfig {
     let names = [(1, "lb1", Role::Node), (2, "lb2", Role::Node), (3, "arbiter", Role::Arbiter)];
     let voter = |(id, name, role): (u8, &str, Role)| {
         (
@@ -278,8 +280,8 @@ fn shared() -> Shared {
                 name: name.into(),
                 role,
                 links: vec![Link { address: Ipv4Addr::new(10, 0, 0, id).into(), hook: Hook::Auto }],
-                front: Vec::new(),
-                asks: None,
+                interfaces: Vec::new(),
+                probe_interface: None,
                 capacity: None,
             },
         )
@@ -287,7 +289,7 @@ fn shared() -> Shared {
     let vip = Vip {
         address: Ipv4Addr::new(192, 0, 2, 10).into(),
         prefix: 24,
-        device: BTreeMap::new(),
+        interface: BTreeMap::new(),
         label: None,
         scope: AddressScope::Global,
     };
@@ -305,7 +307,7 @@ fn shared() -> Shared {
         rules: Vec::new(),
         on_conflict: OnConflict::Defend,
         virtual_mac: None,
-        fronts: baton_config::Fronts::All,
+        required_interfaces: baton_config::RequiredInterfaces::All,
         drain_timeout_ns: 300_000_000_000,
         announce_interval_ns: 0,
         haproxies: Vec::new(),
@@ -318,7 +320,7 @@ fn shared() -> Shared {
         failure_timeout_ns: 600_000_000_000,
         constraints: Constraints::default(),
     };
-    Shared {
+    ClusterConfig {
         two_nodes: false,
         pair_fencing: Default::default(),
         fence_devices: Vec::new(),
@@ -353,7 +355,7 @@ pub fn report() -> StatusReport {
         role,
         votes: true,
         me: id == 1,
-        life: Life::Alive,
+        liveness: Liveness::Alive,
         last_seen_ns: (id != 1).then_some(3_000_000),
         incarnation: 1,
         holds_lease: Some(id != 3),
@@ -361,10 +363,10 @@ pub fn report() -> StatusReport {
         maintenance: false,
         same_configuration: Some(id != 2),
         differs_in: Vec::new(),
-        front_up: Some(true),
+        interfaces_up: Some(true),
         disk_hangs: false,
-        doubted: false,
-        hindrance: None,
+        suspected: false,
+        connect_error: None,
         links: if id == 1 { Vec::new() } else { vec![link.clone(), link.clone()] },
     };
     StatusReport {
@@ -393,7 +395,7 @@ pub fn report() -> StatusReport {
             owner: Some("lb1".into()),
             epoch: 3,
             cause: Some(Cause::Silent),
-            reason: baton_cluster::entry::MoveReason::Unsaid,
+            reason: baton_cluster::entry::MoveReason::Unspecified,
             moving_to: None,
             draining_on: None,
             last_move: None,
@@ -402,15 +404,15 @@ pub fn report() -> StatusReport {
             stopped: false,
             maintenance: false,
             bans: BTreeMap::new(),
-            lent: None,
+            returns_to: None,
             unmanaged: Vec::new(),
             runs: vec![NodeRun { node: "lb1".into(), run: run() }],
-            weighed: BTreeMap::new(),
+            check_weights: BTreeMap::new(),
             checks: Vec::new(),
             node_checks: Vec::new(),
             weighted_checks: Vec::new(),
             flapping: std::collections::BTreeMap::new(),
-            seen: None,
+            probe: None,
             vips: vec![VipStatus {
                 address: "192.0.2.10/24".into(),
                 device: "eth0".into(),
@@ -419,13 +421,13 @@ pub fn report() -> StatusReport {
                 waits_for: None,
             }],
             candidates: vec!["lb2".into()],
-            against: BTreeMap::new(),
+            obstacles: BTreeMap::new(),
             unready: BTreeMap::new(),
         }],
         maintenance: false,
         stopped: false,
         refused: BTreeMap::new(),
-        fronts: vec![FrontStatus { device: "eth0".into(), up: true, gate: "tcx".into() }],
+        interfaces: vec![InterfaceStatus { device: "eth0".into(), up: true, gate: "tcx".into() }],
         pair: None,
         fence_devices: Vec::new(),
         risks: Vec::new(),
@@ -434,15 +436,15 @@ pub fn report() -> StatusReport {
     }
 }
 
-pub fn record(epoch: u64) -> Record {
+pub fn record(epoch: u64) -> FailoverRecord {
     let phase = |phase, at_ns, took_ns| Phase { phase, at_ns, took_ns, detail: String::new() };
-    Record {
+    FailoverRecord {
         seq: 0,
         recorded_by: "lb1".into(),
         group: Some("web".into()),
         epoch,
         cause: Cause::Silent,
-        reason: baton_cluster::entry::MoveReason::Unsaid,
+        reason: baton_cluster::entry::MoveReason::Unspecified,
         from: Some("lb2".into()),
         to: Some("lb1".into()),
         wall_ns: 1_735_689_599_999_000_000,
@@ -455,11 +457,11 @@ pub fn record(epoch: u64) -> Record {
     }
 }
 
-/// The servers on a runtime of their own.
+/// The servers, running on their own runtime.
 pub struct Servers {
     pub dir: TempDir,
     http: SocketAddr,
-    pub backend: Arc<Fake>,
+    pub backend: Arc<FakeBackend>,
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -467,17 +469,17 @@ impl Servers {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let backend = Arc::new(Fake {
+        let backend = Arc::new(FakeBackend {
             shared: shared(),
             status: Mutex::new(report()),
             history: History::in_memory(),
-            remembered: Mutex::default(),
+            attributes: Mutex::default(),
         });
         let http = runtime.block_on(async {
-            let control = Control::bind(&dir.path().join("run/control.sock")).unwrap();
+            let control = ControlSocket::bind(&dir.path().join("run/control.sock")).unwrap();
             tokio::spawn(control.serve(backend.clone()));
-            let http = Http::bind((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
-            let address = http.address().unwrap();
+            let http = HttpServer::bind((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
+            let address = http.local_addr().unwrap();
             tokio::spawn(http.serve(backend.clone()));
             address
         });
@@ -494,15 +496,16 @@ impl Servers {
         stream
     }
 
-    /// What the control socket answers to these bytes, until it hangs up or the client's end is read.
-    pub fn say(&self, bytes: &[u8]) -> String {
+    /// Sends bytes to the control socket, closes the sending side, and returns everything that the
+    /// server responds.
+    pub fn send_raw(&self, bytes: &[u8]) -> String {
         let mut stream = self.connect();
-        // The server may hang up before it has read everything.
+        // The server may close the connection before it has read everything.
         drop(stream.write_all(bytes));
         drop(stream.shutdown(std::net::Shutdown::Write));
-        let mut answer = Vec::new();
-        drop(stream.read_to_end(&mut answer));
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut response = Vec::new();
+        drop(stream.read_to_end(&mut response));
+        String::from_utf8_lossy(&response).into_owned()
     }
 
     pub fn baton(&self, args: &[&str]) -> Output {
@@ -513,7 +516,7 @@ impl Servers {
             .unwrap()
     }
 
-    /// A connection to the HTTP port that has asked for something, and may be read.
+    /// Sends a GET request and returns the open connection.
     pub fn open(&self, path: &str) -> TcpStream {
         let mut stream = TcpStream::connect(self.http).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -521,31 +524,31 @@ impl Servers {
         stream
     }
 
-    /// What the HTTP port answers to these bytes and the end of the stream. The server may hang up at that end, whatever it was
-    /// about to answer.
+    /// Sends bytes to the HTTP port, closes the sending side, and returns the response. The server
+    /// may react to the half-close by disconnecting without a response.
     pub fn http(&self, bytes: &[u8]) -> String {
-        self.ask_http(bytes, true)
+        self.send_http(bytes, true)
     }
 
-    fn ask_http(&self, bytes: &[u8], half_close: bool) -> String {
+    fn send_http(&self, bytes: &[u8], half_close: bool) -> String {
         let mut stream = TcpStream::connect(self.http).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         drop(stream.write_all(bytes));
         if half_close {
             drop(stream.shutdown(std::net::Shutdown::Write));
         }
-        let mut answer = Vec::new();
-        drop(stream.read_to_end(&mut answer));
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut response = Vec::new();
+        drop(stream.read_to_end(&mut response));
+        String::from_utf8_lossy(&response).into_owned()
     }
 
     pub fn get(&self, path: &str, accept: &str) -> String {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
-        self.ask_http(request.as_bytes(), false)
+        self.send_http(request.as_bytes(), false)
     }
 
-    pub fn still_answers(&self) {
-        assert!(self.say(b"{\"request\":\"status\"}\n").starts_with("{\"response\":\"status\""));
+    pub fn assert_responsive(&self) {
+        assert!(self.send_raw(b"{\"request\":\"status\"}\n").starts_with("{\"response\":\"status\""));
         assert!(self.get("/status", "*/*").starts_with("HTTP/1.1 200 OK"));
     }
 }

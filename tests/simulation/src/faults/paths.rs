@@ -1,13 +1,13 @@
 //! Faults of the networks: paths that are cut, and storms.
 
-use super::{Ends, Path};
-use crate::{network::Weather, world::World};
+use super::{FaultEnd, Path};
+use crate::{network::Conditions, world::World};
 
 impl World {
     pub(super) fn storm(&mut self, lasts: u64) {
-        self.note(None, || "! storm on the network".to_owned());
+        self.trace_line(None, || "! storm on the network".to_owned());
         let hold = self.timing.hold_ns();
-        self.network.weather = Weather {
+        self.network.conditions = Conditions {
             delay_min: 20_000,
             delay_max: self.plan.random.spread(200_000, self.timing.lease_ns / 2),
             loss: self.plan.random.range(0, 600),
@@ -15,16 +15,16 @@ impl World {
             straggle: self.plan.random.range(0, 200),
             straggle_max: 3 * hold,
         };
-        let weather = self.plan.weather;
-        self.ends(lasts, Ends::Weather(weather));
+        let weather = self.plan.conditions;
+        self.schedule_end(lasts, FaultEnd::Conditions(weather));
     }
 
     pub(crate) fn cut(&mut self, paths: Vec<Path>, lasts: u64) {
-        self.note(None, || format!("! cut {paths:?}"));
+        self.trace_line(None, || format!("! cut {paths:?}"));
         for &(from, to, link) in &paths {
             self.network.set_cut(from, to, link, true);
         }
-        self.ends(lasts, Ends::Cut(paths));
+        self.schedule_end(lasts, FaultEnd::Cut(paths));
     }
 
     pub(crate) fn uncut(&mut self, paths: &[Path]) {

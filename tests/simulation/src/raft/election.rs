@@ -2,7 +2,7 @@
 
 use baton_cluster::ids::{Index, Nanos, VoterId};
 
-use super::{Output, ROWS, Raft, RaftMessage, Standing};
+use super::{Output, ROWS, Raft, RaftMessage, RaftRole};
 use crate::log::Write;
 
 impl Raft {
@@ -13,28 +13,28 @@ impl Raft {
         }
         if self.is_majority(self.me.bit()) {
             // With the seat.
-            self.stand(now);
+            self.become_candidate(now);
             return;
         }
-        let question = self.question.ask(self.me, now);
+        let question = self.pre_vote.begin(self.me, now);
         let (index, term) = self.log.last();
         for peer in self.peers() {
-            self.outputs.push(Output::Send(peer, RaftMessage::WouldVote { question, last: (term, index) }));
+            self.outputs.push(Output::Send(peer, RaftMessage::PreVote { number: question, last: (term, index) }));
         }
     }
 
-    pub(super) fn stand(&mut self, now: Nanos) {
-        let fresh = self.leader.is_some_and(|leader| leader != self.me) && now < self.heard + self.lease_ns;
-        if fresh || matches!(self.standing, Standing::Leader { .. }) {
+    pub(super) fn become_candidate(&mut self, now: Nanos) {
+        let fresh = self.leader.is_some_and(|leader| leader != self.me) && now < self.leader_seen + self.lease_ns;
+        if fresh || matches!(self.role, RaftRole::Leader { .. }) {
             return;
         }
         self.term += 1;
         self.voted = Some(self.me);
         self.leader = None;
-        self.standing = Standing::Candidate { granted: self.me.bit() };
+        self.role = RaftRole::Candidate { granted: self.me.bit() };
         let write = self.write(Write::Vote(self.term, self.voted));
         let (index, term) = self.log.last();
-        if self.has_seat() {
+        if self.has_tie_breaker() {
             self.waiting.push((write, self.me, RaftMessage::Voted { term: self.term, granted: true }));
         }
         for peer in self.peers() {
@@ -44,9 +44,9 @@ impl Raft {
 
     pub(super) fn on_vote(&mut self, now: Nanos, from: VoterId, term: u64, last: (u64, Index)) {
         let (index, last_term) = self.log.last();
-        let leader_lives = match self.standing {
-            Standing::Leader { quiet, .. } => !quiet,
-            _ => self.leader.is_some_and(|leader| leader != from) && now < self.heard + self.lease_ns,
+        let leader_lives = match self.role {
+            RaftRole::Leader { quiet, .. } => !quiet,
+            _ => self.leader.is_some_and(|leader| leader != from) && now < self.leader_seen + self.lease_ns,
         };
         let voted_other = term == self.term && self.voted.is_some_and(|voted| voted != from);
         if (self.is_alone() && self.is_partner(from))
@@ -70,7 +70,7 @@ impl Raft {
             self.depose(term);
             return;
         }
-        let Standing::Candidate { granted: yes } = &mut self.standing else {
+        let RaftRole::Candidate { granted: yes } = &mut self.role else {
             return;
         };
         if term != self.term || !granted {
@@ -82,7 +82,7 @@ impl Raft {
             return;
         }
         let next = [self.log.last().0 + 1; ROWS];
-        self.standing = Standing::Leader { next, matched: [0; ROWS], first_write: self.writes + 1, quiet: false };
+        self.role = RaftRole::Leader { next, matched: [0; ROWS], first_write: self.writes + 1, quiet: false };
         self.leader = Some(self.me);
         self.append(None);
         self.replicate_all();

@@ -6,7 +6,7 @@ use baton_cluster::{
     timing::majority,
 };
 
-use super::{Raft, Standing, Write};
+use super::{Raft, RaftRole, Write};
 use crate::log::LogEntry;
 
 /// The machine that may come to a pair.
@@ -20,12 +20,12 @@ impl Raft {
             return count(voters) >= majority(self.voters.len());
         }
         // The seat says yes to what this machine's own disk has.
-        let seat = self.has_seat() && voters & self.me.bit() != 0;
+        let seat = self.has_tie_breaker() && voters & self.me.bit() != 0;
         let voters = voters & !VoterId(0).bit();
         let with_seat = count(voters & !THIRD.bit()) + usize::from(seat) >= 2;
         match self.third() {
-            ThirdVote::Seat => with_seat,
-            ThirdVote::Both => with_seat && count(voters) >= 2,
+            ThirdVote::TieBreaker => with_seat,
+            ThirdVote::Joint => with_seat && count(voters) >= 2,
             ThirdVote::Machine => count(voters) >= 2,
         }
     }
@@ -36,15 +36,15 @@ impl Raft {
     }
 
     /// The leader of a pair gives the third vote to a machine, or back to the seat, one step at a time.
-    pub fn follow_members(&mut self, seat: bool) {
+    pub fn reconcile_members(&mut self, seat: bool) {
         let (third, committed) = self.log.third(self.commit);
         let next = match (third, seat) {
-            (ThirdVote::Seat, false) | (ThirdVote::Machine, true) => ThirdVote::Both,
-            (ThirdVote::Both, false) => ThirdVote::Machine,
-            (ThirdVote::Both, true) => ThirdVote::Seat,
+            (ThirdVote::TieBreaker, false) | (ThirdVote::Machine, true) => ThirdVote::Joint,
+            (ThirdVote::Joint, false) => ThirdVote::Machine,
+            (ThirdVote::Joint, true) => ThirdVote::TieBreaker,
             _ => return,
         };
-        if self.of_pair && committed && matches!(self.standing, Standing::Leader { .. }) {
+        if self.of_pair && committed && matches!(self.role, RaftRole::Leader { .. }) {
             let entry = LogEntry { term: self.term, entry: None, third: Some(next) };
             let from = self.log.last().0 + 1;
             self.log.append(from, std::slice::from_ref(&entry));

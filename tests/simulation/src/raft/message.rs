@@ -35,16 +35,16 @@ pub enum RaftMessage {
         index: Index,
     },
     /// Before it stands: would the receiver vote for such a log? (As the agent does: `Quorum::elect`.)
-    WouldVote {
+    PreVote {
         /// Which question of the asker this is.
-        question: u64,
+        number: u64,
         /// Term and index of its last entry.
         last: (u64, Index),
     },
     /// The answer.
-    WouldHaveVoted {
+    PreVoteReply {
         /// The question.
-        question: u64,
+        number: u64,
         /// Whether it is a yes.
         granted: bool,
     },

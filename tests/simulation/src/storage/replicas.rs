@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use baton_cluster::{
     ids::{Index, Role, VoterId},
-    storage_questions::Ask,
+    storage_requests::StorageRequest,
 };
 
-use super::{Client, Kind, Question, Storage};
+use super::{Client, Kind, PendingQuery, Storage};
 use crate::{
     machine::{Agent, Item},
     world::{Event, World},
@@ -65,7 +65,7 @@ impl Replicas {
 
 impl Storage {
     /// Whether the writer may go on without a replica. An answer about an earlier connection says nothing of this one.
-    pub(super) fn heard_of_replica(&mut self, writer: usize, peer: usize, connection: u64, yes: bool) {
+    pub(super) fn record_outdate_reply(&mut self, writer: usize, peer: usize, connection: u64, yes: bool) {
         let peer = self.writers.get_mut(&writer).and_then(|client| client.peers.get_mut(&peer));
         if let Some(peer) = peer {
             peer.asked = None;
@@ -78,7 +78,7 @@ impl World {
     /// Whoever has the storage open tries to write, and connections break and heal.
     pub fn write(&mut self) {
         let next = self.now + self.timing.hold_ns() / 4;
-        let calm = self.calm;
+        let calm = self.faults_ended;
         let Some(mut storage) = self.storage.take_if(|s| s.kind == Kind::Replicated) else { return };
         let writers: Vec<usize> = storage.writers.keys().copied().collect();
         // A node takes the connection up again when it has lost the group itself, or writes and the other does not.
@@ -110,7 +110,7 @@ impl World {
 
     /// The log is about to hear that a replica has caught up: often the connection breaks just then.
     pub fn break_replica(&mut self, writer: usize, replica: VoterId) {
-        let calm = self.calm;
+        let calm = self.faults_ended;
         if let Some(storage) = self.storage.as_mut().filter(|_| !calm)
             && storage.random.per_mille(500)
         {
@@ -128,7 +128,7 @@ impl World {
 
     fn write_on(&mut self, storage: &mut Storage, writer: usize, peers: &[usize]) {
         let Some(Client { number, peers: mut known }) = storage.writers.remove(&writer) else { return };
-        let (mut frozen, mut whole) = (false, Vec::new());
+        let (mut frozen, mut in_sync) = (false, Vec::new());
         for &at in peers {
             let peer = known.entry(at).or_default();
             let replicas = &mut storage.replicas;
@@ -142,10 +142,10 @@ impl World {
                 if peer.alone || peer.asked.is_some() {
                     *peer = Peer { connection: peer.connection + 1, ..Peer::default() };
                 }
-                whole.push(at);
+                in_sync.push(at);
             } else if !peer.alone {
                 frozen = true;
-                self.ask_for(writer, at, peer);
+                self.request_outdate(writer, at, peer);
             }
         }
         if !frozen {
@@ -153,42 +153,42 @@ impl World {
             if replicas.written[writer] != replicas.acknowledged {
                 let (has, all) = (replicas.written[writer], replicas.acknowledged);
                 let what = format!("lost writes: voter {} writes to a replica with {has} of {all} writes", writer + 1);
-                self.checker.violated(self.now, what);
+                self.checker.record_violation(self.now, what);
             }
             replicas.acknowledged += 1;
-            for at in whole.iter().chain([&writer]) {
+            for at in in_sync.iter().chain([&writer]) {
                 replicas.written[*at] = replicas.acknowledged;
             }
         }
         storage.writers.insert(writer, Client { number, peers: known });
-        for at in whole {
-            self.tell_caught_up(storage, writer, at);
+        for at in in_sync {
+            self.report_caught_up(storage, writer, at);
         }
     }
 
     /// The writer's connection broke: its driver has a helper ask the agent.
-    fn ask_for(&mut self, writer: usize, at: usize, peer: &mut Peer) {
+    fn request_outdate(&mut self, writer: usize, at: usize, peer: &mut Peer) {
         let Some(machine) = self.machines.get_mut(writer) else { return };
         let generation = machine.generation;
         if peer.asked == Some(generation) || machine.agent.is_none() {
             return;
         }
         peer.asked = Some(generation);
-        let ask = Ask::Outdate { replica: Self::voter(at) };
-        let item = Item::Ask(ask, Question::Alone(at, peer.connection));
-        self.queue.push(self.now, Event::Tell(writer, Box::new(item)));
+        let ask = StorageRequest::Outdate { replica: Self::voter(at) };
+        let item = Item::Ask(ask, PendingQuery::Alone(at, peer.connection));
+        self.queue.push(self.now, Event::Deliver(writer, Box::new(item)));
     }
 
     /// The executor sees that a replica has all writes, which the log calls outdated; the core hears of it later.
-    fn tell_caught_up(&mut self, storage: &mut Storage, writer: usize, at: usize) {
+    fn report_caught_up(&mut self, storage: &mut Storage, writer: usize, at: usize) {
         let agent = self.machines.get(writer).and_then(|machine| machine.agent.as_ref());
         let known = agent.and_then(|agent| agent.core.state().storage.get(&self.group_ids[super::SLOT]));
         let since: Option<Index> = known.and_then(|s| s.outdated.get(&Self::voter(at)).copied());
         if let Some(since) = since {
-            let slow = if self.calm { 1_000_000 } else { 3 * self.timing.hold_ns() };
+            let slow = if self.faults_ended { 1_000_000 } else { 3 * self.timing.hold_ns() };
             let later = self.now + storage.random.spread(10_000, slow);
             let item = Item::CaughtUp(Self::voter(at), since);
-            self.queue.push(later, Event::Tell(writer, Box::new(item)));
+            self.queue.push(later, Event::Deliver(writer, Box::new(item)));
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// A machine is fed so often within its time.
-const MEALS: u64 = 10;
+const KEEPALIVES_PER_TIMEOUT: u64 = 10;
 
 /// When each machine that is armed was fed last, by its position.
 #[derive(Debug, Default)]
@@ -27,20 +27,20 @@ impl Watchdogs {
 }
 
 /// After how long a machine is reset, and how long the others wait for that.
-pub fn times(hold_ns: Nanos) -> (Nanos, Nanos) {
+pub fn timeouts(hold_ns: Nanos) -> (Nanos, Nanos) {
     let time = 4 * hold_ns;
     (time, 2 * time + time / 4)
 }
 
 impl World {
     /// All watchdogs, and whoever feeds them.
-    pub fn watch(&mut self) {
+    pub fn check_watchdogs(&mut self) {
         if self.storage.as_ref().is_none_or(|storage| storage.kind != Kind::Watched) {
             return;
         }
-        let (time, _) = times(self.timing.hold_ns());
+        let (time, _) = timeouts(self.timing.hold_ns());
         let fed_always = self.mutation == Some(Mutation::FedAlways);
-        self.queue.push(self.now + time / MEALS, Event::Watchdogs);
+        self.queue.push(self.now + time / KEEPALIVES_PER_TIMEOUT, Event::Watchdogs);
         let (now, group) = (self.now, self.group_ids.get(SLOT).cloned());
         let may = |machine: &Machine| {
             let agent = machine.agent.as_ref().filter(|_| !machine.paused && !machine.stalled)?;
@@ -59,10 +59,10 @@ impl World {
         for at in fed {
             storage.watchdogs.0.entry(at).and_modify(|fed| *fed = now);
         }
-        let starved: Vec<usize> =
+        let expired: Vec<usize> =
             storage.watchdogs.0.iter().filter(|(_, fed)| now > **fed + time).map(|(at, _)| *at).collect();
-        for at in starved {
-            self.note(Some(at), || "! its watchdog resets it".to_owned());
+        for at in expired {
+            self.trace_line(Some(at), || "! its watchdog resets it".to_owned());
             self.crash_machine(at);
             self.queue.push(now + self.timing.hold_ns(), Event::Boot(at));
         }

@@ -1,4 +1,4 @@
-//! One connection of the load: non-blocking, one request at a time.
+//! One non-blocking connection of the load, with at most one outstanding request.
 
 use std::{
     io::{self, Read, Write},
@@ -9,23 +9,23 @@ use baton_cluster::ids::Nanos;
 use mio::{Interest, Registry, Token, net::TcpStream};
 
 use super::super::{
-    message::{self, wrong},
-    record::{Kind, NOBODY},
+    message::{self, invalid_data},
+    record::{Kind, UNKNOWN_NODE},
 };
 
-/// Bytes of an answer that are read at once; answers of a load are far shorter.
-const READ: usize = 4096;
+/// The size of the read buffer. The load's responses are much shorter.
+const READ_BYTES: usize = 4096;
 
-/// What a look at a connection found.
+/// The result of polling a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
-    /// Nothing that matters.
+pub(super) enum Progress {
+    /// The connection would block.
     Nothing,
-    /// It is made.
+    /// The connection has been established.
     Opened,
-    /// The request was answered, by this node; `true` if the server announced to close.
+    /// A response arrived from this node. The flag is set if it had `Connection: close`.
     Answered(u8, bool),
-    /// The server closed in order, with no request on the way.
+    /// The server closed the connection gracefully with no request outstanding.
     Closed,
 }
 
@@ -33,15 +33,16 @@ pub(super) enum Found {
 pub(super) struct Connection {
     stream: TcpStream,
     pub(super) kind: Kind,
-    /// The long-lived connection's number.
+    /// The index of a persistent connection.
     pub(super) slot: usize,
-    pub(super) made: bool,
-    /// When the request on the way was sent (for a new connection: when connect(2) was called); 0 for none.
+    pub(super) established: bool,
+    /// The time at which the outstanding request was sent, or at which connect(2) was called for a
+    /// new connection.
     pub(super) began: Nanos,
-    /// The server announced the end: only the close is awaited.
+    /// Whether the server has sent `Connection: close`.
     pub(super) closing: bool,
-    /// What the request asked to be repeated.
-    question: String,
+    /// The text that the response must echo. It is empty if no request is outstanding.
+    echo_text: String,
     output: Vec<u8>,
     input: Vec<u8>,
 }
@@ -57,28 +58,27 @@ impl Connection {
     ) -> io::Result<Self> {
         let mut stream = TcpStream::connect(target)?;
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-        let (question, output, input) = (String::new(), Vec::new(), Vec::new());
-        Ok(Self { stream, kind, slot, made: false, began: now, closing: false, question, output, input })
+        let (echo_text, output, input) = (String::new(), Vec::new(), Vec::new());
+        Ok(Self { stream, kind, slot, established: false, began: now, closing: false, echo_text, output, input })
     }
 
-    /// Whether a request waits for its answer.
-    pub(super) fn asked(&self) -> bool {
-        !self.question.is_empty()
+    pub(super) fn awaits_response(&self) -> bool {
+        !self.echo_text.is_empty()
     }
 
-    /// Sends a request whose answer must repeat `question`.
-    pub(super) fn ask(&mut self, question: String, close: bool, now: Nanos) -> io::Result<()> {
+    /// Sends a request whose response must contain `echo_text`.
+    pub(super) fn send_request(&mut self, echo_text: String, close: bool, now: Nanos) -> io::Result<()> {
         let end = if close { "Connection: close\r\n" } else { "" };
-        self.output = format!("GET /echo/{question} HTTP/1.1\r\nHost: vip\r\n{end}\r\n").into_bytes();
-        self.question = question;
-        if self.kind == Kind::Kept {
+        self.output = format!("GET /echo/{echo_text} HTTP/1.1\r\nHost: vip\r\n{end}\r\n").into_bytes();
+        self.echo_text = echo_text;
+        if self.kind == Kind::Persistent {
             self.began = now;
         }
         self.write()
     }
 
     fn write(&mut self) -> io::Result<()> {
-        while self.made && !self.output.is_empty() {
+        while self.established && !self.output.is_empty() {
             match self.stream.write(&self.output) {
                 Ok(count) => drop(self.output.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -89,68 +89,76 @@ impl Connection {
         Ok(())
     }
 
-    /// Does what can be done now.
-    pub(super) fn look(&mut self) -> io::Result<Found> {
-        if !self.made {
+    /// Makes as much progress as possible without blocking.
+    pub(super) fn poll(&mut self) -> io::Result<Progress> {
+        if !self.established {
             if let Some(error) = self.stream.take_error()? {
                 return Err(error);
             }
             match self.stream.peer_addr() {
                 Ok(_) => {
-                    self.made = true;
+                    self.established = true;
                     self.stream.set_nodelay(true)?;
-                    return Ok(Found::Opened);
+                    return Ok(Progress::Opened);
                 }
-                Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(Found::Nothing),
+                Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(Progress::Nothing),
                 Err(error) => return Err(error),
             }
         }
         self.write()?;
-        let mut buffer = [0; READ];
+        let mut buffer = [0; READ_BYTES];
         loop {
             match self.stream.read(&mut buffer) {
                 Ok(0) => {
-                    return if self.asked() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(Found::Closed) };
+                    return if self.awaits_response() {
+                        Err(io::ErrorKind::UnexpectedEof.into())
+                    } else {
+                        Ok(Progress::Closed)
+                    };
                 }
                 Ok(count) => {
                     self.input.extend_from_slice(&buffer[..count]);
-                    if let Some(found) = self.answer()? {
-                        return Ok(found);
+                    if let Some(progress) = self.parse_response()? {
+                        return Ok(progress);
                     }
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Found::Nothing),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Progress::Nothing),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The answer, once it is whole.
-    fn answer(&mut self) -> io::Result<Option<Found>> {
-        if !self.asked() {
-            return Err(wrong("an answer without a question"));
+    /// Parses and verifies the response once it is complete.
+    fn parse_response(&mut self) -> io::Result<Option<Progress>> {
+        if !self.awaits_response() {
+            return Err(invalid_data("an answer without a question"));
         }
         let Some(head) = message::head(&self.input)? else { return Ok(None) };
-        let length =
-            head.length.and_then(|l| usize::try_from(l).ok()).ok_or_else(|| wrong("an answer without a length"))?;
+        let length = head
+            .length
+            .and_then(|l| usize::try_from(l).ok())
+            .ok_or_else(|| invalid_data("an answer without a length"))?;
         if self.input.len() < head.bytes + length {
             return Ok(None);
         }
-        let body = std::str::from_utf8(&self.input[head.bytes..head.bytes + length]).map_err(|_| wrong("no text"))?;
-        let (node, text) = body.split_once(' ').ok_or_else(|| wrong("an answer by nobody"))?;
-        if head.status() != Some(200) || text != self.question || self.input.len() > head.bytes + length {
-            return Err(wrong("the answer to another question"));
+        let body =
+            std::str::from_utf8(&self.input[head.bytes..head.bytes + length]).map_err(|_| invalid_data("no text"))?;
+        let (node, text) = body.split_once(' ').ok_or_else(|| invalid_data("an answer by nobody"))?;
+        if head.status() != Some(200) || text != self.echo_text || self.input.len() > head.bytes + length {
+            return Err(invalid_data("the answer to another question"));
         }
-        let by = node.parse().unwrap_or(NOBODY);
+        let by = node.parse().unwrap_or(UNKNOWN_NODE);
         self.closing = head.close;
-        self.question.clear();
+        self.echo_text.clear();
         self.input.clear();
-        Ok(Some(Found::Answered(by, head.close)))
+        Ok(Some(Progress::Answered(by, head.close)))
     }
 
-    /// Takes it out of the registry: it is closed when dropped, in order if nothing unread is left.
-    pub(super) fn forget(&mut self, registry: &Registry) {
-        // It may be gone already, with the socket.
+    /// Removes the socket from the registry. Dropping it then closes it, gracefully if no data is
+    /// unread.
+    pub(super) fn deregister(&mut self, registry: &Registry) {
+        // The registration may already have been removed with the socket.
         registry.deregister(&mut self.stream).ok();
     }
 }

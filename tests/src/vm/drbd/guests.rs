@@ -1,5 +1,5 @@
-//! `config/kvm-hosts.toml` in guests: a guest of libvirt on a volume of LVM, on a disk that DRBD replicates. QEMU emulates within what QEMU
-//! emulates, so the guest's whole system is one sector.
+//! Tests `config/kvm-hosts.toml` in guests: a libvirt guest on an LVM volume on DRBD. The emulation
+//! is nested, so the inner guest consists of a single boot sector.
 
 use std::{fs, path::Path, process::Command};
 
@@ -7,26 +7,26 @@ use anyhow::{Context, Result, ensure};
 
 use super::{
     pair::NAME,
-    replicated::{self, LIMIT, Stack, until_outdated},
+    replicated::{self, Stack, TIMEOUT, wait_for_outdated},
 };
 use crate::{
     scene::Scene,
-    vm::{cluster::until_said, image::Image, kernel::Kernel, lvm},
+    vm::{cluster::wait_for_file_content, image::Image, kernel::Kernel, lvm},
 };
 
 /// The shipped example.
 const EXAMPLE: &str = include_str!("../../../../config/kvm-hosts.toml");
-/// One of its guests.
+/// The name of the example's guest that the test uses.
 const GUEST: &str = "web1";
-/// Makes a guest: its definition, and its disk.
-const MAKE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/guests");
-/// So long a node must have answered alone, ns.
+/// The script that creates a guest's definition and disk.
+const GUEST_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/guests");
+/// How long a node must be the only one to respond before it counts as serving.
 const SERVED_NS: u64 = 60_000_000;
 const QEMU: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/qemu.conf");
-/// Where the guest says that it starts and ends, on the node that runs it.
-const SAID: &str = "/var/log/web1.log";
+/// The file on the owner in which the guest logs its starts and stops.
+const GUEST_LOG: &str = "/var/log/web1.log";
 
-/// Programs where they look for one another, and what they load.
+/// The binaries and plugins to install, at the paths where they expect each other.
 const BINARIES: [&str; 6] = [
     "/usr/sbin/libvirtd",
     "/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so",
@@ -38,7 +38,7 @@ const BINARIES: [&str; 6] = [
 const FILES: [&str; 2] = ["/usr/share/seabios/bios-256k.bin", "/usr/share/qemu/kvmvapic.bin"];
 const CPUS: &str = "/usr/share/libvirt/cpu_map";
 
-/// What a Debian system has, and a libvirt for root alone.
+/// Sets up the users and directories of a Debian system, and starts libvirtd for root only.
 const SETUP: &str = "echo 'root:x:0:0::/root:/bin/sh
 libvirt-qemu:x:64055:64055::/:/bin/false' >/etc/passwd
 echo 'root:x:0:
@@ -53,13 +53,14 @@ host_uuid = \"$(cat /proc/sys/kernel/random/uuid)\"
 END
 libvirtd -d";
 
-/// As the example says it. By its device alone: the disk below it shows the same volume group.
+/// Populates the disk as the example describes. `--devices` is needed because the backing disk
+/// shows the same volume group.
 const FILL: &str = "/sbin/lvm vgcreate --devices /dev/drbd0 --setautoactivation n web1 /dev/drbd0
 /sbin/lvm lvcreate --devices /dev/drbd0 -q -L 4M -n system web1
 dd if=/web1.img of=/dev/web1/system
 /sbin/lvm vgchange --devices /dev/drbd0 -an web1";
 
-/// A planned move, and a power cut.
+/// Tests a switchover and a power failure.
 pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let mut image = Image::new(kernel, guest)?;
     lvm::add(&mut image)?;
@@ -69,9 +70,9 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     for file in FILES {
         image.file(file, Path::new(file), 0o644);
     }
-    image.file("/etc/libvirt/qemu.conf", Path::new(QEMU), 0o644).folder(Path::new(CPUS))?;
+    image.file("/etc/libvirt/qemu.conf", Path::new(QEMU), 0o644).dir(Path::new(CPUS))?;
     let made = tempfile::tempdir()?;
-    make(made.path())?;
+    create_guest(made.path())?;
     for file in ["web1.xml", "web1.img"] {
         image.file(&format!("/{file}"), &made.path().join(file), 0o644);
     }
@@ -88,34 +89,35 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     };
     let mut scene = replicated::start(image, &stack)?.scene;
 
-    let first = scene.steady(LIMIT)?;
-    until_said(&mut scene, first, SAID, "start 1", LIMIT)?;
-    let second = follows(&mut scene, false)?;
-    until_said(&mut scene, first, SAID, "start 1 halt", LIMIT)?;
-    until_said(&mut scene, second, SAID, "start 2", LIMIT)?;
+    let first = scene.wait_until_steady(TIMEOUT)?;
+    wait_for_file_content(&mut scene, first, GUEST_LOG, "start 1", TIMEOUT)?;
+    let second = change_owner(&mut scene, false)?;
+    wait_for_file_content(&mut scene, first, GUEST_LOG, "start 1 halt", TIMEOUT)?;
+    wait_for_file_content(&mut scene, second, GUEST_LOG, "start 2", TIMEOUT)?;
     println!("  a planned move: the guest shut down, and started on the other host with its disk");
-    let third = follows(&mut scene, true)?;
-    until_said(&mut scene, third, SAID, "start 1 halt start 3", LIMIT)?;
+    let third = change_owner(&mut scene, true)?;
+    wait_for_file_content(&mut scene, third, GUEST_LOG, "start 1 halt start 3", TIMEOUT)?;
     println!("  its host's power is cut: the other one runs it, with all that it had written");
     Ok(())
 }
 
-/// The guest's definition and disk, for the volume.
-fn make(folder: &Path) -> Result<()> {
-    let made = Command::new(MAKE).arg(folder).arg(GUEST).status()?;
+/// Creates the guest's disk, and a definition that uses the LVM volume.
+fn create_guest(dir: &Path) -> Result<()> {
+    let made = Command::new(GUEST_SCRIPT).arg(dir).arg(GUEST).status()?;
     ensure!(made.success(), "the guest cannot be made; `cargo xtask setup --vm` installs binutils");
-    let (file, place) = (folder.join("web1.xml"), folder.display());
+    let (file, place) = (dir.join("web1.xml"), dir.display());
     let text = fs::read_to_string(&file)?
         .replace("<disk type='file'", "<disk type='block'")
-        // As in the shipped definition: what the guest has written is on both hosts.
+        // Disable the cache as the shipped definition does, so that the guest's writes reach both
+        // hosts.
         .replace("type='raw'/>", "type='raw' cache='none'/>")
         .replace(&format!("file='{place}/web1.img'"), "dev='/dev/web1/system'")
-        .replace(&format!("'{place}/web1.log'"), &format!("'{SAID}'"));
+        .replace(&format!("'{place}/web1.log'"), &format!("'{GUEST_LOG}'"));
     ensure!(!text.contains(&place.to_string()), "the definition names its folder elsewhere:\n{text}");
     Ok(fs::write(&file, text)?)
 }
 
-/// Those of the example's first guest, with time for emulation.
+/// Returns the resources of the example's first guest, with timeouts that allow for emulation.
 fn resources() -> Result<String> {
     let (_, groups) = EXAMPLE.split_once("[[group.resource]]").context("the example has resources")?;
     let (first, _) = groups.split_once("\n# Databases").context("the example has two groups")?;
@@ -127,20 +129,21 @@ fn resources() -> Result<String> {
         .replace("kind = \"libvirt\"", "kind = \"libvirt\"\nmonitor_interval = \"60s\"\nmonitor_timeout = \"50s\"\nstart_timeout = \"5m\"\nstop_timeout = \"5m\""))
 }
 
-/// The owner's power is cut, or the group is moved; returns the next owner, once the replicas are equal again.
-fn follows(scene: &mut Scene, power_cut: bool) -> Result<usize> {
-    let before = scene.steady(LIMIT)?;
+/// Cuts the owner's power or moves the group. Returns the new owner once the replicas are in sync
+/// again.
+fn change_owner(scene: &mut Scene, power_cut: bool) -> Result<usize> {
+    let before = scene.wait_until_steady(TIMEOUT)?;
     let Scene { system, lab, .. } = &mut *scene;
     if power_cut {
         system.kill(before)?;
     } else {
         system.planned_move(lab, before, 1 - before)?;
     }
-    let after = scene.served_by_another(before, SERVED_NS, LIMIT);
+    let after = scene.wait_for_other_owner(before, SERVED_NS, TIMEOUT);
     let after = after.with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
     let Scene { system, lab, .. } = &mut *scene;
     system.start(lab)?;
-    scene.steady(LIMIT)?;
-    until_outdated(scene, false)?;
+    scene.wait_until_steady(TIMEOUT)?;
+    wait_for_outdated(scene, false)?;
     Ok(after)
 }

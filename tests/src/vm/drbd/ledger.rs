@@ -1,5 +1,5 @@
-//! A service whose data must not be lost, and a client that knows what it was promised: numbers that are written one after the
-//! other, each acknowledged once it is on disk.
+//! A service that stores consecutive numbers and acknowledges each once it is on disk, and a client
+//! that verifies that no acknowledged number is lost.
 
 use std::{
     collections::BTreeSet,
@@ -19,25 +19,25 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::{netns::NetNs, topology::VIP4, wait};
 
-/// Where it listens.
 pub const PORT: u16 = 7000;
-/// How long the client waits for anything: writes may be frozen for a while.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// Between two attempts to connect.
-const AGAIN: Duration = Duration::from_millis(100);
+/// The client's timeout, which allows for writes that are suspended for a while.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay between two connection attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves a file: a line that is a number is appended, synced, and repeated as the answer; the line `all` is answered by the file.
+/// Runs the service. A line with a number is appended to the file, synced, and echoed. The line
+/// `all` returns the whole file.
 pub fn serve(file: &Path) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("cannot listen")?;
     for stream in listener.incoming() {
         let (stream, file) = (stream?, file.to_owned());
-        // A client that goes away early is its own affair, and one whose write fails gets no answer.
-        thread::spawn(move || answer(stream, &file).ok());
+        // Ignore errors. A client may disconnect early, and a failed write gets no response.
+        thread::spawn(move || serve_connection(stream, &file).ok());
     }
     Ok(())
 }
 
-fn answer(mut stream: TcpStream, path: &Path) -> Result<()> {
+fn serve_connection(mut stream: TcpStream, path: &Path) -> Result<()> {
     let mut file = File::options().create(true).append(true).read(true).open(path)?;
     for line in BufReader::new(stream.try_clone()?).lines() {
         let line = line?;
@@ -46,7 +46,7 @@ fn answer(mut stream: TcpStream, path: &Path) -> Result<()> {
             return Ok(());
         }
         let number: u64 = line.parse()?;
-        // One write: another connection may append meanwhile, while the disk holds this one up.
+        // Use a single write, because another connection may append while the disk blocks this one.
         file.write_all(format!("{number}\n").as_bytes())?;
         file.sync_data()?;
         writeln!(stream, "{number}")?;
@@ -54,83 +54,86 @@ fn answer(mut stream: TcpStream, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The first number that [`write_here`] writes; clients elsewhere begin with 1.
-const FIRST_HERE: u64 = 1_000_000_000;
+/// The first number that [`write_locally`] writes. Remote clients start at 1.
+const FIRST_LOCAL_NUMBER: u64 = 1_000_000_000;
 
-/// Writes on the service's own machine, where no gate and no network is in between, until it is killed. What was acknowledged is added to a
-/// file, one number a line.
-pub fn write_here(file: &Path) -> Result<()> {
+/// Writes to the service over loopback, which bypasses the gate and the network, until the process
+/// is killed. Appends each acknowledged number to `file`.
+pub fn write_locally(file: &Path) -> Result<()> {
     let mut known = File::options().create(true).append(true).open(file)?;
-    let mut next = FIRST_HERE;
+    let mut next = FIRST_LOCAL_NUMBER;
     loop {
         if let Ok(stream) = TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)) {
-            let mut answers = BufReader::new(stream.try_clone()?).lines();
-            // A service that ends, or a disk that fails, ends the connection.
-            while writeln!(&stream, "{next}").is_ok() && answers.next().is_some_and(|answer| answer.is_ok()) {
+            let mut responses = BufReader::new(stream.try_clone()?).lines();
+            // The connection breaks when the service exits or the disk fails.
+            while writeln!(&stream, "{next}").is_ok()
+                && responses.next().is_some_and(|serve_connection| serve_connection.is_ok())
+            {
                 known.write_all(format!("{next}\n").as_bytes())?;
                 next += 1;
             }
             next += 1;
         }
-        thread::sleep(AGAIN);
+        thread::sleep(RETRY_INTERVAL);
     }
 }
 
-/// A client that writes without end, until it is dropped.
+/// A client that writes continuously until it is dropped.
 #[derive(Debug)]
 pub struct Writer {
     ns: NetNs,
     acknowledged: Arc<Mutex<BTreeSet<u64>>>,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Writer {
-    /// Begins to write to the VIP, from a namespace.
+    /// Starts writing to the VIP from `ns`.
     pub fn start(ns: &NetNs) -> Self {
         let (acknowledged, ends) = (Arc::new(Mutex::new(BTreeSet::new())), Arc::new(AtomicBool::new(false)));
         let (known, end, own) = (Arc::clone(&acknowledged), Arc::clone(&ends), ns.clone());
         let thread = thread::spawn(move || {
             let mut next = 0;
             while !end.load(SeqCst) {
-                // The service may be away.
+                // The service may be down.
                 if let Ok(stream) = connect(&own) {
                     write(stream, &mut next, &known, &end).ok();
                 }
-                thread::sleep(AGAIN);
+                thread::sleep(RETRY_INTERVAL);
             }
         });
-        Self { ns: ns.clone(), acknowledged, ends, thread: Some(thread) }
+        Self { ns: ns.clone(), acknowledged, stop: ends, thread: Some(thread) }
     }
 
-    /// What was acknowledged so far.
+    /// Returns the numbers that have been acknowledged so far.
     pub fn acknowledged(&self) -> BTreeSet<u64> {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many writes were acknowledged so far.
+    /// Returns how many writes have been acknowledged so far.
     pub fn count(&self) -> usize {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Waits until more writes are acknowledged than there are now.
-    pub fn goes_on(&self, limit: Duration) -> Result<()> {
+    /// Waits until more writes are acknowledged.
+    pub fn wait_for_progress(&self, timeout: Duration) -> Result<()> {
         let now = self.count();
-        wait::until(limit, "further writes to be acknowledged", || Ok(self.count() > now + 3))
+        wait::until(timeout, "further writes to be acknowledged", || Ok(self.count() > now + 3))
     }
 
-    /// Checks that all that was acknowledged before this call is there now. Returns how many writes that are.
-    pub fn check(&self, limit: Duration) -> Result<usize> {
+    /// Checks that the service has every write that was acknowledged before this call, and returns
+    /// their number.
+    pub fn check(&self, timeout: Duration) -> Result<usize> {
         let acknowledged = self.acknowledged();
-        self.check_that(&acknowledged, limit)?;
+        self.check_contains(&acknowledged, timeout)?;
         Ok(acknowledged.len())
     }
 
-    /// Checks that these numbers are there.
-    pub fn check_that(&self, acknowledged: &BTreeSet<u64>, limit: Duration) -> Result<()> {
-        let text = wait::until_some(limit, "the service to tell all that it has", || Ok(all(&self.ns).ok()))?;
-        let there: BTreeSet<u64> = text.lines().map(str::parse).collect::<Result<_, _>>().context("an odd line")?;
-        let lost: Vec<_> = acknowledged.difference(&there).collect();
+    /// Checks that the service has all the given numbers.
+    pub fn check_contains(&self, acknowledged: &BTreeSet<u64>, timeout: Duration) -> Result<()> {
+        let text = wait::until_some(timeout, "the service to tell all that it has", || Ok(read_all(&self.ns).ok()))?;
+        let stored: BTreeSet<u64> = text.lines().map(str::parse).collect::<Result<_, _>>().context("an odd line")?;
+        let lost: Vec<_> = acknowledged.difference(&stored).collect();
         crate::ensure_safe!(
             lost.is_empty(),
             "{} of {} acknowledged writes are lost: {lost:?}",
@@ -143,9 +146,9 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.ends.store(true, SeqCst);
+        self.stop.store(true, SeqCst);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to say.
+            // The thread returns no result.
             thread.join().ok();
         }
     }
@@ -153,26 +156,26 @@ impl Drop for Writer {
 
 fn connect(ns: &NetNs) -> Result<TcpStream> {
     let to = SocketAddr::from((VIP4, PORT));
-    let stream = ns.run(move || TcpStream::connect_timeout(&to, ANSWER_LIMIT))??;
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-    stream.set_write_timeout(Some(ANSWER_LIMIT))?;
+    let stream = ns.run(move || TcpStream::connect_timeout(&to, RESPONSE_TIMEOUT))??;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(stream)
 }
 
 fn write(mut stream: TcpStream, next: &mut u64, known: &Mutex<BTreeSet<u64>>, end: &AtomicBool) -> Result<()> {
-    let mut answers = BufReader::new(stream.try_clone()?);
+    let mut responses = BufReader::new(stream.try_clone()?);
     while !end.load(SeqCst) {
         *next += 1;
         writeln!(stream, "{next}")?;
         let mut line = String::new();
-        answers.read_line(&mut line)?;
+        responses.read_line(&mut line)?;
         ensure!(line.trim_end().parse() == Ok(*next), "no answer, or another one: {line}");
         known.lock().unwrap_or_else(PoisonError::into_inner).insert(*next);
     }
     Ok(())
 }
 
-fn all(ns: &NetNs) -> Result<String> {
+fn read_all(ns: &NetNs) -> Result<String> {
     let mut stream = connect(ns)?;
     writeln!(stream, "all")?;
     let mut text = String::new();

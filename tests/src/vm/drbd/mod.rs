@@ -1,8 +1,9 @@
-//! The kind `drbd` on the real driver: two guests, a disk that they replicate, and what can happen to it.
+//! Tests the `drbd` resource kind against the real kernel driver, with two guests that replicate a
+//! disk.
 
+pub mod commands;
 pub mod guests;
 pub mod ledger;
-pub mod orders;
 pub mod pair;
 pub mod postgresql;
 mod replicated;
@@ -17,22 +18,22 @@ use std::{
 use anyhow::{Context, Result, ensure};
 
 use self::pair::Pair;
-use super::{kernel::Kernel, told::LIMIT};
+use super::{kernel::Kernel, remote_resource::TIMEOUT};
 use crate::wait;
 
-/// How often a frozen primary is let go, each time so much later.
-const LET_GO: u32 = 5;
+/// How often a suspended primary is stopped. Each round stops it one [`STEP`] later.
+const SUSPENDED_STOP_ROUNDS: u32 = 5;
 const STEP: Duration = Duration::from_millis(400);
-/// After so long it is no more hoped that its writes may go on.
-const FROZEN: Duration = Duration::from_secs(4);
+/// After this time, the resource no longer expects its suspended writes to resume.
+const SUSPEND_TIME: Duration = Duration::from_secs(4);
 
-/// Runs all of it on one pair of guests.
+/// Runs all scenarios on one pair of guests.
 pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let mut pair = Pair::boot(kernel, guest)?;
     let done = roles(&mut pair)
         .and_then(|()| outdated(&mut pair))
         .and_then(|()| lost_disk(&mut pair))
-        .and_then(|()| let_go(&mut pair))
+        .and_then(|()| stop_suspended_primary(&mut pair))
         .and_then(|()| split_brain(&mut pair))
         .and_then(|()| killed(&mut pair));
     if done.is_err() {
@@ -41,128 +42,131 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     done
 }
 
-/// There and back, with data.
+/// Moves the primary role and the data to the other node.
 fn roles(pair: &mut Pair) -> Result<()> {
     let Pair { a, b, .. } = pair;
-    b.answers("ready", "ready")?;
-    ensure!(a.order("probe")? == "Stopped");
-    a.order("start")?;
-    ensure!(a.order("probe")? == "Running");
+    b.wait_for_response("ready", "ready")?;
+    ensure!(a.command("probe")? == "Stopped");
+    a.command("start")?;
+    ensure!(a.command("probe")? == "Running");
     a.guest.shell("mkfs.ext4 -q /dev/drbd0; mount -t ext4 /dev/drbd0 /mnt; echo first >/mnt/text; sync")?;
-    let why = a.refused("stop")?;
-    ensure!(why.contains("in use") && why.contains("fuser"), "{why}");
+    let message = a.expect_error("stop")?;
+    ensure!(message.contains("in use") && message.contains("fuser"), "{message}");
     a.guest.shell("umount /mnt")?;
-    a.order("stop")?;
-    b.order("start")?;
+    a.command("stop")?;
+    b.command("start")?;
     ensure!(b.guest.shell("mount -t ext4 /dev/drbd0 /mnt; cat /mnt/text; umount /mnt")? == "first\n");
-    b.order("stop")?;
+    b.command("stop")?;
     println!("  planned changes of role, with a device in use refused");
-    for (way, times) in [("netlink", 20), ("drbdsetup", 20), ("drbdadm", 20)] {
-        println!("  {way}: {} µs to primary, the median of {times}", a.order(&format!("time {way} {times}"))?);
+    for (method, times) in [("netlink", 20), ("drbdsetup", 20), ("drbdadm", 20)] {
+        println!("  {method}: {} µs to primary, the median of {times}", a.command(&format!("time {method} {times}"))?);
     }
     Ok(())
 }
 
-/// A replica that is known to lack writes is refused.
+/// A replica that is marked as outdated must not be promoted.
 fn outdated(pair: &mut Pair) -> Result<()> {
-    pair.link(false)?;
-    pair.b.until("Connecting")?;
-    pair.b.guest.must(&["drbdadm", "outdate", pair::NAME])?;
-    let why = pair.b.refused("start")?;
-    ensure!(why.contains("outdated"), "{why}");
-    pair.b.answers("ready", "outdated")?;
-    pair.link(true)?;
-    pair.b.until("UpToDate; peer 10.0.0.1 Connected")?;
+    pair.set_link(false)?;
+    pair.b.wait_for_state("Connecting")?;
+    pair.b.guest.run_checked(&["drbdadm", "outdate", pair::NAME])?;
+    let message = pair.b.expect_error("start")?;
+    ensure!(message.contains("outdated"), "{message}");
+    pair.b.wait_for_response("ready", "outdated")?;
+    pair.set_link(true)?;
+    pair.b.wait_for_state("UpToDate; peer 10.0.0.1 Connected")?;
     println!("  an outdated disk is refused, and follows when its peer is back");
     Ok(())
 }
 
-/// A disk that comes back while the peer is away lacks what the peer wrote without it.
+/// A disk that is reattached while the peer is unreachable misses the peer's writes, and must not
+/// be promoted.
 fn lost_disk(pair: &mut Pair) -> Result<()> {
-    pair.a.order("start")?;
-    pair.b.guest.must(&["drbdadm", "detach", pair::NAME])?;
-    pair.b.until("Secondary Diskless; peer 10.0.0.1 Connected Primary UpToDate")?;
-    pair.b.answers("ready", "no local disk")?;
+    pair.a.command("start")?;
+    pair.b.guest.run_checked(&["drbdadm", "detach", pair::NAME])?;
+    pair.b.wait_for_state("Secondary Diskless; peer 10.0.0.1 Connected Primary UpToDate")?;
+    pair.b.wait_for_response("ready", "no local disk")?;
     pair.a.guest.shell("mount -t ext4 /dev/drbd0 /mnt; echo second >/mnt/text; sync; umount /mnt")?;
-    pair.link(false)?;
-    pair.b.until("Diskless; peer 10.0.0.1 Connecting")?;
-    let why = pair.b.refused("start")?;
-    ensure!(why.contains("no local disk"), "{why}");
-    // As the agent does between two attempts.
-    pair.b.order("stop")?;
-    pair.b.order("attend")?;
-    pair.b.until("Secondary Consistent")?;
-    let why = pair.b.refused("start")?;
-    ensure!(why.contains("missed writes") && why.contains(".behind"), "{why}");
-    pair.link(true)?;
-    pair.b.until("UpToDate; peer 10.0.0.1 Connected")?;
-    pair.b.answers("ready", "ready")?;
-    pair.a.order("stop")?;
-    pair.b.order("start")?;
+    pair.set_link(false)?;
+    pair.b.wait_for_state("Diskless; peer 10.0.0.1 Connecting")?;
+    let message = pair.b.expect_error("start")?;
+    ensure!(message.contains("no local disk"), "{message}");
+    // The agent also stops the resource between two attempts.
+    pair.b.command("stop")?;
+    pair.b.command("attend")?;
+    pair.b.wait_for_state("Secondary Consistent")?;
+    let message = pair.b.expect_error("start")?;
+    ensure!(message.contains("missed writes") && message.contains(".behind"), "{message}");
+    pair.set_link(true)?;
+    pair.b.wait_for_state("UpToDate; peer 10.0.0.1 Connected")?;
+    pair.b.wait_for_response("ready", "ready")?;
+    pair.a.command("stop")?;
+    pair.b.command("start")?;
     ensure!(pair.b.guest.shell("mount -t ext4 /dev/drbd0 /mnt; cat /mnt/text; umount /mnt")? == "second\n");
-    pair.b.order("stop")?;
+    pair.b.command("stop")?;
     println!("  a disk that was lost is refused when it comes back without its peer, and follows when that is there");
     Ok(())
 }
 
-/// A primary whose writes are frozen is stopped, right when the peer that took over connects again.
-fn let_go(pair: &mut Pair) -> Result<()> {
-    for round in 0..LET_GO {
-        pair.a.order("start")?;
+/// Stops a primary whose writes are suspended, just as the peer that took over reconnects.
+fn stop_suspended_primary(pair: &mut Pair) -> Result<()> {
+    for round in 0..SUSPENDED_STOP_ROUNDS {
+        pair.a.command("start")?;
         pair.a.guest.shell("echo 1 >/tmp/fenced")?;
-        // What is there already: the filesystem is used afterwards.
+        // Rewrite the existing data, because later scenarios use the filesystem.
         let write = "while dd if=/dev/drbd0 of=/dev/drbd0 bs=4k count=1 oflag=direct; do :; done";
         let writer = pair.a.guest.start(&["sh", "-c", write])?;
-        pair.link(false)?;
-        pair.b.order("start")?;
-        pair.link(true)?;
-        pair.a.until("I/O suspended")?;
-        thread::sleep(FROZEN);
+        pair.set_link(false)?;
+        pair.b.command("start")?;
+        pair.set_link(true)?;
+        pair.a.wait_for_state("I/O suspended")?;
+        thread::sleep(SUSPEND_TIME);
         pair.b.guest.start(&["drbdadm", "connect", pair::NAME])?;
-        // From before the connection until after it.
+        // The rounds cover the time from before the connection until after it.
         thread::sleep(Duration::from_millis(600) + STEP * round);
-        let stopped = pair.a.order("stop");
-        stopped.with_context(|| format!("round {round}:\n{}", pair.a.guest.blocked()))?;
-        wait::until(LIMIT, "the writer to end", || Ok(!pair.a.guest.look(writer)?.running))?;
+        let stopped = pair.a.command("stop");
+        stopped.with_context(|| format!("round {round}:\n{}", pair.a.guest.blocked_tasks()))?;
+        wait::until(TIMEOUT, "the writer to end", || Ok(!pair.a.guest.job_status(writer)?.running))?;
         pair.a.guest.shell("echo 4 >/tmp/fenced")?;
-        pair.a.order("attend")?;
-        pair.a.until("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
-        pair.b.order("stop")?;
+        pair.a.command("attend")?;
+        pair.a.wait_for_state("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
+        pair.b.command("stop")?;
     }
-    println!("  frozen writes end with errors when their primary is to stop, {LET_GO} times while its peer connected");
+    println!(
+        "  frozen writes end with errors when their primary is to stop, {SUSPENDED_STOP_ROUNDS} times while its peer connected"
+    );
     Ok(())
 }
 
-/// Both sides are let write alone, against all rules.
+/// Forces both sides to write while they are disconnected.
 fn split_brain(pair: &mut Pair) -> Result<()> {
-    pair.a.order("start")?;
-    pair.link(false)?;
-    pair.a.until("Connecting")?;
-    pair.b.order("start")?;
+    pair.a.command("start")?;
+    pair.set_link(false)?;
+    pair.a.wait_for_state("Connecting")?;
+    pair.b.command("start")?;
     for node in [&mut pair.a, &mut pair.b] {
         node.guest.shell("mount -t ext4 /dev/drbd0 /mnt; hostname >/mnt/text; sync; umount /mnt")?;
     }
-    pair.b.order("stop")?;
-    pair.link(true)?;
-    pair.b.reports("split brain")?;
-    let why = pair.b.refused("start")?;
-    ensure!(why.contains("split brain") && why.contains("--discard-my-data"), "{why}");
-    ensure!(pair.a.order("probe")? == "Running", "the side in use goes on");
-    // An operator chooses.
-    pair.b.guest.must(&["drbdadm", "connect", "--discard-my-data", pair::NAME])?;
+    pair.b.command("stop")?;
+    pair.set_link(true)?;
+    pair.b.wait_for_event("split brain")?;
+    let message = pair.b.expect_error("start")?;
+    ensure!(message.contains("split brain") && message.contains("--discard-my-data"), "{message}");
+    ensure!(pair.a.command("probe")? == "Running", "the side in use goes on");
+    // An operator chooses which side to discard.
+    pair.b.guest.run_checked(&["drbdadm", "connect", "--discard-my-data", pair::NAME])?;
     pair.a.guest.run(&["drbdadm", "connect", pair::NAME])?;
-    pair.b.until("Secondary UpToDate; peer 10.0.0.1 Connected Primary")?;
-    pair.b.answers("ready", "ready")?;
+    pair.b.wait_for_state("Secondary UpToDate; peer 10.0.0.1 Connected Primary")?;
+    pair.b.wait_for_response("ready", "ready")?;
     println!("  split brain: told, the other side refused, nothing discarded without an order");
     Ok(())
 }
 
-/// The primary's machine loses its power, and comes back.
+/// The primary's machine loses power and boots again.
 fn killed(pair: &mut Pair) -> Result<()> {
     pair.a.guest.shell("mount -t ext4 /dev/drbd0 /mnt; echo last >/mnt/text; sync")?;
     pair.a.guest.machine().kill()?;
     let begin = Instant::now();
-    pair.b.order("start")?;
+    pair.b.command("start")?;
     let text = pair.b.guest.shell("mount -t ext4 /dev/drbd0 /mnt; cat /mnt/text")?;
     ensure!(text == "last\n", "{text}");
     println!(
@@ -171,10 +175,10 @@ fn killed(pair: &mut Pair) -> Result<()> {
     );
     pair.b.guest.shell("echo more >>/mnt/text; sync")?;
     pair.boot_a()?;
-    let why = pair.a.refused("fence")?;
-    ensure!(why.contains("not up on this node"), "{why}");
-    pair.a.order("attend")?;
-    pair.a.until("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
+    let message = pair.a.expect_error("fence")?;
+    ensure!(message.contains("not up on this node"), "{message}");
+    pair.a.command("attend")?;
+    pair.a.wait_for_state("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
     println!("  it comes back as the other's replica");
     Ok(())
 }

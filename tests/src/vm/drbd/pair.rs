@@ -1,4 +1,4 @@
-//! Two guests that replicate a disk, and what tests do to them.
+//! A fixture of two guests that replicate a disk.
 
 use std::{
     fs::File,
@@ -9,21 +9,21 @@ use std::{
 use anyhow::Result;
 
 use crate::{
-    home::Home,
+    lab_dir::LabDir,
     vm::{
         guest::{Guest, Spec},
         image::Image,
         kernel::Kernel,
         network::Network,
-        told::Told,
+        remote_resource::RemoteResource,
     },
 };
 
-/// The resource's name.
+/// The name of the DRBD resource.
 pub const NAME: &str = "r0";
 const MODULES: [&str; 1] = ["drbd"];
 const DISK_MIB: u64 = 32;
-/// DRBD's programs, which look for one another at these places, and what makes a filesystem.
+/// DRBD's tools, at the paths where they expect each other, and `mkfs.ext4`.
 const PROGRAMS: [&str; 6] = [
     "/sbin/drbdadm",
     "/sbin/drbdsetup",
@@ -32,12 +32,12 @@ const PROGRAMS: [&str; 6] = [
     "/lib/drbd/drbdsetup-84",
     "/sbin/mkfs.ext4",
 ];
-/// `drbdadm` gives its commands 5 s, which are little under emulation.
+/// Raises the 5 s timeout of `drbdadm`'s commands, which is too short under emulation.
 const GLOBAL: &str = "usage-count no; cmd-timeout-short 90;";
-/// What the kernel calls when a primary has lost its peer: the test decides what it says.
+/// The fence-peer handler, which runs when a primary loses its peer. The test sets its exit code.
 const HANDLER: &str = "exit $(cat /tmp/fenced)";
 
-/// What guests need for DRBD.
+/// Adds the DRBD module and tools to an image.
 pub fn add_drbd(image: &mut Image) -> Result<()> {
     image.modules(&MODULES);
     for program in PROGRAMS {
@@ -48,69 +48,67 @@ pub fn add_drbd(image: &mut Image) -> Result<()> {
 
 /// One of the guests.
 pub struct Node {
-    told: Told,
+    resource: RemoteResource,
     spec: Spec,
 }
 
-/// Both, and the network between them.
+/// Both guests and the network between them.
 pub struct Pair {
-    /// The first one.
     pub a: Node,
-    /// The second one.
     pub b: Node,
     network: Network,
-    home: Home,
+    home: LabDir,
 }
 
 impl Pair {
-    /// Boots both, with a new resource whose disks are equal.
+    /// Boots both guests with a new resource whose disks are in sync.
     pub fn boot(kernel: &Kernel, guest: &Path) -> Result<Self> {
-        let home = Home::new("drbd")?;
-        let mut network = Network::new(&home, &["back"])?;
+        let lab_dir = LabDir::new("drbd")?;
+        let mut network = Network::new(&lab_dir, &["back"])?;
         let mut image = Image::new(kernel, guest)?;
         add_drbd(&mut image)?;
         image.program("ip")?;
-        let initramfs = home.path().join("initramfs");
+        let initramfs = lab_dir.path().join("initramfs");
         image.write(&initramfs)?;
         let mut node = |name: &'static str| {
             let mut spec = Spec::new(name, kernel, initramfs.clone());
             spec.memory_mib = 320;
-            // Programs of DRBD have time limits of their own.
+            // DRBD's tools have their own timeouts, so do not lower the priority.
             spec.nice = 0;
             spec.nics = vec![network.nic("back")?];
-            let disk = home.path().join(format!("{name}.disk"));
+            let disk = lab_dir.path().join(format!("{name}.disk"));
             File::create_new(&disk)?.set_len(DISK_MIB << 20)?;
             spec.disks = vec![disk];
-            Node::boot(&home, &network, name, spec, &format!("drbdadm create-md --force {NAME}"))
+            Node::boot(&lab_dir, &network, name, spec, &format!("drbdadm create-md --force {NAME}"))
         };
         let (a, b) = (node("a")?, node("b")?);
-        let mut pair = Self { a, b, network, home };
-        pair.a.order("attend")?;
-        pair.b.order("attend")?;
-        pair.a.until("Connected Secondary")?;
-        pair.a.guest.must(&["drbdadm", "new-current-uuid", "--clear-bitmap", &format!("{NAME}/0")])?;
-        pair.b.until("Secondary UpToDate; peer 10.0.0.1 Connected Secondary UpToDate")?;
+        let mut pair = Self { a, b, network, home: lab_dir };
+        pair.a.command("attend")?;
+        pair.b.command("attend")?;
+        pair.a.wait_for_state("Connected Secondary")?;
+        pair.a.guest.run_checked(&["drbdadm", "new-current-uuid", "--clear-bitmap", &format!("{NAME}/0")])?;
+        pair.b.wait_for_state("Secondary UpToDate; peer 10.0.0.1 Connected Secondary UpToDate")?;
         Ok(pair)
     }
 
-    /// Boots the first one again, after its power was cut.
+    /// Boots the first guest again after a power failure.
     pub fn boot_a(&mut self) -> Result<()> {
         let spec = self.a.spec.clone();
         self.a = Node::boot(&self.home, &self.network, "a", spec, "")?;
         Ok(())
     }
 
-    /// Cuts the link between them, or mends it.
-    pub fn link(&self, up: bool) -> Result<()> {
+    /// Sets the replication link up or down.
+    pub fn set_link(&self, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
         self.network.ns.ip(&format!("link set {} {state}", self.b.spec.nics[0].tap))
     }
 }
 
 impl Node {
-    fn boot(home: &Home, network: &Network, name: &'static str, spec: Spec, first: &str) -> Result<Self> {
+    fn boot(lab_dir: &LabDir, network: &Network, name: &'static str, spec: Spec, first: &str) -> Result<Self> {
         eprintln!("vm: {}: {name}", spec.kernel.release);
-        let mut guest = Guest::boot(home, &network.ns, &spec)?;
+        let mut guest = Guest::boot(lab_dir, &network.ns, &spec)?;
         let host = if name == "a" { 1 } else { 2 };
         guest.shell(&format!(
             "hostname {name}
@@ -126,30 +124,30 @@ END
             configuration(["a", "b"], ["10.0.0.1", "10.0.0.2"], "/dev/vda")
                 .replace("/usr/bin/baton drbd-fence-peer", HANDLER)
         ))?;
-        Ok(Self { told: Told::start(guest, name, "drbd", NAME)?, spec })
+        Ok(Self { resource: RemoteResource::start(guest, name, "drbd", NAME)?, spec })
     }
 
-    /// Waits until the resource's state contains this.
-    pub fn until(&mut self, wanted: &str) -> Result<()> {
-        self.answers("state", wanted)
+    /// Waits until the resource's state contains `wanted`.
+    pub fn wait_for_state(&mut self, wanted: &str) -> Result<()> {
+        self.wait_for_response("state", wanted)
     }
 }
 
 impl Deref for Node {
-    type Target = Told;
+    type Target = RemoteResource;
 
-    fn deref(&self) -> &Told {
-        &self.told
+    fn deref(&self) -> &RemoteResource {
+        &self.resource
     }
 }
 
 impl DerefMut for Node {
-    fn deref_mut(&mut self) -> &mut Told {
-        &mut self.told
+    fn deref_mut(&mut self) -> &mut RemoteResource {
+        &mut self.resource
     }
 }
 
-/// The shipped example of DRBD's configuration, for two other machines.
+/// Returns the shipped DRBD example configuration, adapted to the given machines.
 pub fn configuration(names: [&str; 2], addresses: [&str; 2], disk: &str) -> String {
     include_str!("../../../../config/postgresql-drbd.res")
         .replace("resource postgresql", &format!("global {{ {GLOBAL} }}\nresource {NAME}"))

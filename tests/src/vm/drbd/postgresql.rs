@@ -1,5 +1,5 @@
-//! `config/postgresql-drbd.toml` in guests: PostgreSQL on a replicated disk, under load, through one failover after another. No
-//! transaction that was acknowledged is lost.
+//! Tests `config/postgresql-drbd.toml` in guests: PostgreSQL on DRBD goes through repeated
+//! failovers under load, and must not lose an acknowledged transaction.
 
 use std::{path::Path, time::Duration};
 
@@ -7,25 +7,25 @@ use anyhow::{Context, Result, ensure};
 
 use super::{
     pair::NAME,
-    replicated::{self, LIMIT, Stack, until_outdated},
+    replicated::{self, Stack, TIMEOUT, wait_for_outdated},
 };
 use crate::{
     postgresql::Clients,
-    trial::{self, Fault, Watch},
+    trial::{self, Fault, TrialOptions},
     vm::{image::Image, kernel::Kernel},
 };
 
 /// The shipped example.
 const EXAMPLE: &str = include_str!("../../../../config/postgresql-drbd.toml");
-/// Debian's folders, which the example names.
+/// Debian's directories, which the example uses.
 const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 const LIBRARIES: &str = "/usr/lib/postgresql/15/lib";
 const SHARED: &str = "/usr/share/postgresql/15";
-/// Each of them in turn.
+/// The faults to inject in rotation.
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Move, Fault::CutOff];
-/// A process of PostgreSQL takes long to start under emulation.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// What a Debian system has.
+/// A PostgreSQL backend process takes a long time to start under emulation.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Sets up the users and directories of a Debian system.
 const SETUP: &str = "echo 'root:x:0:0::/root:/bin/sh
 postgres:x:101:104::/srv:/bin/sh' >/etc/passwd
 echo 'root:x:0:
@@ -34,7 +34,7 @@ mkdir -p /dev/shm /var/run/postgresql
 mount -t tmpfs shm /dev/shm
 chmod 1777 /dev/shm /tmp
 chown postgres:postgres /var/run/postgresql";
-/// As the example says it.
+/// Populates the disk as the example describes.
 const FILL: &str = "mkfs.ext4 -q /dev/drbd0
 mount -t ext4 /dev/drbd0 /srv
 mkdir /srv/main
@@ -45,7 +45,7 @@ max_wal_size = 128MB\" >>/srv/main/postgresql.conf
 echo 'host all all 192.0.2.0/24 trust' >>/srv/main/pg_hba.conf
 umount /srv";
 
-/// Lets so many owners fail.
+/// Runs the given number of failovers.
 pub fn run(kernel: &Kernel, guest: &Path, failovers: usize) -> Result<()> {
     let mut image = Image::new(kernel, guest)?;
     image.binary("/sbin/e2fsck", Path::new("/sbin/e2fsck"))?;
@@ -57,7 +57,7 @@ pub fn run(kernel: &Kernel, guest: &Path, failovers: usize) -> Result<()> {
         let path = format!("{LIBRARIES}/{library}");
         image.binary(&path, Path::new(&path))?;
     }
-    image.folder(Path::new(SHARED))?;
+    image.dir(Path::new(SHARED))?;
     let (_, resources) = EXAMPLE.split_once("[[group.resource]]").context("the example has resources")?;
     let resources = format!("[[group.resource]]{resources}")
         .replace("resource = \"postgresql\"", &format!("resource = \"{NAME}\""))
@@ -72,19 +72,19 @@ pub fn run(kernel: &Kernel, guest: &Path, failovers: usize) -> Result<()> {
         two_nodes: false,
     };
     let mut scene = replicated::start(image, &stack)?.scene;
-    scene.steady(LIMIT)?;
-    let clients = Clients::start(&scene.lab.client()?.ns, PATIENCE, LIMIT)
+    scene.wait_until_steady(TIMEOUT)?;
+    let clients = Clients::start(&scene.lab.client()?.ns, CONNECT_TIMEOUT, TIMEOUT)
         .with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
     for (number, fault) in FAULTS.into_iter().cycle().take(failovers).enumerate() {
-        let watch = Watch { steady_limit: LIMIT, ..Watch::default() };
+        let watch = TrialOptions { steady_timeout: TIMEOUT, ..TrialOptions::default() };
         let outcome = trial::run(&mut scene, fault, watch).with_context(|| replicated::progress(&mut scene))?;
         ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nobody took over: {outcome:?}");
-        clients.go_on().with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
+        clients.wait_for_progress().with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
         let rows = clients.audit()?;
-        until_outdated(&mut scene, false)?;
+        wait_for_outdated(&mut scene, false)?;
         println!("  {}: {}: all {rows} acknowledged rows are there", number + 1, fault.name());
     }
-    let processed = clients.end()?;
+    let processed = clients.finish()?;
     println!("  all {processed} acknowledged transactions of pgbench are there, none by half");
     Ok(())
 }

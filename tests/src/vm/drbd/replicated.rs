@@ -1,4 +1,4 @@
-//! Two guests with the whole agent, and a disk that they replicate.
+//! A fixture of two guests that run the agent and replicate a disk with DRBD.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::pair::{self, NAME};
 use crate::{
-    baton::{self, ASK_STATUS, Baton, GROUP},
+    baton::{self, Baton, GROUP, STATUS_REQUEST},
     ipmi::Bmc,
     scene::Scene,
     topology::{Lab, Spec},
@@ -18,50 +18,51 @@ use crate::{
     wait,
 };
 
-/// For anything that guests do under emulation, on a host under load.
-pub const LIMIT: Duration = Duration::from_secs(300);
+/// The timeout for any operation in an emulated guest on a loaded host.
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 const PROBE_NS: u64 = 20_000_000;
 
-/// What differs between services on such a disk.
+/// The parameters of a service on the replicated disk.
 pub struct Stack<'a> {
     /// The lab's name.
     pub name: &'a str,
-    /// The group's resources, the disk `r0` among them.
+    /// The group's resources, including the disk `r0`.
     pub resources: &'a str,
-    /// The size of the disk, MiB.
     pub disk_mib: u64,
-    /// The memory of a guest, MiB.
+    /// The memory of each guest.
     pub memory_mib: u32,
-    /// Lines of shell that run in a guest each time it has booted.
+    /// A shell script that runs in a guest after each boot.
     pub setup: &'a str,
-    /// Lines of shell that fill the new disk, `/dev/drbd0`.
+    /// A shell script that populates the new disk, `/dev/drbd0`.
     pub fill: &'a str,
-    /// Whether there is no arbiter: whoever is left switches the other off.
+    /// Whether the cluster has no arbiter, so that the surviving node fences the other.
     pub two_nodes: bool,
 }
 
-/// The cluster with its observers, and what switches the power of its guests.
+/// The cluster with its observers, and the BMCs of its guests.
 pub struct Replicated {
     pub scene: Scene,
-    /// They end when dropped.
+    /// The BMCs, which stop when they are dropped.
     pub controllers: Vec<Bmc>,
 }
 
-/// Boots both guests, makes and fills the replicated disk, and starts the agents.
+/// Boots both guests, creates and populates the replicated disk, and starts the agents.
 pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
     pair::add_drbd(&mut image)?;
-    let lab = Lab::new(Spec { guests: true, arbiter: !stack.two_nodes, ..Spec::usual(stack.name) })?;
-    let mut agents =
-        Baton::new(cluster::profile(), None).placed_by("fence = [\"drbd\"]\n").with_resources(stack.resources);
+    let lab = Lab::new(Spec { guests: true, arbiter: !stack.two_nodes, ..Spec::standard(stack.name) })?;
+    let mut agents = Baton::new(cluster::profile(), None)
+        .with_group_settings("fence = [\"drbd\"]\n")
+        .with_resources(stack.resources);
     let (mut controllers, mut secret) = (Vec::new(), String::new());
     if stack.two_nodes {
         secret = power::add(&mut image, &lab)?;
         let (started, sections) = power::start(&lab)?;
-        agents = agents.two_nodes_with(sections).with_program(power::AGENT, power::TEXT);
+        agents = agents.two_nodes_with(sections).with_script(power::AGENT, power::TEXT);
         controllers = started;
     }
     let drbd = pair::configuration(["lb1", "lb2"], ["10.77.0.1", "10.77.0.2"], "/dev/vdb");
-    // Meta-data is made once; what the agent keeps outlives a loss of power, and tells.
+    // Create the metadata only once. The marker file is on the agent's disk, which survives a power
+    // failure.
     let setup = format!(
         "hostname $NODE
          mkdir -p /var/lib/drbd /var/run/drbd /var/lock /etc/baton /srv
@@ -76,13 +77,15 @@ pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
         stack.setup
     );
     let cluster = Cluster::new(agents, image)?.with_disks(&[stack.disk_mib]).with_memory(stack.memory_mib);
-    let mut cluster = cluster.set_up_by(&setup);
+    let mut cluster = cluster.with_setup_script(&setup);
     cluster.boot(&lab)?;
     for node in 0..2 {
-        cluster.guest(node)?.must(&["drbdadm", "up", NAME])?;
+        cluster.guest(node)?.run_checked(&["drbdadm", "up", NAME])?;
     }
     let first = cluster.guest(0)?;
-    wait::until(LIMIT, "the replicas to meet", || Ok(first.must(&["drbdadm", "cstate", NAME])?.contains("Connected")))?;
+    wait::until(TIMEOUT, "the replicas to meet", || {
+        Ok(first.run_checked(&["drbdadm", "cstate", NAME])?.contains("Connected"))
+    })?;
     let lines = format!(
         "drbdadm new-current-uuid --clear-bitmap {NAME}/0
          drbdadm primary {NAME}
@@ -90,30 +93,32 @@ pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
          drbdadm secondary {NAME}",
         stack.fill
     );
-    let done = first.run_for(&["sh", "-e", "-c", &lines], "", LIMIT)?;
-    ensure!(done.success(), "the disk cannot be filled ({}):\n{}{}", done.ending(), done.stdout, done.stderr);
-    let scene = Scene::around(lab, Box::new(cluster), PROBE_NS)?;
+    let done = first.run_for(&["sh", "-e", "-c", &lines], "", TIMEOUT)?;
+    ensure!(done.success(), "the disk cannot be filled ({}):\n{}{}", done.describe_exit(), done.stdout, done.stderr);
+    let scene = Scene::in_lab(lab, Box::new(cluster), PROBE_NS)?;
     Ok(Replicated { scene, controllers })
 }
 
-/// How far DRBD is on both nodes, as its kernel part says it.
+/// Returns `/proc/drbd` from both nodes.
 pub fn progress(scene: &mut Scene) -> String {
-    let mut look = |node| scene.system.guests().context("these are guests")?.guest(node)?.shell("cat /proc/drbd");
-    [0, 1].map(|node| look(node).unwrap_or_else(|error| format!("{error:#}"))).join("\n")
+    let mut read_state = |node| scene.system.guests().context("these are guests")?.guest(node)?.shell("cat /proc/drbd");
+    [0, 1].map(|node| read_state(node).unwrap_or_else(|error| format!("{error:#}"))).join("\n")
 }
 
-/// Waits until the log calls the replica of some node outdated, or none, as the agent tells it that leads the group.
-pub fn until_outdated(scene: &mut Scene, wanted: bool) -> Result<()> {
+/// Waits until all running agents report an outdated replica in the group, or none if `wanted` is
+/// false.
+pub fn wait_for_outdated(scene: &mut Scene, wanted: bool) -> Result<()> {
     let Scene { system, lab, .. } = scene;
     let what = if wanted { "a replica to be called outdated" } else { "all replicas to have caught up" };
-    let found = wait::until(LIMIT, what, || {
+    let found = wait::until(TIMEOUT, what, || {
         let guests = system.guests().context("these are guests")?;
         let mut outdated = Vec::new();
         for (node, machine) in lab.nodes.iter().enumerate() {
-            // One of them may be without power.
-            let answer = guests.guest(node).and_then(|g| g.ask_socket(&baton::socket(lab, machine), ASK_STATUS));
-            let Some(answer) = answer.ok().filter(|answer| !baton::is_forming(answer)) else { continue };
-            let status = baton::status_in(&answer)?;
+            // A node may be powered off.
+            let response =
+                guests.guest(node).and_then(|g| g.socket_request(&baton::socket(lab, machine), STATUS_REQUEST));
+            let Some(response) = response.ok().filter(|response| !baton::is_forming(response)) else { continue };
+            let status = baton::parse_status(&response)?;
             let group = status["groups"].as_array().and_then(|groups| groups.iter().find(|g| g["name"] == GROUP));
             outdated.push(group.is_some_and(|g| g["outdated"].as_array().is_some_and(|nodes| !nodes.is_empty())));
         }

@@ -1,10 +1,11 @@
-//! Random faults with lost, late and duplicated messages and entries: never two servers, and a server when all is mended.
+//! Random faults with lost, late and duplicated messages and entries. No two nodes may serve a
+//! group at once, and one must serve it after the faults end.
 
 use rand::Rng;
 
 use super::*;
 
-/// Runs one seed; returns what overlapped.
+/// Runs one seed, and returns the overlaps between serving nodes.
 fn run(seed: u64, mutation: Option<&str>, faults: u32) -> Vec<String> {
     let roles: &[Role] = if seed.is_multiple_of(3) {
         &[Role::Node, Role::Node, Role::Node, Role::Arbiter, Role::Arbiter]
@@ -31,20 +32,20 @@ fn run(seed: u64, mutation: Option<&str>, faults: u32) -> Vec<String> {
             6 => lab.kill(v(id)),
             7 => lab.boot(v(id)),
             8 => {
-                let wedged = lab.rng.random_bool(0.5);
-                lab.host(v(id)).wedged = wedged;
+                let hung = lab.rng.random_bool(0.5);
+                lab.host(v(id)).hung = hung;
             }
             9 => {
                 let up = lab.rng.random_bool(0.5);
-                lab.host(v(id)).front_up = up;
+                lab.host(v(id)).interfaces_up = up;
             }
             10 => {
-                let (now, order) = (lab.now, Order::Move { group: g(), to: v(other), force: false });
-                let _refused = lab.host(v(id)).core.on_order(now, order);
+                let (now, order) = (lab.now, AdminRequest::Move { group: g(), to: v(other), force: false });
+                let _refused = lab.host(v(id)).core.on_request(now, order);
             }
             _ => {
                 let (now, on) = (lab.now, lab.rng.random_bool(0.3));
-                let _refused = lab.host(v(id)).core.on_order(now, Order::Standby { node: v(other), on });
+                let _refused = lab.host(v(id)).core.on_request(now, AdminRequest::Standby { node: v(other), on });
             }
         }
         let ms = lab.rng.random_range(1..120);
@@ -54,7 +55,7 @@ fn run(seed: u64, mutation: Option<&str>, faults: u32) -> Vec<String> {
         }
     }
     if mutation.is_none() {
-        lab.mend();
+        lab.heal();
         let end = lab.now + 12_000 * MILLISECOND;
         while lab.now < end && !lab.all_served() {
             lab.all_online();
@@ -66,15 +67,15 @@ fn run(seed: u64, mutation: Option<&str>, faults: u32) -> Vec<String> {
 }
 
 #[test]
-fn random_faults_never_make_two_servers() {
+fn random_faults_never_cause_two_active_nodes() {
     for seed in 0..24 {
         assert_eq!(run(seed, None, 60), Vec::<String>::new(), "seed {seed}");
     }
 }
 
-/// The lab itself can fail: with a rule left out, two serve within a few seeds.
+/// Shows that the test can fail: with a rule disabled, two nodes serve within a few seeds.
 #[test]
-fn missing_rules_are_found() {
+fn disabled_safety_rules_are_detected() {
     for name in ["skip_hold", "skip_conclusion_floor"] {
         let found = (0..60).any(|seed| !run(seed, Some(name), 60).is_empty());
         assert!(found, "{name}");

@@ -1,9 +1,9 @@
-//! Scenarios: groups that come after others, are with them, keep apart from them, or need room.
+//! Scenarios with ordering, colocation, anti-colocation and capacity constraints.
 
 use super::*;
 use crate::{
-    placement::{Amount, Constraints, Room, Unfit},
-    settings::OrderRefused,
+    placement::{Amount, Constraints, Ineligibility, NodeCapacity},
+    settings::RequestRefused,
 };
 
 const PAIR: [Role; 3] = [Role::Node, Role::Node, Role::Arbiter];
@@ -40,7 +40,7 @@ fn owner(lab: &Lab, name: &str) -> Option<VoterId> {
     lab.state().groups.get(&id(name)).and_then(|g| g.owner)
 }
 
-/// A cluster in which every group has an owner.
+/// Returns a cluster in which every group has an owner.
 fn settled(groups: Vec<GroupSettings>) -> Lab {
     let mut lab = Lab::with(&PAIR, groups, 0);
     lab.until(4_000, "every group has an owner", |l| !l.state().groups.is_empty() && l.all_served());
@@ -48,16 +48,16 @@ fn settled(groups: Vec<GroupSettings>) -> Lab {
     lab
 }
 
-/// The position in the log of the entry that gave a group its present owner.
+/// Returns the index of the entry that gave a group its current owner.
 fn since_of(lab: &Lab, name: &str) -> Index {
     lab.state().groups[&id(name)].since
 }
 
 #[test]
-fn a_group_waits_for_one_that_it_prefers_to_come_after_unless_that_cannot_run() {
+fn prefer_after_delays_a_start_unless_the_dependency_cannot_run() {
     let groups = || {
-        let wish = Constraints { prefer_after: names(&["db"]), ..Constraints::default() };
-        vec![group("app", wish), group("db", Constraints::default())]
+        let preference = Constraints { prefer_after: names(&["db"]), ..Constraints::default() };
+        vec![group("app", preference), group("db", Constraints::default())]
     };
     let lab = settled(groups());
     assert!(since_of(&lab, "db") < since_of(&lab, "app"));
@@ -68,8 +68,8 @@ fn a_group_waits_for_one_that_it_prefers_to_come_after_unless_that_cannot_run() 
 }
 
 #[test]
-fn a_group_starts_once_what_it_comes_after_runs() {
-    // The names are against the order.
+fn a_group_starts_once_its_dependency_runs() {
+    // The alphabetical order is the opposite of the start order.
     let mut lab = Lab::with(&PAIR, vec![group("app", after(&["db"])), group("db", Constraints::default())], 0);
     let both = [v(1), v(2)];
     both.iter().for_each(|n| _ = lab.host(*n).failing.insert(id("db")));
@@ -82,7 +82,7 @@ fn a_group_starts_once_what_it_comes_after_runs() {
 }
 
 #[test]
-fn a_conclusion_gives_no_owner_to_what_has_to_wait() {
+fn a_conclusion_assigns_no_group_whose_dependency_is_not_running() {
     let prefers = |g: GroupSettings| GroupSettings { prefers: vec![(v(1), 10)], ..g };
     let groups = vec![prefers(group("app", after(&["db"]))), prefers(group("db", Constraints::default()))];
     let mut lab = settled(groups);
@@ -102,7 +102,7 @@ fn a_conclusion_gives_no_owner_to_what_has_to_wait() {
 }
 
 #[test]
-fn a_group_that_runs_goes_on_when_what_it_came_after_dies() {
+fn a_running_group_survives_the_loss_of_its_dependency() {
     let mut db = group("db", Constraints::default());
     db.nodes = vec![v(1)];
     let mut app = group("app", after(&["db"]));
@@ -115,20 +115,20 @@ fn a_group_that_runs_goes_on_when_what_it_came_after_dies() {
 }
 
 #[test]
-fn followers_die_move_and_stand_by_with_their_leader() {
+fn colocated_groups_move_and_fail_over_together() {
     let mut lab = settled(vec![group("app", with(&["db"])), group("db", Constraints::default())]);
     let together = |l: &Lab, node| owner(l, "app") == Some(v(node)) && owner(l, "db") == Some(v(node));
     assert!(together(&lab, 1));
     let now = lab.now;
-    let alone = Order::Move { group: id("app"), to: v(2), force: false };
-    let refused = lab.host(v(1)).core.on_order(now, alone).unwrap_err();
-    assert!(matches!(&refused, OrderRefused::Bound { .. }), "{refused:?}");
+    let alone = AdminRequest::Move { group: id("app"), to: v(2), force: false };
+    let refused = lab.host(v(1)).core.on_request(now, alone).unwrap_err();
+    assert!(matches!(&refused, RequestRefused::ConstraintViolated { .. }), "{refused:?}");
     assert!(refused.to_string().contains("must be colocated with db, which is not on the node"), "{refused}");
-    lab.host(v(1)).core.on_order(now, Order::Move { group: id("db"), to: v(2), force: false }).unwrap();
+    lab.host(v(1)).core.on_request(now, AdminRequest::Move { group: id("db"), to: v(2), force: false }).unwrap();
     lab.until(3_000, "both moved", |l| together(l, 2));
     lab.run_ms(2_000);
     let now = lab.now;
-    lab.host(v(1)).core.on_order(now, Order::Standby { node: v(2), on: true }).unwrap();
+    lab.host(v(1)).core.on_request(now, AdminRequest::Standby { node: v(2), on: true }).unwrap();
     lab.until(3_000, "both are back", |l| together(l, 1));
     lab.all_online();
     lab.run_ms(2_000);
@@ -142,29 +142,30 @@ fn followers_die_move_and_stand_by_with_their_leader() {
 }
 
 #[test]
-fn a_follower_that_cannot_come_along_is_given_up_and_comes_back() {
+fn a_colocated_group_that_cannot_move_is_released_and_later_restarted() {
     let mut lab = settled(vec![group("app", with(&["db"])), group("db", Constraints::default())]);
     assert_eq!(owner(&lab, "db"), Some(v(1)));
-    // It fails on node 2, and db has to go there.
+    // app fails on node 2, to which db has to move.
     lab.host(v(2)).failing.insert(id("app"));
     let now = lab.now;
-    lab.host(v(1)).core.on_order(now, Order::Standby { node: v(1), on: true }).unwrap();
+    lab.host(v(1)).core.on_request(now, AdminRequest::Standby { node: v(1), on: true }).unwrap();
     lab.until(3_000, "db moved", |l| owner(l, "db") == Some(v(2)));
     lab.until(20_000, "app is nowhere", |l| owner(l, "app").is_none());
     let why = lab.core(3).explain(&id("app")).unwrap();
-    assert!(why.candidates[0].against.contains(&Unfit::Without), "{why}");
+    assert!(why.candidates[0].ineligible.contains(&Ineligibility::Without), "{why}");
     lab.host(v(2)).failing.clear();
     lab.until(40_000, "app runs with db", |l| owner(l, "app") == Some(v(2)) && l.all_served());
     lab.assert_safe();
 }
 
 #[test]
-fn groups_that_keep_apart_never_meet() {
+fn anti_colocated_groups_never_share_a_node() {
     let mut lab = settled(vec![group("a", Constraints::default()), group("b", apart(&["a"]))]);
     let (a, b) = (owner(&lab, "a").unwrap(), owner(&lab, "b").unwrap());
     assert_ne!(a, b);
     let now = lab.now;
-    let refused = lab.host(v(1)).core.on_order(now, Order::Move { group: id("a"), to: b, force: true }).unwrap_err();
+    let refused =
+        lab.host(v(1)).core.on_request(now, AdminRequest::Move { group: id("a"), to: b, force: true }).unwrap_err();
     assert!(refused.to_string().contains("runs b, which the group must be kept apart from"), "{refused}");
     lab.power_off(b);
     lab.run_ms(3_000);
@@ -175,11 +176,11 @@ fn groups_that_keep_apart_never_meet() {
 }
 
 #[test]
-fn nothing_is_placed_where_it_does_not_fit() {
+fn no_group_is_placed_on_a_node_without_capacity() {
     let groups = vec![group("a", needs(2_000)), group("b", needs(2_000)), group("c", needs(1_000))];
     let mut lab = Lab::with(&PAIR, groups, 0);
-    let room = Room { cpu: Some(3_000), memory: None };
-    lab.rooms([(v(1), room), (v(2), room)].into());
+    let room = NodeCapacity { cpu: Some(3_000), memory: None };
+    lab.set_capacities([(v(1), room), (v(2), room)].into());
     lab.until(4_000, "all three are served", |l| !l.state().groups.is_empty() && l.all_served());
     lab.run_ms(2_500);
     let (a, b) = (owner(&lab, "a").unwrap(), owner(&lab, "b").unwrap());
@@ -189,6 +190,6 @@ fn nothing_is_placed_where_it_does_not_fit() {
     assert_eq!(owner(&lab, "a"), None);
     assert_eq!(owner(&lab, "c"), Some(b));
     let why = lab.core(3).explain(&id("a")).unwrap();
-    assert!(why.candidates.iter().any(|c| c.node == b && c.against == [Unfit::NoRoom]), "{why}");
+    assert!(why.candidates.iter().any(|c| c.node == b && c.ineligible == [Ineligibility::NoRoom]), "{why}");
     lab.assert_safe();
 }

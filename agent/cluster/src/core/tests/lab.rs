@@ -1,18 +1,20 @@
-//! A small world for the scenarios: hosts with a kernel's floors and leases, links that can be cut, and one agreed log.
+//! A small simulated cluster for the scenarios: hosts with floors and leases, links that can be
+//! cut, and one shared log.
 //!
-//! Simpler than raft: an entry is committed as soon as its proposer reaches a leader that reaches a majority. Clocks agree.
+//! This is simpler than Raft. An entry is committed as soon as its proposer reaches a leader that
+//! reaches a majority. All clocks agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{SeedableRng, rngs::SmallRng};
 
 use crate::{
-    command::{Command, Electorate, Fact},
+    command::{ClusterEvent, Command, Electorate},
     core::{Core, GroupSettings, Mutations, Settings},
     entry::Entry,
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, Role, VoterId},
     message::Message,
-    placement::Room,
+    placement::NodeCapacity,
     state::State,
     timing::{Timing, majority},
     view::PeerView,
@@ -20,21 +22,22 @@ use crate::{
 
 mod work;
 
-/// How far time goes at once.
+/// The time step of the simulation.
 pub(super) const TICK: Nanos = MILLISECOND / 2;
 
 pub(super) struct Host {
     pub(super) core: Core,
-    /// The agent runs.
+    /// Whether the agent is running.
     pub(super) up: bool,
-    /// The machine runs: its kernel acknowledges and enforces.
+    /// Whether the machine is running, so that its kernel acknowledges heartbeats and enforces the
+    /// gate.
     pub(super) powered: bool,
-    /// The agent beats, but its core does nothing.
-    pub(super) wedged: bool,
-    pub(super) front_up: bool,
+    /// Whether the agent sends heartbeats while its core does nothing.
+    pub(super) hung: bool,
+    pub(super) interfaces_up: bool,
     pub(super) failing: BTreeSet<GroupId>,
-    /// What the core asked for, all of it, but reports.
-    pub(super) done: Vec<(Nanos, Command)>,
+    /// All commands of the core, except for sent reports.
+    pub(super) commands: Vec<(Nanos, Command)>,
     peers: BTreeMap<VoterId, PeerView>,
     acks: BTreeMap<VoterId, Nanos>,
     pub(super) lease_end: Nanos,
@@ -43,16 +46,16 @@ pub(super) struct Host {
     pub(super) electorate: Electorate,
     incarnation: u64,
     started_at: Nanos,
-    token_at: Nanos,
-    /// Entries of the log that this host has applied.
+    progress_at: Nanos,
+    /// The number of log entries that this host has applied.
     applied: usize,
     known: (Option<VoterId>, u64),
     inbox: Vec<(Nanos, VoterId, Message)>,
-    reports: Vec<(Nanos, GroupId, Epoch, Report)>,
+    reports: Vec<(Nanos, GroupId, Epoch, ExecutorReport)>,
 }
 
 #[derive(Clone, Copy)]
-enum Report {
+enum ExecutorReport {
     Started,
     Failed,
     Stopped,
@@ -64,14 +67,15 @@ pub(super) struct Lab {
     pub(super) now: Nanos,
     pub(super) hosts: BTreeMap<VoterId, Host>,
     pub(super) log: Vec<(u64, Option<Entry>)>,
-    /// Entries that wait to be appended, possibly for ever: their fate is unknown to whoever proposed them.
-    limbo: Vec<(Nanos, Entry)>,
+    /// Entries that are appended late or never. Their proposers do not know the outcome.
+    delayed_entries: Vec<(Nanos, Entry)>,
     pub(super) term: u64,
     leader: Option<VoterId>,
     cut: BTreeSet<(VoterId, VoterId)>,
     settings: Settings,
     pub(super) overlaps: Vec<String>,
-    /// Random delays, duplicates and losses of messages; an executor and a log that lag.
+    /// Whether messages are randomly delayed, duplicated and lost, and the executor and the log
+    /// lag.
     pub(super) chaos: bool,
     pub(super) rng: SmallRng,
 }
@@ -85,7 +89,7 @@ pub(super) fn g() -> GroupId {
 }
 
 impl Lab {
-    /// Two nodes (1, 2) and an arbiter (3), one group.
+    /// Creates two nodes (1 and 2) and an arbiter (3), with one group.
     pub(super) fn new() -> Self {
         Self::with(&[Role::Node, Role::Node, Role::Arbiter], vec![GroupSettings::anywhere("web")], 0)
     }
@@ -102,7 +106,7 @@ impl Lab {
             role,
             voters,
             groups,
-            rooms,
+            capacities: rooms,
             timing,
             incarnation,
             adopted,
@@ -114,7 +118,7 @@ impl Lab {
             now: 1_000_000_000,
             hosts: BTreeMap::new(),
             log: Vec::new(),
-            limbo: Vec::new(),
+            delayed_entries: Vec::new(),
             term: 0,
             leader: None,
             cut: BTreeSet::new(),
@@ -129,13 +133,13 @@ impl Lab {
         lab
     }
 
-    /// Starts all cores anew, with this room.
-    pub(super) fn rooms(&mut self, rooms: BTreeMap<VoterId, Room>) {
-        self.settings.rooms = rooms;
+    /// Restarts all cores with these node capacities.
+    pub(super) fn set_capacities(&mut self, rooms: BTreeMap<VoterId, NodeCapacity>) {
+        self.settings.capacities = rooms;
         self.mutate(Mutations::default());
     }
 
-    /// Cores that start from now on have these intervals.
+    /// Sets the timing for cores that start from now on.
     pub(super) fn configure(&mut self, timing: Timing) {
         self.settings.timing = timing;
     }
@@ -152,7 +156,7 @@ impl Lab {
         self.settings.voters.iter().map(|(v, _)| *v).collect()
     }
 
-    /// Starts the agent of `id` anew (and the machine, if it was off).
+    /// Restarts the agent of `id`, and powers on its machine if necessary.
     pub(super) fn boot(&mut self, id: VoterId) {
         let old = self.hosts.remove(&id);
         let incarnation = old.as_ref().map_or(1, |h| h.incarnation + 1);
@@ -166,10 +170,10 @@ impl Lab {
             core: Core::new(settings, self.now),
             up: true,
             powered: true,
-            wedged: false,
-            front_up: true,
+            hung: false,
+            interfaces_up: true,
             failing: BTreeSet::new(),
-            done: Vec::new(),
+            commands: Vec::new(),
             peers,
             acks: BTreeMap::new(),
             lease_end: 0,
@@ -178,7 +182,7 @@ impl Lab {
             electorate: Electorate::default(),
             incarnation,
             started_at: self.now,
-            token_at: self.now,
+            progress_at: self.now,
             applied: 0,
             known: (None, old.as_ref().map_or(0, |h| h.known.1)),
             inbox: Vec::new(),
@@ -190,12 +194,11 @@ impl Lab {
         }
     }
 
-    /// Kills the agent; the kernel goes on.
+    /// Kills the agent. The kernel keeps running.
     pub(super) fn kill(&mut self, id: VoterId) {
         self.host(id).up = false;
     }
 
-    /// Switches the machine off.
     pub(super) fn power_off(&mut self, id: VoterId) {
         let host = self.host(id);
         host.up = false;
@@ -211,7 +214,7 @@ impl Lab {
         &self.hosts[&v(id)].core
     }
 
-    /// Cuts or mends the one-way link.
+    /// Cuts or restores a link in one direction.
     pub(super) fn cut(&mut self, from: u8, to: u8, cut: bool) {
         if cut {
             self.cut.insert((v(from), v(to)));
@@ -220,7 +223,7 @@ impl Lab {
         }
     }
 
-    /// Cuts or mends everything to and from `id`.
+    /// Cuts or restores all links to and from `id`.
     pub(super) fn isolate(&mut self, id: u8, cut: bool) {
         for other in self.ids().into_iter().filter(|o| *o != v(id)) {
             self.cut(id, other.0, cut);
@@ -232,13 +235,13 @@ impl Lab {
         a == b || (!self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a)))
     }
 
-    fn lives(&self, id: VoterId) -> bool {
-        self.hosts[&id].up && !self.hosts[&id].wedged
+    fn is_alive(&self, id: VoterId) -> bool {
+        self.hosts[&id].up && !self.hosts[&id].hung
     }
 
     fn reaches_majority(&self, id: VoterId) -> bool {
-        let reached = self.ids().into_iter().filter(|v| self.lives(*v) && self.linked(id, *v)).count();
-        self.lives(id) && reached >= majority(self.settings.voters.len())
+        let reached = self.ids().into_iter().filter(|v| self.is_alive(*v) && self.linked(id, *v)).count();
+        self.is_alive(id) && reached >= majority(self.settings.voters.len())
     }
 
     pub(super) fn leader(&self) -> Option<VoterId> {
@@ -250,7 +253,7 @@ impl Lab {
         newest.map(|h| h.core.state().clone()).unwrap_or_default()
     }
 
-    /// The node that serves the group now: gate open, lease valid.
+    /// Returns the node that has an open gate and a valid lease for the group.
     pub(super) fn server(&self) -> Option<VoterId> {
         self.servers(&g()).first().copied()
     }
@@ -260,7 +263,7 @@ impl Lab {
         self.hosts.iter().filter(|(_, h)| serves(h)).map(|(id, _)| *id).collect()
     }
 
-    fn audit(&mut self) {
+    fn record_overlaps(&mut self) {
         for group in self.settings.groups.clone() {
             let servers = self.servers(&group.id);
             if servers.len() > 1 {
@@ -276,7 +279,7 @@ impl Lab {
         }
     }
 
-    /// Runs until the condition holds; fails after `limit_ms` of the lab's time.
+    /// Runs until the condition holds, and panics after `limit_ms` of simulated time.
     pub(super) fn until(&mut self, limit_ms: u64, what: &str, condition: impl Fn(&Lab) -> bool) {
         let end = self.now + limit_ms * MILLISECOND;
         while !condition(self) {
@@ -287,10 +290,10 @@ impl Lab {
 
     pub(super) fn tick(&mut self) {
         self.now += TICK;
-        self.append_limbo();
+        self.append_delayed_entries();
         if self.now.is_multiple_of(self.settings.timing.interval_ns) {
             for id in self.ids() {
-                self.beat(id);
+                self.send_heartbeat(id);
             }
         }
         for _ in 0..60 {
@@ -302,23 +305,23 @@ impl Lab {
                 return;
             }
         }
-        let done = self.hosts.iter().map(|(id, h)| (id, h.done.iter().rev().take(12).collect::<Vec<_>>()));
+        let done = self.hosts.iter().map(|(id, h)| (id, h.commands.iter().rev().take(12).collect::<Vec<_>>()));
         assert!(self.chaos, "the cores never settle: {:?}", done.collect::<Vec<_>>());
     }
 
-    fn beat(&mut self, id: VoterId) {
+    fn send_heartbeat(&mut self, id: VoterId) {
         let now = self.now;
         let log_index = self.hosts[&id].applied as u64;
         let host = self.host(id);
         if !host.up {
             return;
         }
-        if !host.wedged {
-            host.token_at = now;
+        if !host.hung {
+            host.progress_at = now;
         }
         let (holds_lease, gate_index, incarnation, known) =
             (host.lease_end > now, host.gate_index, host.incarnation, host.known);
-        let token_at = host.token_at;
+        let token_at = host.progress_at;
         for to in self.ids().into_iter().filter(|o| *o != id) {
             if self.cut.contains(&(id, to)) || !self.hosts[&to].powered {
                 continue;
@@ -331,7 +334,7 @@ impl Lab {
                 holds_lease,
                 gate_index,
                 log_index,
-                token_since: token_at,
+                progress_changed_at: token_at,
                 leader: known.0,
                 term: known.1,
                 ..*peer
@@ -351,25 +354,25 @@ impl Lab {
         if let Some(stamp) = host.electorate.others_needed().and_then(|others| stamps.get(others)) {
             host.lease_end = host.lease_end.max(stamp + lease_ns);
         }
-        self.audit();
+        self.record_overlaps();
     }
 
-    /// When `id` last was asked for what `wanted` picks.
+    /// Returns the time of the last command of `id` that matches `wanted`.
     pub(super) fn last(&self, id: u8, wanted: impl Fn(&Command) -> bool) -> Option<Nanos> {
-        self.hosts[&v(id)].done.iter().rev().find(|(_, c)| wanted(c)).map(|(at, _)| *at)
+        self.hosts[&v(id)].commands.iter().rev().find(|(_, c)| wanted(c)).map(|(at, _)| *at)
     }
 
-    /// Whether `id` recorded the fact.
-    pub(super) fn recorded(&self, id: u8, fact: &Fact) -> bool {
-        self.last(id, |c| *c == Command::Record(fact.clone())).is_some()
+    /// Whether `id` has recorded the event.
+    pub(super) fn recorded(&self, id: u8, event: &ClusterEvent) -> bool {
+        self.last(id, |c| *c == Command::Record(event.clone())).is_some()
     }
 
     pub(super) fn assert_safe(&self) {
         assert!(self.overlaps.is_empty(), "{:?}", self.overlaps);
     }
 
-    /// Ends all faults, and whatever lags.
-    pub(super) fn mend(&mut self) {
+    /// Ends all faults and delays.
+    pub(super) fn heal(&mut self) {
         self.chaos = false;
         self.cut.clear();
         for id in self.ids() {
@@ -377,19 +380,19 @@ impl Lab {
                 self.boot(id);
             }
             let host = self.host(id);
-            host.wedged = false;
-            host.front_up = true;
+            host.hung = false;
+            host.interfaces_up = true;
         }
     }
 
-    /// Takes every node off standby, by the log itself.
+    /// Takes every node out of standby mode by appending to the log directly.
     pub(super) fn all_online(&mut self) {
         let nodes = self.settings.voters.iter().filter(|(_, role)| *role == Role::Node);
         let entries = nodes.map(|(node, _)| (self.term, Some(Entry::Standby { node: *node, on: false })));
         self.log.extend(entries);
     }
 
-    /// Whether every group has a server.
+    /// Whether every group is served by exactly one node.
     pub(super) fn all_served(&self) -> bool {
         self.settings.groups.iter().all(|g| self.servers(&g.id).len() == 1)
     }

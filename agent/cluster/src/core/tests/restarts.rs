@@ -1,4 +1,5 @@
-//! Scenarios: restarts, new leaders with open rounds, late promises, machines that do not belong.
+//! Scenarios with restarts, leader changes during a round, late promises, and machines that do not
+//! belong to the cluster.
 
 use super::*;
 
@@ -9,13 +10,13 @@ fn an_owner_that_restarts_keeps_its_group_and_opens_after_its_barrier() {
     let from = lab.now;
     lab.until(200, "node 1 serves again", |l| l.server() == Some(v(1)));
     assert_eq!(lab.state().groups[&g()].epoch, 1);
-    let commands = since(&lab, 1, from);
+    let commands = commands_since(&lab, 1, from);
     let barrier = position(&commands, |c| matches!(c, Command::Propose(Entry::Barrier { incarnation: 2, .. })));
     let leftover = position(&commands, |c| matches!(c, Command::Stop { epoch: 0, .. }));
     let gate = position(&commands, |c| is_gate(c, true));
     let index = position(&commands, |c| matches!(c, Command::SetGateIndex(_)));
     assert!(barrier < leftover && leftover < gate && barrier < index, "{commands:?}");
-    let replayed = commands.iter().find(|c| matches!(c, Command::Record(Fact::OwnerChanged { .. })));
+    let replayed = commands.iter().find(|c| matches!(c, Command::Record(ClusterEvent::OwnerChanged { .. })));
     assert_eq!(replayed, None, "what the log replays is no news");
     lab.assert_safe();
 }
@@ -55,14 +56,14 @@ fn a_whole_cluster_that_restarts_without_its_owner_serves_after_a_while() {
 }
 
 #[test]
-fn a_promise_without_a_round_is_made_void() {
+fn a_promise_without_a_round_is_voided() {
     let mut lab = serving();
     let last = lab.state().voters[&v(1)].concluded;
     let now = lab.now;
-    // As a deposed leader's request that arrives late.
-    lab.host(v(3)).core.on_message(now, v(2), Message::AskPromise { node: v(1), last });
+    // This simulates a late request from a deposed leader.
+    lab.host(v(3)).core.on_message(now, v(2), Message::RequestPromise { node: v(1), last });
     lab.run_ms(1);
-    assert!(lab.recorded(3, &Fact::FloorRaised(v(1))));
+    assert!(lab.recorded(3, &ClusterEvent::FloorRaised(v(1))));
     lab.until(200, "the conclusion", |l| l.state().voters[&v(1)].concluded > last);
     lab.run_ms(500);
     assert_eq!(lab.server(), Some(v(1)));
@@ -80,9 +81,9 @@ fn a_new_leader_ends_the_round_of_the_old_one() {
     lab.run_ms(2_500);
     let leader = lab.leader().unwrap();
     assert_eq!(lab.server(), Some(v(1)));
-    lab.host(v(1)).wedged = true;
-    lab.until(1_000, "the round began", |l| l.recorded(leader.0, &Fact::RoundBegan(v(1), Cause::Wedged)));
-    // The hold keeps the promises back for a moment; in it the leader dies.
+    lab.host(v(1)).hung = true;
+    lab.until(1_000, "the round began", |l| l.recorded(leader.0, &ClusterEvent::RoundBegan(v(1), Cause::Wedged)));
+    // The hold delays the promises for a moment, during which the leader fails.
     lab.run_ms(2);
     lab.power_off(leader);
     assert_eq!(lab.state().groups[&g()].owner, Some(v(1)));
@@ -113,50 +114,50 @@ fn a_late_promise_of_another_round_does_not_count() {
 }
 
 #[test]
-fn strangers_and_own_echoes_are_ignored() {
+fn messages_from_unknown_peers_and_from_self_are_ignored() {
     let mut lab = serving();
     let now = lab.now;
     for from in [1, 9] {
-        lab.host(v(1)).core.on_message(now, v(from), Message::AskPromise { node: v(2), last: 0 });
+        lab.host(v(1)).core.on_message(now, v(from), Message::RequestPromise { node: v(2), last: 0 });
         lab.host(v(1)).core.on_message(now, v(from), Message::TakeLeadership { term: 99 });
     }
-    let view = View { front_up: true, ..View::default() };
+    let view = View { interfaces_up: true, ..View::default() };
     let commands = lab.host(v(1)).core.step(now, &view);
     assert!(!commands.iter().any(|c| matches!(c, Command::SetFloor { .. } | Command::Elect)), "{commands:?}");
 }
 
 #[test]
-fn a_later_start_under_the_same_number_halts_this_one() {
+fn a_newer_incarnation_with_the_same_id_aborts_the_agent() {
     let mut lab = serving();
     let now = lab.now;
     let index = lab.core(1).state().applied + 1;
     let host = lab.host(v(1));
     host.core.on_applied(now, index, Some(&Entry::Barrier { voter: v(1), incarnation: 7 }));
     let commands = host.core.step(now, &View::default());
-    assert!(commands.iter().any(|c| matches!(c, Command::Halt(why) if why.contains("later start"))), "{commands:?}");
+    assert!(commands.iter().any(|c| matches!(c, Command::Abort(why) if why.contains("later start"))), "{commands:?}");
     assert_eq!(host.core.step(now, &View::default()), []);
 }
 
 #[test]
-fn another_role_than_the_clusters_halts() {
+fn a_role_mismatch_aborts_the_agent() {
     let lab = serving();
     let mut core = Core::new(Settings { role: Role::Arbiter, ..lab.core(1).settings().clone() }, lab.now);
     let mut replayed = lab.state();
     replayed.voters.get_mut(&v(1)).unwrap().incarnation = 0;
     core.restore(lab.now, replayed);
     let commands = core.step(lab.now, &View::default());
-    assert!(!commands.iter().any(|c| matches!(c, Command::Halt(_))), "it may have been removed since: {commands:?}");
+    assert!(!commands.iter().any(|c| matches!(c, Command::Abort(_))), "it may have been removed since: {commands:?}");
     core.restore(lab.now, lab.state());
     let commands = core.step(lab.now, &View::default());
     assert!(
-        commands.iter().any(|c| matches!(c, Command::Halt(why) if why.contains("differs from its role"))),
+        commands.iter().any(|c| matches!(c, Command::Abort(why) if why.contains("differs from its role"))),
         "{commands:?}"
     );
 }
 
-/// An owner that was admitted while the cluster ran restarts: its log begins before it was a voter.
+/// An owner that was admitted to a running cluster restarts. Its log begins before it was a voter.
 #[test]
-fn what_a_keeper_holds_stays_while_the_log_is_replayed_from_before_the_admission() {
+fn adopted_gates_survive_a_log_replay_from_before_the_admission() {
     let lab = serving();
     let adopted = BTreeMap::from([(g(), (1, GateRole::Owner { steer: None }))]);
     let settings = Settings { incarnation: 2, adopted, ..lab.core(1).settings().clone() };
@@ -170,7 +171,7 @@ fn what_a_keeper_holds_stays_while_the_log_is_replayed_from_before_the_admission
     };
     let commands = core.step(lab.now, &View::default());
     assert!(!acts(&commands), "{commands:?}");
-    // If it was removed for good, the keeper's end is the end of it.
+    // If the node was really removed, its gates close when the restart helper exits.
     core.forget_adopted(lab.now);
     let commands = core.step(lab.now, &View::default());
     assert!(acts(&commands), "{commands:?}");

@@ -1,9 +1,9 @@
-//! Scenarios of changes: an operator's orders, and a lease that follows the configuration.
+//! Scenarios with changes of the membership and of the lease duration.
 
 use super::*;
 use crate::{command::Electorate, entry::VotersEntry, ids::MILLISECOND, timing::Timing};
 
-/// Three nodes and an arbiter; node 1 serves.
+/// Returns a running cluster of three nodes and an arbiter.
 fn four() -> Lab {
     let roles = [Role::Node, Role::Node, Role::Node, Role::Arbiter];
     let mut lab = Lab::with(&roles, vec![GroupSettings::anywhere("web")], 0);
@@ -12,9 +12,9 @@ fn four() -> Lab {
     lab
 }
 
-fn order(lab: &mut Lab, voter: u8, on: bool) -> Result<(), OrderRefused> {
+fn request_membership(lab: &mut Lab, voter: u8, on: bool) -> Result<(), RequestRefused> {
     let now = lab.now;
-    lab.host(v(3)).core.on_order(now, Order::Voter { voter: v(voter), on })
+    lab.host(v(3)).core.on_request(now, AdminRequest::Voter { voter: v(voter), on })
 }
 
 fn voters(lab: &Lab) -> Vec<u8> {
@@ -22,24 +22,24 @@ fn voters(lab: &Lab) -> Vec<u8> {
 }
 
 #[test]
-fn a_voter_is_removed_and_admitted_by_order_and_counts_at_once() {
+fn a_voter_is_removed_and_readmitted_on_request() {
     let mut lab = four();
     let owner = lab.server().expect("somebody serves");
-    let refused = order(&mut lab, owner.0, false).unwrap_err().to_string();
+    let refused = request_membership(&mut lab, owner.0, false).unwrap_err().to_string();
     assert!(refused.contains("owns or is moving"), "{refused}");
-    assert_eq!(order(&mut lab, 4, true), Err(OrderRefused::VotesAlready(v(4))));
+    assert_eq!(request_membership(&mut lab, 4, true), Err(RequestRefused::AlreadyAVoter(v(4))));
     lab.power_off(v(4));
     lab.run_ms(500);
-    order(&mut lab, 4, false).unwrap();
+    request_membership(&mut lab, 4, false).unwrap();
     lab.until(1_000, "three vote", |l| voters(l) == [1, 2, 3] && l.state().change.open.is_none());
     assert!((1..=3).all(|id| lab.hosts[&v(id)].electorate.voters == 0b1110));
-    let refused = order(&mut lab, 4, true).unwrap_err().to_string();
+    let refused = request_membership(&mut lab, 4, true).unwrap_err().to_string();
     assert!(refused.contains("it is unreachable"), "{refused}");
 
     lab.boot(v(4));
-    lab.until(1_000, "the machine has caught up", |l| order_is_good(l, 4));
+    lab.until(1_000, "the machine has caught up", |l| can_be_admitted(l, 4));
     assert_eq!(lab.hosts[&v(4)].electorate, Electorate { voters: 0, lease_ns: Timing::QUICK.lease_ns });
-    order(&mut lab, 4, true).unwrap();
+    request_membership(&mut lab, 4, true).unwrap();
     lab.until(1_000, "four vote", |l| voters(l) == [1, 2, 3, 4] && l.state().change.open.is_none());
     lab.until(1_000, "it has begun", |l| l.core(4).is_started());
     assert_eq!(lab.state().voters[&v(4)].incarnation, 2);
@@ -48,17 +48,17 @@ fn a_voter_is_removed_and_admitted_by_order_and_counts_at_once() {
 }
 
 #[test]
-fn the_third_voter_stays_where_the_nodes_cannot_switch_each_other_off() {
-    let refused = order(&mut serving(), 3, false).unwrap_err().to_string();
+fn the_third_voter_cannot_be_removed_without_fence_devices() {
+    let refused = request_membership(&mut serving(), 3, false).unwrap_err().to_string();
     assert!(refused.contains("member 1 has no fence device for member 2"), "{refused}");
 }
 
-fn order_is_good(lab: &Lab, voter: u8) -> bool {
-    lab.core(3).check_order(lab.now, &Order::Voter { voter: v(voter), on: true }).is_ok()
+fn can_be_admitted(lab: &Lab, voter: u8) -> bool {
+    lab.core(3).check_request(lab.now, &AdminRequest::Voter { voter: v(voter), on: true }).is_ok()
 }
 
 #[test]
-fn the_lease_follows_the_configuration_once_everybody_has_it() {
+fn the_lease_duration_changes_once_all_voters_have_the_new_configuration() {
     let mut lab = serving();
     let longer = Timing { lease_ns: 40 * MILLISECOND, ..Timing::QUICK };
     lab.configure(longer);

@@ -1,17 +1,17 @@
-//! What would become of a bundle on a node: the heart of every decision.
+//! Evaluates a bundle on one node. Every placement decision is based on this.
 
 use super::WorkingPlan;
 use crate::{
     ids::VoterId,
-    placement::{Unfit, plan::Obstacle, relations::Bundle, takes, world::Halt},
+    placement::{Ineligibility, input::PinReason, permits_failover, plan::Obstacle, relations::Bundle},
 };
 
-/// What became of one bundle on one node, if it were put there.
+/// The result of placing one bundle on one node.
 pub(super) struct Trial {
     pub node: VoterId,
-    /// Which members would be there, in the bundle's order.
-    pub there: Vec<bool>,
-    /// What stands against the others.
+    /// Which groups would be on the node, in the bundle's order.
+    pub placed: Vec<bool>,
+    /// The obstacles for each group.
     pub obstacles: Vec<Vec<Obstacle>>,
     pub missing: usize,
     /// Whether the node's configuration differs from the cluster's.
@@ -19,29 +19,29 @@ pub(super) struct Trial {
     pub unready: usize,
     pub moves: usize,
     pub score: i64,
-    /// What checks add to it.
+    /// The part of the score that comes from weighted checks.
     pub checks: i64,
-    /// How much OCF agents would like it.
+    /// The sum of the promotion scores from OCF agents.
     pub promotion: i64,
 }
 
 impl Trial {
-    /// Whether the group that chooses the node could be there.
+    /// Whether the bundle's leader could be on the node.
     pub fn possible(&self) -> bool {
-        self.there.first() == Some(&true)
+        self.placed.first() == Some(&true)
     }
 }
 
 impl WorkingPlan<'_> {
-    /// What would become of the bundle on a node.
+    /// Evaluates the bundle on a node.
     pub(super) fn trial(&self, bundle: &Bundle, node: VoterId) -> Trial {
-        let net = self.net;
-        let number = net.bundle_of[bundle.lead()];
+        let relations = self.relations;
+        let number = relations.bundle_of[bundle.lead()];
         let mut used = self.used.get(&node).copied().unwrap_or_default();
-        let room = self.world.nodes.get(&node).map(|n| n.room).unwrap_or_default();
+        let capacity = self.input.nodes.get(&node).map(|n| n.capacity).unwrap_or_default();
         let mut trial = Trial {
             node,
-            there: Vec::with_capacity(bundle.members.len()),
+            placed: Vec::with_capacity(bundle.members.len()),
             obstacles: Vec::with_capacity(bundle.members.len()),
             missing: 0,
             differs: false,
@@ -52,47 +52,48 @@ impl WorkingPlan<'_> {
             promotion: 0,
         };
         for (position, &m) in bundle.members.iter().enumerate() {
-            let group = net.groups[m];
+            let group = relations.groups[m];
             let mut obstacles = Vec::new();
             let here = self.at[m] == Some(node);
-            match group.against.get(&node) {
-                // Whoever serves there already is not asked to be fit.
+            match group.ineligible.get(&node) {
+                // A group that is already on the node stays even if the node is not eligible.
                 _ if here => {}
-                None => obstacles.push(Obstacle::Unfit(Unfit::NotAllowed)),
-                Some(why) if takes(why) => {}
-                Some(why) => obstacles.extend(why.iter().map(|w| Obstacle::Unfit(*w))),
+                None => obstacles.push(Obstacle::Ineligible(Ineligibility::NotAllowed)),
+                Some(why) if permits_failover(why) => {}
+                Some(why) => obstacles.extend(why.iter().map(|w| Obstacle::Ineligible(*w))),
             }
             let is_there = |o: &usize| match bundle.members.iter().position(|b| b == o) {
-                Some(p) => trial.there.get(p) == Some(&true),
+                Some(p) => trial.placed.get(p) == Some(&true),
                 None => self.at[*o] == Some(node),
             };
-            // Whoever is there already stays, if the other is to leave.
-            let yields = |o: &usize| here && net.bundle_of[*o] != number && !self.goes_first(*o, number);
-            let conflicts = net.apart[m].iter().filter(|o| is_there(o) && !yields(o));
-            obstacles.extend(conflicts.map(|o| Obstacle::Apart(net.ids[*o].clone())));
-            if self.closed.contains(&(m, node)) {
-                obstacles.push(Obstacle::Circle);
+            // A group that is already on the node stays if the conflicting group has to leave.
+            let yields = |o: &usize| here && relations.bundle_of[*o] != number && !self.has_priority(*o, number);
+            let conflicts = relations.apart[m].iter().filter(|o| is_there(o) && !yields(o));
+            obstacles.extend(conflicts.map(|o| Obstacle::Apart(relations.ids[*o].clone())));
+            if self.blocked.contains(&(m, node)) {
+                obstacles.push(Obstacle::Cycle);
             }
-            let takes_room = here || self.leaving[m] == Some(node);
-            if !takes_room && !room.holds(used, group.constraints.needs) {
-                obstacles.push(Obstacle::Room { needs: group.constraints.needs, used, room });
+            let uses_capacity = here || self.leaving[m] == Some(node);
+            if !uses_capacity && !capacity.fits(used, group.constraints.needs) {
+                obstacles.push(Obstacle::NoCapacity { needs: group.constraints.needs, used, room: capacity });
             }
             if position > 0 {
-                let absent = net.with[m].iter().filter(|p| **p != m && !is_there(p));
-                obstacles.extend(absent.map(|p| Obstacle::Without(net.ids[*p].clone())));
-                // Another member that would not be there would be nowhere, unless it moves already or must not be touched.
+                let absent = relations.with[m].iter().filter(|p| **p != m && !is_there(p));
+                obstacles.extend(absent.map(|p| Obstacle::Without(relations.ids[*p].clone())));
+                // A group of the bundle that is not on this node has no place at all, unless it is
+                // already moving or is pinned.
                 let has_place = |a: &usize| match bundle.members[..position].iter().position(|b| b == a) {
-                    Some(p) => trial.there[p] || self.stays_whatever_comes(*a),
+                    Some(p) => trial.placed[p] || self.is_immovable(*a),
                     None => self.at[*a].is_some(),
                 };
-                let first = net.after[m].iter().find(|a| !has_place(a));
+                let first = relations.after[m].iter().find(|a| !has_place(a));
                 let starts = !here || group.owner.is_none();
-                obstacles.extend(first.filter(|_| starts).map(|a| Obstacle::After(net.ids[*a].clone())));
-                match group.halt {
-                    Some(halt) if group.owner.is_none() || halt == Halt::Stopped => {
-                        obstacles.push(Obstacle::Halted(halt));
+                obstacles.extend(first.filter(|_| starts).map(|a| Obstacle::After(relations.ids[*a].clone())));
+                match group.pin {
+                    Some(pin) if group.owner.is_none() || pin == PinReason::Stopped => {
+                        obstacles.push(Obstacle::Pinned(pin));
                     }
-                    Some(halt) if !here && self.must_stay(m, node) => obstacles.push(Obstacle::Halted(halt)),
+                    Some(pin) if !here && self.must_stay(m, node) => obstacles.push(Obstacle::Pinned(pin)),
                     _ => {}
                 }
             }
@@ -100,29 +101,30 @@ impl WorkingPlan<'_> {
                 obstacles.push(Obstacle::Stopping);
             }
             if obstacles.is_empty() {
-                used = if takes_room { used } else { used.plus(group.constraints.needs) };
+                used = if uses_capacity { used } else { used.plus(group.constraints.needs) };
                 let checks = group.checks.get(&node).copied().unwrap_or(0);
                 trial.score += group.scores.get(&node).copied().unwrap_or(0) + checks;
-                let neighbours = net.prefer_with[m].iter().filter(|(other, _)| self.at[*other] == Some(node));
+                let neighbours = relations.prefer_with[m].iter().filter(|(other, _)| self.at[*other] == Some(node));
                 trial.score += neighbours.map(|(_, score)| score).sum::<i64>();
                 trial.checks += checks;
                 trial.promotion += group.promotion.get(&node).copied().unwrap_or(0);
-                trial.differs |= !here && self.world.nodes.get(&node).is_some_and(|node| node.differs);
-                let unready = |why: &Vec<Unfit>| why.contains(&Unfit::Unready);
-                trial.unready += usize::from(group.against.get(&node).is_some_and(unready));
+                trial.differs |= !here && self.input.nodes.get(&node).is_some_and(|node| node.configuration_differs);
+                let unready = |why: &Vec<Ineligibility>| why.contains(&Ineligibility::Unready);
+                trial.unready += usize::from(group.ineligible.get(&node).is_some_and(unready));
                 trial.moves += usize::from(position > 0 && !here && self.at[m].is_some());
             } else {
                 trial.missing += 1;
             }
-            trial.there.push(obstacles.is_empty());
+            trial.placed.push(obstacles.is_empty());
             trial.obstacles.push(obstacles);
         }
         trial
     }
 
-    /// Whether a group that follows others keeps its place although they go elsewhere (as [`WorkingPlan::followed`] has it).
-    fn stays_whatever_comes(&self, group: usize) -> bool {
-        let group = self.net.groups[group];
-        group.target.is_some() || (group.owner.is_some() && group.halt.is_some_and(|h| h != Halt::Stopped))
+    /// Whether a colocated group keeps its place even if the rest of its bundle moves. See
+    /// [`WorkingPlan::place_dependent`].
+    fn is_immovable(&self, group: usize) -> bool {
+        let group = self.relations.groups[group];
+        group.target.is_some() || (group.owner.is_some() && group.pin.is_some_and(|h| h != PinReason::Stopped))
     }
 }

@@ -1,4 +1,4 @@
-//! What OCF agents have the cluster remember.
+//! Tests the attributes that OCF agents store.
 
 use super::*;
 use crate::{
@@ -11,7 +11,7 @@ fn set(node: Option<VoterId>, name: &str, value: Option<&str>, reboot: bool) -> 
 }
 
 #[test]
-fn what_agents_remember_lasts_until_the_next_boot_or_for_ever() {
+fn transient_attributes_are_cleared_at_boot_and_permanent_ones_kept() {
     let booted = |boot: &str| Entry::Attribute(Attribute::Booted { node: A, boot: boot.into() });
     let state = applied(
         &owned(),
@@ -34,7 +34,7 @@ fn what_agents_remember_lasts_until_the_next_boot_or_for_ever() {
 }
 
 #[test]
-fn what_is_too_large_or_of_no_node_is_refused() {
+fn oversized_attributes_and_attributes_of_arbiters_are_refused() {
     let long = "x".repeat(4_000);
     for (name, value) in [(long.as_str(), "1"), ("x", long.as_str())] {
         assert_eq!(refused(&owned(), &set(Some(A), name, Some(value), true)), Refusal::AttributeTooLarge);

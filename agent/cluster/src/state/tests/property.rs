@@ -1,11 +1,11 @@
-//! Properties that hold whatever the log says.
+//! Properties that hold for every sequence of entries.
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::entry::{Hindrance, Scope, StorageEntry, Tenure};
+use crate::entry::{AbortReason, Scope, StorageEntry, Tenure};
 
-/// Any entry, with small numbers, so that many of them match the state.
+/// Generates any entry, with small numbers so that many entries match the state.
 fn any_entry() -> impl Strategy<Value = Entry> {
     let voter = || (1u8..=4).prop_map(VoterId);
     let node = || (1u8..=2).prop_map(VoterId);
@@ -20,12 +20,12 @@ fn any_entry() -> impl Strategy<Value = Entry> {
         Just(vec![(A, 1), (ARBITER, 1)]),
         proptest::collection::vec((voter(), incarnation()), 0..=3),
     ];
-    let switch = prop_oneof![
-        Just(Switch::Maintenance(Scope::Cluster)),
-        node().prop_map(|node| Switch::Maintenance(Scope::Node(node))),
-        group().prop_map(|group| Switch::Maintenance(Scope::Group(group))),
-        group().prop_map(Switch::Stopped),
-        group().prop_map(|group| Switch::Unmanaged(group, "data".to_owned())),
+    let flag = prop_oneof![
+        Just(AdminFlag::Maintenance(Scope::Cluster)),
+        node().prop_map(|node| AdminFlag::Maintenance(Scope::Node(node))),
+        group().prop_map(|group| AdminFlag::Maintenance(Scope::Group(group))),
+        group().prop_map(AdminFlag::Stopped),
+        group().prop_map(|group| AdminFlag::Unmanaged(group, "data".to_owned())),
     ];
     let verdict = prop_oneof![
         1 => Just(Verdict::Alive),
@@ -45,7 +45,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
         (group(), epoch(), voter())
             .prop_map(|(group, epoch, to)| { Entry::Assign { group, epoch, to, cause: Cause::Initial } }),
         (group(), epoch(), node(), incarnation()).prop_map(|(group, epoch, to, to_incarnation)| {
-            Entry::Prepare { group, epoch, to, to_incarnation, reason: MoveReason::Unsaid }
+            Entry::Prepare { group, epoch, to, to_incarnation, reason: MoveReason::Unspecified }
         }),
         (group(), epoch(), index(), incarnation()).prop_map(|(group, epoch, movement, to_incarnation)| {
             Entry::Ready { group, epoch, movement, to_incarnation, steers: true }
@@ -57,7 +57,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
             group,
             epoch,
             movement,
-            why: Hindrance::Late
+            why: AbortReason::TimedOut
         }),
         (group(), epoch(), node()).prop_map(|(group, epoch, node)| Entry::Drained {
             group,
@@ -66,7 +66,7 @@ fn any_entry() -> impl Strategy<Value = Entry> {
             summary: None
         }),
         (voter(), any::<bool>()).prop_map(|(node, on)| Entry::Standby { node, on }),
-        (switch, proptest::bool::weighted(0.3)).prop_map(|(what, on)| Entry::Switch { what, on }),
+        (flag, proptest::bool::weighted(0.3)).prop_map(|(what, on)| Entry::AdminFlag { what, on }),
         (group(), any_of_storage()).prop_map(|(group, what)| Entry::Storage { group, what }),
         (prop_oneof![Just(0), index()], any_of_voters()).prop_map(|(last, what)| Entry::Voters { last, what }),
     ]
@@ -91,8 +91,8 @@ fn any_of_storage() -> impl Strategy<Value = StorageEntry> {
     prop_oneof![
         4 => (0u64..4, proptest::bool::weighted(0.9)).prop_map(|(epoch, on)| StorageEntry::NeedsFence { epoch, on }),
         1 => by().prop_map(StorageEntry::Disown),
-        2 => (writer(), by(), text()).prop_map(|(writer, by, fences)| StorageEntry::Fenced { writer, by: Voucher::Owner { by, fences } }),
-        2 => (writer(), 1u64..3).prop_map(|(writer, i)| StorageEntry::Fenced { writer, by: Voucher::Itself(i) }),
+        2 => (writer(), by(), text()).prop_map(|(writer, by, fences)| StorageEntry::Fenced { writer, by: FenceProof::Owner { by, fences } }),
+        2 => (writer(), 1u64..3).prop_map(|(writer, i)| StorageEntry::Fenced { writer, by: FenceProof::Itself(i) }),
         2 => (by(), text(), text())
             .prop_map(|(by, resource, client)| StorageEntry::Claim { by, resource, client, number: 1 }),
         2 => (by(), node()).prop_map(|(by, replica)| StorageEntry::Outdate { by, replica, number: 1 }),
@@ -101,7 +101,7 @@ fn any_of_storage() -> impl Strategy<Value = StorageEntry> {
     ]
 }
 
-/// The epoch of a group whether it exists now or was removed.
+/// Returns the epoch of an existing or removed group.
 fn epoch_of(state: &State, id: &GroupId) -> Epoch {
     let retired = state.retired.get(id).copied();
     state.groups.get(id).map(|g| g.epoch).or(retired).unwrap_or(0)
@@ -111,7 +111,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn whatever_the_log_says_epochs_never_fall_and_refusals_change_nothing(
+    fn epochs_never_decrease_and_refused_entries_change_nothing(
         entries in proptest::collection::vec(any_entry(), 1..60)
     ) {
         let mut state = owned();
@@ -129,7 +129,7 @@ proptest! {
                 prop_assert!(is == was || is == was + 1);
                 let (was_owner, is_owner) =
                     (before.groups.get(&id).and_then(|g| g.owner), state.groups.get(&id).and_then(|g| g.owner));
-                // Another owner is another epoch; only to have none is not (a release).
+                // A new owner begins a new epoch. A release, which leaves no owner, does not.
                 prop_assert!(is_owner == was_owner || is == was + 1 || is_owner.is_none());
             }
             for (id, group) in &state.groups {
@@ -144,8 +144,8 @@ proptest! {
                 let owner = state.groups.get(id).and_then(|g| g.owner);
                 prop_assert!(owner.is_none_or(|o| !storage.outdated.contains_key(&o)), "an outdated replica has the group");
             }
-            for switch in &state.switches {
-                prop_assert!(switch.group().is_none_or(|id| state.groups.contains_key(id)));
+            for flag in &state.admin_flags {
+                prop_assert!(flag.group().is_none_or(|id| state.groups.contains_key(id)));
             }
             for group in state.groups.values() {
                 prop_assert!(group.drain.is_none() || group.drain != group.owner, "nobody drains what it owns");

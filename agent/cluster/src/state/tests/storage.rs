@@ -1,4 +1,5 @@
-//! Who may write to a group's storage, as the log says: one node at most, and nobody before it is fenced.
+//! Tests that at most one node may write to a group's storage, and that no owner may until the
+//! previous one is fenced.
 
 use super::*;
 use crate::entry::{StorageEntry, Tenure};
@@ -13,11 +14,11 @@ fn by(node: VoterId, epoch: Epoch) -> Tenure {
 
 fn fenced(writer: (VoterId, Epoch), by: Tenure) -> Entry {
     let writer = Writer { node: writer.0, epoch: writer.1 };
-    of(StorageEntry::Fenced { writer, by: Voucher::Owner { by, fences: "test".to_owned() } })
+    of(StorageEntry::Fenced { writer, by: FenceProof::Owner { by, fences: "test".to_owned() } })
 }
 
 fn itself(node: VoterId, epoch: Epoch, incarnation: Incarnation) -> Entry {
-    of(StorageEntry::Fenced { writer: Writer { node, epoch }, by: Voucher::Itself(incarnation) })
+    of(StorageEntry::Fenced { writer: Writer { node, epoch }, by: FenceProof::Itself(incarnation) })
 }
 
 fn claim(by: Tenure, client: &str) -> Entry {
@@ -32,16 +33,16 @@ fn up_to_date(by: Tenure, replica: VoterId, since: Index) -> Entry {
     of(StorageEntry::UpToDate { by, replica, since })
 }
 
-fn held(epoch: Epoch, on: bool) -> Entry {
+fn needs_fence(epoch: Epoch, on: bool) -> Entry {
     of(StorageEntry::NeedsFence { epoch, on })
 }
 
-/// As [`owned`], and the group has storage (entry 6).
+/// Like [`owned`], with the group listed as fenced (entry 6).
 fn stored() -> State {
-    applied(&owned(), &[held(1, true)])
+    applied(&owned(), &[needs_fence(1, true)])
 }
 
-/// As [`stored`], and B has the group as epoch 2 by a conclusion about A (entry 7).
+/// Like [`stored`], after a conclusion about A has given the group to B in epoch 2 (entry 7).
 fn taken() -> State {
     applied(&stored(), &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, Some(B))])])
 }
@@ -51,12 +52,12 @@ fn writer(state: &State) -> Option<(VoterId, Epoch)> {
 }
 
 #[test]
-fn a_conclusion_leaves_its_node_unfenced_until_somebody_vouches_for_it() {
+fn a_conclusion_leaves_its_node_unfenced_until_a_fenced_entry() {
     assert_eq!(writer(&taken()), Some((A, 1)));
     assert_eq!(writer(&applied(&taken(), &[fenced((A, 1), by(B, 2))])), None);
     assert_eq!(writer(&applied(&taken(), &[itself(A, 1, 1)])), None);
     let writer_1 = Writer { node: A, epoch: 1 };
-    let off = of(StorageEntry::Fenced { writer: writer_1, by: Voucher::Operator(1) });
+    let off = of(StorageEntry::Fenced { writer: writer_1, by: FenceProof::Operator(1) });
     assert_eq!(writer(&applied(&taken(), std::slice::from_ref(&off))), None);
 
     let other = Refusal::OtherWriter(web());
@@ -82,7 +83,7 @@ fn an_owner_that_could_not_start_is_not_unfenced_itself() {
 }
 
 #[test]
-fn what_is_stopped_before_it_is_given_up_leaves_nobody_unfenced() {
+fn a_release_or_move_leaves_no_node_unfenced() {
     assert_eq!(writer(&applied(&stored(), &[release(1, A, 1)])), None);
     let moved = applied(&stored(), &[prepare(1, B, 1), ready(1, 7, 1), diverted(1, 7, 1)]);
     assert_eq!((moved.groups[&web()].owner, writer(&moved)), (Some(B), None));
@@ -96,11 +97,15 @@ fn a_group_without_storage_leaves_no_trace() {
     let plain = applied(&owned(), &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, Some(B))])]);
     assert!(plain.storage.is_empty());
     assert_eq!(refused(&plain, &claim(by(B, 2), "b")), Refusal::OtherWriter(web()));
-    assert_eq!(refused(&plain, &held(1, true)), Refusal::OtherEpoch(web()), "A lost it meanwhile, and may still write");
+    assert_eq!(
+        refused(&plain, &needs_fence(1, true)),
+        Refusal::OtherEpoch(web()),
+        "A lost it meanwhile, and may still write"
+    );
 }
 
 #[test]
-fn a_client_is_claimed_by_the_owner_alone_and_known_until_it_is_shut_out() {
+fn only_the_owner_claims_a_client_and_the_claim_lasts_until_the_fence() {
     let claimed = applied(&stored(), &[claim(by(A, 1), "first"), claim(by(A, 1), "second")]);
     assert_eq!(claimed.storage[&web()].claims["data"], "second");
     let taken = applied(&claimed, &[lost(A, 0, &[(B, 1), (ARBITER, 1)], &[(1, Some(B))])]);
@@ -114,7 +119,7 @@ fn a_client_is_claimed_by_the_owner_alone_and_known_until_it_is_shut_out() {
 }
 
 #[test]
-fn an_outdated_replica_gets_the_group_by_no_entry() {
+fn no_entry_assigns_the_group_to_an_outdated_replica() {
     let outdated = applied(&stored(), &[outdate(by(A, 1), B)]);
     let why = Refusal::Outdated(web(), B);
     assert_eq!(refused(&outdated, &prepare(1, B, 1)), why);
@@ -125,7 +130,7 @@ fn an_outdated_replica_gets_the_group_by_no_entry() {
     let broken = applied(&moving, &[outdate(by(A, 1), B)]);
     assert_eq!(refused(&broken, &diverted(1, 7, 1)), Refusal::OtherMovement(web()));
 
-    // The other way round: a conclusion that came first refuses it.
+    // In the opposite order, the conclusion causes `Outdate` to be rejected.
     assert_eq!(refused(&taken(), &outdate(by(A, 1), B)), Refusal::OtherEpoch(web()));
     assert_eq!(refused(&taken(), &outdate(by(B, 2), A)), Refusal::OtherWriter(web()), "B writes nothing yet");
     assert_eq!(refused(&stored(), &outdate(by(A, 1), A)), Refusal::OtherOwner(web()));
@@ -133,7 +138,7 @@ fn an_outdated_replica_gets_the_group_by_no_entry() {
 }
 
 #[test]
-fn only_the_entry_that_outdated_a_replica_last_is_lifted() {
+fn up_to_date_must_name_the_latest_outdate_entry() {
     let state = applied(&stored(), &[outdate(by(A, 1), B), outdate(by(A, 1), B)]);
     assert_eq!(refused(&state, &up_to_date(by(A, 1), B, 7)), Refusal::Outdated(web(), B));
     let lifted = applied(&state, &[up_to_date(by(A, 1), B, 8), prepare(1, B, 1)]);
@@ -141,7 +146,7 @@ fn only_the_entry_that_outdated_a_replica_last_is_lifted() {
 }
 
 #[test]
-fn writes_are_given_up_only_while_nobody_has_them() {
+fn writes_can_be_discarded_only_while_the_group_has_no_owner() {
     let accept = |since| of(StorageEntry::Accept { replica: B, since });
     let outdated = applied(&stored(), &[outdate(by(A, 1), B)]);
     assert_eq!(refused(&outdated, &accept(7)), Refusal::OtherOwner(web()));
@@ -152,12 +157,12 @@ fn writes_are_given_up_only_while_nobody_has_them() {
 }
 
 #[test]
-fn what_is_open_outlives_the_group() {
+fn an_unfenced_record_outlives_its_group() {
     let gone = applied(&taken(), &[release(2, B, 1), configure(&[]), configure(&["web"])]);
     assert_eq!(writer(&gone), Some((A, 1)));
     let clean = applied(&stored(), &[release(1, A, 1), configure(&[])]);
     assert!(clean.storage.is_empty());
-    let off = applied(&taken(), &[held(2, false)]);
+    let off = applied(&taken(), &[needs_fence(2, false)]);
     assert!(off.storage.is_empty(), "the configuration says that nothing needs a fence any more");
 }
 

@@ -1,4 +1,4 @@
-//! The examples of the reference pages are good configurations.
+//! Checks that the examples in the reference pages and in config/ are valid.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::kinds::{keys::SECOND, *};
 use crate::{ClusterKey, Config, Fence, check};
 use baton_cluster::ids::GroupId;
 
-/// The configuration of a page's example, beside the shipped one.
+/// Loads the shipped configuration with a page's first example appended.
 fn example(page: &str) -> Config {
     let (_, rest) = page.split_once("```toml\n").unwrap();
     let (example, _) = rest.split_once("```").unwrap();
@@ -21,7 +21,7 @@ fn example(page: &str) -> Config {
 }
 
 #[test]
-fn the_page_of_filesystems_is_right() {
+fn filesystem_page_example_parses() {
     let config = example(include_str!("../../../../../docs/reference/resources/filesystem.md"));
     let group = &config.shared.groups[&GroupId::new("files")];
     assert_eq!(group.fence, [Fence::Local]);
@@ -37,7 +37,7 @@ fn the_page_of_filesystems_is_right() {
 }
 
 #[test]
-fn the_page_of_ocf_agents_is_right() {
+fn ocf_page_example_parses() {
     let config = example(include_str!("../../../../../docs/reference/resources/ocf.md"));
     let group = &config.shared.groups[&GroupId::new("net")];
     let [Kind::Ocf(address), Kind::Ocf(state)] = [&group.resources[0].kind, &group.resources[1].kind] else {
@@ -45,13 +45,13 @@ fn the_page_of_ocf_agents_is_right() {
     };
     assert_eq!(address.path(), Path::new("/usr/lib/ocf/resource.d/heartbeat/IPaddr2"));
     assert_eq!(address.parameters["cidr_netmask"], "24");
-    let expected = GivenTimes { interval: true, ..GivenTimes::default() };
-    assert_eq!((address.given, state.given), (expected, GivenTimes::default()));
+    let expected = ExplicitTimes { interval: true, ..ExplicitTimes::default() };
+    assert_eq!((address.given, state.given), (expected, ExplicitTimes::default()));
     assert_eq!((address.role, state.role), (OcfRole::Started, OcfRole::Promoted));
 }
 
 #[test]
-fn the_page_of_images_is_right() {
+fn rbd_page_example_parses() {
     let config = example(include_str!("../../../../../docs/reference/resources/rbd.md"));
     let group = &config.shared.groups[&GroupId::new("db")];
     let [Kind::Rbd(image), Kind::Filesystem(data)] = [&group.resources[0].kind, &group.resources[1].kind] else {
@@ -73,7 +73,7 @@ fn the_page_of_images_is_right() {
 }
 
 #[test]
-fn the_page_of_volumes_is_right() {
+fn lvm_page_example_parses() {
     let config = example(include_str!("../../../../../docs/reference/resources/lvm.md"));
     let group = &config.shared.groups[&GroupId::new("store")];
     let Kind::Lvm(volumes) = &group.resources[1].kind else { panic!("{group:?}") };
@@ -82,13 +82,13 @@ fn the_page_of_volumes_is_right() {
         volumes: vec!["db".to_owned()],
         mark: Mark::SystemId,
         devices: vec!["/dev/rbd/rbd/store".to_owned()],
-        beside: Vec::new(),
+        sibling_volumes: Vec::new(),
     };
     assert_eq!(*volumes, expected);
 }
 
 #[test]
-fn the_example_of_postgresql_on_drbd_is_right() {
+fn postgresql_drbd_example_parses() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
@@ -103,7 +103,7 @@ fn the_example_of_postgresql_on_drbd_is_right() {
 }
 
 #[test]
-fn the_page_of_guests_is_right() {
+fn libvirt_page_example_parses() {
     let page = include_str!("../../../../../docs/reference/resources/libvirt.md");
     let config = example(page);
     let group = &config.shared.groups[&GroupId::new("web1")];
@@ -114,7 +114,7 @@ fn the_page_of_guests_is_right() {
         migrate: None,
     };
     assert_eq!(group.resources[0].kind, Kind::Libvirt(expected.clone()));
-    // The other example has one line more.
+    // The page's second example only adds this line.
     let line = page.lines().find(|line| line.starts_with("migrate = ")).unwrap();
     let along = example(&page.replacen("stop_timeout", &format!("{line}\nstop_timeout"), 1));
     expected.migrate = Some("qemu+ssh://{node}/system".to_owned());
@@ -123,7 +123,7 @@ fn the_page_of_guests_is_right() {
 }
 
 #[test]
-fn the_example_of_guests_is_right() {
+fn kvm_hosts_example_parses() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
@@ -133,7 +133,7 @@ fn the_example_of_guests_is_right() {
     assert!(loaded.warnings.is_none(), "{:?}", loaded.config.warnings);
     let groups = &loaded.config.shared.groups;
     let needs: u64 = groups.values().map(|group| group.constraints.needs.memory).sum();
-    let room = loaded.config.me().unwrap().capacity.unwrap().room();
+    let room = loaded.config.me().unwrap().capacity.unwrap().allocatable();
     assert!(groups.len() == 6 && room.memory >= Some(needs), "one host has room for all");
     let [Kind::Drbd(disk), Kind::Lvm(volumes), Kind::Libvirt(spec)] =
         [0, 1, 2].map(|at| &groups[&GroupId::new("web1")].resources[at].kind)
@@ -149,7 +149,7 @@ fn the_example_of_guests_is_right() {
 }
 
 #[test]
-fn the_example_of_containers_on_images_of_ceph_is_right() {
+fn lxc_ceph_example_parses() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("cluster.key");
     ClusterKey::generate(&key).unwrap();
@@ -170,7 +170,7 @@ fn the_example_of_containers_on_images_of_ceph_is_right() {
 }
 
 #[test]
-fn the_page_of_drbd_is_right() {
+fn drbd_page_example_parses() {
     let config = example(include_str!("../../../../../docs/reference/resources/drbd.md"));
     let group = &config.shared.groups[&GroupId::new("db")];
     let [Kind::Drbd(disk), Kind::Filesystem(data)] = [&group.resources[0].kind, &group.resources[1].kind] else {

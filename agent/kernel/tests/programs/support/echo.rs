@@ -1,4 +1,4 @@
-//! Servers that say who they are, and a client that checks every byte.
+//! Servers that identify themselves, and clients that verify every byte.
 
 #![allow(dead_code, reason = "each test binary uses a part")]
 
@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const CHUNK: usize = 64 * 1024;
 
-/// The byte at a place of a stream.
+/// Returns the byte at an offset of the test stream.
 fn pattern(at: usize) -> u8 {
     (at.wrapping_mul(31) >> 3) as u8
 }
@@ -21,7 +21,7 @@ fn chunk(at: usize, length: usize) -> Vec<u8> {
     (at..at + length).map(pattern).collect()
 }
 
-/// Writes so many bytes of the pattern.
+/// Writes `length` bytes of the pattern.
 fn write(stream: &mut TcpStream, length: usize) -> std::io::Result<()> {
     for at in (0..length).step_by(CHUNK) {
         stream.write_all(&chunk(at, CHUNK.min(length - at)))?;
@@ -29,31 +29,32 @@ fn write(stream: &mut TcpStream, length: usize) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads so many bytes; true when they are the pattern.
+/// Reads `length` bytes and returns whether they match the pattern.
 fn read(stream: &mut TcpStream, length: usize) -> std::io::Result<bool> {
-    let mut right = true;
+    let mut intact = true;
     for at in (0..length).step_by(CHUNK) {
         let mut bytes = vec![0; CHUNK.min(length - at)];
         stream.read_exact(&mut bytes)?;
-        right &= bytes == chunk(at, bytes.len());
+        intact &= bytes == chunk(at, bytes.len());
     }
-    Ok(right)
+    Ok(intact)
 }
 
-/// Serves requests on a connection until it ends: so many bytes up, then the name and whether they were right, so many down.
+/// Serves requests until the connection closes. Each request is an upload, answered by the server's
+/// name, whether the upload was intact, and a download.
 fn serve(mut stream: TcpStream, name: u8) -> std::io::Result<()> {
     loop {
         let mut lengths = [0; 8];
         stream.read_exact(&mut lengths)?;
         let [a, b, c, d, e, f, g, h] = lengths;
-        let right = read(&mut stream, u32::from_le_bytes([a, b, c, d]) as usize)?;
-        stream.write_all(&[name, u8::from(right)])?;
+        let intact = read(&mut stream, u32::from_le_bytes([a, b, c, d]) as usize)?;
+        stream.write_all(&[name, u8::from(intact)])?;
         write(&mut stream, u32::from_le_bytes([e, f, g, h]) as usize)?;
     }
 }
 
-/// Serves TCP and UDP at an address, on threads of the caller's network namespace that live as long as the test. UDP: the name,
-/// and whether all was right; a short answer, which needs no path MTU.
+/// Serves TCP and UDP on background threads in the caller's network namespace. The UDP response has
+/// only the name and the intact flag, so it does not depend on the path MTU.
 pub fn start(address: SocketAddr, name: u8) {
     let listener = TcpListener::bind(address).expect("bound");
     thread::spawn(move || {
@@ -65,8 +66,8 @@ pub fn start(address: SocketAddr, name: u8) {
     thread::spawn(move || {
         let mut packet = vec![0; CHUNK];
         while let Ok((length, from)) = socket.recv_from(&mut packet) {
-            let right = packet[..length] == chunk(0, length);
-            socket.send_to(&[name, u8::from(right)], from).ok();
+            let intact = packet[..length] == chunk(0, length);
+            socket.send_to(&[name, u8::from(intact)], from).ok();
         }
     });
 }
@@ -75,16 +76,15 @@ pub fn start(address: SocketAddr, name: u8) {
 pub struct Stream(TcpStream);
 
 impl Stream {
-    /// Connects.
     pub fn open(to: SocketAddr) -> Self {
-        let stream = TcpStream::connect_timeout(&to, LIMIT).expect("connected");
-        stream.set_read_timeout(Some(LIMIT)).expect("a limit");
-        stream.set_write_timeout(Some(LIMIT)).expect("a limit");
+        let stream = TcpStream::connect_timeout(&to, TIMEOUT).expect("connected");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a limit");
         Self(stream)
     }
 
-    /// Sends `up` bytes and takes `down`: the name of who served.
-    pub fn ask(&mut self, up: usize, down: usize) -> char {
+    /// Uploads `up` bytes, downloads `down` bytes, and returns the server's name.
+    pub fn request(&mut self, up: usize, down: usize) -> char {
         let stream = &mut self.0;
         stream.write_all(&(up as u32).to_le_bytes()).expect("sent");
         stream.write_all(&(down as u32).to_le_bytes()).expect("sent");
@@ -97,8 +97,8 @@ impl Stream {
     }
 }
 
-/// Waits for a datagram within the socket's limit. Where there is one, the kernel ends the wait also when it has to do something with the
-/// thread, and does not go on with it by itself (signal(7)).
+/// Receives a datagram, retrying on EINTR. The kernel does not restart a receive on a socket with a
+/// timeout (signal(7)).
 pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> std::io::Result<usize> {
     loop {
         match socket.recv(buffer) {
@@ -112,17 +112,16 @@ pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> std::io::Result<usize> 
 pub struct Datagrams(UdpSocket);
 
 impl Datagrams {
-    /// A socket of its own.
     pub fn open(to: SocketAddr) -> Self {
         let any: SocketAddr = if to.is_ipv4() { ([0; 4], 0).into() } else { ([0u16; 8], 0).into() };
         let socket = UdpSocket::bind(any).expect("bound");
         socket.connect(to).expect("connected");
-        socket.set_read_timeout(Some(LIMIT)).expect("a limit");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a limit");
         Self(socket)
     }
 
-    /// Sends a datagram of a length; the name of who got it.
-    pub fn ask(&self, length: usize) -> char {
+    /// Sends a datagram of the given length and returns the server's name.
+    pub fn request(&self, length: usize) -> char {
         self.0.send(&chunk(0, length)).expect("sent");
         let mut answer = [0; 2];
         assert_eq!(receive(&self.0, &mut answer).expect("answered"), answer.len());

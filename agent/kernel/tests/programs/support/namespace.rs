@@ -1,4 +1,4 @@
-//! Network namespaces of a test's own: a thread that lives in one and runs what it is given.
+//! Private network namespaces, each with a thread that runs closures in it.
 
 #![allow(dead_code, reason = "each test binary uses a part")]
 
@@ -15,7 +15,7 @@ use std::{
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A namespace; it ends, with its devices, when this is dropped.
+/// A network namespace that is destroyed, with its interfaces, on drop.
 pub struct Namespace {
     jobs: Option<mpsc::Sender<Job>>,
     thread: Option<thread::JoinHandle<()>>,
@@ -23,15 +23,15 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// A fresh namespace with loopback up.
+    /// Creates a namespace with loopback up.
     pub fn new() -> Self {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (ready, started) = mpsc::channel();
         let thread = thread::spawn(move || {
-            // SAFETY: plain flags; the thread is this namespace's alone.
+            // SAFETY: The call takes only flags and affects only this thread.
             let done = unsafe { libc::unshare(libc::CLONE_NEWNET) };
             assert_eq!(done, 0, "a network namespace: run as root");
-            // SAFETY: no arguments.
+            // SAFETY: The call takes no arguments.
             ready.send(unsafe { libc::gettid() }).expect("the creator waits");
             for job in queue {
                 job();
@@ -43,7 +43,7 @@ impl Namespace {
         namespace
     }
 
-    /// Runs a closure in the namespace and hands back its result; a panic there fails the test.
+    /// Runs a closure in the namespace and returns its result. A panic is propagated.
     pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (done, outcome) = mpsc::channel();
         let job = Box::new(move || {
@@ -57,7 +57,7 @@ impl Namespace {
         }
     }
 
-    /// Runs `ip` with arguments separated by blanks.
+    /// Runs `ip` with space-separated arguments.
     pub fn ip(&self, arguments: &str) {
         let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
         self.run(move || {
@@ -67,17 +67,16 @@ impl Namespace {
         });
     }
 
-    /// Connects two namespaces by a veth pair, both ends up, with fixed MAC addresses.
-    pub fn connect(&self, device: &str, other: &Self, other_device: &str) {
-        self.ip(&format!("link add {device} type veth peer name {other_device} netns {}", other.task));
-        self.ip(&format!("link set {device} up"));
-        other.ip(&format!("link set {other_device} up"));
+    /// Connects two namespaces with a veth pair and brings both ends up.
+    pub fn connect(&self, interface: &str, other: &Self, other_interface: &str) {
+        self.ip(&format!("link add {interface} type veth peer name {other_interface} netns {}", other.task));
+        self.ip(&format!("link set {interface} up"));
+        other.ip(&format!("link set {other_interface} up"));
     }
 
-    /// The number of a device.
-    pub fn ifindex(&self, device: &str) -> u32 {
-        let name = std::ffi::CString::new(device).expect("no NUL");
-        // SAFETY: a valid string.
+    pub fn ifindex(&self, interface: &str) -> u32 {
+        let name = std::ffi::CString::new(interface).expect("no NUL");
+        // SAFETY: `name` is NUL-terminated.
         self.run(move || unsafe { libc::if_nametoindex(name.as_ptr()) })
     }
 }
@@ -91,11 +90,11 @@ impl Drop for Namespace {
     }
 }
 
-/// A BPF file system of a test's own, unmounted when dropped.
+/// A private BPF file system that is unmounted on drop.
 pub struct BpfMount(PathBuf);
 
 impl BpfMount {
-    /// A name for a folder that does not exist; mounting it is left to the code under test.
+    /// Chooses an unused path. The code under test creates and mounts it.
     pub fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -103,7 +102,6 @@ impl BpfMount {
         Self(std::env::temp_dir().join(name))
     }
 
-    /// The folder.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -118,11 +116,11 @@ impl Drop for BpfMount {
     }
 }
 
-/// Waits until a condition holds; fails the test after a generous limit.
+/// Waits until a condition holds, and fails the test after 20 seconds.
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let limit = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < limit, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "waited in vain: {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }

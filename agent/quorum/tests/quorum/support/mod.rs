@@ -1,4 +1,4 @@
-//! Clusters of quorums on the loopback interface, each with its own addresses and data folders.
+//! Test clusters on the loopback interface, each with its own addresses and data directories.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -20,14 +20,14 @@ use baton_cluster::{
 };
 use baton_quorum::{Quorum, QuorumConfig, QuorumError, incarnation, state_machine::AppliedEvents};
 
-/// A voter of the lease that is no machine here: tests count by its starts.
-pub const COUNTER: u8 = 7;
+/// A voter that exists only in the cluster state. Tests use its incarnation as a counter.
+pub const COUNTER_VOTER: u8 = 7;
 
 pub fn barrier(voter: u8, incarnation: Incarnation) -> Entry {
     Entry::Barrier { voter: VoterId(voter), incarnation }
 }
 
-/// Waits for a condition, for a generous time.
+/// Waits up to 30 seconds for a condition.
 pub async fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
@@ -60,15 +60,15 @@ pub struct Voter {
 pub struct Cluster {
     pub voters: Vec<VoterId>,
     running: BTreeMap<u8, Voter>,
-    folder: tempfile::TempDir,
-    /// Makes the addresses of this cluster its own: 127.a.b.(link * 10 + voter).
+    dir: tempfile::TempDir,
+    /// The `a` and `b` of this cluster's addresses, which are 127.a.b.(link * 10 + voter).
     net: (u8, u8),
     port: u16,
-    /// Whether it is two machines without an arbiter.
+    /// Whether the cluster has two nodes and no arbiter.
     pub two_nodes: bool,
 }
 
-pub struct Launch {
+pub struct Launcher {
     me: VoterId,
     data_dir: PathBuf,
     voters: Vec<(VoterId, Vec<IpAddr>)>,
@@ -78,7 +78,7 @@ pub struct Launch {
     pub two_nodes: bool,
 }
 
-impl Launch {
+impl Launcher {
     pub async fn start(self) -> Result<Voter, QuorumError> {
         let me = self.me;
         let voters = self.voters.iter().map(|(id, _)| *id).collect();
@@ -99,10 +99,10 @@ impl Launch {
             me,
             voters,
             two_nodes: self.two_nodes,
-            asks_first: self.two_nodes,
+            check_overruled: self.two_nodes,
             lease_ns: 4 * MILLISECOND,
             snapshot_entries: self.snapshot_entries,
-            // The tests count entries, and disks stand still now and then.
+            // The tests count entries, so a proposal must not time out when the disk stalls.
             propose_deadline: Duration::from_secs(30),
             on_log_thread: None,
         };
@@ -114,15 +114,15 @@ impl Launch {
 static CLUSTERS: AtomicU16 = AtomicU16::new(0);
 
 impl Cluster {
-    /// The addresses and folders of a cluster that does not run yet.
+    /// Allocates the addresses and directories of a cluster without starting it.
     pub fn new(voters: u8) -> Self {
         let number = CLUSTERS.fetch_add(1, Relaxed);
         let pid = std::process::id();
         Self {
             voters: (1..=voters).map(VoterId).collect(),
             running: BTreeMap::new(),
-            // On a disk, unlike /tmp on some machines.
-            folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary folder"),
+            // This directory is on a disk, whereas /tmp may be a tmpfs.
+            dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary folder"),
             net: ((pid % 200) as u8 + 20, number as u8),
             port: 20_000 + (pid / 200 % 5_000) as u16,
             two_nodes: false,
@@ -151,37 +151,37 @@ impl Cluster {
     }
 
     pub fn data_dir(&self, id: u8) -> PathBuf {
-        self.folder.path().join(id.to_string())
+        self.dir.path().join(id.to_string())
     }
 
-    /// What it takes to start a voter, on any thread.
-    pub fn launcher(&self, id: u8) -> Launch {
+    /// Returns a launcher that can start the voter on any thread.
+    pub fn launcher(&self, id: u8) -> Launcher {
         let links = |of: VoterId| vec![self.ip(of.0, 1), self.ip(of.0, 2)];
-        Launch {
+        Launcher {
             me: VoterId(id),
             data_dir: self.data_dir(id),
             voters: self.voters.iter().map(|peer| (*peer, links(*peer))).collect(),
             links: links(VoterId(id)),
             port: self.port,
-            // Small, so that the tests see snapshots.
+            // A small value makes the tests exercise snapshots.
             snapshot_entries: Some(32),
             two_nodes: self.two_nodes,
         }
     }
 
-    /// Takes a voter that was started elsewhere.
-    pub fn take(&mut self, id: u8, voter: Voter) {
+    /// Adds a voter that was started elsewhere.
+    pub fn insert(&mut self, id: u8, voter: Voter) {
         self.running.insert(id, voter);
     }
 
-    /// Starts a voter on the data that it has.
+    /// Starts a voter with its existing data.
     pub async fn try_start(&mut self, id: u8) -> Result<(), QuorumError> {
         let voter = self.launcher(id).start().await?;
         self.running.insert(id, voter);
         Ok(())
     }
 
-    /// Starts a stopped voter again, once the tasks of its former self have let go of the log.
+    /// Restarts a stopped voter, once the tasks of its previous instance have released the log.
     pub async fn restart(&mut self, id: u8) {
         let start = Instant::now();
         while let Err(error) = self.try_start(id).await {
@@ -195,20 +195,21 @@ impl Cluster {
         drop(self.stop_raft(id).await);
     }
 
-    /// Stops a voter's raft alone: whoever asks the voter is still answered, as long as its channel is kept.
+    /// Stops only a voter's Raft. The voter keeps responding to requests while the returned channel
+    /// exists.
     pub async fn stop_raft(&mut self, id: u8) -> Arc<Channel> {
         let voter = self.running.remove(&id).expect("it runs");
         voter.quorum.stop().await;
         voter.channel
     }
 
-    /// Whether nobody holds a stopped voter's log any more.
+    /// Returns whether the lock on a stopped voter's log has been released.
     pub fn is_closed(&self, id: u8) -> bool {
         let lock = std::fs::File::open(self.data_dir(id).join("quorum/lock")).expect("opened");
         lock.try_lock().is_ok()
     }
 
-    /// The folder of a voter's log.
+    /// Returns the data directory of a voter.
     pub fn data(&self, id: u8) -> PathBuf {
         self.data_dir(id)
     }
@@ -223,14 +224,14 @@ impl Cluster {
         std::fs::remove_dir_all(self.data_dir(id)).expect("wiped");
     }
 
-    /// A copy of a stopped voter's data.
+    /// Copies a stopped voter's data.
     pub fn copy(&self, id: u8) -> tempfile::TempDir {
         let copy = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary folder");
         copy_all(&self.data_dir(id), copy.path());
         copy
     }
 
-    pub fn put_back(&self, id: u8, copy: &tempfile::TempDir) {
+    pub fn restore(&self, id: u8, copy: &tempfile::TempDir) {
         self.wipe(id);
         copy_all(copy.path(), &self.data_dir(id));
     }
@@ -247,14 +248,14 @@ impl Cluster {
         self.running.iter().find(|(_, voter)| voter.quorum.is_leader()).map(|(id, _)| *id)
     }
 
-    /// Calls elections at one voter until everybody knows it as the leader.
+    /// Starts elections on one voter until all voters know it as the leader.
     pub async fn elect(&self, id: u8) {
         let start = Instant::now();
         loop {
-            // It may lack a majority yet: the connections are young.
+            // The pre-vote may fail while connections are still being established.
             drop(self.voter(id).quorum.elect().await);
-            let patience = Instant::now();
-            while patience.elapsed() < Duration::from_millis(200) {
+            let attempt_start = Instant::now();
+            while attempt_start.elapsed() < Duration::from_millis(200) {
                 if self.running.values().all(|voter| voter.quorum.view().leader == Some(VoterId(id))) {
                     return;
                 }
@@ -264,31 +265,32 @@ impl Cluster {
         }
     }
 
-    /// Elects a voter, and has it form the cluster.
+    /// Elects a voter and makes it configure the cluster.
     pub async fn form(&self, id: u8) {
         self.elect(id).await;
-        let voters = self.voters.iter().copied().chain([VoterId(COUNTER)]).map(|voter| (voter, Role::Node)).collect();
+        let voters =
+            self.voters.iter().copied().chain([VoterId(COUNTER_VOTER)]).map(|voter| (voter, Role::Node)).collect();
         let formed = Entry::Configure { voters, groups: Vec::new(), lease_ns: 1 };
         assert_eq!(self.voter(id).quorum.propose(formed).await.expect("applied").outcome, Ok(()));
     }
 
-    /// Makes these the voters, by the leader; all others that run learn.
-    pub async fn follow(&self, leader: u8, voters: &[u8]) {
-        self.follow_with(leader, voters, false).await;
+    /// Changes Raft's voters through the leader. All other running members become learners.
+    pub async fn set_voters(&self, leader: u8, voters: &[u8]) {
+        self.set_voters_with(leader, voters, false).await;
     }
 
-    /// The same; `seat`: the third seat of a pair votes, too.
-    pub async fn follow_with(&self, leader: u8, voters: &[u8], seat: bool) {
+    /// Like [`Self::set_voters`]. With `tie_breaker`, the tie-breaker of a pair is also a voter.
+    pub async fn set_voters_with(&self, leader: u8, voters: &[u8], tie_breaker: bool) {
         let quorum = &self.voter(leader).quorum;
         assert!(quorum.is_leader());
         let voters = voters.iter().copied().map(VoterId).collect();
         let reached = self.running.keys().copied().map(VoterId).collect();
-        while let Some(step) = quorum.members_step(&voters, seat, &reached) {
-            quorum.change_members(step).await.expect("changed");
+        while let Some(step) = quorum.next_membership_change(&voters, tie_breaker, &reached) {
+            quorum.change_membership(step).await.expect("changed");
         }
     }
 
-    pub async fn applied(&self, id: u8, index: Index) {
+    pub async fn wait_applied(&self, id: u8, index: Index) {
         wait("an entry is applied", || self.voter(id).quorum.state().1 >= index).await;
     }
 }

@@ -1,4 +1,7 @@
-//! `fence = ["device"]`: the node is switched off. One that lives gets the time that its resources may take to stop, and says so itself.
+//! `fence = ["device"]`: powers the node off.
+//!
+//! A node that is still reachable first gets the stop timeout of its resources to stop the group
+//! and report that.
 
 use std::{
     fmt,
@@ -13,43 +16,41 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::{Devices, Due, Heartbeats, KeptOff};
+use super::{Devices, Heartbeats, KeptOff, PendingPowerOn};
 use crate::fencing::{Fence, FenceError, Target};
 use baton_cluster::ids::VoterId;
 use baton_config::{Config, Group};
 
-/// How often it is looked whether a node is still heard.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The interval between checks of whether the node is still reachable.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Whether nothing is heard of a node.
-pub type IsSilent = Arc<dyn Fn(VoterId) -> bool + Send + Sync>;
+/// Returns whether a node's heartbeats have stopped.
+pub type IsUnreachable = Arc<dyn Fn(VoterId) -> bool + Send + Sync>;
 
-/// What this fence needs of the agent.
+/// The fence devices, and the agent state that decides how they are used.
 #[derive(Clone)]
-pub struct PowerSwitch {
-    /// The devices.
+pub struct PowerControl {
     pub devices: Devices,
-    /// Who gets power again.
-    pub due: Due,
-    /// Who may be asked to stop by itself, and who not.
-    pub is_silent: IsSilent,
-    /// Those that say themselves that they could not stop in time, a bit each.
+    /// The fenced nodes that are to be powered on again.
+    pub pending_power_on: PendingPowerOn,
+    /// An unreachable node is powered off without a grace period.
+    pub is_unreachable: IsUnreachable,
+    /// A bit mask of the nodes that have reported a failure to stop in time.
     pub stuck: Arc<AtomicU16>,
     /// The nodes that an operator has powered off, as far as this machine has recorded.
     pub kept_off: KeptOff,
-    /// The nodes that other members report as powered off by an operator, a bit each.
+    /// A bit mask of the nodes that other members report as powered off by an operator.
     pub kept_off_elsewhere: Arc<AtomicU16>,
-    /// The nodes whose devices failed their last test here, a bit each.
+    /// A bit mask of the nodes whose devices failed their last test on this machine.
     pub unusable: Arc<AtomicU16>,
 }
 
-impl PowerSwitch {
-    /// That of a configuration.
-    pub fn new(config: &Config, is_silent: IsSilent, heartbeats: Heartbeats) -> Self {
+impl PowerControl {
+    pub fn new(config: &Config, is_unreachable: IsUnreachable, heartbeats: Heartbeats) -> Self {
         Self {
             devices: Devices::new(config).checked_against(heartbeats),
-            due: Due::new(config),
-            is_silent,
+            pending_power_on: PendingPowerOn::new(config),
+            is_unreachable,
             stuck: Arc::default(),
             kept_off: KeptOff::new(config),
             kept_off_elsewhere: Arc::default(),
@@ -58,52 +59,53 @@ impl PowerSwitch {
     }
 }
 
-impl PowerSwitch {
+impl PowerControl {
     fn may_stop_itself(&self, node: VoterId) -> bool {
-        !(self.is_silent)(node) && self.stuck.load(Relaxed) & node.bit() == 0
+        !(self.is_unreachable)(node) && self.stuck.load(Relaxed) & node.bit() == 0
     }
 }
 
-impl fmt::Debug for PowerSwitch {
+impl fmt::Debug for PowerControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PowerSwitch").field("devices", &self.devices).finish_non_exhaustive()
     }
 }
 
-/// The fence of one group.
-pub(in crate::fencing) struct ByDevice {
-    switch: PowerSwitch,
-    /// How long a node that is heard may take to stop the group.
-    patience: Duration,
+/// The device fence of one group.
+pub(in crate::fencing) struct DeviceFence {
+    power: PowerControl,
+    /// How long a reachable node may take to stop the group.
+    grace_period: Duration,
     nodes: Vec<VoterId>,
 }
 
-impl ByDevice {
-    pub fn new(group: &Group, switch: PowerSwitch) -> Self {
-        Self { switch, patience: Duration::from_nanos(group.stop_limit().unwrap_or(0)), nodes: group.nodes.clone() }
+impl DeviceFence {
+    pub fn new(group: &Group, power: PowerControl) -> Self {
+        Self { power, grace_period: Duration::from_nanos(group.stop_limit().unwrap_or(0)), nodes: group.nodes.clone() }
     }
 }
 
-impl Fence for ByDevice {
-    fn word(&self) -> &'static str {
+impl Fence for DeviceFence {
+    fn name(&self) -> &'static str {
         "device"
     }
 
     fn limit(&self) -> Duration {
-        let longest = self.nodes.iter().map(|node| self.switch.devices.longest(*node)).max().unwrap_or_default();
-        // The devices may be busy with another order about the node, and the result is checked against its heartbeats.
-        self.patience + 2 * longest + Duration::from_secs(3)
+        let longest = self.nodes.iter().map(|node| self.power.devices.max_duration(*node)).max().unwrap_or_default();
+        // The devices may be busy with another operation on this node, and the result is then
+        // checked against its heartbeats.
+        self.grace_period + 2 * longest + Duration::from_secs(3)
     }
 
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
         Box::pin(async move {
-            let (node, until) = (target.writer.node, Instant::now() + self.patience);
-            // Once it says that it has stopped, the log has it, and this call is dropped.
-            while self.switch.may_stop_itself(node) && Instant::now() < until {
-                sleep(LOOK_EVERY).await;
+            let (node, until) = (target.writer.node, Instant::now() + self.grace_period);
+            // If the node records its own stop in the Raft log, this future is dropped.
+            while self.power.may_stop_itself(node) && Instant::now() < until {
+                sleep(POLL_INTERVAL).await;
             }
-            self.switch.devices.off(node).await?;
-            if let Err(error) = self.switch.due.add(node).await {
+            self.power.devices.off(node).await?;
+            if let Err(error) = self.power.pending_power_on.add(node).await {
                 warn!(node = %target.name, %error, "cannot record the pending power-on; power the node on manually");
             }
             Ok(())

@@ -29,7 +29,8 @@ impl KeptOff {
         Self { dir: config.this.data_dir.clone(), mask: Arc::default() }
     }
 
-    /// The nodes that had a marker at the last [`Self::refresh`], as [`VoterId::bit`]s.
+    /// Returns the nodes that had a marker at the last [`Self::refresh`], as a mask of
+    /// [`VoterId::bit`].
     pub fn mask(&self) -> u16 {
         self.mask.load(Relaxed)
     }
@@ -56,7 +57,7 @@ impl KeptOff {
         Ok(marker)
     }
 
-    /// Whether the command that wrote the marker is still powering the node off.
+    /// Returns whether the command that wrote the marker is still powering the node off.
     pub fn is_in_progress(&self, node: VoterId) -> bool {
         File::open(self.path(node)).is_ok_and(|marker| marker.try_lock().is_err())
     }

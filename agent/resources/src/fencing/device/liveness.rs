@@ -7,18 +7,17 @@ use tokio::time::sleep;
 use baton_cluster::ids::{Incarnation, VoterId};
 
 /// How long a machine may keep running after its device has reported it as off.
-const RUN_DOWN: Duration = Duration::from_millis(1_000);
-/// How long heartbeats are observed after that.
-const OBSERVED: Duration = Duration::from_millis(500);
-/// The interval between two checks during that time.
-const STEP: Duration = Duration::from_millis(50);
+const POWER_DOWN_GRACE: Duration = Duration::from_millis(1_000);
+/// How long heartbeats are observed after the grace period.
+const OBSERVATION_WINDOW: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node's most recent heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeat {
-    /// The run of the agent that sent it.
+    /// The incarnation of the agent that sent the heartbeat.
     pub incarnation: Incarnation,
-    /// How long ago it arrived.
+    /// The time since the heartbeat arrived.
     pub age: Duration,
     /// How often heartbeats are sent.
     pub interval: Duration,
@@ -27,21 +26,21 @@ pub struct Heartbeat {
 /// Returns a node's most recent heartbeat, if there has been one. This machine's own is always new.
 pub type Heartbeats = Arc<dyn Fn(VoterId) -> Option<Heartbeat> + Send + Sync>;
 
-/// Whether a node that a device has just reported as off keeps sending heartbeats.
-/// Returns immediately if the node is already silent, which is the usual case in a failover.
+/// Returns whether a node that a device has just reported as off keeps sending heartbeats. Returns
+/// immediately if they have already stopped, which is the usual case in a failover.
 pub(super) async fn still_runs(heartbeats: &Heartbeats, node: VoterId) -> bool {
     let Some(first) = heartbeats(node) else { return false };
     let mut waited = Duration::ZERO;
     loop {
         let Some(last) = heartbeats(node) else { return false };
         // A new incarnation means that the machine has booted in the meantime.
-        if last.incarnation != first.incarnation || last.age > (4 * last.interval).max(2 * STEP) {
+        if last.incarnation != first.incarnation || last.age > (4 * last.interval).max(2 * POLL_INTERVAL) {
             return false;
         }
-        if waited >= RUN_DOWN + OBSERVED && last.age < waited - RUN_DOWN {
+        if waited >= POWER_DOWN_GRACE + OBSERVATION_WINDOW && last.age < waited - POWER_DOWN_GRACE {
             return true;
         }
-        sleep(STEP).await;
-        waited += STEP;
+        sleep(POLL_INTERVAL).await;
+        waited += POLL_INTERVAL;
     }
 }

@@ -1,4 +1,4 @@
-//! What a fence agent says of itself (`metadata`), and whether the configuration fits it.
+//! Reads the `metadata` of a fence agent, and validates the configuration against it.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -9,15 +9,15 @@ use super::agent::{find, read_secrets};
 use super::profile::Profile;
 use crate::ocf::{
     metadata::{MetaData, MetaDataError, Parameter},
-    parameters::wrong,
+    parameters::expected_value,
 };
 
-/// The agent has so long to say it: some load half of Python first.
-const LIMIT: Duration = Duration::from_secs(30);
-/// What Baton itself tells an agent.
-const OWN: [&str; 4] = ["action", "plug", "port", "nodename"];
+/// The timeout is long because some agents load many Python modules first.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
+/// The parameters that Baton sets itself.
+const RESERVED_PARAMETERS: [&str; 4] = ["action", "plug", "port", "nodename"];
 
-/// What an agent says of itself.
+/// A fence agent, as its metadata describes it.
 #[derive(Debug)]
 struct Agent {
     meta: MetaData,
@@ -26,7 +26,7 @@ struct Agent {
 /// Reads the metadata of a device's agent. Blocks.
 pub(super) fn read(device: &FenceDevice) -> Option<MetaData> {
     let program = find(&device.agent).ok()?;
-    Agent::ask(&program, LIMIT.min(device.timeout())).ok().map(|agent| agent.meta)
+    Agent::query(&program, METADATA_TIMEOUT.min(device.timeout())).ok().map(|agent| agent.meta)
 }
 
 /// Returns an error for each device that a two-node cluster cannot use, because it does not cut the power.
@@ -38,17 +38,17 @@ pub fn fabric_devices(config: &Config) -> Vec<String> {
 fn refuse_fabric(device: &FenceDevice, meta: Option<&MetaData>) -> Option<String> {
     Profile::new(device, meta)
         .fabric
-        .then(|| format!("fence device {}: {}", device.name, super::one::not_power(device)))
+        .then(|| format!("fence device {}: {}", device.name, super::controller::fabric_agent_error(device)))
 }
 
 impl Agent {
-    fn ask(program: &Path, limit: Duration) -> Result<Self, MetaDataError> {
+    fn query(program: &Path, limit: Duration) -> Result<Self, MetaDataError> {
         // As with the other actions, the fence agent and its children end with this process.
         let (cancelled, _keep_open) = std::io::pipe()?;
         let done =
             process::run_with_input(program, &["-o", "metadata"], &[], limit, std::os::fd::AsFd::as_fd(&cancelled))?;
         if !done.success {
-            return Err(MetaDataError::Refused(format!("{}: {}", done.status, crate::output::said(&done.output))));
+            return Err(MetaDataError::Refused(format!("{}: {}", done.status, crate::output::summarize(&done.output))));
         }
         Self::parse(&done.output)
     }
@@ -58,7 +58,7 @@ impl Agent {
     }
 
     fn parameter(&self, name: &str) -> Option<&Parameter> {
-        // Agents take both, and say the one with "_".
+        // Agents accept both "-" and "_" in a name, and list the form with "_".
         self.meta.parameters.iter().find(|p| p.name == name || p.name == name.replace('-', "_"))
     }
 
@@ -66,18 +66,18 @@ impl Agent {
         self.meta.parameters.iter().find(|p| p.obsoletes.as_deref() == Some(name)).map(|p| p.name.as_str())
     }
 
-    /// What makes the device unusable, and what is only to be known.
-    fn judge(&self, device: &FenceDevice) -> (Vec<String>, Vec<String>) {
-        let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
+    /// Returns the errors that make the device unusable, and warnings.
+    fn validate(&self, device: &FenceDevice) -> (Vec<String>, Vec<String>) {
+        let (mut errors, mut warnings) = (Vec::new(), Vec::new());
         let name = device.agent.display();
         let has = |action: &str| self.meta.actions.iter().any(|a| a.name == action);
         if !(has("off") && has("status")) {
-            mistakes.push(format!(
+            errors.push(format!(
                 "{name} cannot both power off a node and report its status, so it cannot confirm fencing; choose \
                  another agent"
             ));
         } else if self.meta.actions.iter().any(|action| action.on_target) {
-            mistakes.push(format!(
+            errors.push(format!(
                 "{name} revokes disk access, which requires unfencing on the node itself; Baton does not support \
                  that, so choose a power fence agent"
             ));
@@ -85,86 +85,93 @@ impl Agent {
         let given: BTreeSet<&str> = device.parameters.keys().chain(device.secrets.keys()).map(String::as_str).collect();
         for given in &given {
             let Some(parameter) = self.parameter(given) else {
-                let known: Vec<&str> =
-                    self.meta.parameters.iter().map(|p| p.name.as_str()).filter(|name| !OWN.contains(name)).collect();
+                let known: Vec<&str> = self
+                    .meta
+                    .parameters
+                    .iter()
+                    .map(|p| p.name.as_str())
+                    .filter(|name| !RESERVED_PARAMETERS.contains(name))
+                    .collect();
                 let hint = did_you_mean(given, known.iter().copied());
-                mistakes.push(format!(
+                errors.push(format!(
                     "{name} has no parameter `{given}`{hint}; valid parameters are {}",
                     known.join(", ")
                 ));
                 continue;
             };
             if let Some(new) = self.new_name(given) {
-                doubts.push(format!("warning: {name} has renamed `{given}` to `{new}`, and may drop the old name"));
+                warnings.push(format!("warning: {name} has renamed `{given}` to `{new}`, and may drop the old name"));
             }
             // Unlike OCF agents, fence agents ignore the case of a choice.
             let is_choice = |value: &&String| parameter.options.iter().any(|option| option.eq_ignore_ascii_case(value));
             let value = device.parameters.get(*given).filter(|value| !is_choice(value));
-            if let Some((value, wanted)) = value.and_then(|v| Some((v, wrong(parameter, v)?))) {
-                mistakes.push(format!("the parameter `{given}` of {name} is \"{value}\", but must be {wanted}"));
+            if let Some((value, wanted)) = value.and_then(|v| Some((v, expected_value(parameter, v)?))) {
+                errors.push(format!("the parameter `{given}` of {name} is \"{value}\", but must be {wanted}"));
             }
         }
         let is_given = |parameter: &Parameter| {
             let new = self.new_name(&parameter.name).unwrap_or(&parameter.name);
             given.iter().any(|given| self.new_name(given).unwrap_or(given).replace('-', "_") == new)
         };
-        let missing = self.meta.parameters.iter().filter(|p| p.required && self.new_name(&p.name).is_none());
-        for parameter in missing.filter(|p| !OWN.contains(&p.name.as_str()) && !is_given(p)) {
-            mistakes.push(format!("{name} requires the parameter `{}`", parameter.name));
+        let required = self.meta.parameters.iter().filter(|p| p.required && self.new_name(&p.name).is_none());
+        for parameter in required.filter(|p| !RESERVED_PARAMETERS.contains(&p.name.as_str()) && !is_given(p)) {
+            errors.push(format!("{name} requires the parameter `{}`", parameter.name));
         }
         let needs_plug = self.meta.parameters.iter().any(|p| p.required && matches!(&*p.name, "plug" | "port"));
         let has_plugs = device.nodes.values().all(|plugs| !plugs.is_empty());
         if needs_plug && !has_plugs {
-            mistakes.push(format!("{name} requires a plug for each node; add `plugs = {{ NODE = \"PLUG\" }}`"));
+            errors.push(format!("{name} requires a plug for each node; add `plugs = {{ NODE = \"PLUG\" }}`"));
         } else if has_plugs && self.parameter("port_as_ip").is_some() && !device.parameters.contains_key("port_as_ip") {
-            // It would switch one and the same machine, whichever node is meant.
-            mistakes.push(format!(
+            // The agent would power off the same machine for every node.
+            errors.push(format!(
                 "{name} selects nodes by address, not by plug; add `port_as_ip = true` to the parameters, or define \
                  one fence device per node"
             ));
         }
-        (mistakes, doubts)
+        (errors, warnings)
     }
 }
 
-/// The fence agents and secret files that this node lacks.
-pub fn missing(config: &Config) -> Vec<String> {
-    let is_node = config.me().is_some_and(|me| !me.front.is_empty());
+/// Describes the fence agents and secret files that are missing on this node.
+pub fn missing_requirements(config: &Config) -> Vec<String> {
+    let is_node = config.me().is_some_and(|me| !me.interfaces.is_empty());
     let mut found = Vec::new();
     for device in config.shared.fence_devices.iter().filter(|_| is_node) {
         let causes = [find(&device.agent).err(), read_secrets(device).err()].into_iter().flatten();
         found.extend(causes.map(|cause| {
-            format!("fence device {} will fail on this machine: {}; {}", device.name, cause.what, cause.remedy)
+            format!("fence device {} will fail on this machine: {}; {}", device.name, cause.cause, cause.remedy)
         }));
     }
     found
 }
 
-/// Holds the fence devices that this machine may use against their agents' metadata: what is wrong, and what is in doubt.
-pub fn check_here(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut mistakes, mut doubts) = (Vec::new(), Vec::new());
-    let is_node = config.me().is_some_and(|me| !me.front.is_empty());
+/// Validates the fence devices that this machine may use against their agents' metadata, and
+/// returns errors and warnings.
+pub fn validate_local(config: &Config) -> (Vec<String>, Vec<String>) {
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    let is_node = config.me().is_some_and(|me| !me.interfaces.is_empty());
     for device in config.shared.fence_devices.iter().filter(|_| is_node) {
-        let mut doubt = |text: String| doubts.push(format!("warning: fence device {}: {text}", device.name));
-        let asked = find(&device.agent).map(|program| (Agent::ask(&program, LIMIT), program));
+        let mut add_warning = |text: String| warnings.push(format!("warning: fence device {}: {text}", device.name));
+        let queried = find(&device.agent).map(|program| (Agent::query(&program, METADATA_TIMEOUT), program));
         if config.shared.two_nodes {
-            let meta = asked.as_ref().ok().and_then(|(agent, _)| agent.as_ref().ok()).map(|agent| &agent.meta);
-            mistakes.extend(refuse_fabric(device, meta));
+            let meta = queried.as_ref().ok().and_then(|(agent, _)| agent.as_ref().ok()).map(|agent| &agent.meta);
+            errors.extend(refuse_fabric(device, meta));
         }
-        let Ok((agent, program)) = asked else { continue };
+        let Ok((agent, program)) = queried else { continue };
         match agent {
             Ok(agent) => {
-                let (wrong, told) = agent.judge(device);
-                mistakes.extend(wrong.iter().map(|text| format!("fence device {}: {text}", device.name)));
-                doubts
-                    .extend(told.iter().map(|text| {
-                        text.replacen("warning: ", &format!("warning: fence device {}: ", device.name), 1)
-                    }));
+                let (wrong, agent_warnings) = agent.validate(device);
+                errors.extend(wrong.iter().map(|text| format!("fence device {}: {text}", device.name)));
+                warnings.extend(
+                    agent_warnings
+                        .iter()
+                        .map(|text| text.replacen("warning: ", &format!("warning: fence device {}: ", device.name), 1)),
+                );
             }
-            Err(error) => doubt(format!("could not check {} ({error})", program.display())),
+            Err(error) => add_warning(format!("could not check {} ({error})", program.display())),
         }
     }
-    (mistakes, doubts)
+    (errors, warnings)
 }
 
 #[cfg(any(test, fuzzing))]
@@ -203,24 +210,24 @@ mod tests {
     }
 
     #[test]
-    fn unknown_missing_obsolete_and_wrong_parameters_are_named() {
+    fn unknown_missing_obsolete_and_invalid_parameters_are_reported() {
         let agent = Agent::parse(META).unwrap();
-        assert_eq!(agent.judge(&device(&[("ip", "a"), ("ipport", "1")], &["1"])), (vec![], vec![]));
-        let (mistakes, doubts) = agent.judge(&device(&[("ipaddr", "a")], &["1"]));
+        assert_eq!(agent.validate(&device(&[("ip", "a"), ("ipport", "1")], &["1"])), (vec![], vec![]));
+        let (errors, warnings) = agent.validate(&device(&[("ipaddr", "a")], &["1"]));
         assert!(
-            mistakes.is_empty() && doubts.len() == 1 && doubts[0].contains("renamed `ipaddr` to `ip`"),
-            "{doubts:?}"
+            errors.is_empty() && warnings.len() == 1 && warnings[0].contains("renamed `ipaddr` to `ip`"),
+            "{warnings:?}"
         );
-        let (mistakes, _) = agent.judge(&device(&[("ipprot", "1"), ("ipport", "x")], &[]));
+        let (errors, _) = agent.validate(&device(&[("ipprot", "1"), ("ipport", "x")], &[]));
         let expected = [
             "is \"x\", but must be an integer",
             "no parameter `ipprot` (did you mean \"ipport\"?); valid parameters are ip, ",
             "requires the parameter `ip`",
             "requires a plug for each node",
         ];
-        assert_eq!(mistakes.len(), expected.len(), "{mistakes:?}");
-        for (mistake, expected) in mistakes.iter().zip(expected) {
-            assert!(mistake.contains(expected), "{mistake}");
+        assert_eq!(errors.len(), expected.len(), "{errors:?}");
+        for (error, expected) in errors.iter().zip(expected) {
+            assert!(error.contains(expected), "{error}");
         }
     }
 
@@ -231,7 +238,7 @@ mod tests {
 <parameter name="power_timeout"><content type="second" default="150"/></parameter></parameters>"#;
         let agent = Agent::parse(&META.replace("</parameters>", more)).unwrap();
         let mut device = device(&[("ip", "0"), ("lanplus", "No"), ("method", "OnOff")], &["1"]);
-        assert_eq!(agent.judge(&device).0, [""; 0], "choices ignore case");
+        assert_eq!(agent.validate(&device).0, [""; 0], "choices ignore case");
         let profile = Profile::new(&device, Some(&agent.meta));
         assert_eq!(profile.omitted, ["lanplus".to_owned()].into());
         assert!(!profile.fabric && profile.timeout > Duration::from_secs(150));
@@ -250,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_proves_nothing_is_refused() {
+    fn agent_that_cannot_confirm_fencing_is_refused() {
         for (from, to, expected) in [
             ("<action name=\"status\"/>", "", "cannot confirm fencing"),
             (
@@ -261,8 +268,8 @@ mod tests {
             ("name=\"ipport\"", "name=\"port_as_ip\"", "by address, not by plug"),
         ] {
             let agent = Agent::parse(&META.replace(from, to)).unwrap();
-            let (mistakes, _) = agent.judge(&device(&[("ip", "a")], &["1"]));
-            assert!(matches!(&mistakes[..], [one] if one.contains(expected)), "{mistakes:?}");
+            let (errors, _) = agent.validate(&device(&[("ip", "a")], &["1"]));
+            assert!(matches!(&errors[..], [one] if one.contains(expected)), "{errors:?}");
         }
     }
 }

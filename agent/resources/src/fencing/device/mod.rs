@@ -1,14 +1,15 @@
-//! Fence devices: what switches a node off from outside, by the fence agents that other cluster managers use, too.
+//! Fence devices, which power a node off remotely through the standard fence agents.
 //!
-//! A node is off once its devices *say* that it is, whatever they answered to the order.
+//! A node counts as off only when a status query confirms it, regardless of the result of the `off`
+//! action.
 
 mod agent;
+mod controller;
 mod fence;
 mod kept_off;
 mod liveness;
 pub mod metadata;
-mod one;
-mod power_on_due;
+mod pending_power_on;
 mod profile;
 
 use std::{
@@ -25,21 +26,22 @@ use tracing::{info, warn};
 use baton_cluster::ids::VoterId;
 use baton_config::Config;
 
-pub(super) use self::fence::ByDevice;
-use self::{agent::Cause, one::Device};
+pub(super) use self::fence::DeviceFence;
+use self::{agent::AgentError, controller::Device};
 pub use self::{
     agent::Power,
-    fence::{IsSilent, PowerSwitch},
+    fence::{IsUnreachable, PowerControl},
     kept_off::KeptOff,
     liveness::{Heartbeat, Heartbeats},
-    power_on_due::Due,
+    pending_power_on::PendingPowerOn,
 };
 
-/// The fence devices of a cluster. Clones share them: one device does one thing at a time.
+/// The fence devices of a cluster. Clones share the devices, so each device runs one operation at a
+/// time.
 #[derive(Clone)]
 pub struct Devices {
     devices: Arc<[Device]>,
-    nodes: Arc<BTreeMap<VoterId, Node>>,
+    nodes: Arc<BTreeMap<VoterId, NodePower>>,
     heartbeats: Heartbeats,
     /// Whether only a power cut counts as a fence, as in a two-node cluster.
     needs_power: bool,
@@ -51,31 +53,30 @@ impl fmt::Debug for Devices {
     }
 }
 
-/// What is known of a node.
+/// The fencing state of one node.
 #[derive(Debug)]
-struct Node {
+struct NodePower {
     name: Arc<str>,
-    /// When it was seen to be off last, and by whom. Held by whoever switches it: many groups may wait for one fence.
+    /// The time and result of the last confirmed power-off. The lock is held during a power
+    /// operation, so that several groups can wait for one fence.
     off: Mutex<Option<(Instant, Fenced)>>,
 }
 
-/// A node was switched off, and says so by its devices.
+/// A power-off that the devices have confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fenced {
-    /// From the order until every outlet was seen to be off.
+    /// The time from the request until every outlet was confirmed off.
     pub took: Duration,
-    /// The names of the devices that did it.
+    /// The names of the devices that powered the node off.
     pub devices: Vec<String>,
 }
 
-/// What one device answered instead.
+/// The failure of one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Its name.
+    /// The name of the device.
     pub device: String,
-    /// What happened.
     pub cause: String,
-    /// What to do.
     pub remedy: String,
 }
 
@@ -85,32 +86,29 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Why a node could not be switched, or why nobody knows whether it has power.
+/// The reason why a power operation or a status query failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeviceError {
-    /// The configuration has none for it.
+    /// No device is configured for the node.
     #[error("no fence device is configured for {node}; add a [[fence_device]] with `nodes = [\"{node}\"]`")]
-    Missing {
-        /// The node.
-        node: String,
-    },
-    /// No level of its devices did it.
+    Missing { node: String },
+    /// The devices of every level failed.
     #[error("{node} {what}: {}", failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Failed {
-        /// The node.
         node: String,
-        /// What is not known of it: "cannot be switched off".
+        /// The part of the message that follows the node's name, such as "could not be powered
+        /// off".
         what: &'static str,
-        /// All that went wrong, in the order in which it did.
+        /// All failures, in chronological order.
         failures: Vec<Failure>,
     },
 }
 
 impl Devices {
-    /// Those of a configuration. Nothing is called yet.
+    /// Creates the devices without running any fence agent.
     pub fn new(config: &Config) -> Self {
         let devices = config.shared.fence_devices.iter().cloned().map(Device::new);
-        let node = |name: &Arc<str>| Node { name: Arc::clone(name), off: Mutex::default() };
+        let node = |name: &Arc<str>| NodePower { name: Arc::clone(name), off: Mutex::default() };
         let nodes = config.shared.voters.values().map(|voter| (voter.id, node(&voter.name)));
         let (heartbeats, needs_power) = (Arc::new(|_| None), config.shared.two_nodes);
         Self { devices: devices.collect(), nodes: Arc::new(nodes.collect()), heartbeats, needs_power }
@@ -128,17 +126,18 @@ impl Devices {
         Self { needs_power: true, ..self }
     }
 
-    /// Whether some level of the node's devices has only devices for which `usable` holds.
+    /// Returns whether some level of the node's devices has only devices for which `usable` is
+    /// true.
     pub fn can_fence(&self, node: VoterId, usable: impl Fn(&str) -> bool) -> bool {
         self.levels(node).iter().any(|level| level.iter().all(|device| usable(device.name())))
     }
 
-    /// Whether the named device's claim that a node is off can be relied on.
+    /// Returns whether the named device's claim that a node is off can be relied on.
     pub async fn is_trusted(&self, name: &str) -> bool {
         self.untrusted(&self.devices.iter().filter(|device| device.name() == name).collect::<Vec<_>>()).await.is_empty()
     }
 
-    /// Whether the named device cuts off a network or a disk instead of the power.
+    /// Returns whether the named device cuts off a network or a disk instead of the power.
     pub async fn is_fabric(&self, name: &str) -> bool {
         let named = self.devices.iter().filter(|device| device.name() == name);
         join_all(named.map(Device::is_fabric)).await.contains(&true)
@@ -155,47 +154,49 @@ impl Devices {
         let fabric = join_all(devices.iter().map(|device| device.is_fabric())).await;
         let power: Vec<_> = devices.iter().zip(fabric).filter(|(_, fabric)| !fabric).collect();
         if !power.is_empty() && liveness::still_runs(&self.heartbeats, node).await {
-            power.iter().for_each(|(device, _)| device.set_lied_about(Some(name.to_owned())));
+            power.iter().for_each(|(device, _)| device.set_false_off_report(Some(name.to_owned())));
         }
     }
 
-    /// The failures of the devices whose claims cannot be relied on.
+    /// Returns a failure for each device whose claims cannot be relied on.
     async fn untrusted(&self, devices: &[&Device]) -> Vec<Failure> {
         failures_of(devices, join_all(devices.iter().map(|device| device.check_trusted(self.needs_power))).await)
     }
 
-    /// Whether a node has any.
-    pub fn has(&self, node: VoterId) -> bool {
-        self.devices.iter().any(|device| device.switches(node))
+    pub fn has_device_for(&self, node: VoterId) -> bool {
+        self.devices.iter().any(|device| device.controls(node))
     }
 
-    /// How long [`Self::off`] takes at most, unless somebody else is switching the node already.
-    pub fn longest(&self, node: VoterId) -> Duration {
-        let longest = |level: Vec<&Device>| level.iter().map(|device| device.longest()).max().unwrap_or_default();
+    /// Returns the maximum duration of [`Self::off`], excluding the wait for a concurrent operation
+    /// on the node.
+    pub fn max_duration(&self, node: VoterId) -> Duration {
+        let longest = |level: Vec<&Device>| level.iter().map(|device| device.max_duration()).max().unwrap_or_default();
         self.levels(node).into_iter().map(longest).sum()
     }
 
-    /// Switches a node off: level by level, until all devices of one say that each of its outlets is off. Dropping the future ends the
-    /// agents that run; what they have told a device already, it may still do.
+    /// Powers a node off. Tries each level in turn, until all devices of one level report all of
+    /// the node's outlets as off.
     ///
-    /// Who asks while it is being switched off shares the outcome: what counts is that it was seen to be off after the question.
+    /// Dropping the future kills the running fence agents, but a device may still execute a command
+    /// that it has already received. Concurrent callers share a result if the node was confirmed
+    /// off after their call began.
     ///
     /// # Errors
-    /// [`DeviceError`], when the last level has failed, too. The node may be on, off, or partly so.
+    /// Fails if every level has failed. The node may then be on, off, or off at only some outlets.
     pub async fn off(&self, node: VoterId) -> Result<Fenced, DeviceError> {
         let (began, known) = (Instant::now(), self.node(node)?);
         let name = &known.name;
         let mut off = known.off.lock().await;
-        if let Some((seen, fenced)) = off.as_ref().filter(|(seen, _)| *seen > began) {
-            return Ok(Fenced { took: seen.duration_since(began), ..fenced.clone() });
+        if let Some((confirmed_at, fenced)) = off.as_ref().filter(|(confirmed_at, _)| *confirmed_at > began) {
+            return Ok(Fenced { took: confirmed_at.duration_since(began), ..fenced.clone() });
         }
         let mut failures = Vec::new();
         for level in self.levels(node) {
             // A device with the wrong plug would power off another machine.
-            let (mut failed, mut asked) = (self.untrusted(&level).await, None);
+            let (mut failed, mut verified_at) = (self.untrusted(&level).await, None);
             if failed.is_empty() {
-                let done = join_all(level.iter().map(|device| device.switch(node, name, Power::Off))).await;
-                asked = done.iter().flatten().min().copied();
+                let done = join_all(level.iter().map(|device| device.set_power(node, name, Power::Off))).await;
+                verified_at = done.iter().flatten().min().copied();
                 failed = failures_of(&level, done);
             }
             if failed.is_empty() {
@@ -205,7 +206,7 @@ impl Devices {
             if failed.is_empty() {
                 let fenced =
                     Fenced { took: began.elapsed(), devices: level.iter().map(|d| d.name().to_owned()).collect() };
-                *off = asked.map(|asked| (asked, fenced.clone()));
+                *off = verified_at.map(|verified_at| (verified_at, fenced.clone()));
                 info!(
                     node = %name,
                     devices = fenced.devices.join(", "),
@@ -220,11 +221,11 @@ impl Devices {
         Err(DeviceError::Failed { node: name.to_string(), what: "could not be powered off", failures })
     }
 
-    /// Gives a node its power back, by every device that may have taken it: the last level first, as the devices of the others may hang on
-    /// its outlets.
+    /// Powers a node on through every device that may have powered it off. The last level goes
+    /// first, because its outlets may supply the devices of the other levels.
     ///
     /// # Errors
-    /// [`DeviceError`], when no level has done it, or a device says that an outlet is still off.
+    /// Fails if no level succeeds, or if a device reports that the node is still off.
     pub async fn on(&self, node: VoterId) -> Result<(), DeviceError> {
         self.switch_on(node, self.levels(node)).await
     }
@@ -254,12 +255,13 @@ impl Devices {
         let _switching = known.off.lock().await;
         let (mut failures, mut is_on) = (Vec::new(), false);
         for level in levels.into_iter().rev() {
-            let done = join_all(level.iter().map(|device| device.switch(node, name, Power::On))).await;
+            let done = join_all(level.iter().map(|device| device.set_power(node, name, Power::On))).await;
             let failed = failures_of(&level, done);
             is_on |= failed.is_empty();
             failures.extend(failed);
         }
-        // A device that does not answer was the reason to take the next level, and switched nothing off.
+        // An unresponsive device may be the reason why the fence used the next level. Such a device
+        // has powered nothing off.
         if is_on && (failures.is_empty() || self.status(node).await? == Power::On) {
             failures.iter().for_each(|failure| warn!(node = %name, error = %failure, "fence device failed"));
             info!(node = %name, "node powered on");
@@ -268,17 +270,18 @@ impl Devices {
         Err(DeviceError::Failed { node: name.to_string(), what: "could not be powered on", failures })
     }
 
-    /// Whether a node has power, by the first level whose devices all answer: it has none when all of its outlets are off.
+    /// Returns the power state of a node, according to the first level whose devices all respond. A
+    /// node is off if all of its outlets are off.
     ///
     /// # Errors
-    /// [`DeviceError`], when there is no such level.
+    /// Fails if there is no such level.
     pub async fn status(&self, node: VoterId) -> Result<Power, DeviceError> {
         let name = &self.node(node)?.name;
         let mut failures = Vec::new();
         for level in self.levels(node) {
-            let answers = join_all(level.iter().map(|device| device.status(node, name))).await;
-            let is_off = answers.iter().all(|answer| *answer == Ok(Power::Off));
-            let failed = failures_of(&level, answers);
+            let results = join_all(level.iter().map(|device| device.status(node, name))).await;
+            let is_off = results.iter().all(|result| *result == Ok(Power::Off));
+            let failed = failures_of(&level, results);
             if failed.is_empty() {
                 return Ok(if is_off { Power::Off } else { Power::On });
             }
@@ -287,22 +290,26 @@ impl Devices {
         Err(DeviceError::Failed { node: name.to_string(), what: "has an unknown power state", failures })
     }
 
-    /// Tries a device, without switching anything: whether each of its nodes has power. It gives way to whoever has to switch.
+    /// Tests a device by querying the power state of each of its nodes. A power operation
+    /// interrupts the test.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the device is unknown, does not respond, or cannot be trusted.
     pub async fn test(&self, device: &str) -> Result<Vec<(String, Power)>, Failure> {
-        let failure = |cause: Cause| Failure { device: device.to_owned(), cause: cause.what, remedy: cause.remedy };
+        let failure =
+            |cause: AgentError| Failure { device: device.to_owned(), cause: cause.cause, remedy: cause.remedy };
         let known = self.devices.iter().find(|known| known.name() == device);
-        let known =
-            known.ok_or_else(|| failure(Cause::new("no such fence device is configured", "see `baton fence list`")))?;
+        let known = known
+            .ok_or_else(|| failure(AgentError::new("no such fence device is configured", "see `baton fence list`")))?;
         let mut found = Vec::new();
         for node in known.nodes() {
             let name = self.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
             let power = known.status(node, &name).await.map_err(failure)?;
             match power {
                 Power::Off => self.verify_off(&[known], node, &name).await,
-                Power::On if known.lied_about().is_some_and(|about| about == name) => known.set_lied_about(None),
+                Power::On if known.false_off_report().is_some_and(|about| about == name) => {
+                    known.set_false_off_report(None)
+                }
                 Power::On => {}
             }
             found.push((name, power));
@@ -311,16 +318,16 @@ impl Devices {
         Ok(found)
     }
 
-    /// A node's devices by level, the first one first.
+    /// Returns a node's devices, grouped by level in ascending order.
     fn levels(&self, node: VoterId) -> Vec<Vec<&Device>> {
-        let own = || self.devices.iter().filter(|device| device.switches(node));
+        let own = || self.devices.iter().filter(|device| device.controls(node));
         let levels: BTreeSet<u32> = own().map(Device::level).collect();
         levels.into_iter().map(|level| own().filter(|device| device.level() == level).collect()).collect()
     }
 
-    /// A node that has devices.
-    fn node(&self, node: VoterId) -> Result<&Node, DeviceError> {
-        let known = self.nodes.get(&node).filter(|_| self.has(node));
+    /// Returns the state of a node, or an error if it has no device.
+    fn node(&self, node: VoterId) -> Result<&NodePower, DeviceError> {
+        let known = self.nodes.get(&node).filter(|_| self.has_device_for(node));
         known.ok_or_else(|| {
             let name = self.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string());
             DeviceError::Missing { node: name }
@@ -328,10 +335,10 @@ impl Devices {
     }
 }
 
-/// What went wrong, with the names of the devices.
-fn failures_of<T>(devices: &[&Device], answers: Vec<Result<T, Cause>>) -> Vec<Failure> {
-    let failed = devices.iter().zip(answers).filter_map(|(device, answer)| Some((device, answer.err()?)));
+/// Pairs each error with the name of its device.
+fn failures_of<T>(devices: &[&Device], results: Vec<Result<T, AgentError>>) -> Vec<Failure> {
+    let failed = devices.iter().zip(results).filter_map(|(device, result)| Some((device, result.err()?)));
     failed
-        .map(|(device, cause)| Failure { device: device.name().to_owned(), cause: cause.what, remedy: cause.remedy })
+        .map(|(device, cause)| Failure { device: device.name().to_owned(), cause: cause.cause, remedy: cause.remedy })
         .collect()
 }

@@ -32,7 +32,7 @@ pub(super) struct Profile {
 }
 
 fn is_false(value: &str) -> bool {
-    ["false", "0", "no", "off"].iter().any(|word| value.eq_ignore_ascii_case(word))
+    ["false", "0", "no", "off"].iter().any(|literal| value.eq_ignore_ascii_case(literal))
 }
 
 impl Profile {

@@ -1,14 +1,15 @@
-//! What stands below all resources of a group that the watchdog fences: nothing starts before the watchdog is armed, and the log knows its
-//! time.
+//! The implicit first resource of a group that is fenced by watchdog. No other resource starts
+//! until the watchdog is armed and its timeout is in the Raft log.
 
 use super::Watchdog;
 use crate::{Context, Health, Notifier, Operation, Resource, ResourceError, Timeouts, Work};
 use baton_cluster::ids::GroupId;
 
-/// Its name among the group's resources, and in the log. No resource of a configuration can have it.
+/// The name of the guard among the group's resources and in the Raft log. It is not a valid name
+/// for a configured resource.
 pub const GUARD: &str = "@watchdog";
 
-/// The guard of one group.
+/// The watchdog guard of one group.
 #[derive(Debug)]
 pub struct Guard {
     label: String,
@@ -18,7 +19,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Nothing is armed yet.
+    /// Creates the guard without arming the watchdog.
     pub fn new(group: &GroupId, watchdog: Watchdog, notifier: Notifier) -> Self {
         Self { label: format!("{group}/{GUARD}"), group: group.clone(), watchdog, notifier }
     }
@@ -61,7 +62,8 @@ impl Resource for Guard {
         })
     }
 
-    /// It goes on being fed: whether the other resources have stopped is the core's to say.
+    /// Leaves the watchdog armed, because only the core knows whether the other resources have
+    /// stopped.
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
         Work::Done(Ok(()))
     }

@@ -1,8 +1,10 @@
-//! `fence = ["watchdog"]`: the machine's own watchdog resets a node that lost the group and has not stopped it. The others wait until that
-//! must have happened (docs/internals/safety.md, rule 11).
+//! `fence = ["watchdog"]`: a node that lost the group and has not stopped it is reset by its own
+//! watchdog. The other nodes wait until the reset must have happened (docs/internals/safety.md,
+//! rule 11).
 //!
-//! Before anything of such a group starts, [`Guard`] has the watchdog armed and the log told of its time. It is fed only while the node may
-//! write: it holds its lease and owns what it has started, or all of it is stopped.
+//! Before any resource of such a group starts, [`Guard`] arms the watchdog and records its timeout
+//! in the Raft log. The watchdog is fed only while the node holds its lease and owns every group
+//! that it has started, or while all such groups are stopped.
 
 mod guard;
 mod timer;
@@ -32,22 +34,22 @@ use baton_host::realtime;
 
 pub use guard::{GUARD, Guard};
 
-/// It is fed so often within its time.
-const MEALS: u32 = 10;
+const KEEPALIVES_PER_TIMEOUT: u32 = 10;
 /// The interval between attempts to open a running watchdog.
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The watchdog of this machine.
 #[derive(Clone)]
-pub struct Watchdog(Arc<Shared>);
+pub struct Watchdog(Arc<WatchdogInner>);
 
-struct Shared {
+struct WatchdogInner {
     path: PathBuf,
     timeout: Duration,
-    /// It is there while the watchdog may run: the next agent goes on feeding it. No boot finds it.
+    /// A file that exists while the watchdog may be running, so that the next agent keeps feeding
+    /// it. The file does not survive a reboot.
     marker: PathBuf,
     groups: Vec<GroupId>,
-    /// What the core said last.
+    /// The latest [`StorageRight`] from the core.
     right: AtomicU8,
     holds_lease: Box<dyn Fn() -> bool + Send + Sync>,
     /// Whether a node's last heartbeat named the same configuration as this node has.
@@ -72,19 +74,19 @@ impl fmt::Debug for Watchdog {
 }
 
 impl Watchdog {
-    /// That of a configuration; nothing is opened unless an agent before this one has left it running.
+    /// Creates the watchdog. The device is opened only if a previous agent left it running.
     pub fn new(
         config: &Config,
         holds_lease: impl Fn() -> bool + Send + Sync + 'static,
         same_configuration: impl Fn(VoterId) -> bool + Send + Sync + 'static,
     ) -> Self {
         let groups = config.shared.groups.values().filter(|group| group.fence.contains(&config::Fence::Watchdog));
-        let shared = Shared {
+        let shared = WatchdogInner {
             path: config.this.watchdog.clone(),
             timeout: Duration::from_nanos(config.this.watchdog_timeout_ns),
             marker: config.this.run_dir.join("watchdog-armed"),
             groups: groups.map(|group| group.id.clone()).collect(),
-            // Until the core has looked: what was left running here may write.
+            // Until the core reports, assume that resources left running on this node may write.
             right: AtomicU8::new(StorageRight::Owned as u8),
             holds_lease: Box::new(holds_lease),
             same_configuration: Box::new(same_configuration),
@@ -100,13 +102,13 @@ impl Watchdog {
         watchdog
     }
 
-    /// The groups that it fences.
+    /// Returns the groups that are fenced by watchdog.
     pub fn groups(&self) -> &[GroupId] {
         &self.0.groups
     }
 
-    /// Says what this node may do with the storage of such groups.
-    pub fn allow(&self, right: StorageRight) {
+    /// Sets this node's right to the storage of the groups that are fenced by watchdog.
+    pub fn set_storage_right(&self, right: StorageRight) {
         self.0.right.store(right as u8, Relaxed);
     }
 
@@ -122,7 +124,7 @@ impl Watchdog {
         Ok(())
     }
 
-    /// Has it armed, and returns after how long it resets this machine.
+    /// Arms the watchdog and returns its effective timeout.
     fn arm(&self) -> io::Result<Duration> {
         let mut state = self.state();
         match &*state {
@@ -194,7 +196,7 @@ impl Watchdog {
         };
         // This check also covers a thread that was stalled between the first check and the keepalive.
         match &*state {
-            State::Open(timer) if self.may_feed() => return Some((timer.timeout / MEALS, fed)),
+            State::Open(timer) if self.may_feed() => return Some((timer.timeout / KEEPALIVES_PER_TIMEOUT, fed)),
             State::Open(_) => {
                 *state = State::Expiring;
                 warn!("lease or group lost; the watchdog resets this machine unless its resources stop in time");
@@ -204,8 +206,9 @@ impl Watchdog {
         Some((REOPEN_PAUSE, fed))
     }
 
-    /// The agent ends. Where nothing of such groups runs any more the watchdog is stopped, else it resets the machine.
-    pub fn end(&self) {
+    /// Disarms the watchdog at agent exit, if no group that it fences is running. Otherwise the
+    /// watchdog resets the machine.
+    pub fn disarm_if_idle(&self) {
         let mut state = self.state();
         if self.0.right.load(Relaxed) != StorageRight::Idle as u8 {
             return;
@@ -226,32 +229,33 @@ impl Watchdog {
     }
 }
 
-/// How long a node with this time may go on writing after its lease has ended: it can be fed once more a whole time late, by a thread that
-/// stood still after it had looked; and its timer may be slow.
-fn bound(timeout: Duration) -> Duration {
+/// Returns how long a node with this watchdog timeout may keep writing after its lease has expired.
+/// A thread that stalls after checking the lease can feed the watchdog up to one timeout late, and
+/// the timer may run slow.
+fn reset_bound(timeout: Duration) -> Duration {
     2 * timeout + timeout / 4 + Duration::from_secs(1)
 }
 
-/// The fence of a group.
-pub(super) struct ByWatchdog {
+/// The watchdog fence of a group.
+pub(super) struct WatchdogFence {
     /// This node's watchdog, whose timeout all nodes should share.
     own: Watchdog,
 }
 
-impl ByWatchdog {
+impl WatchdogFence {
     pub fn new(own: &Watchdog) -> Self {
         Self { own: own.clone() }
     }
 }
 
-impl Fence for ByWatchdog {
-    fn word(&self) -> &'static str {
+impl Fence for WatchdogFence {
+    fn name(&self) -> &'static str {
         "watchdog"
     }
 
     fn limit(&self) -> Duration {
-        // Another node may have a longer time.
-        4 * bound(self.own.0.timeout)
+        // Another node may have a longer timeout.
+        4 * reset_bound(self.own.0.timeout)
     }
 
     fn fence<'f>(&'f mut self, target: &'f Target) -> BoxFuture<'f, Result<(), FenceError>> {
@@ -265,8 +269,9 @@ impl Fence for ByWatchdog {
                 cause: "its watchdog is not known to be armed, and its configuration may not require one".to_owned(),
                 remedy: format!("if the machine is off, run `baton fence confirm {}`", target.name),
             })?;
-            // Its lease had ended when the group was taken from it. Should it stop all by itself, this call is dropped.
-            tokio::time::sleep(bound(timeout)).await;
+            // The node's lease had expired when the group was reassigned. If the node stops the
+            // group itself, this future is dropped.
+            tokio::time::sleep(reset_bound(timeout)).await;
             Ok(())
         })
     }
@@ -277,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_others_wait_for_more_than_two_times() {
-        assert_eq!(bound(Duration::from_secs(10)), Duration::from_millis(23_500));
+    fn peers_wait_for_more_than_two_timeouts() {
+        assert_eq!(reset_bound(Duration::from_secs(10)), Duration::from_millis(23_500));
     }
 }

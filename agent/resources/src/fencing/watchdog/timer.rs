@@ -41,7 +41,7 @@ fn check_support(options: u32) -> io::Result<()> {
 #[derive(Debug)]
 pub(super) struct Timer {
     device: File,
-    /// The time that the driver has made of ours.
+    /// The effective timeout, which the driver may have rounded.
     pub(super) timeout: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Timer {
         let done = unsafe { libc::ioctl(device.as_raw_fd(), SET_TIMEOUT, &raw mut seconds) };
         let refused = (done != 0).then(io::Error::last_os_error);
         let given = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
-        // It runs by now, with whatever time it had: nobody may rely on that.
+        // Opening the device started the timer with an unknown timeout, so disarm it.
         if refused.is_some() || given.is_zero() {
             device.write_all(b"V")?;
             return Err(refused.unwrap_or_else(|| io::Error::other("the driver does not support setting a timeout")));
@@ -69,12 +69,12 @@ impl Timer {
         Ok(Self { device, timeout: given })
     }
 
-    /// Starts its time anew.
+    /// Sends a keepalive, which restarts the timer.
     pub(super) fn feed(&mut self) -> io::Result<()> {
         self.device.write_all(b"\0")
     }
 
-    /// Stops it, as far as its driver lets itself be stopped (`nowayout`).
+    /// Stops the timer, unless the driver was configured with `nowayout`.
     pub(super) fn disarm(mut self) -> io::Result<()> {
         self.device.write_all(b"V")
     }

@@ -1,8 +1,9 @@
-//! What a host does in a tick: messages, reports of the executor, steps, and the commands that come of them.
+//! What a host does in one tick: it delivers messages and executor reports, steps its core, and
+//! executes the commands.
 
 use rand::Rng;
 
-use super::{Lab, Report, TICK};
+use super::{ExecutorReport, Lab, TICK};
 use crate::{
     command::{Command, GateRole},
     entry::{DrainSummary, Entry},
@@ -12,10 +13,10 @@ use crate::{
 };
 
 impl Lab {
-    /// Lets one host do what there is to do; returns whether it did anything.
+    /// Runs one host until it is idle, and returns whether it did anything.
     pub(super) fn work(&mut self, id: VoterId) -> bool {
         let now = self.now;
-        if !self.lives(id) {
+        if !self.is_alive(id) {
             return false;
         }
         let mut worked = self.replicate(id);
@@ -33,11 +34,11 @@ impl Lab {
         for (_, group, epoch, report) in due {
             worked = true;
             match report {
-                Report::Started => host.core.on_started(now, &group, epoch),
-                Report::Failed => host.core.on_start_failed(now, &group, epoch),
-                Report::Received => host.core.on_received(now, &group, epoch),
-                Report::Drained => host.core.on_drained(now, &group, epoch, DrainSummary::default()),
-                Report::Stopped => host.core.on_stopped(now, &group, epoch),
+                ExecutorReport::Started => host.core.on_started(now, &group, epoch),
+                ExecutorReport::Failed => host.core.on_start_failed(now, &group, epoch),
+                ExecutorReport::Received => host.core.on_received(now, &group, epoch),
+                ExecutorReport::Drained => host.core.on_drained(now, &group, epoch, DrainSummary::default()),
+                ExecutorReport::Stopped => host.core.on_stopped(now, &group, epoch),
             }
         }
         for step in 0.. {
@@ -49,8 +50,8 @@ impl Lab {
             assert!(step < 20, "core {id} never settles: {commands:?}");
             worked = true;
             for command in commands {
-                self.carry_out(id, command);
-                self.audit();
+                self.execute(id, command);
+                self.record_overlaps();
             }
         }
         let deadline = self.hosts[&id].core.next_deadline();
@@ -63,25 +64,25 @@ impl Lab {
         View {
             routers: Vec::new(),
             now: self.now,
-            gained: 0,
+            clock_gain: 0,
             disk_hangs: false,
             peers: host.peers.clone(),
             lease_end: host.lease_end,
             stalls: crate::stalls::Stalls { observing_since: host.started_at, ..Default::default() },
-            front_up: host.front_up,
-            spared: Vec::new(),
+            interfaces_up: host.interfaces_up,
+            unaffected_groups: Vec::new(),
             steers: u16::MAX,
-            today: self.now / 1_000_000_000,
+            wall_clock: self.now / 1_000_000_000,
             configuration_differs: false,
             withholds_disputed_vips: false,
             cannot_fence: 0,
             kept_off: 0,
-            seat: Default::default(),
+            tie_breaker: Default::default(),
             raft: RaftView { leader: host.known.0, term: host.known.1, log_index: host.applied as u64 },
         }
     }
 
-    /// Applies what the leader has told the host.
+    /// Applies the entries that the leader has replicated to the host.
     fn replicate(&mut self, id: VoterId) -> bool {
         let Some(leader) = self.leader().filter(|l| self.linked(*l, id)) else {
             return false;
@@ -91,10 +92,10 @@ impl Lab {
         let lag = self.chaos && self.rng.random_bool(0.9);
         let log = self.log.clone();
         let host = self.host(id);
-        let told = host.known == (Some(leader), term);
+        let up_to_date = host.known == (Some(leader), term);
         host.known = (Some(leader), term);
         if lag || host.applied == log.len() {
-            return !told;
+            return !up_to_date;
         }
         let all = log.len();
         for (at, (_, entry)) in log.iter().enumerate().skip(host.applied) {
@@ -104,23 +105,23 @@ impl Lab {
         true
     }
 
-    pub(super) fn append_limbo(&mut self) {
+    pub(super) fn append_delayed_entries(&mut self) {
         let now = self.now;
         let (due, later): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.limbo).into_iter().partition(|(at, _)| *at <= now);
-        self.limbo = later;
+            std::mem::take(&mut self.delayed_entries).into_iter().partition(|(at, _)| *at <= now);
+        self.delayed_entries = later;
         if self.leader().is_some() {
             let term = self.term;
             self.log.extend(due.into_iter().map(|(_, e)| (term, Some(e))));
         }
     }
 
-    fn carry_out(&mut self, id: VoterId, command: Command) {
+    fn execute(&mut self, id: VoterId, command: Command) {
         let now = self.now;
         let chaos = self.chaos;
         let lag = if chaos { self.rng.random_range(0..40) * TICK } else { 0 };
         if !matches!(command, Command::Send { message: Message::Report(_), .. }) {
-            self.host(id).done.push((now, command.clone()));
+            self.host(id).commands.push((now, command.clone()));
         }
         match command {
             Command::SetFloor { peer, floor } => self.host(id).peers.get_mut(&peer).unwrap().floor = floor,
@@ -137,27 +138,30 @@ impl Lab {
             Command::SetGateIndex(index) => self.host(id).gate_index = index,
             Command::Start { group, epoch, .. } => {
                 let host = self.host(id);
-                let report = if host.failing.contains(&group) { Report::Failed } else { Report::Started };
+                let report =
+                    if host.failing.contains(&group) { ExecutorReport::Failed } else { ExecutorReport::Started };
                 host.reports.push((now + lag, group, epoch, report));
             }
-            Command::Stop { group, epoch } => self.host(id).reports.push((now + lag, group, epoch, Report::Stopped)),
+            Command::Stop { group, epoch } => {
+                self.host(id).reports.push((now + lag, group, epoch, ExecutorReport::Stopped))
+            }
             Command::Receive { group, movement } => {
-                self.host(id).reports.push((now + lag, group, movement, Report::Received));
+                self.host(id).reports.push((now + lag, group, movement, ExecutorReport::Received));
             }
             Command::Drain { group, epoch } => {
-                self.host(id).reports.push((now + 500 * MILLISECOND + lag, group, epoch, Report::Drained));
+                self.host(id).reports.push((now + 500 * MILLISECOND + lag, group, epoch, ExecutorReport::Drained));
             }
             Command::Send { to, message } => self.send(id, to, message, lag),
             Command::Propose(entry) => self.propose(id, entry),
             Command::Elect => self.elect(id),
             Command::Pair(command) => panic!("there are three machines: {command:?}"),
-            Command::Halt(why) => panic!("core {id} halts: {why}"),
+            Command::Abort(why) => panic!("core {id} halts: {why}"),
             Command::Announce { .. }
             | Command::Export { .. }
             | Command::StepAside { .. }
-            | Command::Resume
+            | Command::ResumeLeadership
             | Command::Fence { .. }
-            | Command::Answer { .. }
+            | Command::StorageResponse { .. }
             | Command::Record(_) => {}
         }
     }
@@ -184,14 +188,14 @@ impl Lab {
         let reached = self.leader().is_some_and(|l| self.linked(l, id));
         if self.chaos && self.rng.random_bool(0.3) {
             let late = now + self.rng.random_range(0..200) * TICK;
-            self.limbo.push((late, entry.clone()));
+            self.delayed_entries.push((late, entry.clone()));
             if self.rng.random_bool(0.5) {
                 self.host(id).core.on_proposal_failed(now, &entry);
             }
             return;
         }
         if let (true, Some(leader)) = (reached, self.leader()) {
-            let entry = self.host(leader).core.complete(now, entry);
+            let entry = self.host(leader).core.add_successor(now, entry);
             self.log.push((self.term, Some(entry)));
         } else {
             self.host(id).core.on_proposal_failed(now, &entry);
@@ -206,7 +210,7 @@ impl Lab {
             self.log.push((self.term, None));
             let term = self.term;
             for other in self.ids() {
-                if self.lives(other) && self.linked(id, other) {
+                if self.is_alive(other) && self.linked(id, other) {
                     self.host(other).known = (Some(id), term);
                 }
             }

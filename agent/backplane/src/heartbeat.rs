@@ -1,0 +1,446 @@
+//! The heartbeat thread.
+//!
+//! At every interval, the thread sends one heartbeat per peer and link, measures its own lateness,
+//! and wakes the core if the received heartbeats show a change. After its start, it neither
+//! allocates nor takes locks.
+
+mod clock_gain;
+mod expiry;
+mod socket;
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{BorrowedFd, OwnedFd},
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool, AtomicI64, AtomicU32, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
+    thread::JoinHandle,
+};
+
+use baton_ebpf::wire;
+use rustix::{
+    event::{EventfdFlags, eventfd},
+    time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
+};
+use thiserror::Error;
+
+use baton_cluster::{
+    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
+    stalls::Stalls,
+};
+use baton_host::clock;
+use baton_host::realtime;
+use baton_kernel::{HeartbeatFields, PeerView, Tables};
+
+use self::clock_gain::MinLeadWindow;
+pub use self::socket::{PeerSocket, bind, open_sockets};
+
+/// The state shared by the core and the heartbeat thread. Each field is a single atomic, so no lock
+/// is needed.
+#[derive(Debug, Default)]
+pub struct HeartbeatState {
+    /// The progress counter, which increases while the core is running.
+    pub progress: AtomicU32,
+    /// The Raft leader that the core knows, or 0.
+    pub leader: AtomicU32,
+    /// The Raft term.
+    pub term: AtomicU64,
+    /// The index of the last Raft log entry.
+    pub log_index: AtomicU64,
+    /// The links on which each voter's heartbeats arrive: one bit mask of links per voter ID.
+    links: [AtomicU32; VoterId::MAX as usize + 1],
+    /// The voters whose hold has expired on this member, as a bit mask (bit = ID - 1).
+    pub unreachable: AtomicU32,
+    /// The time at which the thread last ran.
+    last_tick: AtomicU64,
+    /// The length and the end time of the thread's last stall.
+    stall_ns: AtomicU64,
+    stall_ended: AtomicU64,
+    /// The total length of all stalls, ns.
+    stalled: AtomicU64,
+    /// The time since which the thread has observed the clock with the current window.
+    observing_since: AtomicU64,
+    /// The longest hold in use, in nanoseconds. The thread observes the clock for at least this
+    /// long; see [`Self::clock_gain`].
+    pub hold: AtomicU64,
+    /// The window over which the thread currently observes the clock, in nanoseconds.
+    observed_window: AtomicU64,
+    /// The smallest lead of `CLOCK_BOOTTIME` over `CLOCK_MONOTONIC_RAW` within that window.
+    smallest_lead: AtomicI64,
+    /// The number of times that the thread was late by more than half an interval.
+    pub late: AtomicU64,
+    /// The maximum lateness, in nanoseconds.
+    pub late_max: AtomicU64,
+    /// The number of heartbeats that could not be sent.
+    pub unsent: AtomicU64,
+    /// The errno of the last failed send, or 0 once all heartbeats are sent again.
+    pub send_errno: AtomicU32,
+    /// The number of times that this member's lease has expired.
+    pub lease_expiries: AtomicU64,
+    /// Suppresses sending while the restart helper sends heartbeats for this member.
+    pub paused: AtomicBool,
+    /// An upper limit for the interval that overrides the configuration, in nanoseconds; 0 for
+    /// none.
+    pub interval_max: AtomicU64,
+    /// The sequence number of the last heartbeat. If it is set before the start, the thread
+    /// continues after it.
+    pub sequence: AtomicU64,
+    /// Whether the machine has been suspended since the agent started. A lease that the node renews
+    /// alone then expires permanently.
+    pub suspended: AtomicBool,
+    /// Whether no hold or lease can expire before the thread's next tick. The thread wakes the core
+    /// when this becomes false.
+    steady: AtomicBool,
+    stop: AtomicBool,
+}
+
+impl HeartbeatState {
+    /// Returns whether this member's hold on `voter` has expired.
+    pub fn is_unreachable(&self, voter: VoterId) -> bool {
+        // In a heartbeat, a voter's bit is its ID minus one.
+        self.unreachable.load(Relaxed) & u32::from(voter.bit() >> 1) != 0
+    }
+
+    /// Returns whether the thread will wake the core before a hold or the lease expires, so that
+    /// the core needs no timer for them.
+    pub fn is_steady(&self) -> bool {
+        self.steady.load(Acquire)
+    }
+
+    /// Returns whether a voter's heartbeats arrive on a link.
+    pub fn is_link_up(&self, voter: VoterId, link: usize) -> bool {
+        self.live_links(voter) >> link & 1 == 1
+    }
+
+    /// Returns the links on which a voter's heartbeats arrive, as a bit mask.
+    pub fn live_links(&self, voter: VoterId) -> u32 {
+        self.links.get(usize::from(voter.0)).map_or(0, |links| links.load(Relaxed))
+    }
+
+    /// Returns the effective interval. It is shorter than `configured` while the cluster still uses
+    /// a shorter lease.
+    pub fn interval(&self, configured: Nanos) -> Nanos {
+        match self.interval_max.load(Relaxed) {
+            0 => configured,
+            longest => configured.min(longest),
+        }
+    }
+
+    /// Returns the end time of the thread's last stall, if that stall was longer than `limit`.
+    pub fn stall_ended(&self, limit: Nanos) -> Option<Nanos> {
+        (self.stall_ns.load(Relaxed) > limit).then(|| self.stall_ended.load(Relaxed))
+    }
+
+    /// Returns this machine's stalls as of `now` (rule 2). A thread that has not run for one and a
+    /// half intervals counts as stalled, even if it has not noticed yet.
+    pub fn stalls(&self, now: Nanos, interval: Nanos) -> Stalls {
+        // The loads are in the reverse order of the stores, so a stall is never missed.
+        let last_tick = self.last_tick.load(Acquire);
+        let unobserved = self.observed_window.load(Acquire) < self.hold.load(Relaxed);
+        let total = self.stalled.load(Acquire);
+        Stalls {
+            observing_since: if unobserved { now } else { self.observing_since.load(Relaxed) },
+            total,
+            last_end: self.stall_ended.load(Relaxed),
+            current_since: (now.saturating_sub(last_tick) > interval + interval / 2).then_some(last_tick + interval),
+        }
+    }
+
+    /// Returns an upper bound for what `CLOCK_BOOTTIME` has gained on `CLOCK_MONOTONIC_RAW` since
+    /// any instant within the last hold. `now` must have been read after `raw`.
+    pub fn clock_gain(&self, now: Nanos, raw: Nanos) -> Nanos {
+        let clock_gain = clock_gain::lead(now, raw).saturating_sub(self.smallest_lead.load(Relaxed));
+        u64::try_from(clock_gain).unwrap_or(0)
+    }
+}
+
+/// Smaller differences are measurement noise, because the two clocks cannot be read at the same
+/// instant.
+const SUSPEND_THRESHOLD: Nanos = 10 * MILLISECOND;
+
+#[derive(Debug)]
+pub struct HeartbeatConfig {
+    pub me: VoterId,
+    /// The incarnation that the heartbeats carry.
+    pub incarnation: Incarnation,
+    /// Whether this voter is a node and not an arbiter.
+    pub is_node: bool,
+    /// The digest of the shared configuration.
+    pub digest: u32,
+    pub interval: Nanos,
+    /// A link is down if no heartbeat has arrived for this long.
+    pub hold: Nanos,
+    /// The sockets, grouped by peer (see [`open_sockets`]).
+    pub sockets: Vec<PeerSocket>,
+    /// The total suspend time of the machine when the agent started ([`clock::slept`]).
+    pub suspended_ns: Nanos,
+    /// Whether to run with real-time priority.
+    pub realtime: bool,
+}
+
+/// An error from starting the heartbeat thread.
+#[derive(Debug, Error)]
+pub enum HeartbeatError {
+    #[error(
+        "cannot open the heartbeat socket on {address}; check that the address is assigned to this machine \
+             and the port is free"
+    )]
+    Bind {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
+    /// The timer or the thread could not be created.
+    #[error("cannot start the heartbeat thread")]
+    Start(#[source] io::Error),
+    #[error(transparent)]
+    Realtime(#[from] realtime::RealtimeError),
+}
+
+/// A handle to the heartbeat thread. Dropping it stops the thread.
+#[derive(Debug)]
+pub struct HeartbeatSender {
+    shared: Arc<HeartbeatState>,
+    wake: Arc<OwnedFd>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl HeartbeatSender {
+    /// Starts the thread, which sends its first heartbeats immediately.
+    pub fn start(
+        config: HeartbeatConfig,
+        tables: Arc<Tables>,
+        shared: Arc<HeartbeatState>,
+    ) -> Result<Self, HeartbeatError> {
+        let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).map_err(start_error)?);
+        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC).map_err(start_error)?;
+        let (now, raw) = (clock::now(), clock::raw());
+        shared.last_tick.store(now, Relaxed);
+        shared.observing_since.store(now, Relaxed);
+        shared.hold.fetch_max(config.hold, Relaxed);
+        shared.smallest_lead.store(clock_gain::lead(now, raw), Relaxed);
+        let (result_sender, priority) = std::sync::mpsc::channel();
+        let thread = std::thread::Builder::new()
+            .name("pulse".into())
+            .spawn({
+                let (shared, wake) = (Arc::clone(&shared), Arc::clone(&wake));
+                move || {
+                    let realtime =
+                        if config.realtime { realtime::become_fifo(realtime::HEARTBEAT_PRIORITY) } else { Ok(()) };
+                    let is_ready = realtime.is_ok();
+                    if result_sender.send(realtime).is_ok() && is_ready {
+                        HeartbeatLoop::new(config, tables, shared, wake).run(&timer);
+                    }
+                }
+            })
+            .map_err(HeartbeatError::Start)?;
+        let sender = Self { shared, wake, thread: Some(thread) };
+        priority.recv().map_err(|_| HeartbeatError::Start(io::Error::other("the thread exited")))??;
+        Ok(sender)
+    }
+
+    /// Returns the eventfd that is signaled when the received heartbeats show a change.
+    pub fn wake_fd(&self) -> BorrowedFd<'_> {
+        use std::os::fd::AsFd;
+        self.wake.as_fd()
+    }
+}
+
+impl Drop for HeartbeatSender {
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Relaxed);
+        if let Some(thread) = self.thread.take() {
+            // An error means that the thread panicked, which has already been reported.
+            drop(thread.join());
+        }
+    }
+}
+
+fn start_error(error: rustix::io::Errno) -> HeartbeatError {
+    HeartbeatError::Start(error.into())
+}
+
+/// The arrival time of a peer's last heartbeat on a link, and this machine's total stall time at
+/// that instant.
+#[derive(Clone, Copy, Default)]
+struct Arrival {
+    at: Nanos,
+    stalled: Nanos,
+}
+
+struct HeartbeatLoop {
+    config: HeartbeatConfig,
+    tables: Arc<Tables>,
+    shared: Arc<HeartbeatState>,
+    wake: Arc<OwnedFd>,
+    /// One entry per socket.
+    arrivals: Vec<Arrival>,
+    fingerprints: [u64; VoterId::MAX as usize + 1],
+    held_lease: bool,
+}
+
+impl HeartbeatLoop {
+    fn new(config: HeartbeatConfig, tables: Arc<Tables>, shared: Arc<HeartbeatState>, wake: Arc<OwnedFd>) -> Self {
+        let arrivals = vec![Arrival::default(); config.sockets.len()];
+        Self { config, tables, shared, wake, arrivals, fingerprints: [0; VoterId::MAX as usize + 1], held_lease: false }
+    }
+
+    fn run(&mut self, timer: &OwnedFd) {
+        let mut due = clock::now();
+        let mut smallest = MinLeadWindow::new(0, due, clock::raw());
+        while !self.shared.stop.load(Relaxed) {
+            let interval = self.shared.interval(self.config.interval);
+            // With the reads in this order, a preemption between them overestimates the gain, which
+            // only delays a promise.
+            let (now, raw) = (clock::now(), clock::raw());
+            let late = now.saturating_sub(due);
+            self.shared.late_max.fetch_max(late, Relaxed);
+            let stall = if late > interval / 2 { late } else { 0 };
+            if stall > 0 {
+                self.shared.late.fetch_add(1, Relaxed);
+                self.shared.stall_ended.store(now, Relaxed);
+                self.shared.stall_ns.store(stall + interval, Relaxed);
+                self.shared.stalled.fetch_add(stall, Release);
+            }
+            let hold = self.shared.hold.load(Relaxed);
+            if hold > smallest.window {
+                // The clock's history does not cover the longer hold, so all holds restart.
+                smallest = MinLeadWindow::new(hold, now, raw);
+                self.shared.observing_since.store(now, Relaxed);
+            }
+            self.shared.smallest_lead.store(smallest.update(now, raw), Relaxed);
+            self.shared.observed_window.store(smallest.window, Release);
+            self.shared.last_tick.store(now, Release);
+            if !self.shared.paused.load(Acquire) {
+                self.renew_alone();
+                self.send_heartbeats(now);
+            }
+            self.detect_changes(now, interval, stall);
+            // Missed ticks are skipped. The next tick is one interval after the last due time, or
+            // after now.
+            due = if now.saturating_sub(due) > interval { now + interval } else { due + interval };
+            if arm_timer(timer, due).is_err() || wait_for_timer(timer).is_err() {
+                self.shared.unsent.fetch_add(1, Relaxed);
+                std::thread::sleep(std::time::Duration::from_nanos(interval));
+            }
+        }
+    }
+
+    /// Renews the lease of a node that runs alone in a two-node cluster. After a suspend this is
+    /// unsafe, because the other node may have concluded that this one is off.
+    fn renew_alone(&self) {
+        if clock::suspended_time().saturating_sub(self.config.suspended_ns) > SUSPEND_THRESHOLD {
+            self.shared.suspended.store(true, Relaxed);
+        }
+        if !self.shared.suspended.load(Relaxed) {
+            self.tables.renew_alone();
+        }
+    }
+
+    /// Sends one heartbeat to every peer on every link.
+    fn send_heartbeats(&self, now: Nanos) {
+        let holds_lease = self.tables.lease_end() > now;
+        let leader = self.shared.leader.load(Relaxed) as u8;
+        let sequence = self.shared.sequence.fetch_add(1, Relaxed) + 1;
+        let fields = HeartbeatFields {
+            incarnation: Some(self.config.incarnation),
+            flags: if holds_lease { wire::FLAG_LEASE } else { 0 }
+                | if self.config.is_node { wire::FLAG_NODE } else { 0 },
+            leader: (leader != 0).then_some(VoterId(leader)),
+            unreachable: self.shared.unreachable.load(Relaxed) as u8,
+            token: self.shared.progress.load(Relaxed),
+            digest: self.config.digest,
+            term: self.shared.term.load(Relaxed),
+            log_index: self.shared.log_index.load(Relaxed),
+        };
+        let mut errno = 0;
+        for PeerSocket { peer, link, address, socket } in &self.config.sockets {
+            let heartbeat = self.tables.heartbeat(*peer, *link as u8, sequence, &fields);
+            if let Err(error) = socket.send_to(&heartbeat, address) {
+                self.shared.unsent.fetch_add(1, Relaxed);
+                // A full buffer is normal while the peer is down, and is not a fault of this machine.
+                if error.kind() != io::ErrorKind::WouldBlock || self.shared.is_link_up(*peer, *link) {
+                    errno = error.raw_os_error().unwrap_or(0);
+                }
+            }
+        }
+        self.shared.send_errno.store(errno.unsigned_abs(), Relaxed);
+    }
+
+    /// Wakes the core if a peer's heartbeats or the local lease have changed, or if an expiry is
+    /// imminent. In the last case, the core sets a timer for the exact instant.
+    fn detect_changes(&mut self, now: Nanos, interval: Nanos, stall: Nanos) {
+        // The core postpones its timeouts during a stall, and recomputes them afterwards.
+        let mut changed = stall > 0;
+        let mut last_answer = Nanos::MAX;
+        let stalled = self.shared.stalled.load(Relaxed);
+        let mut arrivals = self.arrivals.iter_mut();
+        for sockets in self.config.sockets.chunk_by(|a, b| a.peer == b.peer) {
+            let peer = &sockets[0].peer;
+            let mut links = 0;
+            for (socket, arrival) in sockets.iter().zip(&mut arrivals) {
+                let at = self.tables.peer(*peer).links.get(socket.link).map_or(0, |row| row.last_seen.load());
+                if at != arrival.at {
+                    *arrival = Arrival { at, stalled: stalled - stall.min(now.saturating_sub(at)) };
+                }
+                // A link is down when nothing has arrived for a hold, not counting this machine's stalls.
+                let silence = now.saturating_sub(at).saturating_sub(stalled - arrival.stalled);
+                links |= u32::from(at != 0 && silence <= self.config.hold) << socket.link;
+            }
+            if let Some(value) = self.shared.links.get(usize::from(peer.0)) {
+                value.store(links, Relaxed);
+            }
+            let view = self.tables.peer_view(*peer);
+            last_answer = last_answer.min(view.last_acknowledged).min(view.last_seen);
+            let value = fingerprint(&view) ^ u64::from(links);
+            if let Some(seen) = self.fingerprints.get_mut(peer.0 as usize)
+                && *seen != value
+            {
+                *seen = value;
+                changed = true;
+            }
+        }
+        let lease_end = self.tables.lease_end();
+        let steady =
+            !expiry::is_imminent(now, interval, [last_answer.saturating_add(self.config.hold), lease_end].into_iter());
+        changed |= self.shared.steady.swap(steady, Release) && !steady;
+        let holds = lease_end > now;
+        if holds != self.held_lease {
+            if !holds {
+                self.shared.lease_expiries.fetch_add(1, Relaxed);
+            }
+            self.held_lease = holds;
+            changed = true;
+        }
+        if changed {
+            // The write fails only if the counter is full, and then a wake-up is already pending.
+            rustix::io::write(&*self.wake, &1u64.to_ne_bytes()).ok();
+        }
+    }
+}
+
+/// Hashes the fields of a peer's heartbeat whose change must wake the core immediately.
+fn fingerprint(peer: &PeerView) -> u64 {
+    let leader = peer.leader.map_or(0, |l| u64::from(l.0));
+    let parts =
+        [peer.incarnation, u64::from(peer.holds_lease), leader, peer.term, peer.log_index, u64::from(peer.digest)];
+    parts
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325, |value, part| (value ^ part).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23))
+}
+
+fn arm_timer(timer: &OwnedFd, due: Nanos) -> rustix::io::Result<()> {
+    let value = Timespec { tv_sec: (due / 1_000_000_000) as i64, tv_nsec: (due % 1_000_000_000) as _ };
+    let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
+    timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &Itimerspec { it_interval: zero, it_value: value }).map(drop)
+}
+
+fn wait_for_timer(timer: &OwnedFd) -> rustix::io::Result<()> {
+    let mut expirations = [0u8; 8];
+    rustix::io::retry_on_intr(|| rustix::io::read(timer, &mut expirations)).map(drop)
+}

@@ -1,0 +1,146 @@
+//! Code shared by `init` and `join`: the options that describe this machine, and validating and
+//! writing the key and the configuration.
+
+use std::{
+    io::{self, Write as _},
+    net::{SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+};
+
+use super::super::{
+    check, doctor,
+    exit::{CliError, stderr_has_color},
+};
+use baton_config::{self as config, ClusterKey, Config};
+use baton_joining::{
+    files::{self, InstallOutcome, SignalGuard},
+    machine,
+    message::{Hello, PROTOCOL},
+};
+
+/// Options that describe this machine.
+#[derive(Debug, clap::Args)]
+pub(super) struct LocalArgs {
+    /// Member name of this machine [default: detected from its backplane addresses]
+    #[arg(long = "as", value_name = "NAME")]
+    pub machine: Option<String>,
+    /// Client-facing interface of this machine (repeatable) [default: the one in the VIPs' subnet]
+    #[arg(long = "interface", visible_alias = "front", value_name = "INTERFACE")]
+    pub front: Vec<String>,
+    /// Set a key in this machine's [this] section, such as metrics=10.9.0.2:9420 (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
+    pub settings: Vec<(String, String)>,
+}
+
+fn parse_setting(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as metrics=10.9.0.2:9420")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+impl LocalArgs {
+    /// Returns whether any of these options was given.
+    pub fn is_given(&self) -> bool {
+        self.machine.is_some() || !self.front.is_empty() || !self.settings.is_empty()
+    }
+
+    /// Builds the message in which this machine introduces itself.
+    pub fn hello(&self, file: &Path) -> Result<Hello, CliError> {
+        Ok(Hello {
+            protocol: PROTOCOL,
+            claim: machine::claim_id(file),
+            name: self.machine.clone(),
+            client_interfaces: self.front.clone(),
+            interfaces: machine::local_interfaces().map_err(|error| CliError::Agent(error.into()))?,
+        })
+    }
+}
+
+/// A configuration and a key that were validated together.
+pub(super) struct ClusterFiles {
+    /// The text of the key file.
+    pub key: String,
+    /// The text of the configuration.
+    pub configuration: String,
+    /// The parsed configuration.
+    pub config: Config,
+    key_file: PathBuf,
+}
+
+/// Validates a configuration and a key as `baton check` does, without writing anything.
+pub(super) fn validate(file: &Path, configuration: String, name: &str, key: &str) -> Result<ClusterFiles, CliError> {
+    let parsed = ClusterKey::from_text(key)
+        .map_err(|error| CliError::Failed(format!("the first member sent an invalid cluster key: {error}")))?;
+    let config = config::check_text(file, &configuration, Some(name), &parsed)?.config;
+    let key_file = config::key_file_of(file, &configuration).unwrap_or_else(|| file.with_file_name("cluster.key"));
+    // The key is serialized again, so that a peer cannot choose the contents of the file.
+    Ok(ClusterFiles { key: parsed.to_text(), configuration, config, key_file })
+}
+
+/// Fails if the `metrics` address, which comes from the first member, is not a local address.
+pub(super) fn check_metrics_address(config: &Config) -> Result<(), CliError> {
+    let Some(address) = config.this.metrics else { return Ok(()) };
+    match TcpListener::bind(SocketAddr::new(address.ip(), 0)) {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Err(CliError::Usage(format!(
+            "`metrics` is {address} on the first member, but this machine does not have that address; add \
+             `--set metrics=ADDRESS:{}` with a local address",
+            address.port()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Writes the key and the configuration. If one cannot be written, the other is rolled back.
+pub(super) fn write(file: &Path, cluster_files: &ClusterFiles, force: bool) -> Result<(), CliError> {
+    // The configuration is written last, because systemd starts the agent only if it exists.
+    let files = [(cluster_files.key_file.as_path(), &cluster_files.key), (file, &cluster_files.configuration)];
+    for (path, text) in files {
+        files::check_install(path, text.as_bytes(), force)?;
+    }
+    let undisturbed = SignalGuard::ignore_termination();
+    let mut done = Vec::new();
+    for (path, text) in files {
+        match files::install(path, text.as_bytes(), 0o600, force) {
+            Ok(placed) => done.push((path, placed)),
+            Err(error) => {
+                for (path, placed) in &done {
+                    if let Err(error) = files::undo(path, placed) {
+                        eprintln!("baton: cannot undo the change to {}: {error}", path.display());
+                    }
+                }
+                return Err(error.into());
+            }
+        }
+    }
+    drop(undisturbed);
+    for (path, placed) in done {
+        let path = path.display();
+        match placed {
+            InstallOutcome::New => writeln!(io::stdout().lock(), "wrote {path}")?,
+            InstallOutcome::Unchanged => writeln!(io::stdout().lock(), "{path} is already up to date")?,
+            InstallOutcome::Replaced(old) => {
+                writeln!(io::stdout().lock(), "wrote {path}; the previous file was saved as {}", old.display())?
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Prints the problems that the fast checks of `baton check` and `baton doctor` find on this
+/// machine.
+pub(super) fn report_problems(file: &Path) -> Result<(), CliError> {
+    let loaded = config::load(file, None)?;
+    if let Some(warnings) = &loaded.warnings {
+        eprint!("{}", warnings.render(stderr_has_color()));
+    }
+    check::report_local_problems(file, &loaded.config);
+    doctor::print_problems(&loaded.config)?;
+    Ok(())
+}
+
+/// Returns the shell command that starts the agent.
+pub(super) fn start_command(file: &Path) -> String {
+    if file == Path::new(config::CONFIG_FILE) {
+        return "systemctl enable --now baton".to_owned();
+    }
+    format!("baton agent --config {}", file.display())
+}

@@ -1,0 +1,142 @@
+//! `baton member`: lists and changes the voting members of a running cluster.
+
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
+
+use clap::Subcommand;
+
+use super::{
+    client::Client,
+    exit::{CliError, Exit},
+    table,
+};
+use baton_api::{
+    protocol::Request,
+    status::{GroupStatus, StatusReport},
+};
+
+/// Arguments of `baton member`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    what: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the configured members and show which of them vote
+    List,
+    /// Add a member to the quorum
+    ///
+    /// The member must be in the configuration of all members, and its agent must be running. Waits up to 30 s for
+    /// the change to take effect.
+    Add {
+        /// Name of the member
+        #[arg(value_name = "MEMBER")]
+        voter: String,
+    },
+    /// Remove a member from the quorum
+    ///
+    /// The member may be offline, but must own no groups. If only two nodes remain, they need fence devices. Waits
+    /// up to 30 s for the change to take effect.
+    Remove {
+        /// Name of the member
+        #[arg(value_name = "MEMBER")]
+        voter: String,
+    },
+    /// Add one member, then remove another
+    Replace {
+        /// Member to remove
+        old: String,
+        /// Member to add
+        new: String,
+    },
+}
+
+/// How long to wait until a change is committed and every owner has applied it.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs a subcommand, and waits until the change has taken effect.
+pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Client) -> Result<Exit, CliError> {
+    match &args.what {
+        Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
+        Action::Add { voter } => set_voting(&mut client, voter, true)?,
+        Action::Remove { voter } => {
+            check_devices(&client.status()?, voter, file)?;
+            set_voting(&mut client, voter, false)?;
+        }
+        Action::Replace { old, new } => {
+            check_replacement(&client.status()?, old, new)?;
+            if !is_voting(&client.status()?, new) {
+                set_voting(&mut client, new, true)?;
+            }
+            set_voting(&mut client, old, false)?;
+        }
+    }
+    Ok(Exit::Success)
+}
+
+/// Checks that `old` can be removed before `new` is added.
+fn check_replacement(status: &StatusReport, old: &str, new: &str) -> Result<(), CliError> {
+    let has = |g: &&GroupStatus| [&g.owner, &g.draining_on, &g.moving_to].into_iter().flatten().any(|node| node == old);
+    let reason = if old == new {
+        format!("cannot replace {old} with itself; specify two different members")
+    } else if !is_voting(status, old) {
+        format!("{old} is not a voting member (see `baton member list`); to add {new}, run `baton member add {new}`")
+    } else if let Some(group) = status.groups.iter().find(has) {
+        format!("{old} still owns, drains or is receiving {}; run `baton standby {old}` first", group.name)
+    } else {
+        return Ok(());
+    };
+    Err(CliError::Usage(reason))
+}
+
+/// Checks the fence devices if the removal would leave two nodes, whose failover depends on them.
+fn check_devices(status: &StatusReport, voter: &str, file: Option<&std::path::Path>) -> Result<(), CliError> {
+    if status.voter_count() != 3 || !is_voting(status, voter) || status.pair.is_some() {
+        return Ok(());
+    }
+    // Without the file, the agents still refuse to fence with such a device.
+    if let Ok(loaded) = baton_config::load(file.unwrap_or(baton_config::CONFIG_FILE.as_ref()), Some(&status.node))
+        && let Some(error) = baton_resources::fencing::device::metadata::fabric_devices(&loaded.config).pop()
+    {
+        return Err(CliError::Usage(format!("removing {voter} would leave two nodes; {error}")));
+    }
+    let mut needed = status.fence_devices.iter().filter(|device| device.nodes.iter().any(|node| node != voter));
+    match needed.find_map(|device| Some((&device.name, device.error.as_ref()?))) {
+        Some((device, reason)) => Err(CliError::Usage(format!(
+            "without {voter}, failover depends on fence device {device}, which failed its last test: {reason}. \
+             Fix the device, then run `baton reload` to test it again"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn is_voting(status: &StatusReport, voter: &str) -> bool {
+    status.voters.iter().any(|v| v.name == voter && v.votes)
+}
+
+fn set_voting(client: &mut Client, voter: &str, on: bool) -> Result<(), CliError> {
+    client.execute(&Request::Voter { voter: voter.to_owned(), on })?;
+    let problem = if on { "does not vote yet" } else { "still votes" };
+    let settled = |s: &StatusReport| is_voting(s, voter) == on && !s.changing;
+    let status = client.wait(
+        CHANGE_TIMEOUT,
+        &format!("{voter} {problem}, or some owners have not applied the change,"),
+        settled,
+    )?;
+    let count = status.voters.iter().filter(|v| v.votes).count();
+    let result = if on {
+        "is now a voting member"
+    } else {
+        "is no longer a voting member and can be removed from the configuration"
+    };
+    writeln!(io::stdout().lock(), "{voter} {result}; the cluster has {count} voting members")?;
+    if count == 2 {
+        let next = "set `two_nodes = true` in [cluster] once the configuration lists only these two";
+        writeln!(io::stdout().lock(), "in a two-node cluster, a node fences its peer before it takes over; {next}")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,10 @@
+//! `baton keeper`: the hidden command that runs the restart helper. The agent starts it before a
+//! reload.
+
+use super::exit::{CliError, Exit};
+
+/// Sends heartbeats on behalf of the agent.
+pub(super) fn run() -> Result<Exit, CliError> {
+    baton_keeper::run().map_err(CliError::Agent)?;
+    Ok(Exit::Success)
+}

@@ -1,0 +1,165 @@
+//! The planner's input: nodes with their capacity, and groups with their owners, scores and
+//! constraints. The leader builds it from its view, `baton plan` from a status, and the golden
+//! tests from files.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Ineligibility;
+use crate::ids::{GroupId, VoterId};
+
+/// An amount of CPU and memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Amount {
+    /// In thousandths of a CPU.
+    pub cpu: u64,
+    /// In bytes.
+    pub memory: u64,
+}
+
+impl Amount {
+    pub const ZERO: Self = Self { cpu: 0, memory: 0 };
+
+    /// Saturating addition.
+    pub fn plus(self, other: Self) -> Self {
+        Self { cpu: self.cpu.saturating_add(other.cpu), memory: self.memory.saturating_add(other.memory) }
+    }
+
+    /// Saturating subtraction.
+    pub fn minus(self, other: Self) -> Self {
+        Self { cpu: self.cpu.saturating_sub(other.cpu), memory: self.memory.saturating_sub(other.memory) }
+    }
+}
+
+/// What a node offers to groups, including overcommitment. `None` means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCapacity {
+    /// In thousandths of a CPU.
+    pub cpu: Option<u64>,
+    /// In bytes.
+    pub memory: Option<u64>,
+}
+
+impl NodeCapacity {
+    /// Whether `needs` fits in addition to `used`. An amount of 0 always fits, even on a full or
+    /// overloaded node.
+    pub fn fits(&self, used: Amount, needs: Amount) -> bool {
+        let fits = |room: Option<u64>, used: u64, needs: u64| {
+            needs == 0 || room.is_none_or(|room| used.saturating_add(needs) <= room)
+        };
+        fits(self.cpu, used.cpu, needs.cpu) && fits(self.memory, used.memory, needs.memory)
+    }
+}
+
+/// A group's constraints. All except the preferences are mandatory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Constraints {
+    /// The group starts only while these groups are running, on any node.
+    pub after: Vec<GroupId>,
+    /// The group runs on the same node as these groups, or not at all.
+    pub with: Vec<GroupId>,
+    /// The group never shares a node with one of these groups. This applies in both directions.
+    pub apart: Vec<GroupId>,
+    /// The capacity that the group needs on its node.
+    pub needs: Amount,
+    /// What is added to the score of the node that runs each of these groups. The value may be
+    /// negative.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub prefer_with: BTreeMap<GroupId, i64>,
+    /// The group's start waits for those of these groups that are also starting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prefer_after: Vec<GroupId>,
+}
+
+impl Constraints {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Everything that a plan depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlanInput {
+    /// All voters, including arbiters.
+    pub nodes: BTreeMap<VoterId, Node>,
+    pub groups: BTreeMap<GroupId, Group>,
+}
+
+/// The planner's view of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Node {
+    /// Whether the node is in standby mode, and should own nothing.
+    pub standby: bool,
+    /// Whether the node's configuration differs from the cluster's, which makes it the last choice.
+    pub configuration_differs: bool,
+    pub capacity: NodeCapacity,
+    /// The number of groups that the node owns.
+    pub load: usize,
+}
+
+/// The planner's view of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    pub owner: Option<VoterId>,
+    /// The target of the planned move in progress.
+    pub target: Option<VoterId>,
+    /// Whether the group's resources are running on its owner.
+    pub running: bool,
+    /// Why each node is not eligible, based on the node's own state. A missing node may not run the
+    /// group. This is filled in only if the group has no owner or might move.
+    pub ineligible: BTreeMap<VoterId, Vec<Ineligibility>>,
+    /// The score of each node. A missing node has 0.
+    pub scores: BTreeMap<VoterId, i64>,
+    /// What weighted checks add to each node's score, which is usually negative. A missing node has 0.
+    pub checks: BTreeMap<VoterId, i64>,
+    /// The promotion score from OCF agents for each node. It decides only among nodes with the same
+    /// score.
+    pub promotion: BTreeMap<VoterId, i64>,
+    /// By how much a better node's score must exceed that of the current node.
+    pub stickiness: i64,
+    /// Whether the group moves to a better node automatically.
+    pub failback: Failback,
+    /// Whether only weighted checks make a node better, and preferences do not.
+    pub by_checks: bool,
+    pub constraints: Constraints,
+    /// Why the group must be left unchanged.
+    pub pin: Option<PinReason>,
+    /// The node that an operator requested, or the target of a move that the owner's failure
+    /// interrupted.
+    pub requested_node: Option<VoterId>,
+}
+
+/// Whether a group fails back to a better node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Failback {
+    #[default]
+    Off,
+    /// Only to a node that has been better for long enough. The given node has.
+    Due(Option<VoterId>),
+    /// Immediately.
+    Now,
+}
+
+/// Why the planner leaves a group unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PinReason {
+    /// An operator has stopped the group, so it must have no owner.
+    Stopped,
+    /// The group, its node or the cluster is in maintenance.
+    Maintenance,
+    /// The group failed to stop on its node.
+    Blocked,
+    /// Connections from the group's last move are still draining on this node. The group may move
+    /// only there.
+    Draining(VoterId),
+    /// A move of the group has just been aborted.
+    Paused,
+    /// A round is in progress.
+    Round,
+    #[serde(rename = "unheard")]
+    OwnerUnreachable,
+    /// The group is not in the log yet.
+    Unknown,
+}

@@ -1,0 +1,112 @@
+//! The operators' directives in the replicated state. They affect the choice of nodes, and no rule
+//! that closes a gate.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, State};
+use crate::{
+    entry,
+    ids::{GroupId, UnixSeconds, VoterId},
+    refusal::Refusal,
+};
+
+/// The directives that are in force.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Directives {
+    /// The nodes from which each group is banned, with the expiry. `None` means that the ban lasts
+    /// until an operator ends it.
+    pub bans: BTreeMap<GroupId, BTreeMap<VoterId, Option<UnixSeconds>>>,
+    #[serde(rename = "lent")]
+    pub temporary_moves: BTreeMap<GroupId, TemporaryMove>,
+    /// Whether the cluster is stopped, so that no group may have an owner.
+    #[serde(rename = "halted")]
+    pub cluster_stopped: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TemporaryMove {
+    /// The node to which the group returns.
+    #[serde(rename = "home")]
+    pub origin: VoterId,
+    /// When the group returns.
+    pub until: UnixSeconds,
+}
+
+impl Directives {
+    /// Whether there are no directives, in which case an earlier version can read the state.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl State {
+    /// Whether an operator has banned the group from the node.
+    pub fn banned(&self, group: &GroupId, node: VoterId) -> bool {
+        self.directives.bans.get(group).is_some_and(|nodes| nodes.contains_key(&node))
+    }
+
+    pub(super) fn apply_directive(&mut self, what: &entry::Directive) -> Result<Vec<Effect>, Refusal> {
+        use entry::Directive::{Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban};
+        let (Ban { group, .. }
+        | Unban { group, .. }
+        | BeginTemporaryMove { group, .. }
+        | EndTemporaryMove { group }
+        | Clear { group }) = what
+        else {
+            self.directives.cluster_stopped = *what == StopCluster(true);
+            return Ok(vec![Effect::Directive(what.clone())]);
+        };
+        let owner = self.groups.get(group).ok_or_else(|| Refusal::UnknownGroup(group.clone()))?.owner;
+        if let Ban { node, .. } = what {
+            self.check_is_node(*node)?;
+        }
+        let Directives { bans, temporary_moves: lent, .. } = &mut self.directives;
+        match what {
+            Ban { node, until, .. } => {
+                bans.entry(group.clone()).or_default().insert(*node, *until);
+            }
+            Unban { node, .. } => {
+                let left = bans.get_mut(group).map(|nodes| {
+                    nodes.remove(node);
+                    nodes.len()
+                });
+                if left == Some(0) {
+                    bans.remove(group);
+                }
+            }
+            BeginTemporaryMove { until, .. } => {
+                let home = owner.ok_or_else(|| Refusal::OtherOwner(group.clone()))?;
+                // After a second temporary move, the group still returns to its first origin.
+                let home = lent.get(group).map_or(home, |loan| loan.origin);
+                lent.insert(group.clone(), TemporaryMove { origin: home, until: *until });
+            }
+            EndTemporaryMove { .. } => {
+                lent.remove(group);
+            }
+            Clear { .. } => {
+                bans.remove(group);
+                lent.remove(group);
+            }
+            StopCluster(_) => {}
+        }
+        Ok(vec![Effect::Directive(what.clone())])
+    }
+
+    /// Removes the directives of a removed group.
+    pub(super) fn forget_group_directives(&mut self, group: &GroupId) {
+        self.directives.bans.remove(group);
+        self.directives.temporary_moves.remove(group);
+    }
+
+    /// Removes the bans from, and the returns to, a removed voter.
+    pub(super) fn forget_node_directives(&mut self, node: VoterId) {
+        let Directives { bans, temporary_moves: lent, .. } = &mut self.directives;
+        bans.retain(|_, nodes| {
+            nodes.remove(&node);
+            !nodes.is_empty()
+        });
+        lent.retain(|_, loan| loan.origin != node);
+    }
+}

@@ -1,0 +1,251 @@
+//! Tracks which node of a two-node cluster has the tie-breaker vote (docs/internals/safety.md, rule
+//! 12).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, State};
+use crate::{
+    entry::{AbortReason, Cause, Entry, FenceProof, Tenure, TieBreakerEntry},
+    ids::{GroupId, Incarnation, Index, VoterId},
+    refusal::Refusal,
+};
+
+/// The node that is alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alone {
+    pub node: VoterId,
+    /// Whether the other node shut down cleanly instead of being fenced.
+    pub left: bool,
+    /// The index of the `alone` entry.
+    pub since: Index,
+}
+
+/// Who has the tie-breaker according to a prefix of the log, committed or not. The state machine
+/// and the log store both use this type, so an entry that the state machine would reject gives no
+/// node the tie-breaker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TieBreakerState {
+    alone: Option<VoterId>,
+    starts: BTreeMap<VoterId, Incarnation>,
+}
+
+impl TieBreakerState {
+    /// Returns the node that is alone.
+    pub const fn alone(&self) -> Option<VoterId> {
+        self.alone
+    }
+
+    /// Returns a voter's last incarnation, or 0 if it has never started or is unknown.
+    pub fn incarnation(&self, voter: VoterId) -> Incarnation {
+        self.starts.get(&voter).copied().unwrap_or(0)
+    }
+
+    /// Returns the other node, if `me` is part of the pair.
+    pub fn partner(&self, me: VoterId) -> Option<VoterId> {
+        self.starts.keys().copied().find(|voter| *voter != me && self.starts.contains_key(&me))
+    }
+
+    /// Whether the preconditions of a tie-breaker entry hold.
+    fn allows(&self, what: &TieBreakerEntry) -> bool {
+        match what {
+            TieBreakerEntry::Alone { node, other, incarnation, forced, .. } => {
+                let known = self.starts.contains_key(node) && self.starts.get(other) == Some(incarnation);
+                let free = self.alone.is_none() || (*forced && self.alone == Some(*other));
+                free && node != other && known
+            }
+            TieBreakerEntry::Pair => self.alone.is_some(),
+        }
+    }
+
+    /// Applies the next entry, which must not change the voters.
+    fn apply(&mut self, entry: &Entry) {
+        match entry {
+            Entry::Barrier { voter, incarnation } => {
+                if let Some(known) = self.starts.get_mut(voter) {
+                    *known = (*known).max(*incarnation);
+                }
+            }
+            Entry::TieBreaker(what) if self.allows(what) => {
+                self.alone = match what {
+                    TieBreakerEntry::Alone { node, .. } => Some(*node),
+                    TieBreakerEntry::Pair => None,
+                };
+            }
+            _ => {}
+        }
+    }
+}
+
+impl State {
+    /// Returns who has the tie-breaker in this state.
+    pub fn tie_breaker(&self) -> TieBreakerState {
+        let Some(pair) = self.pair() else { return TieBreakerState::default() };
+        TieBreakerState {
+            alone: self.alone.map(|alone| alone.node),
+            starts: pair.into_iter().map(|voter| (voter, self.incarnation(voter).unwrap_or(0))).collect(),
+        }
+    }
+
+    /// Returns who has the tie-breaker after these entries, which follow this state in a log.
+    pub fn tie_breaker_after<'a>(&self, entries: impl Iterator<Item = (Index, &'a Entry)> + Clone) -> TieBreakerState {
+        // Only the full state shows whether a pair begins or ends. That is rare, and this function
+        // runs for every request from a peer, so the state is cloned only then.
+        if entries.clone().any(|(_, entry)| matches!(entry, Entry::Configure { .. } | Entry::Voters { .. })) {
+            let mut state = self.clone();
+            entries.for_each(|(index, entry)| drop(state.apply(index, entry)));
+            return state.tie_breaker();
+        }
+        let mut tie_breaker = self.tie_breaker();
+        entries.for_each(|(_, entry)| tie_breaker.apply(entry));
+        tie_breaker
+    }
+
+    /// Returns the node that is alone, if `me` is the other node of the pair.
+    pub(crate) fn peer_running_alone(&self, me: VoterId) -> Option<VoterId> {
+        let pair = self.pair().filter(|pair| pair.contains(&me));
+        self.alone.map(|alone| alone.node).filter(|node| *node != me && pair.is_some())
+    }
+
+    pub(super) fn apply_tie_breaker(&mut self, index: Index, what: TieBreakerEntry) -> Result<Vec<Effect>, Refusal> {
+        if !self.tie_breaker().allows(&what) {
+            return Err(Refusal::OtherTieBreaker);
+        }
+        let mut effects = vec![Effect::TieBreaker(what)];
+        match what {
+            TieBreakerEntry::Pair => self.alone = None,
+            TieBreakerEntry::Alone { node, other, left, .. } => {
+                self.alone = Some(Alone { node, left, since: index });
+                effects.extend(self.revoke_all(index, node, other, left));
+            }
+        }
+        Ok(effects)
+    }
+
+    /// Takes all groups, moves and drains from the other node. Its groups have no owner until the
+    /// leader assigns them.
+    fn revoke_all(&mut self, index: Index, node: VoterId, other: VoterId, left: bool) -> Vec<Effect> {
+        let mut effects = vec![Effect::Concluded { node: other, lost: true }];
+        let concerned: Vec<GroupId> = self.groups_involving(other).map(|(id, _)| id.clone()).collect();
+        for id in concerned {
+            if self.groups.get(&id).is_some_and(|g| g.owner == Some(other)) {
+                self.wait_for_maintenance(&id, other);
+            }
+            let Some(g) = self.groups.get_mut(&id) else { continue };
+            g.movement = None;
+            effects.push(if g.owner == Some(other) {
+                g.hand_over(&id, index, None, if left { Cause::Shutdown } else { Cause::Silent })
+            } else {
+                Effect::Abandoned(id, other, AbortReason::Unreachable)
+            });
+        }
+        for (id, g) in self.groups.iter_mut().filter(|(_, g)| g.drain == Some(other)) {
+            g.drain = None;
+            effects.push(Effect::Drained(id.clone(), other, None));
+        }
+        // A machine without power writes nothing. A node that shut down cleanly reports by itself
+        // that it has stopped.
+        let incarnation = self.incarnation(node).unwrap_or(0);
+        for (id, storage) in self.storage.iter_mut().filter(|_| !left) {
+            if let Some(writer) = storage.unfenced.take_if(|writer| writer.node == other) {
+                storage.claims.clear();
+                let by = Tenure { node, incarnation, epoch: self.groups.get(id).map_or(0, |g| g.epoch) };
+                effects.push(Effect::Fenced(id.clone(), writer, FenceProof::Owner { by, fences: "device".to_owned() }));
+            }
+        }
+        if let Some(v) = self.voters.get_mut(&other) {
+            v.concluded = index;
+        }
+        effects
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{entry::VotersEntry, ids::Role};
+
+    const A: VoterId = VoterId(1);
+    const B: VoterId = VoterId(2);
+
+    fn alone(node: VoterId, other: VoterId, incarnation: Incarnation) -> Entry {
+        Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation, left: false, forced: false })
+    }
+
+    fn formed() -> Vec<Entry> {
+        let web = GroupId::new("web");
+        vec![
+            Entry::Configure { voters: vec![(A, Role::Node), (B, Role::Node)], groups: vec![web.clone()], lease_ns: 1 },
+            Entry::Barrier { voter: A, incarnation: 1 },
+            Entry::Barrier { voter: B, incarnation: 1 },
+            Entry::Assign { group: web, epoch: 0, to: A, cause: Cause::Initial },
+        ]
+    }
+
+    /// Applies the entries, and checks after each one that `tie_breaker_after` agrees with the
+    /// state.
+    fn apply(entries: &[Entry]) -> (State, Vec<bool>) {
+        let (mut state, mut earlier, mut taken) = (State::default(), Vec::new(), Vec::new());
+        for (entry, index) in entries.iter().zip(1..) {
+            earlier.push(state.clone());
+            taken.push(state.apply(index, entry).is_ok());
+            for (applied, snapshot) in earlier.iter().enumerate() {
+                let read = snapshot.tie_breaker_after((1..=index).zip(entries).skip(applied));
+                assert_eq!(read, state.tie_breaker(), "after {entry:?}, with {applied} entries applied");
+            }
+        }
+        (state, taken)
+    }
+
+    #[test]
+    fn alone_takes_the_tie_breaker_and_revokes_the_peers_groups() {
+        let entries = [formed(), vec![alone(B, A, 1)]].concat();
+        let (state, _) = apply(&entries);
+        assert_eq!(state.alone, Some(Alone { node: B, left: false, since: 5 }));
+        let group = &state.groups[&GroupId::new("web")];
+        assert_eq!((group.owner, group.epoch), (None, 2));
+        assert_eq!(state.concluded(A), Some(5));
+    }
+
+    #[test]
+    fn alone_does_not_survive_adding_and_removing_a_third_voter() {
+        let (voter, step) = (VoterId(3), |last, what| Entry::Voters { last, what });
+        let there_and_back = vec![
+            alone(B, A, 1),
+            step(0, VotersEntry::Admit { voter, role: Role::Arbiter }),
+            step(6, VotersEntry::Both),
+            step(7, VotersEntry::Settled),
+            step(7, VotersEntry::Vacate(voter)),
+            alone(A, B, 1),
+            step(9, VotersEntry::Settled),
+        ];
+        let (state, taken) = apply(&[formed(), there_and_back].concat());
+        assert_eq!((state.tie_breaker().alone(), taken), (Some(A), vec![true; 11]));
+    }
+
+    #[test]
+    fn alone_is_rejected_if_the_peer_has_restarted() {
+        let started = Entry::Barrier { voter: A, incarnation: 2 };
+        let (state, taken) = apply(&[formed(), vec![started, alone(B, A, 1)]].concat());
+        assert_eq!((state.alone, taken.last()), (None, Some(&false)));
+    }
+
+    #[test]
+    fn a_forced_alone_overrides_the_node_that_was_alone() {
+        let word = TieBreakerEntry::Alone { node: A, other: B, incarnation: 1, left: false, forced: true };
+        let (state, taken) =
+            apply(&[formed(), vec![alone(B, A, 1), Entry::TieBreaker(word), Entry::TieBreaker(word)]].concat());
+        assert_eq!(taken[4..], [true, true, false]);
+        assert_eq!(state.alone.map(|alone| alone.node), Some(A));
+    }
+
+    #[test]
+    fn only_one_is_alone_until_both_are_a_pair_again() {
+        let pair = Entry::TieBreaker(TieBreakerEntry::Pair);
+        let entries = [formed(), vec![pair.clone(), alone(B, A, 1), alone(A, B, 1), pair, alone(A, B, 1)]].concat();
+        let (state, taken) = apply(&entries);
+        assert_eq!(taken[4..], [false, true, false, true, true]);
+        assert_eq!(state.alone.map(|alone| alone.node), Some(A));
+    }
+}

@@ -1,0 +1,160 @@
+//! The tie-breaker of a two-node cluster: a virtual Raft voter (docs/internals/safety.md, rule 12).
+//!
+//! A node holds the tie-breaker vote if it has fenced the other node, or is alone as of the end of
+//! its own log. The tie-breaker responds only to that node and is unreachable otherwise. An entry
+//! therefore needs both nodes while they are a pair, and one node while it is alone.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft::EntryPayload;
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use super::{log::Log, state_machine::SharedAppliedState};
+use baton_cluster::{
+    entry::Entry,
+    ids::{Incarnation, VoterId},
+    state::TieBreakerState,
+};
+
+/// The tie-breaker's ID in Raft. No real voter has this ID.
+pub(super) const TIE_BREAKER: VoterId = VoterId(0);
+
+/// The reason why the tie-breaker vote could not be taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TieBreakerError {
+    #[error("this is not a two-node cluster, so it has no tie-breaker vote")]
+    NotAPair,
+    #[error("the other node restarted after it was fenced")]
+    PeerRestarted,
+    #[error("one of the two nodes is already running alone")]
+    AlreadyAlone,
+}
+
+/// This node's view of the tie-breaker.
+///
+/// Every voter has one, because a cluster of three can shrink to two at runtime. It is used only if
+/// Raft's membership contains the tie-breaker.
+pub(super) struct TieBreaker {
+    me: VoterId,
+    log: Log,
+    view: SharedAppliedState,
+    /// The fenced node and its incarnation, from the fence until the `alone` entry is in the log.
+    pending_claim: Mutex<Option<(VoterId, Incarnation)>>,
+    /// Held for reading while a peer's request is handled, so that none is in progress when the
+    /// vote is taken.
+    request_lock: RwLock<()>,
+}
+
+impl TieBreaker {
+    pub fn new(me: VoterId, log: &Log, view: &SharedAppliedState) -> Arc<Self> {
+        Arc::new(Self {
+            me,
+            log: log.clone(),
+            view: Arc::clone(view),
+            pending_claim: Mutex::default(),
+            request_lock: RwLock::new(()),
+        })
+    }
+
+    /// Returns which node runs alone and the nodes' incarnations, as of the end of the log.
+    pub fn pair_state(&self) -> TieBreakerState {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        self.log.pair_state(&view.state, view.applied.map(|id| id.index))
+    }
+
+    /// Returns whether this node is alone as of the end of its log.
+    pub fn is_alone(&self) -> bool {
+        self.pair_state().alone() == Some(self.me)
+    }
+
+    /// Returns whether this node holds the tie-breaker vote.
+    pub fn is_held(&self) -> bool {
+        self.is_held_in(&self.pair_state())
+    }
+
+    fn is_held_in(&self, pair: &TieBreakerState) -> bool {
+        let mut pending_claim = self.pending_claim();
+        if pair.alone() == Some(self.me) {
+            *pending_claim = None;
+            return true;
+        }
+        // A third voter may have led in the meantime and allowed the other node to start.
+        *pending_claim = pending_claim
+            .filter(|(other, start)| pair.partner(self.me) == Some(*other) && *start == pair.incarnation(*other));
+        pending_claim.is_some()
+    }
+
+    fn pending_claim(&self) -> MutexGuard<'_, Option<(VoterId, Incarnation)>> {
+        self.pending_claim.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Responds for the tie-breaker to a local Raft request, once the entries up to `upto` are on
+    /// disk. Returns `false` if the tie-breaker is unreachable.
+    pub async fn responds(&self, upto: Option<u64>) -> bool {
+        if !self.is_held() {
+            return false;
+        }
+        if let Some(index) = upto
+            && self.log.wait_durable(index).await.is_err()
+        {
+            return false;
+        }
+        // A `pair` entry may have been appended during the wait.
+        self.is_held()
+    }
+
+    /// Admits a peer's request, or returns `None` while requests from the other node are blocked.
+    /// The caller must keep the guard while it handles the request.
+    ///
+    /// `yields` returns whether the tie-breaker may not be enough to elect this node. In that case,
+    /// a request from the other node discards the pending claim, as a restart of the agent would,
+    /// and the node with the longer log is elected.
+    pub async fn admit_request(
+        &self,
+        from: VoterId,
+        is_vote: bool,
+        yields: impl FnOnce() -> bool,
+    ) -> Option<RwLockReadGuard<'_, ()>> {
+        let guard = self.request_lock.read().await;
+        // Until `alone` is in the local log, an entry from the other node could be committed before
+        // it.
+        let pair = self.pair_state();
+        let blocked = self.is_held_in(&pair) && (is_vote || pair.alone() != Some(self.me));
+        if blocked && Some(from) == pair.partner(self.me) {
+            if !yields() {
+                return None;
+            }
+            *self.pending_claim() = None;
+        }
+        Some(guard)
+    }
+
+    /// Takes the vote after the other node has been fenced. `incarnation` is that node's newest
+    /// incarnation in the local log when fencing began.
+    pub async fn take(&self, other: VoterId, incarnation: Incarnation, forced: bool) -> Result<(), TieBreakerError> {
+        let _exclusive = self.request_lock.write().await;
+        let pair = self.pair_state();
+        if pair.partner(self.me) != Some(other) {
+            return Err(TieBreakerError::NotAPair);
+        }
+        if pair.alone().is_some_and(|alone| !forced || alone == self.me) {
+            return Err(TieBreakerError::AlreadyAlone);
+        }
+        if pair.incarnation(other) != incarnation {
+            return Err(TieBreakerError::PeerRestarted);
+        }
+        *self.pending_claim() = Some((other, incarnation));
+        Ok(())
+    }
+}
+
+/// Returns whether this voter may append `entry` as the leader.
+pub(super) fn may_append(leader: VoterId, entry: &Entry) -> bool {
+    !matches!(entry, Entry::TieBreaker(what) if !what.may_be_appended_by(leader))
+}
+
+/// Returns whether an entry changes which node is alone. Such an entry must be on the local disk
+/// before it is replicated.
+pub(super) fn is_tie_breaker_entry(payload: &EntryPayload<super::types::TypeConfig>) -> bool {
+    matches!(payload, EntryPayload::Normal(Entry::TieBreaker(_)))
+}

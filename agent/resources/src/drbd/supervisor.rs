@@ -1,0 +1,204 @@
+//! Supervises a DRBD resource on every node of its group: brings it up, reconnects it, and reports
+//! changes of state.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{error, info, warn};
+
+use super::{
+    CallError, DRBDADM, DrbdHandle, FROZEN_AT_STOP_MAX,
+    eligibility::{SplitBrain, needs_adjust, promotion_blocker},
+    lock, role,
+};
+use crate::{HealthEvent, Notifier, blocking_calls};
+use baton_host::process::ExitReason;
+use baton_netlink::drbd::{
+    DrbdError, Watch,
+    state::{Resource, Role},
+    watch::Event,
+};
+
+/// The polling interval in the absence of events. This is also the minimum interval between runs of
+/// `drbdadm adjust`, because a peer may reject every attempt.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a resource must need `drbdadm adjust` before it runs, so that it does not interfere
+/// with a node that has just disconnected to take over.
+const ADJUST_DELAY: Duration = Duration::from_secs(2);
+/// How long to wait for further events, because one change causes several.
+const EVENT_DEBOUNCE: Duration = Duration::from_millis(10);
+/// The interval between checks of whether I/O is still suspended.
+const FROZEN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const ADJUST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a kernel call that does not wait for a peer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The name of the handler that the kernel invokes for a split brain that no policy resolves.
+const SPLIT_BRAIN: &str = "split-brain";
+
+/// Supervises a resource until the task is aborted.
+pub(super) async fn run(shared: Arc<DrbdHandle>, notifier: Notifier) {
+    let mut watch = None;
+    let mut last_adjust = Instant::now();
+    let mut adjust_needed_since = None;
+    loop {
+        // The kernel module may be loaded only when the resource is brought up.
+        if watch.is_none() {
+            watch = Watch::open().ok();
+        }
+        let responded = shared.refresh().await.is_ok();
+        if responded {
+            shared.report_changes(&notifier);
+        }
+        let (adjust_needed, abort_needed) = shared.pending_repairs();
+        let adjust_needed = adjust_needed && responded;
+        adjust_needed_since = if adjust_needed { adjust_needed_since.or(Some(Instant::now())) } else { None };
+        if abort_needed {
+            shared.abort_io_if_suspended().await;
+        } else if adjust_needed_since.is_some_and(|since| since.elapsed() >= ADJUST_DELAY)
+            && last_adjust.elapsed() >= POLL_INTERVAL
+        {
+            shared.adjust().await;
+            last_adjust = Instant::now();
+        }
+        let Some(events) = &mut watch else {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        let mut limit = if adjust_needed { ADJUST_DELAY } else { POLL_INTERVAL };
+        while let Ok(event) = timeout(limit, events.next()).await {
+            match event {
+                Ok(Event::Handler { resource, handler }) if resource == shared.side.name && handler == SPLIT_BRAIN => {
+                    shared.record_split_brain();
+                }
+                Ok(Event::Handler { resource, .. } | Event::Changed(resource) | Event::Disk(resource))
+                    if resource != shared.side.name =>
+                {
+                    continue;
+                }
+                // A detached disk misses writes from now on, so write the marker without delay.
+                Ok(Event::Disk(_)) => break,
+                Ok(_) => {}
+                Err(error) => {
+                    warn!(resource = shared.label, %error, "cannot watch DRBD events; retrying");
+                    watch = None;
+                    break;
+                }
+            }
+            limit = EVENT_DEBOUNCE;
+        }
+    }
+}
+
+impl DrbdHandle {
+    /// Queries the kernel and updates the cached state. On failure, the cached state is kept and is
+    /// marked as stale.
+    pub(super) async fn refresh(&self) -> Result<Option<Resource>, CallError<DrbdError>> {
+        let side = Arc::clone(&self.side);
+        let until = blocking_calls::deadline(CALL_TIMEOUT.min(self.common.timeouts.monitor));
+        let queried = match self.call("the state query", until, move |drbd| side.query(drbd)).await {
+            Err(error) if error.is_missing() => {
+                self.side.update_stale_marker(None);
+                Ok(None)
+            }
+            queried => queried,
+        };
+        let mut cached = lock(&self.cached);
+        match &queried {
+            Ok(resource) => (cached.resource, cached.unresponsive_since) = (resource.clone(), None),
+            Err(_) => cached.unresponsive_since = cached.unresponsive_since.or(Some(Instant::now())),
+        }
+        if cached.resource.as_ref().is_some_and(Resource::connected) {
+            // A connection means that an operator has resolved the split brain.
+            cached.split = None;
+        }
+        let frozen = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary && r.suspended.any());
+        cached.frozen_since = if frozen { cached.frozen_since.or(Some(Instant::now())) } else { None };
+        queried
+    }
+
+    /// Returns whether the resource needs `drbdadm adjust`, and whether suspended I/O is blocking a
+    /// stop.
+    pub(super) fn pending_repairs(&self) -> (bool, bool) {
+        let cached = lock(&self.cached);
+        let adjust_needed = !cached.fenced
+            && !cached.unmanaged
+            && needs_adjust(cached.resource.as_ref(), cached.split, cached.stopping);
+        (adjust_needed, cached.stopping && cached.frozen_since.is_some())
+    }
+
+    /// Runs `drbdadm adjust` and returns whether it succeeded. A failure is logged.
+    pub(super) async fn adjust(&self) -> bool {
+        let _one_at_a_time = self.adjust_lock.lock().await;
+        let argv = [DRBDADM, "adjust", &self.side.name].map(str::to_owned).to_vec();
+        let reason = match timeout(ADJUST_TIMEOUT, self.drbdadm.call(argv, Vec::new())).await {
+            Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => {
+                info!(resource = self.label, drbd_resource = self.side.name, "drbdadm adjust succeeded");
+                lock(&self.cached).adjust_error = None;
+                return true;
+            }
+            Ok(Ok(answer)) => answer.describe(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no response within {ADJUST_TIMEOUT:?}"),
+        };
+        let last_error = &mut lock(&self.cached).adjust_error;
+        if last_error.as_ref() != Some(&reason) {
+            error!(
+                resource = self.label,
+                drbd_resource = self.side.name,
+                error = reason,
+                "drbdadm adjust failed; retrying"
+            );
+            *last_error = Some(reason);
+        }
+        false
+    }
+
+    /// Fails the pending requests if I/O stays suspended for [`FROZEN_AT_STOP_MAX`].
+    pub(super) async fn abort_io_if_suspended(&self) {
+        loop {
+            // If the query fails, assume that I/O is still suspended.
+            drop(self.refresh().await);
+            match lock(&self.cached).frozen_since {
+                None => return,
+                Some(since) if since.elapsed() >= FROZEN_AT_STOP_MAX => break,
+                Some(_) => {}
+            }
+            sleep(FROZEN_POLL_INTERVAL).await;
+        }
+        let (side, until) = (Arc::clone(&self.side), std::time::Instant::now() + CALL_TIMEOUT);
+        let abort = move |drbd: &mut baton_netlink::drbd::Drbd| role::abort_suspended_io(drbd, &side, until);
+        if let Err(error) = self.call("the disk detach", Instant::now() + CALL_TIMEOUT, abort).await {
+            error!(
+                resource = self.label,
+                %error,
+                "cannot abort suspended DRBD writes; processes waiting for them will hang"
+            );
+        }
+    }
+
+    fn record_split_brain(&self) {
+        let mut cached = lock(&self.cached);
+        let served = cached.resource.as_ref().is_some_and(|r| r.role == Role::Primary);
+        cached.split = Some(SplitBrain { was_primary: served });
+        error!(
+            resource = self.label,
+            primary = served,
+            "DRBD split brain detected; the replicas stay disconnected and no data is discarded"
+        );
+    }
+
+    /// Reports an unexpected demotion, or a change in eligibility for promotion.
+    fn report_changes(&self, notifier: &Notifier) {
+        let mut cached = lock(&self.cached);
+        if cached.expect_primary && cached.resource.as_ref().is_none_or(|r| r.role != Role::Primary) {
+            cached.expect_primary = false;
+            let status = "demoted to secondary outside Baton".to_owned();
+            notifier.report(self.common.event(HealthEvent::Died { status, release: false }));
+        }
+        let cause = promotion_blocker(&self.side, cached.resource.as_ref(), cached.split).map(|unfit| unfit.cause);
+        if cached.reported_blocker != cause {
+            notifier.report(self.common.event(cause.clone().map_or(HealthEvent::Recovered, HealthEvent::Degraded)));
+            cached.reported_blocker = cause;
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Tests of HAProxy's start, adoption, exit, invalid configurations and readiness.
+
+use std::{
+    fs,
+    process::{Child, Command, Stdio},
+};
+
+use baton_config::HaproxyFailurePolicy;
+use baton_host::process::Process;
+use baton_netlink::{
+    RequestSocket,
+    address::{Address, AddressSet},
+};
+use baton_resources::{Health, HealthEvent, Resource as _};
+
+use rustix::process::Signal;
+
+use crate::lab::{Client, Lab, Node, context, echo_server, isolated, kill, until};
+
+const CFG: &str = "global
+    stats socket DIR/lb1.sock mode 600 level admin
+defaults
+    mode tcp
+    timeout connect 1s
+    timeout client 60s
+    timeout server 60s
+frontend f
+    bind 127.0.0.1:8001
+    default_backend b
+backend b
+    server s1 127.0.0.1:9001
+";
+
+fn up(lab: &Lab, change: impl FnOnce(&mut baton_config::Haproxy)) -> Node {
+    lab.write("lb1.cfg", CFG);
+    let mut spec = lab.spec("lb1");
+    change(&mut spec);
+    let mut node = lab.node("lb1", spec);
+    lab.complete(node.haproxy.start_standby()).unwrap();
+    node
+}
+
+#[test]
+fn haproxy_outlives_the_agent_and_is_adopted() {
+    isolated(|lab| {
+        let mut node = up(lab, |_| {});
+        lab.ready(&mut node);
+        assert_eq!(lab.complete(node.haproxy.start(&context())), Ok(()));
+        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running));
+        let worker = node.worker();
+        // Stopping the group leaves HAProxy running as a standby.
+        assert_eq!(lab.complete(node.haproxy.stop(&context())), Ok(()));
+        drop(node);
+        let process = Process::open(worker).expect("it runs on");
+        let mut again = lab.node("lb1", lab.spec("lb1"));
+        assert!(lab.reason(&mut again).contains("not supervised yet"));
+        lab.complete(again.haproxy.start_standby()).unwrap();
+        assert_eq!((again.worker(), process.has_exited()), (worker, false));
+        // An adopted process is watched like a child.
+        kill(worker);
+        assert!(matches!(again.lifecycle_event(), HealthEvent::Died { release: true, .. }));
+        assert_eq!(again.lifecycle_event(), HealthEvent::Restarted);
+        assert_ne!(again.worker(), worker);
+    });
+}
+
+#[test]
+fn exit_of_master_or_worker_is_detected_and_restarted() {
+    assert_exit_is_detected(true);
+}
+
+#[test]
+fn exit_is_detected_without_early_notification() {
+    assert_exit_is_detected(false);
+}
+
+fn assert_exit_is_detected(early: bool) {
+    isolated(move |lab| {
+        lab.exits.take_if(|_| !early);
+        let mut node = up(lab, |_| {});
+        let worker = node.worker();
+        kill(worker);
+        let HealthEvent::Died { status, release } = node.lifecycle_event() else { panic!("no death") };
+        assert!(release && status.contains(&format!("worker (process {worker})")), "{status}");
+        assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
+        lab.ready(&mut node);
+        let master = Process::open(node.worker()).unwrap().parent().unwrap();
+        kill(master);
+        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("no death") };
+        assert!(status.contains("killed by signal 9") || status.contains("worker"), "{status}");
+        assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
+        lab.ready(&mut node);
+        assert_eq!(lab.complete(node.haproxy.start(&context())), Ok(()));
+    });
+}
+
+/// Reloads HAProxy as an operator would, and returns the PID of the new worker.
+fn reload(lab: &Lab, node: &Node) -> u32 {
+    let before = node.worker();
+    let log = || fs::read_to_string(lab.path("run/web-haproxy-lb1.log")).unwrap();
+    let reloads = || log().matches("Reloading HAProxy").count();
+    let master = Process::open(before).unwrap().parent().unwrap();
+    let (master, done) = (Process::open(master).unwrap(), reloads());
+    // A master that has just started misses the signal. One that receives it logs that immediately.
+    let mut signaled_at = std::time::Instant::now();
+    master.signal(Signal::USR2).unwrap();
+    until(
+        || {
+            if signaled_at.elapsed() > std::time::Duration::from_secs(2) && reloads() == done {
+                signaled_at = std::time::Instant::now();
+                master.signal(Signal::USR2).unwrap();
+            }
+            reloads() > done
+        },
+        log,
+    );
+    until(|| node.haproxy.worker().is_some_and(|worker| worker != before), || "the old worker is there still".into());
+    node.worker()
+}
+
+/// Delays each fork of the master by 300 ms, as on a loaded machine, until this is dropped.
+struct SlowMaster(Child);
+
+impl SlowMaster {
+    fn of(worker: u32) -> Self {
+        let master = Process::open(worker).unwrap().parent().unwrap();
+        let mut strace = Command::new("strace");
+        strace.args(["-e", "trace=clone,clone3,fork,vfork", "-e", "inject=clone,clone3,fork,vfork:delay_enter=300000"]);
+        let child = strace.args(["-o", "/dev/null", "-p", &master.to_string()]).stderr(Stdio::null()).spawn().unwrap();
+        let traced = || {
+            fs::read_to_string(format!("/proc/{master}/status"))
+                .unwrap()
+                .contains(&format!("TracerPid:\t{}", child.id()))
+        };
+        until(traced, || "strace does not trace it".into());
+        Self(child)
+    }
+}
+
+impl Drop for SlowMaster {
+    fn drop(&mut self) {
+        // strace detaches on SIGTERM.
+        Process::open(self.0.id()).unwrap().signal(Signal::TERM).unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn old_worker_exit_after_an_external_reload_is_not_a_failure() {
+    isolated(|lab| {
+        echo_server(9001);
+        let mut node = up(lab, |_| {});
+        lab.ready(&mut node);
+        // The first worker has no connections, so it exits before the agent has identified its
+        // successor.
+        let first = node.worker();
+        let slow = SlowMaster::of(first);
+        let second = reload(lab, &node);
+        drop(slow);
+        until(|| Process::open(first).is_err(), || "it runs on".into());
+        // The second worker has a connection, and is still running when the third dies.
+        let mut client = Client::connect(8001);
+        client.echo("before");
+        let third = reload(lab, &node);
+        client.echo("after");
+        assert!(Process::open(second).is_ok());
+        kill(third);
+        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("no death") };
+        assert!(status.contains(&format!("worker (process {third})")), "{status}");
+    });
+}
+
+#[test]
+fn group_is_released_when_the_restart_budget_is_spent() {
+    isolated(|lab| {
+        let mut node = up(lab, |spec| {
+            spec.on_failure = HaproxyFailurePolicy::Restart;
+            spec.restarts = 1;
+        });
+        kill(node.worker());
+        assert!(matches!(node.lifecycle_event(), HealthEvent::Died { release: false, .. }));
+        assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
+        kill(node.worker());
+        assert!(matches!(node.lifecycle_event(), HealthEvent::Died { release: true, .. }));
+        until(|| node.haproxy.worker().is_none(), || "it is up again".into());
+        let error = lab.complete(node.haproxy.start_standby()).unwrap_err().to_string();
+        assert!(error.contains("already been restarted 1 times within 60s"), "{error}");
+        assert!(lab.complete(node.haproxy.start(&context())).is_err());
+        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Stopped));
+    });
+}
+
+#[test]
+fn invalid_configuration_is_reported_with_haproxy_output() {
+    isolated(|lab| {
+        lab.write("lb1.cfg", &CFG.replace("default_backend b", "default_backend nowhere"));
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        let expected = "unable to find required default_backend: 'nowhere'";
+        let error = lab.complete(node.haproxy.start_standby()).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+        assert!(lab.reason(&mut node).contains(expected));
+        assert!(lab.complete(node.haproxy.start(&context())).unwrap_err().to_string().contains(expected));
+        lab.write("lb1.cfg", CFG);
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        lab.ready(&mut node);
+        // An invalid file does not affect the readiness of a running HAProxy, but it prevents a
+        // planned move.
+        lab.write("lb1.cfg", &CFG.replace("default_backend b", "default_backend nowhere"));
+        lab.ready(&mut node);
+        let error = lab.complete(node.haproxy.receive(&context())).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+        let error = lab.complete(node.haproxy.drain(&context())).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+        lab.write("lb1.cfg", CFG);
+        lab.complete(node.haproxy.receive(&context())).unwrap();
+        // Try a missing file, and a file without a stats socket.
+        let mut other = lab.node("lb2", lab.spec("lb2"));
+        assert!(
+            lab.complete(other.haproxy.start_standby())
+                .unwrap_err()
+                .to_string()
+                .contains("cannot read the HAProxy configuration")
+        );
+        lab.write("lb2.cfg", &CFG.replace("stats socket", "#"));
+        assert!(lab.complete(other.haproxy.start_standby()).unwrap_err().to_string().contains("has no `stats socket`"));
+        // HAProxy detects an address that is in use only when it starts.
+        let taken = std::net::TcpListener::bind("127.0.0.1:8002").unwrap();
+        lab.write("lb2.cfg", &CFG.replace("lb1.sock", "lb2.sock").replace("8001", "8002"));
+        let error = lab.complete(other.haproxy.start_standby()).unwrap_err().to_string();
+        assert!(error.contains("cannot bind socket"), "{error}");
+        drop(taken);
+        lab.complete(other.haproxy.start_standby()).unwrap();
+    });
+}
+
+#[test]
+fn a_haproxy_that_baton_has_no_record_of_is_adopted() {
+    isolated(|lab| {
+        let node = up(lab, |_| {});
+        let worker = node.worker();
+        drop(node);
+        fs::remove_file(lab.path("run/web-haproxy-lb1.json")).unwrap();
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        assert_eq!(node.worker(), worker);
+    });
+}
+
+#[test]
+fn servers_that_are_down_make_a_node_unready_until_they_are_up() {
+    isolated(|lab| {
+        lab.write("lb1.cfg", &CFG.replace("9001", "9001 check inter 50ms fall 1 rise 1"));
+        let mut node = lab.node("lb1", lab.spec("lb1"));
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        until(|| lab.reason(&mut node) == "backend b has 0 of 1 servers up", || "the server is not found down".into());
+        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running), "the balancer itself is well");
+        assert!(lab.complete(node.haproxy.receive(&context())).is_err());
+        assert!(matches!(node.event(), HealthEvent::Degraded(_)));
+        echo_server(9001);
+        lab.ready(&mut node);
+        assert_eq!(node.event(), HealthEvent::Recovered);
+        lab.complete(node.haproxy.receive(&context())).unwrap();
+        // A frontend that an operator has disabled accepts no connections.
+        node.query("disable frontend f");
+        assert!(lab.reason(&mut node).contains("frontend f is"), "{}", lab.reason(&mut node));
+        node.query("enable frontend f");
+        lab.ready(&mut node);
+        // A stopped process is reported as unresponsive after the timeout.
+        let process = Process::open(node.worker()).unwrap();
+        process.signal(Signal::STOP).unwrap();
+        until(|| lab.reason(&mut node).contains("did not respond"), || "it answers still".into());
+        process.signal(Signal::CONT).unwrap();
+        lab.ready(&mut node);
+    });
+}
+
+#[test]
+fn the_shipped_example_is_accepted_by_haproxy() {
+    isolated(|lab| {
+        let example = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/haproxy-pair.cfg");
+        let text = fs::read_to_string(example).unwrap().replace("/run/haproxy/admin.sock", "DIR/lb1.sock");
+        lab.write("lb1.cfg", &text);
+        let mut spec = lab.spec("lb1");
+        spec.backends_min = 0;
+        let mut node = lab.node("lb1", spec);
+        // `transparent` binds the VIPs although they are not assigned. The local peer address has
+        // to exist, so add it.
+        let here = Address::vip("10.0.0.1".parse().unwrap(), 24, "lo", 1);
+        let mut kernel = RequestSocket::open().unwrap();
+        AddressSet::new(vec![here]).unwrap().add(&mut kernel).unwrap();
+        lab.complete(node.haproxy.start_standby()).unwrap();
+        lab.ready(&mut node);
+        assert_eq!(node.haproxy.config_warnings(), Vec::<String>::new());
+        let peers = node.query("show peers");
+        assert!(peers.contains("id=lb1(local") && peers.contains("id=lb2(remote"), "{peers}");
+    });
+}

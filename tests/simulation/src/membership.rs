@@ -1,0 +1,73 @@
+//! Changes of the voters and of the lease, at random.
+//!
+//! They come from a source of chance of their own, in one world of three (in all where a rule about them is left out), and go into the
+//! log as they are: whether the moment is a good one is not asked. The leaders' cores lead each from the old voters through both to the
+//! new, and make the lease again what the configuration says. Who was removed is admitted again by an order once the faults have stopped.
+
+use baton_cluster::{
+    entry::{Entry, VotersEntry},
+    ids::{Role, VoterId},
+    message::AdminRequest,
+    state::State,
+};
+
+use super::{
+    machine::{Item, Machine},
+    mutation::Mutation,
+    random::Random,
+    world::{Event, World},
+};
+
+impl World {
+    /// Whether a seed has changes of voters and lease, and their source of chance.
+    pub fn membership_changes(seed: u64, mutation: Option<Mutation>) -> Option<Random> {
+        (seed % 3 == 2 || mutation.is_some_and(Mutation::concerns_membership)).then(|| Random::new(seed, 7))
+    }
+
+    /// Somebody proposes a change, and the next one is planned.
+    pub fn change_membership(&mut self) {
+        let (hold, lease) = (self.timing.hold_ns(), self.timing.lease_ns);
+        let state = self.checker.newest().cloned().unwrap_or_default();
+        let Some(random) = self.membership_changes.as_mut().filter(|_| !self.faults_ended) else {
+            return;
+        };
+        // Operators take out what seems broken, and put it back.
+        let broken = |m: &&Machine| m.hung || m.paused || m.stalled || m.agent_gone;
+        let broken: Vec<VoterId> = self.machines.iter().filter(broken).map(|m| m.id).collect();
+        let apart = |v: &&(VoterId, Role)| !state.voters.contains_key(&v.0) || broken.contains(&v.0);
+        let chosen: Vec<(VoterId, Role)> = self.voters.iter().filter(apart).copied().collect();
+        let from = if chosen.is_empty() || random.per_mille(400) { &self.voters } else { &chosen };
+        let (voter, role) = from[random.index(from.len())];
+        let what = if random.per_mille(300) {
+            VotersEntry::Lease(lease / 4 * random.range(3, 12))
+        } else if state.voters.contains_key(&voter) {
+            VotersEntry::Remove(voter)
+        } else {
+            VotersEntry::Admit { voter, role }
+        };
+        let entry = Entry::Voters { last: state.change.index, what };
+        let at = random.index(self.machines.len());
+        let next = self.now + random.spread(hold / 32, 4 * hold);
+        self.queue.push(self.now, Event::Deliver(at, Box::new(Item::Propose(entry))));
+        if next < self.plan.until {
+            self.queue.push(next, Event::MembershipChange);
+        }
+    }
+
+    /// The first of those that an operator has to admit again.
+    pub(super) fn admit_again(&mut self, state: &State) {
+        let removed = |voter: &VoterId| !state.voters.is_empty() && !state.voters.contains_key(voter);
+        if let Some(voter) = self.voters.iter().map(|(voter, _)| *voter).find(removed) {
+            self.submit_request(AdminRequest::Voter { voter, on: true });
+        }
+    }
+
+    /// What of voters and lease is not yet as the configuration has it.
+    pub(super) fn membership_problem(&self, state: &State) -> Option<String> {
+        if state.voters.len() != self.voters.len() {
+            return Some(format!("only {:?} vote", state.voters.keys()));
+        }
+        (state.change.open.is_some() || state.lease_ns != self.timing.lease_ns)
+            .then(|| format!("the lease is {} ns, {:?}", state.lease_ns, state.change))
+    }
+}

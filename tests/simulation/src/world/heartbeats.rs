@@ -1,0 +1,139 @@
+//! Heartbeats in the world: from the pulse through programs and networks, and their acknowledgements.
+
+use baton_cluster::{command::GateRole, ids::VoterId};
+
+use super::{Event, World};
+use crate::kernel::{Heartbeat, InFlight};
+
+impl World {
+    pub(super) fn kernel_event(&mut self, event: Event) {
+        match event {
+            Event::Egress(at, boot_number, link, to, mut heartbeat) => {
+                let Some(machine) = self.machines.get(at) else {
+                    return;
+                };
+                if machine.boot == boot_number && machine.powered {
+                    heartbeat.stamp = machine.local(self.now);
+                    self.send_heartbeat(link, to, heartbeat);
+                }
+            }
+            Event::Heartbeat(at, link, heartbeat) => {
+                let Some(machine) = self.machines.get_mut(at) else {
+                    return;
+                };
+                let (now, boot_number) = (machine.local(self.now), machine.boot);
+                let Some(kernel) = machine.kernel.as_mut() else {
+                    return;
+                };
+                if let Some(in_flight) = kernel.begin_heartbeat(link, heartbeat, now) {
+                    if self.random.per_mille(self.racy) {
+                        let delay = self.random.spread(1_000, 2 * self.timing.lease_ns);
+                        self.queue.push(self.now + delay, Event::FinishHeartbeat(at, boot_number, link, in_flight));
+                    } else {
+                        self.finish_heartbeat(at, link, in_flight);
+                    }
+                }
+            }
+            Event::FinishHeartbeat(at, boot_number, link, in_flight)
+                if self.machines.get(at).is_some_and(|m| m.boot == boot_number) =>
+            {
+                self.finish_heartbeat(at, link, in_flight);
+            }
+            Event::Acknowledged(at, acknowledgement) => {
+                let Some(machine) = self.machines.get_mut(at) else {
+                    return;
+                };
+                let now = machine.local(self.now);
+                let Some(kernel) = machine.kernel.as_mut() else {
+                    return;
+                };
+                if kernel.acknowledged(acknowledgement, now)
+                    && kernel.gates.iter().any(|gate| gate.1 != GateRole::Closed)
+                {
+                    self.check_serving();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn finish_heartbeat(&mut self, at: usize, link: usize, in_flight: InFlight) {
+        let Some(kernel) = self.machines.get_mut(at).and_then(|machine| machine.kernel.as_mut()) else {
+            return;
+        };
+        let Some(acknowledgement) = kernel.finish_heartbeat(in_flight) else {
+            return;
+        };
+        let to = in_flight.from();
+        for arrival in self.network.datagram(self.now, acknowledgement.from.0, to.0, link).into_iter().flatten() {
+            self.queue.push(arrival, Event::Acknowledged(Self::position(to), acknowledgement));
+        }
+    }
+
+    /// A stamped beat leaves on a link.
+    pub fn send_heartbeat(&mut self, link: usize, to: VoterId, heartbeat: Heartbeat) {
+        for arrival in self.network.datagram(self.now, heartbeat.from.0, to.0, link).into_iter().flatten() {
+            self.queue.push(arrival, Event::Heartbeat(Self::position(to), link, heartbeat));
+        }
+    }
+
+    /// The pulse thread: beats to everybody on every link, and a word to the driver when the others' beats say something new.
+    pub(super) fn heartbeat_tick(&mut self, position: usize) {
+        let interval = self.timing.interval_ns;
+        let Some(machine) = self.machines.get_mut(position) else {
+            return;
+        };
+        let now = machine.local(self.now);
+        let generation = machine.generation;
+        let (Some(kernel), Some(agent)) = (machine.kernel.as_mut(), machine.agent.as_mut()) else {
+            return;
+        };
+        let stalled = now > agent.pulse_due + interval / 2;
+        if stalled {
+            kernel.control.stalls.total += now - agent.pulse_due;
+            kernel.control.stalls.last_end = now;
+        }
+        // Missed beats are not made up for.
+        agent.pulse_due = (agent.pulse_due + interval).max(now + interval / 2);
+        let next = machine.clock.instant(agent.pulse_due);
+        let regained = kernel.renew_alone(now);
+        let summary = kernel.summary(now, self.timing.hold_ns());
+        let wakes = std::mem::replace(&mut agent.news, summary) != summary || stalled;
+        if regained {
+            self.check_serving();
+        }
+        self.send_heartbeats(position);
+        self.queue.push(next, Event::HeartbeatTimer(position, generation));
+        if wakes {
+            self.call(position, self.now);
+        }
+    }
+
+    /// Beats of a machine whose pulse can run, to everybody on every link.
+    pub fn send_heartbeats(&mut self, position: usize) {
+        let Some(machine) = self.machines.get_mut(position).filter(|machine| !machine.stalled && !machine.paused)
+        else {
+            return;
+        };
+        let (me, boot_number, now) = (machine.id, machine.boot, machine.local(self.now));
+        let (Some(kernel), Some(agent)) = (machine.kernel.as_mut(), machine.agent.as_mut()) else {
+            return;
+        };
+        if agent.adopting {
+            return;
+        }
+        agent.heartbeat += 1;
+        let heartbeat = kernel.heartbeat(agent.heartbeat, now);
+        let peers: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).filter(|&voter| voter != me).collect();
+        for peer in peers {
+            for link in 0..self.network.links() {
+                if self.random.per_mille(self.racy) {
+                    let delay = self.random.spread(1_000, self.timing.lease_ns);
+                    self.queue.push(self.now + delay, Event::Egress(position, boot_number, link, peer, heartbeat));
+                } else {
+                    self.send_heartbeat(link, peer, heartbeat);
+                }
+            }
+        }
+    }
+}

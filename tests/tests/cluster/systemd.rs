@@ -1,0 +1,103 @@
+//! Tests the agent under the shipped systemd unit (docs/getting-started/install.md): start, reload,
+//! stop, and restart after a crash.
+
+use std::{fs, thread, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use baton_cluster::entry::Cause;
+use baton_host::clock;
+use baton_lab::{
+    baton::Baton,
+    booted::Booted,
+    lock::Exclusive,
+    managed::Managed,
+    records,
+    scene::Scene,
+    topology::{Machine, Spec},
+    wait,
+};
+
+use super::{
+    MILLISECOND, STALL_THRESHOLD, STEADY_WINDOW, TIMEOUT, default_agents,
+    restart::{assert_hitless_restart, with_ipv6_probe},
+    short_lease_agents,
+};
+
+fn installed(name: &str, agents: Baton) -> Result<Scene> {
+    with_ipv6_probe(Scene::new(Spec::standard(name), Box::new(Managed::new(agents)), MILLISECOND)?)
+}
+
+/// Returns the owner's index, its machine, and a handle for running commands on it.
+fn owner(scene: &mut Scene) -> Result<(usize, Machine, Booted)> {
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let machine = scene.lab.nodes[owner].clone();
+    let booted = Booted::of(&scene.lab, &machine)?;
+    Ok((owner, machine, booted))
+}
+
+#[test]
+fn reload_under_systemd_is_hitless() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = installed("unit-restart", default_agents())?;
+    let (_, machine, booted) = owner(&mut scene)?;
+    let pid = || booted.property("baton", "MainPID");
+    for _ in 0..2 {
+        let before = pid()?;
+        assert_hitless_restart(&mut scene, &machine, |_| booted.run(&["systemctl", "reload", "baton"]).map(drop))?;
+        ensure!(pid()? == before, "a reload replaces the program, not the process");
+        assert_hitless_restart(&mut scene, &machine, |_| booted.run(&["baton", "restart", "--exit"]).map(drop))?;
+        ensure!(pid()? != before, "systemd started another process");
+    }
+    ensure!(booted.property("baton", "NRestarts")? == "2", "{}", booted.journal("baton"));
+    // The restart helpers have exited, and no other process is left.
+    let group = booted.root().join("sys/fs/cgroup/system.slice/baton.service/cgroup.procs");
+    wait::until(TIMEOUT, "the agent to be alone", || Ok(fs::read_to_string(&group)?.lines().count() == 1))?;
+    Ok(())
+}
+
+#[test]
+fn stop_moves_the_groups_away_and_start_does_not_move_them_back() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = installed("unit-stop", default_agents())?;
+    let (before, machine, booted) = owner(&mut scene)?;
+    booted.run(&["systemctl", "stop", "baton"])?;
+    ensure!(booted.property("baton", "Result")? == "success", "{}", booted.journal("baton"));
+    scene.wait_for_other_owner(before, STEADY_WINDOW, TIMEOUT)?;
+    let arbiter = scene.lab.arbiter.clone().context("the lab has an arbiter")?;
+    wait::until(TIMEOUT, "the arbiter to have on record that the group was given away, not taken", || {
+        Ok(records::of(&scene.lab, &arbiter)?.pop().is_some_and(|last| last.cause == Cause::Shutdown))
+    })?;
+
+    thread::sleep(Duration::from_millis(100));
+    let (from, epoch) = (clock::now(), scene.system.failover_count(&scene.lab)?);
+    let file = "/etc/baton/baton.toml";
+    let valid = booted.run(&["cat", file])?;
+    booted.write(file, 0o644, valid.replace("front0", "front9"))?;
+    ensure!(booted.run(&["baton", "check", file]).is_err(), "`check` accepts an interface that does not exist");
+    ensure!(booted.run(&["systemctl", "start", "baton"]).is_err(), "the start of an agent that cannot run succeeds");
+    booted.run(&["systemctl", "stop", "baton"])?;
+    booted.write(file, 0o644, valid)?;
+    booted.run(&["systemctl", "start", "baton"])?;
+    let now = scene.wait_until_steady(TIMEOUT)?;
+    ensure!(scene.lab.nodes[now].name != machine.name && scene.system.failover_count(&scene.lab)? == epoch);
+    let to = clock::now() - 30 * MILLISECOND;
+    let report = scene.probe.report(from, to);
+    ensure!(
+        report.lost == 0 || scene.stall.worst(from, to) > STALL_THRESHOLD,
+        "a client noticed the start: {report:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn killed_agent_fails_over_and_is_restarted_by_systemd() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = installed("unit-killed", short_lease_agents())?;
+    let (before, _, booted) = owner(&mut scene)?;
+    scene.system.kill(before)?;
+    scene.wait_for_other_owner(before, STEADY_WINDOW, TIMEOUT)?;
+    // systemd restarts the agent without help from the test.
+    ensure!(scene.wait_until_steady(TIMEOUT)? != before);
+    ensure!(booted.property("baton", "NRestarts")? == "1", "{}", booted.journal("baton"));
+    Ok(())
+}

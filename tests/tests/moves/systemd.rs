@@ -1,0 +1,82 @@
+//! Runs the shipped HAProxy example under the shipped systemd unit, with HAProxy managed by systemd
+//! or by the agent.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use baton_lab::{
+    booted::Booted,
+    load::{
+        proxy, server,
+        stage::{Proxied, Stage, at_vips},
+    },
+    lock::Exclusive,
+    managed::Managed,
+    topology::{Spec, VIP4, VIP6},
+    wait,
+};
+
+use super::{TIMEOUT, agents, keepalive::move_back_and_forth, move_to};
+
+const SHIPPED: &str = include_str!("../../../config/haproxy-pair.cfg");
+
+/// Returns the shipped configuration with the lab's addresses, a local backend server and shorter
+/// timeouts.
+fn configuration() -> Result<String> {
+    let replacements = [
+        ("192.0.2.10:80", format!("{VIP4}:{}", proxy::PORT)),
+        ("[2001:db8:0:1::10]:80", format!("[{VIP6}]:{}", proxy::PORT)),
+        ("10.0.0.1:", "10.77.0.1:".to_owned()),
+        ("10.0.0.2:", "10.77.0.2:".to_owned()),
+        ("server app1 10.2.0.11:8080", format!("server app1 127.0.0.1:{}", server::PORT)),
+        ("    server app2 10.2.0.12:8080\n", String::new()),
+        ("close-spread-time 30s", "close-spread-time 6s".to_owned()),
+        ("http-keep-alive 10s", "http-keep-alive 2s".to_owned()),
+    ];
+    let mut text = SHIPPED.to_owned();
+    for (shipped, here) in replacements {
+        ensure!(text.contains(shipped), "the example has no \"{shipped}\" any more");
+        text = text.replace(shipped, &here);
+    }
+    Ok(text)
+}
+
+/// Checks that moves lose nothing, and that the group fails over when HAProxy is killed.
+fn assert_moves_and_fails_over(name: &str, managed: &str) -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let group = format!("[[group.haproxy]]\nconfig = \"/etc/haproxy/haproxy.cfg\"\nmanaged = \"{managed}\"\n");
+    let mut machines =
+        Managed::new(agents().with_resources(&group)).with_file("/etc/haproxy/haproxy.cfg", &configuration()?);
+    if managed == "systemd" {
+        machines = machines.with_enabled("haproxy");
+    }
+    let mut stage = Stage::new(Spec::standard(name), Box::new(machines), Proxied::BySystem)?;
+    let other = 1 - stage.wait_until_steady(TIMEOUT)?;
+    // Two HAProxy instances that have just started need time to synchronize their stick tables. The
+    // move is refused and retried until then.
+    move_to(&stage, other)?;
+    stage.wait_until_steady(TIMEOUT)?;
+    move_back_and_forth(&mut stage, at_vips(proxy::PORT)[0], 2)?;
+
+    let owner = stage.wait_until_steady(TIMEOUT)?;
+    let booted = Booted::of(&stage.lab, &stage.lab.nodes[owner])?;
+    let worker = proxy::worker_at(&booted.root().join("run/haproxy/admin.sock"))?;
+    booted.run(&["kill", "-KILL", &worker.as_raw_nonzero().to_string()])?;
+    wait::until(TIMEOUT, "the other node to own the group", || {
+        std::thread::sleep(Duration::from_millis(20));
+        Ok(stage.system.owner(&stage.lab)? == Some(1 - owner))
+    })?;
+    // HAProxy was restarted, so the old owner could take the group back.
+    ensure!(stage.wait_until_steady(TIMEOUT)? == 1 - owner);
+    Ok(())
+}
+
+#[test]
+fn haproxy_managed_by_systemd_moves_and_fails_over() -> Result<()> {
+    assert_moves_and_fails_over("unit-haproxy", "systemd")
+}
+
+#[test]
+fn haproxy_managed_by_the_agent_moves_and_fails_over() -> Result<()> {
+    assert_moves_and_fails_over("unit-haproxy-own", "process")
+}
