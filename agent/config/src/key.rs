@@ -340,12 +340,12 @@ mod tests {
         assert_eq!(turned.without_other(), next);
         assert!(
             turned.rotated().is_none() && old.rotated().is_none(),
-            "there is no way back, and none without a next key"
+            "a rotation needs a next key"
         );
         let (a, b) = (old.fingerprints("c")[0], next.fingerprints("c")[0]);
         assert_eq!(both.fingerprints("c"), [a, b]);
         assert_eq!(turned.fingerprints("c"), [b, a]);
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is left beside it");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file remains");
     }
 
     #[test]

@@ -57,7 +57,7 @@ fn the_example_is_accepted_without_a_warning() {
     let web = &config.shared.groups[&GroupId::new("web")];
     assert_eq!(web.nodes, [VoterId(1), VoterId(2)]);
     assert_eq!(web.vips[0].interface[&VoterId(2)], "ens3");
-    assert_eq!(web.vips[1].interface[&VoterId(2)], "ens3", "the only front is the default device");
+    assert_eq!(web.vips[1].interface[&VoterId(2)], "ens3", "the only interface is the default");
     assert_eq!(config.socket(), Path::new("/run/baton/control.sock"));
     assert_eq!(socket_of(Some(&file)).unwrap(), config.socket());
     assert_eq!(load(&file, Some("lb2")).unwrap().config.this.id, VoterId(2));
@@ -99,7 +99,7 @@ fn digest_covers_only_cluster_wide_settings() {
     let text = example(dir.path());
     let digest = |text: &str, name| check(&file, text, name).unwrap().config.digest;
     let first = digest(&text, None);
-    assert_eq!(digest(&text, Some("lb2")), first, "who this machine is does not count");
+    assert_eq!(digest(&text, Some("lb2")), first, "the member's identity does not count");
     assert_eq!(digest(&text.replace("/var/lib/baton", "/srv/baton"), None), first, "[this] does not count");
     assert_eq!(digest(&text.replace("profile = \"default\"", "interval = \"10ms\"\nlease = \"50ms\""), None), first);
     for (from, to) in [
@@ -128,7 +128,7 @@ fn constraints_affect_the_digest_only_when_set() {
     let bound = with("after = [\"net\", \"db\"]\nneeds = { cpu = 0.5, memory = \"1GiB\" }\n");
     assert_ne!(bound.digest, with("").digest);
     let other = with("needs = { memory = \"1024MiB\", cpu = 0.500 }\nafter = [\"db\", \"net\"]\n");
-    assert_eq!(bound.digest, other.digest, "the order in the file says nothing");
+    assert_eq!(bound.digest, other.digest, "the order in the file does not count");
     let constraints = &bound.shared.groups[&baton_cluster::ids::GroupId::new("app")].constraints;
     assert_eq!((constraints.needs.cpu, constraints.needs.memory), (500, 1 << 30));
     let node = "interfaces = [\"eth0\"]\n";

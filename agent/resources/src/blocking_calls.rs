@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(hung.what, "mount(2)");
         let soon = Instant::now() + Duration::from_millis(50);
         let hung = calls.run("umount(2)", soon, || ()).await.unwrap_err();
-        assert_eq!(hung.what, "mount(2)", "the one that hangs is blamed");
+        assert_eq!(hung.what, "mount(2)", "the error names the hung call");
         assert!(hung.to_string().starts_with("mount(2) has been blocked for "), "{hung}");
         free.send(()).unwrap();
         let late = Instant::now() + Duration::from_secs(20);

@@ -248,7 +248,7 @@ pub(super) mod tests {
     pub async fn until(mut holds: impl FnMut() -> bool) {
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !holds() {
-            assert!(tokio::time::Instant::now() < deadline, "it did not come true");
+            assert!(tokio::time::Instant::now() < deadline, "timed out waiting for the condition");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

@@ -147,6 +147,6 @@ mod tests {
         assert!(kept.len() as u64 == KEPT_BYTES && kept.ends_with(b"\nthe end\n"));
         file.write_all(b"on\n").unwrap();
         assert_eq!(fs::read(output.path()).unwrap(), b"on\n");
-        assert_eq!(output.tail(99).unwrap(), "on", "it is shorter than it was");
+        assert_eq!(output.tail(99).unwrap(), "on", "the file is shorter after the rotation");
     }
 }

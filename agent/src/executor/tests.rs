@@ -284,7 +284,7 @@ fn network_event_flood_loses_no_request_and_triggers_a_resync() {
     assert!(matches!(next(&mut reports), Report::Stopped(_, 1)));
     let deadline = std::time::Instant::now() + TIMEOUT;
     while executor.groups[&group()].waiting() > 0 {
-        assert!(std::time::Instant::now() < deadline, "the events that waited are not looked at");
+        assert!(std::time::Instant::now() < deadline, "the queued events were not handled");
         std::thread::sleep(Duration::from_millis(1));
     }
     assert_eq!(resyncs.load(SeqCst), 1);

@@ -28,7 +28,7 @@ fn refused(resources: &str) -> String {
     ClusterKey::generate(&dir.path().join("cluster.key")).unwrap();
     let text = format!("{HEAD}{resources}");
     match check_file(&dir.path().join("x.toml"), &text, None) {
-        Ok(_) => panic!("no mistake is found in\n{resources}"),
+        Ok(_) => panic!("no error was found in\n{resources}"),
         Err(e) => e.render(false),
     }
 }
@@ -148,7 +148,7 @@ fn only_what_must_not_run_twice_is_stopped_before_a_move() {
     let script = resource("s", "kind = \"script\"\ncommand = \"/s\"");
     assert!(!stops_first(&format!("{web}{check}")));
     assert!(stops_first(&format!("{web}{script}")));
-    assert!(stops_first(&format!("fence = [\"manual\"]\n{check}")), "a fence counts on the stop");
+    assert!(stops_first(&format!("fence = [\"manual\"]\n{check}")), "a fence relies on the stop");
 
     assert!(refused(&format!("{script}{web}")).contains("\"web\" runs on every node of the group, but requires \"s\""));
     assert!(refused(&format!("{check}everywhere = true")).contains("scope = \"node\""));

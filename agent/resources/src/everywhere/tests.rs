@@ -35,8 +35,8 @@ fn calls(dir: &Path) -> String {
 
 #[test]
 fn runs_on_a_standby_and_is_untouched_by_takeover_and_stop() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
     block_on(async {
         let (mut web, _) = service(dir, true);
         done(web.start_standby()).await.unwrap();
@@ -52,8 +52,8 @@ fn runs_on_a_standby_and_is_untouched_by_takeover_and_stop() {
 
 #[test]
 fn failed_or_restarted_service_is_stopped_and_started() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
     block_on(async {
         let (mut web, _) = service(dir, true);
         done(web.start(&context(1))).await.unwrap();
@@ -70,8 +70,8 @@ fn failed_or_restarted_service_is_stopped_and_started() {
 
 #[test]
 fn node_without_the_service_is_not_ready_unless_failures_are_ignored() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
     block_on(async {
         let ((mut web, reports), (mut optional, _)) = (service(dir, true), service(dir, false));
         fs::write(dir.join("broken"), "").unwrap();

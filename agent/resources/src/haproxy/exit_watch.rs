@@ -132,7 +132,7 @@ mod tests {
             // The second child has its parent's name until it has called exec.
             let is_there = |pid: &u32| Process::open(*pid).is_ok_and(|p| p.name().is_ok_and(|name| name == second));
             while !master.children().unwrap().get(1).is_some_and(is_there) {
-                assert!(Instant::now() < end, "there is no `{second}`");
+                assert!(Instant::now() < end, "`{second}` did not start");
                 std::thread::sleep(Duration::from_millis(5));
             }
             let worker = Process::open(master.children().unwrap()[0]).unwrap();

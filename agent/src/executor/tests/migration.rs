@@ -51,7 +51,7 @@ fn lock(world: &SharedWorld) -> MutexGuard<'_, World> {
 impl World {
     fn runs(&mut self, at: usize) {
         if self.copies[1 - at] == GuestState::Running {
-            self.violations.push(format!("it runs on both nodes: {:?}", self.copies));
+            self.violations.push(format!("the guest runs on both nodes: {:?}", self.copies));
         }
         self.copies[at] = GuestState::Running;
         self.disk += 1;
@@ -106,7 +106,7 @@ impl Resource for FakeGuest {
             GuestState::Paused(memory) if context.migrated => {
                 if memory != world.disk {
                     let disk = world.disk;
-                    world.violations.push(format!("it goes on with the memory of {memory}, and the disk is at {disk}"));
+                    world.violations.push(format!("the guest resumed with memory version {memory} and disk {disk}"));
                 }
                 world.resumed += 1;
                 world.runs(at);
@@ -259,7 +259,7 @@ impl Pair {
             if let Some(at) = self.reports[node].iter().position(&wanted) {
                 return self.reports[node].drain(..=at).next_back().unwrap();
             }
-            assert!(Instant::now() < deadline, "node {node} told {:?}", self.reports[node]);
+            assert!(Instant::now() < deadline, "node {node} reported {:?}", self.reports[node]);
             std::thread::sleep(Duration::from_micros(100));
         }
     }

@@ -73,7 +73,7 @@ impl World {
             _ => false,
         };
         if busy || skipped || bad.is_some() {
-            self.violations.push(format!("{operation} of {at} in {:?}; {bad:?} is against it", self.states()));
+            self.violations.push(format!("{operation} of {at} in {:?}; {bad:?} violates the order", self.states()));
         }
         self.parts[at].state = State::Busy(operation);
     }
@@ -169,9 +169,9 @@ fn refusal(name: &str, operation: Operation) -> ResourceError {
         resource: name.to_owned(),
         operation,
         object: "itself".to_owned(),
-        cause: "the dice".to_owned(),
+        cause: "a random failure".to_owned(),
         errno: None,
-        remedy: "throw again".to_owned(),
+        remedy: "try again".to_owned(),
     }
 }
 
@@ -193,7 +193,7 @@ impl Resource for FakeResource {
         let mut world = lock(&self.world);
         let before = std::mem::replace(&mut world.parts[self.at].epoch, context.epoch);
         if before != context.epoch && !world.is_down(self.at) {
-            let what = format!("{} goes on from epoch {before} to {} without a stop", self.name, context.epoch);
+            let what = format!("{} continued from epoch {before} to {} without a stop", self.name, context.epoch);
             world.violations.push(what);
         }
         drop(world);
@@ -224,7 +224,7 @@ impl Resource for FakeResource {
         let (took, succeeds) = lock(&self.world).draw_outcome(Operation::Monitor);
         Work::pending(async move {
             tokio::time::sleep(took).await;
-            Ok(if succeeds { Health::Running } else { Health::Failed("the dice".to_owned()) })
+            Ok(if succeeds { Health::Running } else { Health::Failed("a random failure".to_owned()) })
         })
     }
 

@@ -507,7 +507,7 @@ fn concurrent_migrations_are_limited() {
 fn asked(machine: &SharedMachine, what: &str) {
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while !lock(machine).calls.iter().any(|asked| asked == what) {
-        assert!(std::time::Instant::now() < deadline, "nobody asked to {what}");
+        assert!(std::time::Instant::now() < deadline, "`{what}` was not called");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
