@@ -56,7 +56,7 @@ fn adjust_count(delta: i32) {
     let mut count = COUNT.lock().unwrap_or_else(PoisonError::into_inner);
     *count = count.saturating_add_signed(delta);
     if let Err(error) = set_expedited(Path::new(SYSFS_PATH), *count > 0) {
-        debug!(%error, "grace periods are as long as ever");
+        debug!(%error, "cannot change rcu_expedited");
     }
 }
 

@@ -92,8 +92,8 @@ pub fn lock_memory() -> Result<(), RealtimeError> {
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
     }
-    // MCL_ONFAULT keeps untouched stacks and arenas out of the resident set. SAFETY: mlockall takes
-    // only flags.
+    // MCL_ONFAULT keeps untouched stacks and arenas out of the resident set.
+    // SAFETY: mlockall takes only flags.
     let result = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
     if result == 0 { Ok(()) } else { Err(RealtimeError::Lock(io::Error::last_os_error())) }
 }

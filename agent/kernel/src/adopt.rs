@@ -168,7 +168,7 @@ mod tests {
         tables.configure(&config());
         tables.publish(5);
         assert_eq!(tables.check_adoptable(&config(), 5), Ok(()));
-        assert!(tables.check_adoptable(&config(), 4).is_err(), "of another keeper");
+        assert!(tables.check_adoptable(&config(), 4).is_err(), "another incarnation");
         let changes: [fn(&mut KernelConfig); 6] = [
             |c| c.cluster_id = 8,
             |c| c.me = VoterId(2),

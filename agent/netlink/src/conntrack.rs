@@ -153,9 +153,9 @@ mod tests {
         let vip = Some(IpAddr::from([192, 0, 2, 1]));
         let (inside, here) = ([10, 0, 0, 2], [192, 0, 2, 1]);
         assert_eq!(to(&connection(6, 3, inside)), vip);
-        assert_eq!(to(&connection(6, 3, here)), None, "it ends in a socket, or nowhere");
+        assert_eq!(to(&connection(6, 3, here)), None, "the connection is not translated");
         assert_eq!(to(&connection(6, 7, inside)), None, "TIME_WAIT");
-        assert_eq!(to(&connection(17, 3, inside)), None, "the table of flows has it");
+        assert_eq!(to(&connection(17, 3, inside)), None, "UDP is tracked by the flow table");
     }
 
     proptest! {

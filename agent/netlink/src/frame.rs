@@ -122,7 +122,7 @@ impl Frame {
 
     fn put(&mut self, bytes: &[u8]) -> &mut Self {
         let end = self.len + bytes.len();
-        debug_assert!(end <= ADVERTISEMENT_LEN, "the two frames are built of constants");
+        debug_assert!(end <= ADVERTISEMENT_LEN, "frame lengths are constant");
         if let Some(place) = self.bytes.get_mut(self.len..end) {
             place.copy_from_slice(bytes);
             self.len = end;

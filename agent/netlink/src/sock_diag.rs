@@ -209,7 +209,7 @@ mod tests {
         let listener = TcpListener::bind("127.83.17.9:0").unwrap();
         let mut clients: Vec<_> = (0..3).map(|_| TcpStream::connect(listener.local_addr().unwrap()).unwrap()).collect();
         let _accepted: Vec<_> = (0..3).map(|_| listener.accept().unwrap()).collect();
-        assert_eq!(sockets.count_connections(&here).unwrap(), 3, "the listener is no connection");
+        assert_eq!(sockets.count_connections(&here).unwrap(), 3, "the listener is not counted");
         assert_eq!(sockets.count_connections(&["127.83.17.8".parse().unwrap()].into()).unwrap(), 0);
         assert_eq!(sockets.connected_to(&here).unwrap(), here);
         assert_eq!(sockets.reset_without_server(&here, || true).unwrap(), 0);

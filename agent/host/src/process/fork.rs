@@ -182,8 +182,8 @@ fn exec_child(plan: &ExecPlan, arguments: &[*const libc::c_char], environment: &
         check(unsafe { if plan.session { libc::setsid() } else { libc::setpgid(0, 0) } })?;
         if let Some((uid, gid, groups)) = &plan.account {
             // Use raw system calls, because the libc wrappers would signal other threads, which do
-            // not exist in the child. SAFETY: The length matches the list, and the other calls take
-            // only integers.
+            // not exist in the child.
+            // SAFETY: The length matches the list, and the other calls take only integers.
             unsafe {
                 check(libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()))?;
                 check(libc::syscall(libc::SYS_setgid, *gid))?;

@@ -133,7 +133,7 @@ mod tests {
         let (text, _) = launch_and_capture(&["/bin/sh", "-c", script], Some(&account), true);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[..2], [account.uid.to_string(), account.gid.to_string()]);
-        assert_eq!(lines[2], lines[3], "it leads its session");
+        assert_eq!(lines[2], lines[3], "the process is a session leader");
     }
 
     #[test]

@@ -202,7 +202,7 @@ mod tests {
             drop(end);
             assert_eq!(timed_out.join().unwrap(), io::ErrorKind::Interrupted);
         });
-        assert_eq!(run("true").unwrap_err().kind(), io::ErrorKind::Interrupted, "it does not even begin");
+        assert_eq!(run("true").unwrap_err().kind(), io::ErrorKind::Interrupted, "a canceled command must not start");
     }
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
             }
         };
         if let Ok(child) = Process::open(child) {
-            assert!(wait(&[child.as_fd()], Some(TIMEOUT)).unwrap()[0], "it lives on");
+            assert!(wait(&[child.as_fd()], Some(TIMEOUT)).unwrap()[0], "the child survived");
         }
     }
 }

@@ -38,7 +38,7 @@ impl Machine {
     }
 
     fn attach(&self, config: KernelConfig) -> Kernel {
-        self.namespace.run(move || kernel::attach(&config)).expect("it attaches")
+        self.namespace.run(move || kernel::attach(&config)).expect("attach programs")
     }
 
     /// Returns the handle and name of each clsact ingress filter, in execution order.
@@ -67,13 +67,13 @@ fn default_filter_options() -> TcAttachOptions {
 /// Attaches a program at that position and replaces whatever is there, as Cilium does.
 fn replace(program: &mut SchedClassifier) {
     let place = SchedClassifierLink::attached("front", TcAttachType::Ingress, 1, TcHandle::new(0, 1), None);
-    let id = match program.attach_to_link(place.expect("the device is there")) {
+    let id = match program.attach_to_link(place.expect("the interface exists")) {
         Ok(id) => id,
         Err(_) => {
             program.attach_with_options("front", TcAttachType::Ingress, default_filter_options()).expect("attached")
         }
     };
-    std::mem::forget(program.take_link(id).expect("its link"));
+    std::mem::forget(program.take_link(id).expect("take the link"));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn foreign_filter_and_gate_do_not_replace_each_other() {
     drop(first);
     let second = machine.attach(KernelConfig { incarnation: 6, ..machine.config(Chain::Clsact) });
     assert_eq!((machine.count("gate_ingress"), machine.count("stranger")), (1, 1), "{:?}", machine.filters());
-    machine.namespace.run(move || second.unpin_all()).expect("everything goes");
+    machine.namespace.run(move || second.unpin_all()).expect("unpin all");
     assert_eq!(machine.filters(), [("0x1".to_owned(), "stranger".to_owned())]);
     drop(foreign);
 }
@@ -113,7 +113,7 @@ fn old_filters_are_removed_and_other_voters_filters_stay() {
     let filters = machine.filters();
     assert_eq!(machine.count("gate_ingress"), 2, "{filters:?}");
     assert!(filters.iter().all(|(handle, _)| handle != "0x1"), "{filters:?}");
-    machine.namespace.run(move || kernel.unpin_all()).expect("everything goes");
+    machine.namespace.run(move || kernel.unpin_all()).expect("unpin all");
     assert_eq!(machine.count("gate_ingress"), 1, "the other voter's");
 }
 
@@ -130,11 +130,12 @@ fn displaced_gate_is_detected_and_reattached() {
             assert_eq!(kernel.displaced(), []);
             let tcx = kernel.hooks()[0].mechanism == Mechanism::Tcx;
             let first = if tcx { TcAttachOptions::TcxOrder(LinkOrder::first()) } else { default_filter_options() };
-            let id = foreign.attach_with_options("front", TcAttachType::Ingress, first).expect("it goes first");
-            let link = foreign.take_link(id).expect("its link");
+            let id =
+                foreign.attach_with_options("front", TcAttachType::Ingress, first).expect("attach the foreign program");
+            let link = foreign.take_link(id).expect("take the link");
             let seen: Vec<String> = kernel.displaced().iter().map(ToString::to_string).collect();
             assert_eq!(seen, ["gate_ingress runs after another BPF program on front"]);
-            kernel.reattach().expect("it is first again");
+            kernel.reattach().expect("reattach");
             assert_eq!(kernel.displaced(), []);
             assert!(kernel.hooks().iter().all(|hook| hook.is_first() == Some(true)), "{:?}", kernel.hooks());
 
@@ -143,12 +144,12 @@ fn displaced_gate_is_detected_and_reattached() {
                 let done = Command::new("tc").args(["qdisc", "del", "dev", "front", "clsact"]).status();
                 assert!(done.expect("iproute2 is installed").success());
                 assert!(kernel.displaced().iter().all(|program| program.removed) && kernel.displaced().len() == 2);
-                kernel.reattach().expect("it is there again");
+                kernel.reattach().expect("reattach");
                 assert_eq!(kernel.displaced(), []);
             }
             assert!(kernel.hooks().iter().all(|hook| Hook::is_first(hook) == Some(true)));
             drop(link);
-            kernel.unpin_all().expect("everything goes");
+            kernel.unpin_all().expect("unpin all");
         });
         assert_eq!(tables.lease_end(), lease, "the maps stay as they are");
     }

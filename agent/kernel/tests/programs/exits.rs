@@ -57,7 +57,7 @@ fn woken(watch: &ExitWatch, timeout: Duration) -> bool {
 /// Creates a watch and consumes its initial wake-up.
 fn watch(exits: &ExitMonitor, process: &Process) -> ExitWatch {
     let watch = exits.watch(process).unwrap();
-    assert!(woken(&watch, TIMEOUT), "the end may have begun before the watch");
+    assert!(woken(&watch, TIMEOUT), "a new watch starts out readable");
     assert_eq!(process.pending_exit(), None);
     watch.clear();
     watch
@@ -107,9 +107,9 @@ fn killed_with_many_sockets(user: u32, query: impl Fn(&Process) -> Option<ExitRe
     let exits = exits();
     let watch = watch(&exits, &process);
     victim.kill();
-    assert!(woken(&watch, TIMEOUT), "nobody was woken");
+    assert!(woken(&watch, TIMEOUT), "the watch was not woken");
     let status = query(&process);
-    wait_until("the end", || process.has_exited());
+    wait_until("the process exits", || process.has_exited());
     drop(ours);
     status
 }
@@ -120,7 +120,7 @@ fn thread_exit_is_not_a_process_exit() {
     let process = Process::open(std::process::id()).unwrap();
     let watch = watch(&exits, &process);
     std::thread::spawn(|| {}).join().unwrap();
-    assert!(woken(&watch, TIMEOUT), "it is a hint all the same");
+    assert!(woken(&watch, TIMEOUT), "a thread exit still wakes the watch");
     assert_eq!(process.pending_exit(), None);
 }
 
@@ -146,9 +146,9 @@ fn only_watched_processes_cause_wakeups() {
     drop(watch(&exits, &two));
     let mut ids = [one.pid(), three.pid()];
     ids.sort_unstable();
-    assert_eq!(exits.watched_pids().unwrap(), ids, "what is not watched any more is not told of");
+    assert_eq!(exits.watched_pids().unwrap(), ids, "dropped watches are removed from the map");
     second.kill();
-    wait_until("the second one's end", || two.has_exited());
+    wait_until("the second process exits", || two.has_exited());
     third.kill();
     // The ring buffer preserves order, so any report about the second process would have arrived by
     // now.
@@ -156,7 +156,7 @@ fn only_watched_processes_cause_wakeups() {
     assert!(!woken(&watched, Duration::ZERO) && !woken(&twice, Duration::ZERO));
     drop(watched);
     first.kill();
-    assert!(woken(&twice, TIMEOUT), "the other watch of the same process goes on");
+    assert!(woken(&twice, TIMEOUT), "the second watch is still active");
     drop((twice, other));
     assert_eq!(exits.watched_pids().unwrap(), [0; 0]);
 }

@@ -54,5 +54,5 @@ pub fn load(mount: &Path) -> SchedClassifier {
     let path = mount.join("stranger");
     let name = std::ffi::CString::new(path.to_str().expect("plain")).expect("no NUL");
     bpf(BPF_OBJ_PIN, &ObjPinAttr { path: name.as_ptr() as u64, fd: fd as u32, flags: 0 });
-    SchedClassifier::from_pin(path).expect("it was pinned")
+    SchedClassifier::from_pin(path).expect("open the pin")
 }

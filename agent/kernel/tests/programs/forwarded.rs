@@ -40,7 +40,7 @@ impl Lab {
         standby.connect("routed", &client, "eth0");
         standby.ip("addr add 10.66.0.2/24 dev front");
         standby.ip("addr add 10.67.0.1/24 dev routed");
-        standby.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")).expect("it forwards");
+        standby.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")).expect("enable forwarding");
         owner.ip(&format!("addr add {VIP}/24 dev eth0"));
         owner.ip("route add 10.67.0.0/24 via 10.66.0.2");
         guest.ip("addr add 10.66.0.3/24 dev eth0");
@@ -78,7 +78,7 @@ fn another_machines_packets_pass_a_bridge_and_a_router_without_the_vip() {
         });
     }
     assert_eq!(lab.dropped(), 0);
-    lab.kernel.unpin_all().expect("everything goes");
+    lab.kernel.unpin_all().expect("unpin all");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn local_and_translated_packets_from_the_vip_are_dropped() {
     let receiver = lab.client.run(|| UdpSocket::bind("10.67.0.3:99").expect("bound"));
     receiver.set_nonblocking(true).expect("non-blocking");
     let before = lab.dropped();
-    wait_until("its own packets are held", || {
+    wait_until("local packets are dropped", || {
         own.send_to(b"own", "10.67.0.3:99").ok();
         lab.dropped() > before
     });
@@ -107,11 +107,11 @@ fn local_and_translated_packets_from_the_vip_are_dropped() {
     lab.guest.ip("route add 10.67.0.0/24 via 10.66.0.2");
     let guest = lab.guest.run(|| UdpSocket::bind("10.66.0.3:0").expect("bound"));
     let before = lab.dropped();
-    wait_until("translated packets are held", || {
+    wait_until("translated packets are dropped", || {
         guest.send_to(b"translated", "10.67.0.3:99").ok();
         lab.dropped() > before
     });
-    assert!(receiver.recv_from(&mut [0; 16]).is_err(), "nothing of it arrived");
+    assert!(receiver.recv_from(&mut [0; 16]).is_err(), "a dropped packet arrived");
     drop(lab.owner);
-    lab.kernel.unpin_all().expect("everything goes");
+    lab.kernel.unpin_all().expect("unpin all");
 }

@@ -133,7 +133,7 @@ fn closed_gate_passes_only_fin_and_rst() {
         ("FIN with data", tcp(VIP, CLIENT, FIN | ACK), TC_DROP),
     ] {
         for program in [GATE_EGRESS, GATE_OTHER] {
-            assert_eq!(programs.run(program, &frame, 1).expect("it runs").action, expected, "{what}");
+            assert_eq!(programs.run(program, &frame, 1).expect("test run").action, expected, "{what}");
         }
     }
 }
@@ -204,7 +204,7 @@ fn foreign() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn run(programs: &Programs, program: &'static str, frame: &[u8]) -> u32 {
-    let result = programs.run(program, frame, 1).expect("it runs");
+    let result = programs.run(program, frame, 1).expect("test run");
     assert_eq!(result.packet, frame, "the gate changes nothing");
     result.action
 }

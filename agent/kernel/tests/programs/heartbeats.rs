@@ -61,7 +61,7 @@ fn a_heartbeat_is_recorded_and_acknowledged_in_place() {
             tables.set_floor(VoterId(2), 10);
             let before = clock::now();
             let frame = udp(&wire::to_bytes(&signed(&heartbeat(1))), shape);
-            let result = programs.run(program, &frame, 1).expect("it runs");
+            let result = programs.run(program, &frame, 1).expect("test run");
             assert_eq!(result.action, reply, "{program} {shape:?}");
 
             let (words, checksum_ok) = parse_heartbeat(&result.packet);
@@ -89,12 +89,12 @@ fn heartbeat_is_acknowledged_with_the_key_that_signed_it() {
     let next = [11, 12];
     for (program, _, drop, reply) in ingress() {
         for (other, answered) in [(None, false), (Some([11, 13]), false), (Some(next), true)] {
-            let programs = Programs::load(&KernelConfig { other_key: other, ..config() }).expect("it loads");
+            let programs = Programs::load(&KernelConfig { other_key: other, ..config() }).expect("load programs");
             programs.tables().set_floor(VoterId(2), 0);
             let run = |sequence, key| {
                 let mut words = heartbeat(sequence).words();
                 words[8] = wire::tag(key, &words);
-                programs.run(program, &udp(&wire::to_bytes(&words), FrameShape::default()), 1).expect("it runs")
+                programs.run(program, &udp(&wire::to_bytes(&words), FrameShape::default()), 1).expect("test run")
             };
             let result = run(1, next);
             assert_eq!(result.action, if answered { reply } else { drop }, "{program} {other:?}");
@@ -119,7 +119,7 @@ fn below_the_floor_a_heartbeat_is_recorded_but_not_acknowledged() {
         for floor in [u64::MAX, 11] {
             tables.set_floor(VoterId(2), floor);
             let frame = udp(&wire::to_bytes(&signed(&heartbeat(floor & 7))), FrameShape::default());
-            assert_eq!(programs.run(program, &frame, 1).expect("it runs").action, drop);
+            assert_eq!(programs.run(program, &frame, 1).expect("test run").action, drop);
         }
         let peer = tables.peer_view(VoterId(2));
         assert_eq!(peer.last_acknowledged, 0);
@@ -135,7 +135,7 @@ fn foreign_packets_pass_and_invalid_heartbeats_are_counted() {
         let tables = programs.tables();
         tables.set_floor(VoterId(2), 0);
         let counters = || tables.counters_view(0).expect("link 0");
-        let run = |frame: &[u8]| programs.run(program, frame, 1).expect("it runs").action;
+        let run = |frame: &[u8]| programs.run(program, frame, 1).expect("test run").action;
         let good = wire::to_bytes(&signed(&heartbeat(1)));
 
         // These pass: another port, another protocol, fragments, ARP, and a truncated frame.
@@ -199,7 +199,7 @@ fn datagram_to_a_vip_on_the_heartbeat_port_passes() {
         programs.tables().set_floor(VoterId(2), 0);
         for shape in SHAPES {
             let frame = udp(&wire::to_bytes(&signed(&heartbeat(1))), shape);
-            assert_eq!(programs.run(program, &frame, 1).expect("it runs").action, pass, "{program} {shape:?}");
+            assert_eq!(programs.run(program, &frame, 1).expect("test run").action, pass, "{program} {shape:?}");
         }
         assert_eq!(programs.tables().counters_view(0).expect("link 0"), Default::default());
     }
@@ -213,7 +213,7 @@ fn replays_and_reordering_are_counted_and_not_answered() {
         tables.set_floor(VoterId(2), 0);
         let run = |heartbeat: &Heartbeat| {
             let frame = udp(&wire::to_bytes(&signed(heartbeat)), FrameShape::default());
-            programs.run(program, &frame, 1).expect("it runs").action
+            programs.run(program, &frame, 1).expect("test run").action
         };
         assert_eq!(run(&heartbeat(5)), reply);
         assert_eq!(run(&heartbeat(5)), drop);
@@ -245,7 +245,7 @@ fn majority_ack_extends_the_lease_from_the_send_time() {
         let tables = programs.tables();
         let run = |heartbeat: &Heartbeat| {
             let frame = udp(&wire::to_bytes(&signed(heartbeat)), FrameShape::default());
-            assert_eq!(programs.run(program, &frame, 1).expect("it runs").action, drop);
+            assert_eq!(programs.run(program, &frame, 1).expect("test run").action, drop);
         };
         let stamp = clock::now();
         run(&ack(2, 1, stamp));
@@ -279,7 +279,7 @@ fn egress_stamps_and_signs_only_local_heartbeats() {
     let unsigned = tables.heartbeat(VoterId(2), 0, 8, &Default::default());
     for shape in SHAPES {
         let before = clock::now();
-        let result = programs.run(HEARTBEAT_EGRESS, &udp(&unsigned, shape), 1).expect("it runs");
+        let result = programs.run(HEARTBEAT_EGRESS, &udp(&unsigned, shape), 1).expect("test run");
         assert_eq!(result.action, TC_NEXT);
         let (words, checksum_ok) = parse_heartbeat(&result.packet);
         assert!(checksum_ok, "{shape:?}");
@@ -297,13 +297,13 @@ fn egress_stamps_and_signs_only_local_heartbeats() {
         udp(&unsigned, FrameShape::default())[..113].to_vec(),
         vec![0; 14],
     ] {
-        let result = programs.run(HEARTBEAT_EGRESS, &untouched, 1).expect("it runs");
+        let result = programs.run(HEARTBEAT_EGRESS, &untouched, 1).expect("test run");
         assert_eq!((result.action, &result.packet), (TC_NEXT, &untouched));
     }
     // A forwarded packet that looks like a local heartbeat must not be signed, because that would
     // make it valid.
     let forged = udp(&unsigned, FrameShape::default());
-    let result = programs.run_forwarded(HEARTBEAT_EGRESS, &forged, 1).expect("it runs");
+    let result = programs.run_forwarded(HEARTBEAT_EGRESS, &forged, 1).expect("test run");
     assert_eq!((result.action, &result.packet), (TC_NEXT, &forged));
     assert_eq!(tables.counters_view(0).expect("link 0").signed, SHAPES.len() as u64);
 }

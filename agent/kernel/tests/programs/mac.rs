@@ -46,7 +46,7 @@ fn outgoing_frames(mac: [u8; 6]) -> Vec<Vec<u8>> {
 }
 
 fn run_egress(programs: &Programs, frame: &[u8]) -> Vec<u8> {
-    let result = programs.run(MAC_EGRESS, frame, 1).expect("it runs");
+    let result = programs.run(MAC_EGRESS, frame, 1).expect("test run");
     assert_eq!(result.action, TC_NEXT);
     result.packet
 }

@@ -1,7 +1,7 @@
 //! Tests of the BPF programs on the running kernel, with crafted packets and on real interfaces.
 //! They require root and BPF.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed setup step should fail the test")]
 
 mod displaced;
 mod exits;

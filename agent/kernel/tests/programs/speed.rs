@@ -50,13 +50,13 @@ fn costs_are_printed() {
     };
 
     let show = |what: &str, result: &RunResult| println!("{what:<44} {:>5} ns", result.nanos);
-    let same = |program, frame: &[u8]| programs.run(program, frame, 100_000).expect("it runs");
+    let same = |program, frame: &[u8]| programs.run(program, frame, 100_000).expect("test run");
     let foreign_in = same(HEARTBEAT_INGRESS, &foreign);
     assert_eq!(foreign_in.action, TC_NEXT);
     show("beat_ingress, another port", &foreign_in);
     let bare = [&foreign[..12], &[0x88, 0xcc], &[0; 86]].concat();
     show("beat_ingress, not IP", &same(HEARTBEAT_INGRESS, &bare));
-    let once = measure(&programs, HEARTBEAT_INGRESS, &vec![bare; ROUNDS as usize]).expect("it runs");
+    let once = measure(&programs, HEARTBEAT_INGRESS, &vec![bare; ROUNDS as usize]).expect("test run");
     show("beat_ingress, not IP, run by run", &once);
     show("beat_xdp, another port", &same(HEARTBEAT_XDP, &foreign));
     show("beat_egress, another port", &same(HEARTBEAT_EGRESS, &foreign));
@@ -79,11 +79,11 @@ fn costs_are_printed() {
     // Datagrams to a VIP are client traffic even on the heartbeat port, so remove the VIP from the
     // heartbeat address.
     programs.set_vips(&[]).expect("no VIP");
-    let same = |program, frame: &[u8]| programs.run(program, frame, 100_000).expect("it runs");
+    let same = |program, frame: &[u8]| programs.run(program, frame, 100_000).expect("test run");
     // A heartbeat is accepted only once, so each one must be new.
     let heartbeats: Vec<_> =
         (1..=u64::from(ROUNDS)).map(|n| udp(&wire::to_bytes(&signed(&heartbeat(n))), unchecked())).collect();
-    let answered = measure(&programs, HEARTBEAT_INGRESS, &heartbeats).expect("it runs");
+    let answered = measure(&programs, HEARTBEAT_INGRESS, &heartbeats).expect("test run");
     show("beat_ingress, beat acknowledged", &answered);
     assert_eq!(tables.counters_view(0).expect("link 0").answered, u64::from(ROUNDS));
     let replayed = same(HEARTBEAT_INGRESS, &heartbeats[0]);
@@ -93,7 +93,7 @@ fn costs_are_printed() {
         (1..=u64::from(ROUNDS)).map(|n| udp(&wire::to_bytes(&signed(&heartbeat(100_000 + n))), unchecked())).collect();
     show(
         "beat_ingress, beat recorded, floor infinite",
-        &measure(&programs, HEARTBEAT_INGRESS, &refused).expect("it runs"),
+        &measure(&programs, HEARTBEAT_INGRESS, &refused).expect("test run"),
     );
     let acks: Vec<_> = (1..=u64::from(ROUNDS))
         .map(|n| {
@@ -103,12 +103,12 @@ fn costs_are_printed() {
         .collect();
     show(
         "beat_ingress, acknowledgement, lease renewed",
-        &measure(&programs, HEARTBEAT_INGRESS, &acks).expect("it runs"),
+        &measure(&programs, HEARTBEAT_INGRESS, &acks).expect("test run"),
     );
     let unsigned = udp_ports(&tables.heartbeat(VoterId(2), 0, 1, &Default::default()), unchecked(), PORT, PORT);
     show(
         "beat_egress, stamped and signed",
-        &measure(&programs, HEARTBEAT_EGRESS, &vec![unsigned; ROUNDS as usize]).expect("it runs"),
+        &measure(&programs, HEARTBEAT_EGRESS, &vec![unsigned; ROUNDS as usize]).expect("test run"),
     );
 }
 

@@ -79,7 +79,7 @@ fn new_owner_keeps_new_flows_and_steers_unknown_ones() {
             assert_eq!(node.via_client_side(&to_vip(family, 1, flags)), Pass);
         }
         assert_eq!(node.via_client_side(&udp(family, 4)), Pass);
-        assert_eq!(node.via_client_side(&udp(family, 5)), ToPeer, "the old owner's, seen of late");
+        assert_eq!(node.via_client_side(&udp(family, 5)), ToPeer, "a recent flow of the old owner");
         assert_eq!(node.via_client_side(&udp(family, 6)), Pass, "too old");
         assert_eq!(node.via_client_side(&echo(family)), Pass);
         let counters = node.counters();
@@ -95,7 +95,7 @@ fn unknown_flows_go_to_the_old_owner_until_its_list_arrives() {
         let (epoch, _) = tables.gate_state(SLOT);
         assert_eq!(node.via_client_side(&udp(family, 1)), Pass);
         tables.await_flows(SLOT, epoch, HOUR);
-        assert_eq!(node.via_client_side(&udp(family, 1)), Pass, "its own");
+        assert_eq!(node.via_client_side(&udp(family, 1)), Pass, "a known flow stays local");
         assert_eq!(node.via_client_side(&udp(family, 2)), ToPeer);
         assert_eq!(node.via_client_side(&to_vip(family, 3, SYN)), Pass);
         // A packet from the backplane has already been declined by the old owner.
@@ -149,7 +149,7 @@ fn next_owner_accepts_steered_flows_and_bounces_unknown_ones() {
             for frame in [udp(family, 2), echo(family), gre(family), datagram_error(family, 2)] {
                 assert_eq!(node.via_backplane(&frame), Pass);
             }
-            assert_eq!(node.via_backplane_final(&to_vip(family, 9, ACK)), Pass, "never twice");
+            assert_eq!(node.via_backplane_final(&to_vip(family, 9, ACK)), Pass, "a final packet is not bounced again");
             assert_eq!(node.counters().taken, 7);
             // A flow accepted from the backplane is recognized when it later arrives directly.
             node.set_role(NEW_OWNER);
@@ -160,7 +160,7 @@ fn next_owner_accepts_steered_flows_and_bounces_unknown_ones() {
             assert_eq!(
                 node.via_client_side(&frame),
                 ToPeer,
-                "it is not the owner yet, and may be asked by who has not heard of the last move"
+                "the next owner steers packets from clients with a stale neighbor entry"
             );
         }
         assert_eq!(node.counters().steered, 4);
@@ -181,7 +181,7 @@ fn old_owner_accepts_flows_that_neither_node_knows() {
         // The old owner accepts nothing new from any source.
         assert_eq!(node.via_backplane(&to_vip(family, 1, SYN)), Drop);
         assert_eq!(node.via_backplane_final(&to_vip(family, 1, SYN)), Drop);
-        assert_eq!(node.via_backplane(&echo(family)), Drop, "the next owner answers pings already");
+        assert_eq!(node.via_backplane(&echo(family)), Drop, "the next owner responds to pings");
         assert!(!node.has_tenure());
         let counters = node.counters();
         assert_eq!((counters.taken, counters.drained, counters.dropped_ingress, counters.steered), (10, 10, 3, 0));
@@ -330,8 +330,8 @@ fn without_lease_no_role_passes_anything() {
         node.0.tables().control().lease_end.store(clock::now());
         for family in FAMILIES {
             for frame in [to_vip(family, 1, SYN), to_vip(family, 1, ACK), udp(family, 1)] {
-                assert_eq!(node.0.run(GATE_INGRESS, &frame, 1).expect("it runs").action, TC_DROP);
-                assert_eq!(node.0.run_marked(GATE_INGRESS, &frame, MARK_FROM_PEER).expect("it runs").action, TC_DROP);
+                assert_eq!(node.0.run(GATE_INGRESS, &frame, 1).expect("test run").action, TC_DROP);
+                assert_eq!(node.0.run_marked(GATE_INGRESS, &frame, MARK_FROM_PEER).expect("test run").action, TC_DROP);
             }
         }
     }
@@ -340,7 +340,7 @@ fn without_lease_no_role_passes_anything() {
 #[test]
 fn only_the_owner_claims_the_address_and_opens_connections_from_it() {
     let leaves = |node: &Node, frame: &[u8]| {
-        let outcomes = [GATE_EGRESS, GATE_OTHER].map(|program| node.0.run(program, frame, 1).expect("it runs").action);
+        let outcomes = [GATE_EGRESS, GATE_OTHER].map(|program| node.0.run(program, frame, 1).expect("test run").action);
         assert_eq!(outcomes[0], outcomes[1]);
         outcomes[0] == TC_NEXT
     };
@@ -362,9 +362,9 @@ fn only_the_owner_claims_the_address_and_opens_connections_from_it() {
             assert!(leaves(&node, &tcp(family, Direction::FromVip, 1, ACK)));
             assert!(!leaves(&node, &tcp(family, Direction::FromVip, 1, SYN)));
         }
-        assert_eq!(node.0.run(GATE_INGRESS, &arp(1, CLIENT, VIP), 1).expect("it runs").action, TC_DROP);
+        assert_eq!(node.0.run(GATE_INGRESS, &arp(1, CLIENT, VIP), 1).expect("test run").action, TC_DROP);
         let solicitation = discovery(Direction::ToVip, 135, vip6());
-        assert_eq!(node.0.run(GATE_INGRESS, &solicitation, 1).expect("it runs").action, TC_DROP);
+        assert_eq!(node.0.run(GATE_INGRESS, &solicitation, 1).expect("test run").action, TC_DROP);
         let counters = node.counters();
         assert_eq!((counters.dropped_neighbour, counters.dropped_egress), (2 * claims.len() as u64 + 2, 9));
         assert!(!node.has_tenure());
@@ -397,7 +397,7 @@ fn learning_flows_keeps_newer_local_records() {
         assert_eq!(node.via_client_side(&udp(family, 1)), Pass);
         let own = node.0.recent_flows(SLOT).expect("read");
         node.0.learn_flows(SLOT, &[flow(family, 1, HOUR / 60)]).expect("learnt");
-        assert_eq!(node.0.recent_flows(SLOT).expect("read").len(), own.len(), "younger here");
+        assert_eq!(node.0.recent_flows(SLOT).expect("read").len(), own.len(), "the local record is newer");
         node.0.learn_flows(SLOT, &[flow(family, 2, 5), flow(family, 1, 0)]).expect("learnt");
         node.0.learn_flows(SLOT, &[flow(family, 2, 5)]).expect("learnt twice");
         assert_eq!(node.0.recent_flows(SLOT).expect("read").len(), own.len() - 1);
@@ -447,7 +447,7 @@ fn tens_of_thousands_of_flows_are_read() {
     let node = Node::new(OWNER);
     for port in 1..=20_000 {
         // Send two packets per flow, because single-packet flows expire within a second.
-        assert_eq!(node.0.run(GATE_INGRESS, &udp(Family::V4, port), 2).expect("it runs").action, TC_NEXT);
+        assert_eq!(node.0.run(GATE_INGRESS, &udp(Family::V4, port), 2).expect("test run").action, TC_NEXT);
     }
     let mut node = node;
     let mut ports: Vec<_> = node.0.recent_flows(SLOT).expect("read").iter().map(|flow| flow.source_port).collect();
@@ -459,7 +459,7 @@ fn tens_of_thousands_of_flows_are_read() {
 fn backplane_injects_only_the_peers_packets() {
     for family in FAMILIES {
         let node = Node::new(NEW_OWNER);
-        let run = |frame: &[u8]| node.0.run_marked(STEER_INGRESS, frame, 0).expect("it runs");
+        let run = |frame: &[u8]| node.0.run_marked(STEER_INGRESS, frame, 0).expect("test run");
         for (source, mark) in [(PEER_MAC, MARK_FROM_PEER), (flipped(PEER_MAC), MARK_FINAL)] {
             for frame in [to_vip(family, 1, SYN), udp(family, 1), echo(family), fragment(family, 1, 5, true)] {
                 let frame = from(frame, source);
@@ -508,7 +508,7 @@ fn shared_interface_classifies_by_source_mac() {
         let (client, peer) = (to_vip(family, 1, ACK), from(to_vip(family, 1, ACK), PEER_MAC));
         let last = from(to_vip(family, 1, ACK), flipped(PEER_MAC));
         for frame in [&client, &peer, &last] {
-            let result = node.0.run_marked(STEER_INGRESS, frame, 0).expect("it runs");
+            let result = node.0.run_marked(STEER_INGRESS, frame, 0).expect("test run");
             assert_eq!((result.action, result.mark, &result.packet), (TC_NEXT, 0, frame));
         }
         node.set_role(DRAIN);

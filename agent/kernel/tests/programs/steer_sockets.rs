@@ -54,7 +54,7 @@ fn connect(family: Family) -> TcpStream {
 fn connect_from(family: Family, port: u16) -> TcpStream {
     let socket = socket2::Socket::new(socket2::Domain::for_address(vip(family)), socket2::Type::STREAM, None);
     let socket = socket.expect("a socket");
-    socket.set_reuse_address(true).expect("an option");
+    socket.set_reuse_address(true).expect("set socket option");
     socket.bind(&SocketAddr::new(client(family).ip(), port).into()).expect("bound");
     socket.connect(&vip(family).into()).expect("connected");
     socket.into()
@@ -89,7 +89,7 @@ fn an_established_connection_is_known_by_its_socket() {
             // A new flow may reuse a port that is still in use or in TIME_WAIT here.
             node.set_role(DRAIN);
             assert_eq!(node.via_client_side(&to_vip(family, port, SYN)), ToPeer);
-            assert_eq!(node.via_client_side(&to_vip(family, port, ACK)), ToPeer, "it is the peer's from now on");
+            assert_eq!(node.via_client_side(&to_vip(family, port, ACK)), ToPeer, "the flow now belongs to the peer");
             let node = Node::new(DRAIN);
             drop(server);
             let mut stream = stream;
@@ -105,7 +105,7 @@ fn an_established_connection_is_known_by_its_socket() {
             assert_eq!(
                 node.via_backplane(&to_vip(family, port, ACK)),
                 Pass,
-                "but what the peer does not know either is told that it ended"
+                "a flow that the peer bounced is delivered locally"
             );
             assert_eq!(node.via_client_side(&to_vip(family, port, SYN)), ToPeer);
         }
@@ -120,7 +120,7 @@ fn is_cache_valid(looked_up_at: Instant) -> bool {
 
 /// Resets a connection, so that no socket remains.
 fn abort(server: TcpStream, client: TcpStream) {
-    socket2::SockRef::from(&server).set_linger(Some(Duration::ZERO)).expect("an option");
+    socket2::SockRef::from(&server).set_linger(Some(Duration::ZERO)).expect("set socket option");
     drop((server, client));
 }
 
@@ -138,16 +138,16 @@ fn socket_lookup_is_cached_for_a_limited_time() {
             let stream = connect_from(family, port);
             let (server, _) = listener.accept().expect("accepted");
             let outcome = segment();
-            assert!(outcome == ToPeer || !is_cache_valid(looked_up_at), "looked for at each packet: {outcome:?}");
-            wait_until("it is looked for again", || {
+            assert!(outcome == ToPeer || !is_cache_valid(looked_up_at), "the lookup was not cached: {outcome:?}");
+            wait_until("the socket is looked up again", || {
                 looked_up_at = Instant::now();
                 segment() == Pass
             });
             abort(server, stream);
             let outcome = segment();
-            assert!(outcome == Pass || !is_cache_valid(looked_up_at), "looked for at each packet: {outcome:?}");
+            assert!(outcome == Pass || !is_cache_valid(looked_up_at), "the lookup was not cached: {outcome:?}");
             // The client may have reused the port on the other node.
-            wait_until("it is found to have ended", || segment() == ToPeer);
+            wait_until("the cached lookup expires", || segment() == ToPeer);
 
             let stream = connect_from(family, other);
             let (server, _) = listener.accept().expect("accepted");
@@ -157,7 +157,7 @@ fn socket_lookup_is_cached_for_a_limited_time() {
             assert_eq!(
                 node.via_client_side(&to_vip(family, other, ACK)),
                 ToPeer,
-                "a socket of an earlier role says nothing"
+                "a lookup from an earlier role is not reused"
             );
         }
     });
@@ -169,7 +169,7 @@ fn reply_to_an_outgoing_connection_stays_local() {
         let node = Node::new(NEW_OWNER);
         assert_eq!(node.via_client_side(&to_vip(family, 5, ACK)), ToPeer);
         for program in [GATE_EGRESS, GATE_OTHER] {
-            let sent = node.0.run(program, &tcp(family, Direction::FromVip, 5, SYN), 1).expect("it runs");
+            let sent = node.0.run(program, &tcp(family, Direction::FromVip, 5, SYN), 1).expect("test run");
             assert_eq!(sent.action, TC_NEXT);
         }
         assert_eq!(node.via_client_side(&to_vip(family, 5, SYN | ACK)), Pass);
@@ -216,8 +216,8 @@ fn handshake_completes_on_the_node_where_it_began() {
         assert_eq!(node.via_client_side(&frame(SYN)), ToPeer, "nothing is half open yet");
         let node = Node::new(DRAIN);
         send(&syn(source, 4000));
-        wait_until("it is half open", || node.via_client_side(&frame(ACK)) == Pass);
-        assert_eq!(node.via_client_side(&frame(SYN)), Pass, "the answer was lost, the question is repeated");
+        wait_until("the connection is half open", || node.via_client_side(&frame(ACK)) == Pass);
+        assert_eq!(node.via_client_side(&frame(SYN)), Pass, "a retransmitted SYN stays local");
         assert_eq!(node.via_client_side(&frame(ACK)), Pass);
     });
 }
@@ -230,7 +230,7 @@ fn a_syn_cookie_that_comes_back_is_known() {
         std::fs::write("/proc/sys/net/ipv4/tcp_syncookies", "2").expect("written");
         let _listener = TcpListener::bind(vip(Family::V4)).expect("bound");
         let answers = raw(libc::IPPROTO_TCP);
-        answers.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
+        answers.set_read_timeout(Some(Duration::from_secs(20))).expect("set timeout");
         send(&syn(CLIENT, 4000));
         let cookie = loop {
             let mut packet = [0; 128];
@@ -267,12 +267,13 @@ fn a_later_fragment_without_a_first_one_goes_both_ways() {
     machine.ip("link set in up");
     let ifindex = machine.ifindex("out");
     machine.run(move || {
-        // Capture everything that leaves the other end. SAFETY: The call takes only integers.
+        // Capture everything that leaves the other end.
+        // SAFETY: The call takes only integers.
         let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, i32::from(3u16.to_be())) };
         assert!(fd >= 0, "a packet socket: run as root");
         // SAFETY: The descriptor is new and has no other owner.
         let capture: socket2::Socket = unsafe { OwnedFd::from_raw_fd(fd) }.into();
-        capture.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
+        capture.set_read_timeout(Some(Duration::from_secs(20))).expect("set timeout");
         for role in [NEW_OWNER, DRAIN] {
             for family in FAMILIES {
                 let node = Node::new(role);

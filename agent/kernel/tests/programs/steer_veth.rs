@@ -218,7 +218,7 @@ fn add_dnat_rule(machine: &Namespace) {
         let mut nft =
             Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn().expect("nftables is installed");
         nft.stdin.take().expect("piped").write_all(rules.as_bytes()).expect("written");
-        assert!(nft.wait().expect("it ends").success());
+        assert!(nft.wait().expect("wait for nft").success());
     });
 }
 
@@ -332,7 +332,7 @@ fn check_switchover(chain: Chain, hook: LinkHook, mac: Option<[u8; 6]>) {
     let Lab { first, second, .. } = lab;
     for node in [first, second] {
         let kernel = node.kernel;
-        node.machine.run(move || kernel.unpin_all()).expect("everything goes");
+        node.machine.run(move || kernel.unpin_all()).expect("unpin all");
     }
 }
 

@@ -92,7 +92,7 @@ fn neighbor_cache_is_updated_even_within_locktime() {
         assert_eq!(announcer.mac(), new);
         assert_eq!(announcer.send().sent, 2);
         for ip in ips {
-            lab::wait_until("the neighbour learns the new place", || lab.neighbour(ip).contains(&new.to_string()));
+            lab::wait_until("the neighbor learns the new MAC address", || lab.neighbour(ip).contains(&new.to_string()));
         }
     });
 }

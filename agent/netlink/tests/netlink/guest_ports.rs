@@ -14,7 +14,7 @@ fn container_port_is_disabled_and_enabled_again() {
         let switch = |devices: &[u32], on| GuestPorts::list().unwrap().set_enabled(devices, on).unwrap();
         let now = |name| link::by_name(&mut RequestSocket::open().unwrap(), name).unwrap();
 
-        assert!(found().is_empty(), "its routes would be lost");
+        assert!(found().is_empty(), "a routed interface is excluded");
         lab::ip("link add bridge type bridge");
         lab::ip("link set front master bridge alias mine");
         assert_eq!(found(), [index]);
@@ -25,8 +25,8 @@ fn container_port_is_disabled_and_enabled_again() {
 
         assert_eq!(switch(&[index], false), 1);
         assert!(!now("front").up && now("front").alias == "baton: no lease; mine", "{:?}", now("front"));
-        assert_eq!(switch(&[index], false), 0, "it is off already");
-        assert_eq!(found(), [index], "it is found to be switched on again");
+        assert_eq!(switch(&[index], false), 0, "the port is already down");
+        assert_eq!(found(), [index], "a disabled port is still listed");
         // An interface that someone else took down stays down.
         assert_eq!(switch(&[index, now("other").index], true), 1);
         assert!(now("front").up && now("front").alias == "mine", "{:?}", now("front"));

@@ -53,7 +53,7 @@ pub fn run(test: impl FnOnce(&Lab) + Send + 'static) {
         wait_until("the link is ready", || link().ready());
         test(&lab);
         drop(lab);
-        there.join().expect("the far namespace's thread");
+        there.join().expect("the peer namespace's thread");
     });
     if let Err(panic) = here.join() {
         std::panic::resume_unwind(panic);
@@ -65,7 +65,7 @@ impl Lab {
     pub fn in_peer<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (sender, receiver) = mpsc::channel();
         self.jobs.send(Box::new(move || drop(sender.send(job())))).unwrap();
-        receiver.recv().expect("the job in the far namespace panicked")
+        receiver.recv().expect("the job in the peer namespace panicked")
     }
 
     /// Returns the peer's neighbor cache entry for an address, as `ip neigh` prints it.
@@ -127,7 +127,7 @@ pub fn receive_frame<T>(socket: &OwnedFd, mut wanted: impl FnMut(&[u8]) -> Optio
             return found;
         }
     }
-    panic!("the frame did not come");
+    panic!("timed out waiting for the frame");
 }
 
 /// Runs ip(8) in the calling thread's namespace, and panics if it fails.

@@ -1,7 +1,7 @@
 //! Tests of the netlink layer against the running kernel. Each test creates its own network
 //! namespaces, which requires root.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod address;
 mod announce;

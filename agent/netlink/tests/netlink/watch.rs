@@ -39,29 +39,30 @@ fn links_and_addresses_that_change_are_seen() {
             assert!(interface.ready() && watch.has_address(interface.index, vip));
 
             lab::ip(&format!("address del {VIP}/32 dev front"));
-            let gone = wait_for_event(&mut watch, "the address goes", |e| matches!(e, Event::AddressRemoved(_))).await;
+            let gone =
+                wait_for_event(&mut watch, "the address is removed", |e| matches!(e, Event::AddressRemoved(_))).await;
             assert!(matches!(gone, Event::AddressRemoved(p) if p.ip == vip && p.index == interface.index));
             assert!(!watch.has_address(interface.index, vip));
 
             lab::ip(&format!("address add {VIP}/32 dev front"));
-            wait_for_event(&mut watch, "the address comes", |e| matches!(e, Event::Address(p) if p.ip == vip)).await;
+            wait_for_event(&mut watch, "the address is added", |e| matches!(e, Event::Address(p) if p.ip == vip)).await;
 
             // Taking the peer down drops the carrier, but the interface stays administratively up.
             lab.in_peer(|| lab::ip("link set peer down"));
             wait_for_event(
                 &mut watch,
-                "the carrier goes",
+                "the carrier is lost",
                 |e| matches!(e, Event::Link { now, before: Some(before) } if before.ready() && now.up && !now.ready()),
             )
             .await;
             lab.in_peer(|| lab::ip("link set peer up"));
-            wait_for_event(&mut watch, "the carrier comes", |e| matches!(e, Event::Link { now, .. } if now.ready()))
+            wait_for_event(&mut watch, "the carrier returns", |e| matches!(e, Event::Link { now, .. } if now.ready()))
                 .await;
 
             lab::ip("link del front");
             wait_for_event(
                 &mut watch,
-                "the device goes",
+                "the interface is removed",
                 |e| matches!(e, Event::LinkRemoved(l) if l.index == interface.index),
             )
             .await;
@@ -69,7 +70,7 @@ fn links_and_addresses_that_change_are_seen() {
             lab::ip("link add front type veth peer name other");
             let new = wait_for_event(
                 &mut watch,
-                "the device comes",
+                "the interface is created",
                 |e| matches!(e, Event::Link { now, .. } if now.name == "front"),
             );
             assert!(matches!(new.await, Event::Link { now, before: None } if now.index != interface.index));
@@ -97,7 +98,7 @@ fn removal_of_rules_and_group_routes_is_reported() {
                 lab::ip(&format!("address del {VIP}/32 dev front"));
                 let mut gone = false;
                 loop {
-                    match wait_for_event(&mut watch, "the address goes", |_| true).await {
+                    match wait_for_event(&mut watch, "the address is removed", |_| true).await {
                         Event::RouteOrRuleRemoved => gone = true,
                         Event::AddressRemoved(_) => break,
                         _ => {}
@@ -135,7 +136,7 @@ fn overrun_triggers_a_resync() {
                 wait_for_event(&mut watch, "the link is down", |e| matches!(e, Event::Link { now, .. } if !now.up))
                     .await;
             }
-            wait_for_event(&mut watch, "the resync is told", |e| *e == Event::Resynced).await;
+            wait_for_event(&mut watch, "the resync is reported", |e| *e == Event::Resynced).await;
             assert!(watch.resyncs() > 0, "the test did not overflow the queue");
             assert!(!watch.has_address(interface.index, vip));
         });

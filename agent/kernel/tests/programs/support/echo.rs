@@ -1,6 +1,6 @@
 //! Servers that identify themselves, and clients that verify every byte.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, reason = "each test uses only some helpers")]
 
 use std::{
     io::{Read, Write},
@@ -78,8 +78,8 @@ pub struct Stream(TcpStream);
 impl Stream {
     pub fn open(to: SocketAddr) -> Self {
         let stream = TcpStream::connect_timeout(&to, TIMEOUT).expect("connected");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a limit");
-        stream.set_write_timeout(Some(TIMEOUT)).expect("a limit");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("set timeout");
         Self(stream)
     }
 
@@ -91,8 +91,8 @@ impl Stream {
         write(stream, up).expect("sent");
         let mut answer = [0; 2];
         stream.read_exact(&mut answer).expect("answered");
-        assert_eq!(answer[1], 1, "what went up arrived whole");
-        assert!(read(stream, down).expect("it comes down"), "what came down is whole");
+        assert_eq!(answer[1], 1, "the upload is corrupt");
+        assert!(read(stream, down).expect("download"), "the download is corrupt");
         answer[0].into()
     }
 }
@@ -116,7 +116,7 @@ impl Datagrams {
         let any: SocketAddr = if to.is_ipv4() { ([0; 4], 0).into() } else { ([0u16; 8], 0).into() };
         let socket = UdpSocket::bind(any).expect("bound");
         socket.connect(to).expect("connected");
-        socket.set_read_timeout(Some(TIMEOUT)).expect("a limit");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
         Self(socket)
     }
 
@@ -125,7 +125,7 @@ impl Datagrams {
         self.0.send(&chunk(0, length)).expect("sent");
         let mut answer = [0; 2];
         assert_eq!(receive(&self.0, &mut answer).expect("answered"), answer.len());
-        assert_eq!(answer[1], 1, "it arrived whole");
+        assert_eq!(answer[1], 1, "the datagram is corrupt");
         answer[0].into()
     }
 }

@@ -1,6 +1,6 @@
 //! Shared test fixtures: a configuration, heartbeats, and frames that carry them.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, reason = "each test uses only some helpers")]
 
 pub mod echo;
 pub mod namespace;

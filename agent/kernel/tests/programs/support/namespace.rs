@@ -1,6 +1,6 @@
 //! Private network namespaces, each with a thread that runs closures in it.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, reason = "each test uses only some helpers")]
 
 use std::{
     path::{Path, PathBuf},
@@ -120,7 +120,7 @@ impl Drop for BpfMount {
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out: {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }

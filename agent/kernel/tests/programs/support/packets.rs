@@ -1,7 +1,7 @@
 //! Builds IPv4 and IPv6 packets between a client and a VIP. They are addressed to loopback's MAC
 //! address, so that the kernel treats them as local in a test run.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, reason = "each test uses only some helpers")]
 
 use super::address6;
 

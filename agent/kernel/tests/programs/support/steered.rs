@@ -1,6 +1,6 @@
 //! A node in the middle of a switchover, whose programs run on crafted packets.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, reason = "each test uses only some helpers")]
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -85,11 +85,11 @@ impl Node {
     }
 
     pub fn run_ingress(&self, frame: &[u8], mark: u32) -> Outcome {
-        let result = self.0.run_marked(GATE_INGRESS, frame, mark).expect("it runs");
+        let result = self.0.run_marked(GATE_INGRESS, frame, mark).expect("test run");
         assert_eq!(result.mark, 0, "the mark is taken off");
         match result.action {
             TC_NEXT => {
-                assert_eq!(result.packet, frame, "what passes is as it was");
+                assert_eq!(result.packet, frame, "a passed packet is unchanged");
                 Pass
             }
             TC_DROP => Drop,
