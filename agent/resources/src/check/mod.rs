@@ -1,4 +1,4 @@
-//! `kind = "check"`: a health check. A background task probes, and reports each change of state as [`What::Checked`].
+//! `kind = "check"`: a health check. A background task probes, and reports each change of state as [`HealthEvent::Checked`].
 //!
 //! The operations of the resource read the latest state, so a failover waits for a probe only if the check is not known to pass.
 

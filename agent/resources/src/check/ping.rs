@@ -119,7 +119,7 @@ mod tests {
         let mut with_header = vec![0x45; 20];
         with_header.extend(&reply);
         assert!(is_echo_reply(&with_header, v4, true, &payload) && !is_echo_reply(&with_header, v4, false, &payload));
-        assert!(!is_echo_reply(&reply, v4, false, b"of another asker"));
+        assert!(!is_echo_reply(&reply, v4, false, b"other ping bytes"));
         let mut reply = echo_request(v6, 7, &payload);
         reply[0] = 129;
         assert!(is_echo_reply(&reply, v6, true, &payload));

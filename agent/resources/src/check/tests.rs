@@ -104,7 +104,7 @@ fn closed_port_fails_the_start_with_its_address() {
 }
 
 #[test]
-fn local_addresses_answer_a_ping() {
+fn loopback_addresses_reply_to_a_ping() {
     let dir = tempfile::tempdir().unwrap();
     block_on(async {
         for address in ["127.0.0.1", "::1"] {
@@ -126,7 +126,7 @@ fn http_probe_checks_status_and_body() {
         assert!(request.ends_with("\r\n\r\n"));
         assert_eq!(probe_once(dir, page(&good, Some(200), Some("site is"))).await, Ok(()));
         let reason = probe_once(dir, page(&good, None, Some("all well"))).await.unwrap_err();
-        assert!(reason.contains("does not contain \"all well\""), "the head is not the page: {reason}");
+        assert!(reason.contains("does not contain \"all well\""), "headers must not be searched: {reason}");
         let reason = probe_once(dir, page(&good, Some(204), None)).await.unwrap_err();
         assert!(reason.contains(&good) && reason.contains("status 200, expected 204"), "{reason}");
         assert!(!reason.contains("/up") && !reason.contains("x=1"), "the URL may contain a token: {reason}");
@@ -137,7 +137,7 @@ fn http_probe_checks_status_and_body() {
         assert_eq!(probe_once(dir, page(&chunks, Some(200), Some("the site is"))).await, Ok(()));
         assert!(
             probe_once(dir, page(&chunks, None, Some("B;x=y"))).await.is_err(),
-            "what frames the page is not the page"
+            "chunk framing must not be searched"
         );
         let (unavailable, _) = server(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
         assert!(
@@ -165,7 +165,9 @@ fn a_node_check_reports_each_change_once_and_starts_without_a_probe() {
         let (mut check, events) = check(dir.path(), Probe::Command(argv), Scope::Node, 20_000);
         done(check.start_standby()).await.unwrap();
         wait_for_state(&events, false).await;
-        let Readiness::NotReady(reason) = done(check.readiness()).await.unwrap() else { panic!("it passes") };
+        let Readiness::NotReady(reason) = done(check.readiness()).await.unwrap() else {
+            panic!("the check should be failing")
+        };
         assert!(reason.contains("failed 2 times in a row: exited with 1"), "{reason}");
         std::fs::write(&flag, "").unwrap();
         wait_for_state(&events, true).await;

@@ -155,7 +155,7 @@ mod tests {
         assert!(other.remedy.contains("--discard-my-data"), "{other:?}");
         assert!(
             !needs_adjust(Some(&good), Some(SplitBrain { was_primary: true }), false),
-            "nobody connects it but an operator"
+            "only an operator may reconnect"
         );
         assert!(needs_adjust(Some(&good), None, false) && needs_adjust(None, None, false));
         let suspended = Suspended { fence: true, ..Suspended::default() };

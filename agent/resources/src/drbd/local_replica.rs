@@ -238,7 +238,7 @@ mod tests {
         let later = dir.path().join("later");
         let side = LocalReplica::new("r0".to_owned(), &later);
         side.update_stale_marker(Some(&replicated(Disk::Diskless)));
-        assert!(side.behind().is_some_and(|file| !file.exists()), "it counts also where it cannot be written");
+        assert!(side.behind().is_some_and(|file| !file.exists()), "the disk is stale even without the file");
         fs::create_dir(&later).unwrap();
         side.update_stale_marker(Some(&alone(Disk::Consistent)));
         assert!(side.behind().is_some_and(Path::exists));

@@ -192,12 +192,12 @@ impl Drbd {
         let demote = move |kernel: &mut Kernel| role::demote(kernel, &side, deadline);
         match shared.call("the demotion to secondary", until, demote).await {
             // A resource that is not up cannot be primary.
-            Err(trouble) if !trouble.is_missing() => {
-                let remedy = match &trouble {
+            Err(call_error) if !call_error.is_missing() => {
+                let remedy = match &call_error {
                     CallError::Refused(error) => remedy(error, &shared.side.name),
                     CallError::Hung(_) => "check dmesg".to_owned(),
                 };
-                Err(shared.common.failed(Operation::Demote, &shared.side.name, trouble.to_string(), remedy))
+                Err(shared.common.failed(Operation::Demote, &shared.side.name, call_error.to_string(), remedy))
             }
             Ok(()) | Err(_) => Ok(()),
         }

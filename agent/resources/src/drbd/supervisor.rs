@@ -131,12 +131,12 @@ impl DrbdHandle {
         let _one_at_a_time = self.adjust_lock.lock().await;
         let argv = [DRBDADM, "adjust", &self.side.name].map(str::to_owned).to_vec();
         let reason = match timeout(ADJUST_TIMEOUT, self.drbdadm.call(argv, Vec::new())).await {
-            Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => {
+            Ok(Ok(outcome)) if outcome.ended == ExitReason::Code(0) => {
                 info!(resource = self.label, drbd_resource = self.side.name, "drbdadm adjust succeeded");
                 lock(&self.cached).adjust_error = None;
                 return true;
             }
-            Ok(Ok(answer)) => answer.describe(),
+            Ok(Ok(outcome)) => outcome.describe(),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no response within {ADJUST_TIMEOUT:?}"),
         };

@@ -66,8 +66,8 @@ async fn fence_adjusts_a_resource_that_is_down() {
         claims: BTreeMap::new(),
     };
     let error = drbd.fence().unwrap().fence(&target).await.unwrap_err().to_string();
-    let why = lock(&drbd.shared.cached).adjust_error.clone().expect("nobody has called `drbdadm adjust`");
-    assert!(error.contains(&why), "{error}");
+    let reason = lock(&drbd.shared.cached).adjust_error.clone().expect("`drbdadm adjust` should have run");
+    assert!(error.contains(&reason), "{error}");
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn start_adjusts_a_resource_taken_down_since_the_last_query() {
     let mut drbd = Drbd::new(&common(dir.path(), "disk"), spec, &Notifier::new(|_| ()));
     lock(&drbd.shared.cached).resource = Some(state::Resource::default());
     done(drbd.start(&context(1))).await.unwrap();
-    assert!(lock(&drbd.shared.cached).adjust_error.is_some(), "nobody has called `drbdadm adjust`");
+    assert!(lock(&drbd.shared.cached).adjust_error.is_some(), "`drbdadm adjust` should have run");
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn unmanaged_resource_is_not_adjusted_even_after_an_agent_restart() {
     let agent = || Drbd::new(&common(dir.path(), "disk"), spec.clone(), &Notifier::new(|_| ()));
     let adjusted = |drbd: &Drbd| lock(&drbd.shared.cached).adjust_error.is_some();
     let mut first = agent();
-    assert!(first.shared.pending_repairs().0, "it is not in the kernel");
+    assert!(first.shared.pending_repairs().0, "a resource that is down needs adjusting");
     first.set_unmanaged(true);
     assert!(!first.shared.pending_repairs().0);
     let mut next = agent();
@@ -103,9 +103,9 @@ async fn unmanaged_resource_is_not_adjusted_even_after_an_agent_restart() {
 #[test]
 fn last_attempt_finishes_before_the_operation_timeout() {
     for timeout in [1, 20, 60].map(Duration::from_secs) {
-        let given_up = Instant::now() + timeout;
+        let expires = Instant::now() + timeout;
         let (until, again) = role_change_deadlines(timeout);
-        assert!(until < given_up, "{timeout:?}: the operation is given up before it has ended by itself");
-        assert!(until.into_std() - again >= timeout / 10, "{timeout:?}: the last attempt is given up with its call");
+        assert!(until < expires, "{timeout:?}: the deadline must precede the timeout");
+        assert!(until.into_std() - again >= timeout / 10, "{timeout:?}: the last attempt needs time to finish");
     }
 }

@@ -177,7 +177,7 @@ mod tests {
     fn topmost_of_stacked_mounts_is_visible() {
         let text = b"40 41 8:1 / /srv rw - ext4 /dev/a rw\n41 30 8:2 / /srv rw - ext4 /dev/b rw\n";
         let mounts = parse(text);
-        assert_eq!(top_at(&mounts, Path::new("/srv")).map(|m| m.id), Some(40), "whatever the order of the lines");
+        assert_eq!(top_at(&mounts, Path::new("/srv")).map(|m| m.id), Some(40), "the line order must not matter");
         assert_eq!(top_at(&mounts, Path::new("/sr")), None);
         assert!(!current().unwrap().is_empty());
     }

@@ -24,7 +24,7 @@ fn find(name: &str) -> Option<PathBuf> {
 /// Runs a command, and kills it at the deadline.
 async fn run(tools: &CommandRunner, argv: Vec<String>, until: Instant) -> Result<CommandResult, String> {
     match timeout_at(until, tools.call(argv, Vec::new())).await {
-        Ok(Ok(answer)) => Ok(answer),
+        Ok(Ok(outcome)) => Ok(outcome),
         Ok(Err(e)) => Err(e.to_string()),
         Err(_) => Err(format!("timed out and was killed (output in {})", tools.output().display())),
     }
@@ -51,12 +51,12 @@ pub async fn fsck(tools: &CommandRunner, spec: &Filesystem, device: &Path, until
         argv.push("-f".to_owned());
     }
     argv.push(object.clone());
-    let answer = run(tools, argv, until).await.map_err(|cause| {
+    let outcome = run(tools, argv, until).await.map_err(|cause| {
         let remedy = format!("increase `start_timeout`, or run `{name} {object}` manually");
         Failure::new(&object, format!("{name}: {cause}"), remedy)
     })?;
-    let Some((cause, remedy)) = explain_fsck_exit(answer.ended, &name, &object) else { return Ok(()) };
-    Err(Failure::new(&object, format!("{name} {cause} ({})", answer.describe()), remedy))
+    let Some((cause, remedy)) = explain_fsck_exit(outcome.ended, &name, &object) else { return Ok(()) };
+    Err(Failure::new(&object, format!("{name} {cause} ({})", outcome.describe()), remedy))
 }
 
 /// Returns the cause and remedy for an exit code of fsck(8), or `None` if the filesystem may be
@@ -94,18 +94,18 @@ pub async fn mount_by_helper(
         argv.extend(["-o".to_owned(), options]);
     }
     let object = format!("{device} on {}", spec.mount.display());
-    let answer = run(tools, argv, until).await.map_err(|cause| {
+    let outcome = run(tools, argv, until).await.map_err(|cause| {
         let remedy = "check that the server is reachable, or increase `start_timeout`";
         Failure::new(&object, format!("{name}: {cause}"), remedy)
     })?;
-    let remedy = match answer.ended {
+    let remedy = match outcome.ended {
         ExitReason::Code(0) => return Ok(()),
         ExitReason::Code(1) => "correct `device` or `options`, or the agent's permissions",
         ExitReason::Code(2) => "check the mount helper's output for the system error",
         ExitReason::Code(32) => "check that the server is reachable and exports the filesystem to this node",
         _ => "check the mount helper's output",
     };
-    Err(Failure::new(object, format!("{name} {}", answer.describe()), remedy))
+    Err(Failure::new(object, format!("{name} {}", outcome.describe()), remedy))
 }
 
 #[cfg(test)]
@@ -114,11 +114,11 @@ mod tests {
 
     #[test]
     fn most_severe_fsck_exit_bit_is_reported() {
-        for (code, argv) in
+        for (code, expected) in
             [(2, "reboot"), (3, "reboot"), (6, "cannot repair"), (8, "could not check"), (32, "canceled")]
         {
             let (cause, _) = explain_fsck_exit(ExitReason::Code(code), "e2fsck", "/dev/x").unwrap();
-            assert!(cause.contains(argv), "{code}: {cause}");
+            assert!(cause.contains(expected), "{code}: {cause}");
         }
         assert_eq!(explain_fsck_exit(ExitReason::Code(0), "e2fsck", "/dev/x"), None);
         assert_eq!(explain_fsck_exit(ExitReason::Code(1), "e2fsck", "/dev/x"), None);

@@ -61,7 +61,7 @@ fn guest_survives_an_aborted_migration_while_libvirt_is_unreachable() {
         assert_eq!(done(resource.abort_migration()).await, Ok(Health::Running));
         link.restore();
         assert_eq!(done(resource.monitor()).await, Ok(Health::Running));
-        assert_eq!(state(&lab), "running", "it is woken as soon as libvirt answers");
+        assert_eq!(state(&lab), "running", "the guest resumes once libvirt responds");
         done(resource.stop(&context(1))).await.unwrap();
         assert_eq!(lab.guest_log(0), ["start 1", "halt"]);
     });
@@ -92,7 +92,7 @@ fn incoming_guest_resumes_only_for_its_own_move() {
         assert_eq!(done(resource.monitor()).await, Ok(Health::Running));
         assert_eq!(state(&lab), "running");
         done(resource.stop(&context(1))).await.unwrap();
-        assert_eq!(lab.guest_log(0), ["start 1", "halt"], "it has not noticed anything");
+        assert_eq!(lab.guest_log(0), ["start 1", "halt"], "the guest must not have rebooted");
         // The group arrives without a migration, so the paused copy may have resumed on the source.
         begin();
         lab.wait_for_log(0, &["start 1", "halt", "start 2"]).await;
@@ -171,7 +171,7 @@ fn abort_is_retried_until_libvirt_knows_the_migration() {
         });
         assert_eq!(done(resource.abort_migration()).await, Ok(Health::Running));
         finished.store(true, SeqCst);
-        assert!(attempts.join().unwrap() > 1, "it was tried once");
+        assert!(attempts.join().unwrap() > 1, "the abort was not retried");
         done(resource.stop(&context(1))).await.unwrap();
         assert_eq!(lab.guest_log(0), ["start 1", "halt"]);
     });

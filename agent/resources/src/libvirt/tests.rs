@@ -189,7 +189,7 @@ fn guest_starts_once_is_adopted_and_shuts_down() {
             let mut next = lab.resource(lab.spec(0));
             assert_eq!(done(next.probe()).await, Ok(Health::Running));
             done(next.start(&context(2))).await.unwrap();
-            assert_eq!(pid(&next), qemu, "it is adopted");
+            assert_eq!(pid(&next), qemu, "the running instance should be adopted");
         }
         let mut last = lab.resource(lab.spec(0));
         for _ in 0..2 {
@@ -198,7 +198,7 @@ fn guest_starts_once_is_adopted_and_shuts_down() {
         assert!(!is_alive(qemu));
         assert_eq!(lab.guest_log(0), ["start 1", "halt"]);
         assert_eq!(done(last.probe()).await, Ok(Health::Stopped));
-        assert_eq!(lab.died(), None, "an end that was asked for is no news");
+        assert_eq!(lab.died(), None, "a requested stop must not be reported");
     });
 }
 
@@ -229,11 +229,11 @@ fn pause_resume_and_panic_are_reported_from_libvirt_events() {
         let last_event_is =
             |what: fn(&HealthEvent) -> bool| lab.events.lock().unwrap().last().is_some_and(|event| what(&event.kind));
         let unhealthy =
-            || last_event_is(|what| matches!(what, HealthEvent::Degraded(why) if why.contains("virsh resume")));
+            || last_event_is(|what| matches!(what, HealthEvent::Degraded(cause) if cause.contains("virsh resume")));
         // Retry, because events are missed until `virsh event` is listening.
         let mut attempts = 0..10;
         loop {
-            assert!(attempts.next().is_some(), "nothing is told of a guest that is suspended");
+            assert!(attempts.next().is_some(), "the paused guest was never reported");
             lab.daemon.virsh(&["suspend", name]).unwrap();
             if timeout(Duration::from_secs(5), until(unhealthy)).await.is_ok() {
                 break;
@@ -283,7 +283,7 @@ fn start_cancelled_before_spawning_does_not_run_virsh() {
         assert!(timeout(Duration::ZERO, start).await.is_err());
     });
     drop(free);
-    assert!(!receiver.recv().unwrap(), "it began after somebody was told that nothing runs");
+    assert!(!receiver.recv().unwrap(), "virsh was spawned after the cancellation");
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn stop_waits_for_a_cancelled_start() {
         let mut next = lab.resource(lab.spec(0));
         assert!(matches!(done(next.probe()).await, Ok(Health::Failed(_))));
         let stop = next.stop(&context(1)).within(Duration::from_secs(2), "g/c", Operation::Stop).await;
-        assert!(stop.is_err(), "a stop that cannot be verified is none");
+        assert!(stop.is_err(), "an unverified stop must fail");
         fs::remove_file(&hold).unwrap();
         done(next.stop(&context(1))).await.unwrap();
         assert_eq!(done(next.probe()).await, Ok(Health::Stopped));
@@ -445,8 +445,8 @@ fn failed_start_and_undefined_guest_report_the_cause() {
         let deadline = Instant::now() + LIMIT;
         loop {
             match done(resource.readiness()).await.unwrap() {
-                Readiness::NotReady(why) => {
-                    break assert!(why.contains("guest \"broken-") && why.contains("is not defined"), "{why}");
+                Readiness::NotReady(cause) => {
+                    break assert!(cause.contains("guest \"broken-") && cause.contains("is not defined"), "{cause}");
                 }
                 Readiness::Ready => assert!(Instant::now() < deadline),
             }

@@ -47,8 +47,8 @@ impl Domain {
                         Ok(State::Failed(state)) => return died(describe_state(&state)),
                         Ok(State::Paused(state)) if !suspended => {
                             suspended = true;
-                            let why = format!("{}; run `virsh resume {}`", describe_state(&state), running.guest.domain);
-                            notifier.report(self.common.event(HealthEvent::Degraded(why)));
+                            let cause = format!("{}; run `virsh resume {}`", describe_state(&state), running.guest.domain);
+                            notifier.report(self.common.event(HealthEvent::Degraded(cause)));
                         }
                         Ok(State::Running) if std::mem::take(&mut suspended) => {
                             notifier.report(self.common.event(HealthEvent::Recovered));

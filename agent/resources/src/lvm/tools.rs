@@ -317,7 +317,10 @@ mod tests {
             let output = output.replace("thin,sparse", "raid,raid1").replace("\"failed\"", &format!("\"{health}\""));
             parse_report(&output).unwrap().volumes.remove(1)
         };
-        assert!(mirror("partial").is_degraded() && !mirror("partial").is_unhealthy(), "it has another disk");
+        assert!(
+            mirror("partial").is_degraded() && !mirror("partial").is_unhealthy(),
+            "a mirror survives one missing disk"
+        );
         assert!(mirror("failed").is_unhealthy() && !mirror("").is_unhealthy());
         assert_eq!(parse_report("  Volume group \"x\" not found\n"), None);
     }

@@ -142,15 +142,15 @@ impl Lxc {
         let log = container.common.file("lxc.log");
         // Remove the log of the previous start, if there is one.
         drop(tokio::fs::remove_file(&log).await);
-        let answer = self.caller.call(tools::start(&container.spec, &log, &container.mounts), Vec::new()).await;
-        let answer = answer
+        let outcome = self.caller.call(tools::start(&container.spec, &log, &container.mounts), Vec::new()).await;
+        let outcome = outcome
             .map_err(|e| container.refused(operation, "cannot run lxc-start", &e, "check the LXC installation"))?;
         let file = log.display().to_string();
-        if answer.ended != ExitReason::Code(0) {
+        if outcome.ended != ExitReason::Code(0) {
             let manual_command = tools::command_line("lxc-start", &container.spec.place).join(" ");
             let remedy = format!("see {file}, or run `{manual_command} -F` manually");
             let reason = blocking(move || tools::start_failure_reason(&log)).await.ok().flatten();
-            return Err(container.failed(operation, reason.unwrap_or_else(|| answer.describe()), remedy));
+            return Err(container.failed(operation, reason.unwrap_or_else(|| outcome.describe()), remedy));
         }
         match self.find(operation).await? {
             ContainerPresence::RunningContainer(running) => {
@@ -244,8 +244,8 @@ impl Lxc {
         let command = argv.join(" ");
         let refused = match timeout_at(limit, self.caller.call(argv, Vec::new())).await {
             // Exit code 2 means that the container is no longer running.
-            Ok(Ok(answer)) if matches!(answer.ended, ExitReason::Code(0 | 2)) => return,
-            Ok(Ok(answer)) => answer.describe(),
+            Ok(Ok(outcome)) if matches!(outcome.ended, ExitReason::Code(0 | 2)) => return,
+            Ok(Ok(outcome)) => outcome.describe(),
             Ok(Err(e)) => e.to_string(),
             Err(_) => "no response".to_owned(),
         };

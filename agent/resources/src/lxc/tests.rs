@@ -100,13 +100,13 @@ fn container_starts_once_is_adopted_and_shuts_down() {
         let mut next = lab.resource(lab.spec(0));
         assert_eq!(done(next.probe()).await, Ok(Health::Running));
         done(next.start(&context(2))).await.unwrap();
-        assert_eq!((pid(&next), lab.count(0, "start")), (init, 1), "it is adopted");
+        assert_eq!((pid(&next), lab.count(0, "start")), (init, 1), "the running instance should be adopted");
         for _ in 0..2 {
             done(next.stop(&context(2))).await.unwrap();
         }
         assert_eq!((is_alive(init), lab.count(0, "halt")), (false, 1));
         assert_eq!(done(next.probe()).await, Ok(Health::Stopped));
-        assert_eq!(lab.died(), None, "an end that was asked for is no news");
+        assert_eq!(lab.died(), None, "a requested stop must not be reported");
     });
 }
 

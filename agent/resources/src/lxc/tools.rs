@@ -105,9 +105,9 @@ pub fn query_state(place: &ContainerId) -> io::Result<ContainerState> {
     let mut argv = command_line("lxc-info", place);
     argv.extend(["-s", "-p", "-H"].map(str::to_owned));
     let (program, arguments) = argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let answer = run(Path::new(program), arguments, INFO_TIMEOUT)?;
-    parse_state(&answer.output, answer.success)
-        .ok_or_else(|| io::Error::other(format!("lxc-info {}: {}", answer.status, answer.output.trim())))
+    let outcome = run(Path::new(program), arguments, INFO_TIMEOUT)?;
+    parse_state(&outcome.output, outcome.success)
+        .ok_or_else(|| io::Error::other(format!("lxc-info {}: {}", outcome.status, outcome.output.trim())))
 }
 
 /// Parses the output of `lxc-info -s -p -H`.

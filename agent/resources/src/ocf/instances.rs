@@ -95,7 +95,7 @@ impl Ocf {
         match timeout(DELAY_MAX, memory.write(what)).await {
             Ok(Ok(())) => self.refresh_peers().await,
             Ok(Err(reason)) => {
-                warn!(resource = self.label, reason = reason, "role change not yet published to the other nodes")
+                warn!(resource = self.label, reason, "role change not yet published to the other nodes")
             }
             Err(_late) => warn!(
                 resource = self.label,
@@ -134,7 +134,7 @@ impl Ocf {
     async fn notify(&self, operation: Operation, notification: Notification<'_>, until: Instant) {
         let error = match self.run_action_with(operation, "notify", Duration::ZERO, until, Some(notification)).await {
             Ok((Code::Success, _)) => return,
-            Ok((code, answer)) => self.action_error(operation, "notify", code, &answer),
+            Ok((code, outcome)) => self.action_error(operation, "notify", code, &outcome),
             Err(error) => error,
         };
         warn!(

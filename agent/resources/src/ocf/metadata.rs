@@ -74,8 +74,8 @@ impl MetaData {
         let args = ["-i".to_owned(), search, "LC_ALL=C".to_owned(), root, program, action];
         let done = process::run(std::path::Path::new("/usr/bin/env"), &args, METADATA_TIMEOUT)?;
         if !done.success {
-            let said = crate::command_runner::summarize(done.output.as_bytes());
-            return Err(MetaDataError::Refused(format!("{}: {said}", done.status)));
+            let summary = crate::command_runner::summarize(done.output.as_bytes());
+            return Err(MetaDataError::Refused(format!("{}: {summary}", done.status)));
         }
         Self::parse(&done.output)
     }

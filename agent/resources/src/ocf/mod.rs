@@ -163,7 +163,7 @@ impl Ocf {
         }
         let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
         match called {
-            Ok(Ok(answer)) => Ok((Code::of(answer.ended), answer)),
+            Ok(Ok(outcome)) => Ok((Code::of(outcome.ended), outcome)),
             Ok(Err(e)) => {
                 let remedy = "install the package that provides it (resource-agents), or correct `agent`";
                 Err(self.failed(operation, format!("cannot run `{action}` ({e})"), remedy))
@@ -179,9 +179,9 @@ impl Ocf {
     }
 
     /// Builds the error for an action that returned an unexpected code.
-    fn action_error(&self, operation: Operation, action: &str, code: Code, answer: &CommandResult) -> ResourceError {
+    fn action_error(&self, operation: Operation, action: &str, code: Code, outcome: &CommandResult) -> ResourceError {
         let (meaning, remedy) = code.describe();
-        let output = answer.output.as_deref().unwrap_or_default();
+        let output = outcome.output.as_deref().unwrap_or_default();
         let cause = match reason(output) {
             Some(reason) => format!("`{action}` returned {meaning}, reason {}", sanitize::quote_output(reason)),
             None if output.is_empty() => format!("`{action}` returned {meaning}, no output"),
@@ -198,7 +198,7 @@ impl Ocf {
     ) -> Result<(), ResourceError> {
         match self.run_action(operation, action, Duration::ZERO, until).await? {
             (Code::Success, _) => Ok(()),
-            (code, answer) => Err(self.action_error(operation, action, code, &answer)),
+            (code, outcome) => Err(self.action_error(operation, action, code, &outcome)),
         }
     }
 
@@ -235,8 +235,8 @@ impl Ocf {
         }
         self.require_success(start, "start", until).await?;
         // Verify that the resource is actually running.
-        let (code, answer) = self.probe_code(start, until).await?;
-        match self.health(code, &answer) {
+        let (code, outcome) = self.probe_code(start, until).await?;
+        match self.health(code, &outcome) {
             Health::Running => Ok(()),
             Health::Stopped => {
                 let cause = "not running after a successful start".to_owned();
@@ -284,9 +284,9 @@ impl Ocf {
                 (self.started, self.degraded) = (false, false);
                 Ok(())
             }
-            (code, answer) => {
+            (code, outcome) => {
                 let (meaning, _) = code.describe();
-                let output = sanitize::quote_output(&answer.output.unwrap_or_default());
+                let output = sanitize::quote_output(&outcome.output.unwrap_or_default());
                 let cause = format!("`stop` succeeded, but `monitor` then returned {meaning}, output {output}");
                 Err(self.failed(stop, cause, "stop it manually; the resource agent may be faulty"))
             }
@@ -303,12 +303,12 @@ impl Ocf {
             warn!(resource = self.label, %error, "cannot read OCF agent metadata");
         }
         let until = action_deadline(self.common.timeouts.of(operation));
-        let (code, answer) = self.run_action(operation, "monitor", interval, until).await?;
+        let (code, outcome) = self.run_action(operation, "monitor", interval, until).await?;
         // A resource that is not installed counts as stopped.
         if operation == Operation::Probe && code.is_absent() {
             return Ok(Health::Stopped);
         }
-        let health = self.health(code, &answer);
+        let health = self.health(code, &outcome);
         self.started |= health != Health::Stopped;
         if operation == Operation::Monitor && self.notifies() {
             self.refresh_peers().await;
@@ -322,10 +322,10 @@ impl Ocf {
         Ok(if passive { Health::Stopped } else { health })
     }
 
-    fn health(&mut self, code: Code, answer: &CommandResult) -> Health {
+    fn health(&mut self, code: Code, outcome: &CommandResult) -> Health {
         let degraded = matches!(code, Code::Degraded | Code::DegradedPromoted);
         if degraded && !std::mem::replace(&mut self.degraded, degraded) {
-            warn!(resource = self.label, status = code.describe().0, output = answer.output, "resource is degraded");
+            warn!(resource = self.label, status = code.describe().0, output = outcome.output, "resource is degraded");
         }
         self.degraded = degraded;
         match (code, self.promoted()) {
@@ -338,7 +338,7 @@ impl Ocf {
                 Health::Failed("promoted, although the configuration does not specify that role".to_owned())
             }
             (Code::FailedPromoted | Code::Error(_), _) => {
-                let output = answer.output.as_deref().unwrap_or_default();
+                let output = outcome.output.as_deref().unwrap_or_default();
                 let (meaning, remedy) = code.describe();
                 let detail = sanitize::quote_output(reason(output).unwrap_or(output));
                 Health::Failed(format!("`monitor` returned {meaning}, output {detail}; {remedy}"))

@@ -33,8 +33,8 @@ impl Ocf {
         }
         self.require_success(operation, "start", until).await?;
         // Verify that the instance is actually running.
-        let (code, answer) = self.probe_code(operation, until).await?;
-        if runs(code) { Ok(()) } else { Err(self.action_error(operation, "monitor", code, &answer)) }
+        let (code, outcome) = self.probe_code(operation, until).await?;
+        if runs(code) { Ok(()) } else { Err(self.action_error(operation, "monitor", code, &outcome)) }
     }
 
     pub(super) async fn promote_instance(&mut self) -> Result<(), ResourceError> {
@@ -47,8 +47,8 @@ impl Ocf {
         self.wait_for_promotion_score(until).await?;
         self.notify_before(promote, "promote").await;
         self.require_success(promote, "promote", until).await?;
-        let (code, answer) = self.probe_code(promote, until).await?;
-        let cause = match self.health(code, &answer) {
+        let (code, outcome) = self.probe_code(promote, until).await?;
+        let cause = match self.health(code, &outcome) {
             Health::Running => {
                 self.publish_role(Some(self.epoch)).await;
                 return Ok(());
@@ -73,8 +73,8 @@ impl Ocf {
         self.notify_before(demote, "demote").await;
         self.require_success(demote, "demote", until).await?;
         match self.probe_code(demote, until).await? {
-            (code, answer) if code.is_promoted() => {
-                let output = answer.output.unwrap_or_default();
+            (code, outcome) if code.is_promoted() => {
+                let output = outcome.output.unwrap_or_default();
                 let cause =
                     format!("`demote` succeeded, but `monitor` then returned {}, output {output}", code.describe().0);
                 Err(self.failed(demote, cause, "demote it manually; the resource agent may be faulty"))
@@ -99,7 +99,7 @@ impl Ocf {
         self.require_success(Operation::Demote, "stop", until).await?;
         match self.probe_code(Operation::Demote, until).await? {
             (Code::NotRunning, _) => Ok(()),
-            (code, answer) => Err(self.action_error(Operation::Demote, "monitor", code, &answer)),
+            (code, outcome) => Err(self.action_error(Operation::Demote, "monitor", code, &outcome)),
         }
     }
 

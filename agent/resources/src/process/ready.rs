@@ -99,8 +99,8 @@ pub async fn wait_for_command(
 ) {
     loop {
         match timeout(COMMAND_TIMEOUT, caller.call(argv.to_vec(), environment.to_vec())).await {
-            Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => return,
-            Ok(Ok(answer)) => *last_error = answer.describe(),
+            Ok(Ok(outcome)) if outcome.ended == ExitReason::Code(0) => return,
+            Ok(Ok(outcome)) => *last_error = outcome.describe(),
             Ok(Err(e)) => *last_error = e.to_string(),
             Err(_) => *last_error = format!("no response within {COMMAND_TIMEOUT:?}"),
         }

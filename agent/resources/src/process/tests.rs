@@ -66,7 +66,7 @@ impl Lab {
         self.path(&format!("g@{}.json", self.name))
     }
 
-    async fn events(&self) -> HealthEvent {
+    async fn next_event(&self) -> HealthEvent {
         until(|| !self.events.lock().unwrap().is_empty()).await;
         self.events.lock().unwrap().remove(0).kind
     }
@@ -87,7 +87,7 @@ fn process_is_started_and_stopped_with_its_children() {
         assert_eq!(process.pid(), Some(main));
         assert_eq!(done(process.monitor()).await, Ok(Health::Running));
         done(process.start(&context(1))).await.unwrap();
-        assert_eq!(process.pid(), Some(main), "what runs is not started again");
+        assert_eq!(process.pid(), Some(main), "a running process must not be restarted");
         let score = fs::read_to_string(format!("/proc/{main}/oom_score_adj")).unwrap();
         assert_eq!(score.trim(), "0");
         done(process.stop(&context(1))).await.unwrap();
@@ -95,7 +95,7 @@ fn process_is_started_and_stopped_with_its_children() {
         assert_eq!(done(process.probe()).await, Ok(Health::Stopped));
         assert!(!lab.record().exists() && lab.mounts.existing(&format!("g@{}", lab.name)).is_none());
         done(process.stop(&context(1))).await.unwrap();
-        assert!(lab.events.lock().unwrap().is_empty(), "nobody died");
+        assert!(lab.events.lock().unwrap().is_empty(), "no exit should be reported");
     });
 }
 
@@ -127,10 +127,12 @@ fn start_after_a_cancelled_stop_spawns_a_new_process() {
         until(|| lab.pid("main").is_some()).await;
         let before = process.pid().unwrap();
         tokio::select! {
-            stopped = done(process.stop(&context(1))) => panic!("it does not heed the signal: {stopped:?}"),
+            stopped = done(process.stop(&context(1))) => panic!("the process should ignore the signal: {stopped:?}"),
             () = until(|| lab.path("term").exists()) => {}
         }
-        let Health::Failed(reason) = done(process.monitor()).await.unwrap() else { panic!("it was asked to end") };
+        let Health::Failed(reason) = done(process.monitor()).await.unwrap() else {
+            panic!("a stopping process should count as failed")
+        };
         assert!(reason.contains("is stopping"), "{reason}");
         done(process.start(&context(2))).await.unwrap();
         assert!(!is_alive(before) && process.pid().is_some_and(|pid| pid != before));
@@ -162,8 +164,10 @@ fn exit_is_reported_and_the_next_start_kills_leftovers() {
         let (main, child) = (process.pid().unwrap(), lab.pid("child").unwrap());
         baton_host::process::Process::open(main).unwrap().signal(Signal::KILL).unwrap();
         let status = format!("process {main} killed by signal 9");
-        assert_eq!(lab.events().await, HealthEvent::Died { status, release: false });
-        let Health::Failed(reason) = done(process.monitor()).await.unwrap() else { panic!("it is dead") };
+        assert_eq!(lab.next_event().await, HealthEvent::Died { status, release: false });
+        let Health::Failed(reason) = done(process.monitor()).await.unwrap() else {
+            panic!("the monitor should fail after the exit")
+        };
         assert!(reason.contains(&format!("process {child} (")), "{reason}");
         done(process.start(&context(1))).await.unwrap();
         assert!(!is_alive(child) && process.pid().is_some_and(|pid| pid != main));
@@ -182,7 +186,7 @@ fn monitor_reports_exit_status_and_last_output() {
         let pid = process.pid().unwrap();
         fs::write(lab.path("go"), "").unwrap();
         assert_eq!(
-            lab.events().await,
+            lab.next_event().await,
             HealthEvent::Died { status: format!("process {pid} exited with 3"), release: false }
         );
         let reason = format!("process {pid} exited with 3, output “no disk”");
@@ -205,9 +209,9 @@ fn restarted_agent_adopts_the_process_and_detects_its_exit() {
         let mut process = lab.process(spec);
         assert_eq!(done(process.probe()).await, Ok(Health::Running));
         done(process.start(&context(2))).await.unwrap();
-        assert_eq!(process.pid(), Some(pid), "it is not started a second time");
+        assert_eq!(process.pid(), Some(pid), "the process should be adopted");
         baton_host::process::Process::open(pid).unwrap().signal(Signal::KILL).unwrap();
-        assert!(matches!(lab.events().await, HealthEvent::Died { release: false, .. }));
+        assert!(matches!(lab.next_event().await, HealthEvent::Died { release: false, .. }));
         // A third agent finds only the child.
         let mut process = lab.process(lab.spec(SERVICE));
         assert!(matches!(done(process.probe()).await, Ok(Health::Failed(_))));
@@ -229,11 +233,13 @@ fn outdated_process_is_reported_by_probe_and_replaced_by_start() {
         assert_eq!(
             done(lab.process(spec.clone()).probe()).await,
             Ok(Health::Running),
-            "how it is stopped does not count"
+            "stop settings must not affect the digest"
         );
         spec.environment.insert("NEW".into(), "1".into());
         let mut process = lab.process(spec);
-        let Health::Failed(reason) = done(process.probe()).await.unwrap() else { panic!("it is another one") };
+        let Health::Failed(reason) = done(process.probe()).await.unwrap() else {
+            panic!("outdated settings should fail the probe")
+        };
         assert!(reason.contains(&format!("process {pid} is running with outdated settings")), "{reason}");
         assert!(is_alive(pid));
         done(process.start(&context(1))).await.unwrap();
@@ -263,7 +269,7 @@ fn readiness_notification_from_another_user_is_ignored() {
         };
         let start = async {
             done(process.start(&context(1))).await.unwrap();
-            assert!(lab.text("by").is_some(), "it was ready when nobody had said so");
+            assert!(lab.text("by").is_some(), "the start finished before a trusted notification");
         };
         tokio::join!(start, send);
         assert_eq!(done(process.monitor()).await, Ok(Health::Running));
@@ -312,7 +318,7 @@ fn start_fails_with_the_reason_if_never_ready() {
         let error = done(slow.start(&context(1))).await.unwrap_err().to_string();
         assert!(error.contains("not ready in time (no READY=1 received on NOTIFY_SOCKET)"), "{error}");
         done(slow.stop(&context(1))).await.unwrap();
-        assert!(lab.events.lock().unwrap().is_empty(), "a start that fails is no death");
+        assert!(lab.events.lock().unwrap().is_empty(), "a failed start must not be reported as an exit");
     });
 }
 
@@ -364,7 +370,7 @@ fn oom_kill_or_missing_memory_controller_is_reported() {
         match done(process.start(&context(1))).await {
             Ok(()) => {
                 fs::write(lab.path("go"), "").unwrap();
-                let HealthEvent::Died { status, .. } = lab.events().await else { panic!("it died") };
+                let HealthEvent::Died { status, .. } = lab.next_event().await else { panic!("expected an exit event") };
                 assert!(status.ends_with("killed by signal 9 (out of memory)"), "{status}");
             }
             // The memory controller is missing or cannot be enabled.
@@ -437,7 +443,7 @@ fn corrupt_or_stale_record_kills_nothing() {
         let after = after.split_once(',').unwrap().1;
         fs::write(lab.record(), format!("{before}{me},{after}").replace(boot.trim(), "another")).unwrap();
         let mut process = lab.process(lab.spec(SERVICE));
-        assert_eq!(done(process.probe()).await, Ok(Health::Stopped), "its number is this very process's now");
+        assert_eq!(done(process.probe()).await, Ok(Health::Stopped), "a reused PID must be ignored");
         done(process.stop(&context(1))).await.unwrap();
         assert!(!Path::new(&lab.record()).exists());
     });

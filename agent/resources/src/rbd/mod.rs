@@ -356,10 +356,10 @@ impl Resource for Rbd {
             let remedy = "install a kernel that includes this module (Debian kernels do), or choose another `driver`";
             match modprobe.call(argv, Vec::new()).await {
                 Ok(_) if is_loaded(&self.spec) => Ok(()),
-                Ok(answer) => Err(self.common.failed(
+                Ok(outcome) => Err(self.common.failed(
                     Operation::StartStandby,
                     format!("kernel module {module}"),
-                    answer.describe(),
+                    outcome.describe(),
                     remedy,
                 )),
                 Err(error) => Err(self.common.io_error(

@@ -61,22 +61,22 @@ impl Script {
 
     /// Runs an action that must exit with 0.
     async fn run_action(&self, operation: Operation, action: &str) -> Result<(), ResourceError> {
-        let answer = self.call(operation, action).await?;
-        if answer.ended == ExitReason::Code(0) { Ok(()) } else { Err(self.failed(operation, action, &answer)) }
+        let outcome = self.call(operation, action).await?;
+        if outcome.ended == ExitReason::Code(0) { Ok(()) } else { Err(self.failed(operation, action, &outcome)) }
     }
 
     async fn check_health(&self, operation: Operation) -> Result<Health, ResourceError> {
-        let answer = self.call(operation, "monitor").await?;
-        Ok(match answer.ended {
+        let outcome = self.call(operation, "monitor").await?;
+        Ok(match outcome.ended {
             ExitReason::Code(0) => Health::Running,
             ExitReason::Code(EXIT_NOT_RUNNING) => Health::Stopped,
-            _ => Health::Failed(format!("{} monitor {}", self.program(), answer.describe())),
+            _ => Health::Failed(format!("{} monitor {}", self.program(), outcome.describe())),
         })
     }
 
-    fn failed(&self, operation: Operation, action: &str, answer: &CommandResult) -> ResourceError {
+    fn failed(&self, operation: Operation, action: &str, outcome: &CommandResult) -> ResourceError {
         let remedy = format!("see the full output in {}", self.caller.output().display());
-        self.common.failed(operation, format!("{} {action}", self.program()), answer.describe(), remedy)
+        self.common.failed(operation, format!("{} {action}", self.program()), outcome.describe(), remedy)
     }
 
     fn program(&self) -> &str {

@@ -62,7 +62,7 @@ fn failure_reports_exit_status_and_output() {
             "{error}"
         );
         assert!(error.contains("g@unit.log"), "{error}");
-        let Health::Failed(reason) = done(script.monitor()).await.unwrap() else { panic!("it is not well") };
+        let Health::Failed(reason) = done(script.monitor()).await.unwrap() else { panic!("the monitor should fail") };
         assert!(reason.contains("exited with 4"), "{reason}");
         let mut missing = Script::new(
             &common(&dir, "gone"),
@@ -80,7 +80,7 @@ fn stop_is_skipped_for_a_service_that_never_ran() {
         let mut unit = script(&dir, "case $BATON_ACTION in monitor) exit 7;; start) exit 0;; esac; exit 1");
         done(unit.stop(&context(1))).await.unwrap();
         done(unit.start(&context(2))).await.unwrap();
-        assert!(done(unit.stop(&context(2))).await.is_err(), "it was started here");
+        assert!(done(unit.stop(&context(2))).await.is_err(), "a started service must be stopped");
     });
 }
 

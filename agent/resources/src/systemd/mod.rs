@@ -256,8 +256,8 @@ impl Systemd {
         argv.extend(["stop".to_owned(), self.shared.unit.clone()]);
         let limit = self.shared.common.timeouts.stop * SYSTEMCTL_PERCENT / 100;
         match timeout(limit, self.caller.call(argv, Vec::new())).await {
-            Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => None,
-            Ok(Ok(answer)) => Some(answer.describe()),
+            Ok(Ok(outcome)) if outcome.ended == ExitReason::Code(0) => None,
+            Ok(Ok(outcome)) => Some(outcome.describe()),
             Ok(Err(e)) => Some(e.to_string()),
             Err(_) => Some(format!("no response within {limit:?}")),
         }

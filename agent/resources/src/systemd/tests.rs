@@ -74,8 +74,8 @@ impl Machine {
     }
 
     fn ctl(&self, arguments: &[&str]) {
-        let words = self.systemctl();
-        let out = Command::new(&words[0]).args(&words[1..]).args(arguments).output().unwrap();
+        let argv = self.systemctl();
+        let out = Command::new(&argv[0]).args(&argv[1..]).args(arguments).output().unwrap();
         assert!(out.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&out.stderr));
     }
 
@@ -159,12 +159,12 @@ fn units_are_started_watched_adopted_and_stopped() {
         let mut good = machine.resource("good.service");
         assert_eq!(done(good.probe()).await, Ok(Health::Running));
         done(good.start(&context(1))).await.unwrap();
-        assert_eq!(machine.pids("good.service"), pids, "it is not started again");
+        assert_eq!(machine.pids("good.service"), pids, "the unit should be adopted");
         kill(pids[0], Signal::KILL);
         let status = machine.died().await;
         assert!(status.starts_with("good.service is ") && status.contains("signal, status 9"), "{status}");
         until(|| machine.pids("good.service").is_empty()).await;
-        let Health::Failed(reason) = done(good.monitor()).await.unwrap() else { panic!("it has failed") };
+        let Health::Failed(reason) = done(good.monitor()).await.unwrap() else { panic!("the monitor should fail") };
         assert!(reason.contains("good.service is failed"), "{reason}");
         done(good.start(&context(1))).await.unwrap();
         // The unit is restarted outside Baton.
@@ -187,7 +187,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         // A stop cancels the job of a cancelled start.
         let mut slow = machine.resource("slow.service");
         tokio::select! {
-            done = done(slow.start(&context(1))) => panic!("it never says that it is ready: {done:?}"),
+            done = done(slow.start(&context(1))) => panic!("the unit should never become ready: {done:?}"),
             () = until(|| !machine.pids("slow.service").is_empty()) => {}
         }
         done(slow.stop(&context(1))).await.unwrap();
@@ -197,7 +197,9 @@ fn units_are_started_watched_adopted_and_stopped() {
         // still cancel its start.
         let mut waits = machine.resource("waits.service");
         machine.ctl(&["start", "--no-block", "waits.service"]);
-        let Health::Failed(reason) = done(waits.probe()).await.unwrap() else { panic!("it is about to start") };
+        let Health::Failed(reason) = done(waits.probe()).await.unwrap() else {
+            panic!("a pending job should fail the probe")
+        };
         assert!(reason.contains("waits.service is inactive (dead), with a pending job"), "{reason}");
         done(waits.stop(&context(1))).await.unwrap();
         assert_eq!(done(waits.probe()).await, Ok(Health::Stopped));
@@ -209,15 +211,15 @@ fn units_are_started_watched_adopted_and_stopped() {
         assert_eq!(machine.pids("inst@a.service").len(), 1);
         done(instance.stop(&context(1))).await.unwrap();
 
-        for (unit, words) in [
+        for (unit, expected) in [
             ("nowhere.service", "unit nowhere.service not found; install it on this node"),
             ("masked.service", "masked.service is masked; run `systemctl unmask masked.service`"),
         ] {
             let mut unusable = machine.resource(unit);
             let error = done(unusable.start(&context(1))).await.unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
             let Readiness::NotReady(reason) = done(unusable.readiness()).await.unwrap() else { panic!("{unit}") };
-            assert!(reason.contains(words), "{reason}");
+            assert!(reason.contains(expected), "{reason}");
             done(unusable.stop(&context(1))).await.unwrap();
         }
         let error = done(machine.resource("broken.service").start(&context(1))).await.unwrap_err().to_string();
@@ -231,7 +233,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         machine.ctl(&["enable", "--runtime", "good.service"]);
         let mut good = machine.resource("good.service");
         assert_eq!(done(good.readiness()).await, Ok(Readiness::Ready));
-        assert!(good.warned, "an enabled unit is warned of");
+        assert!(good.warned, "an enabled unit should cause a warning");
         assert!(machine.events.lock().unwrap().is_empty(), "{:?}", machine.events);
     });
 }
@@ -243,9 +245,9 @@ fn hung_or_missing_bus_neither_blocks_operations_nor_fails_the_unit() {
     block_on(async {
         let mut good = machine.resource("good.service");
         done(good.start(&context(1))).await.unwrap();
-        let [bus] = machine.pids("dbus.service")[..] else { panic!("one bus") };
+        let [bus] = machine.pids("dbus.service")[..] else { panic!("expected one bus process") };
         kill(bus, Signal::STOP);
-        assert_eq!(done(good.monitor()).await, Ok(Health::Running), "its processes live");
+        assert_eq!(done(good.monitor()).await, Ok(Health::Running), "the unit's processes are still running");
         done(good.stop(&context(1))).await.unwrap();
         assert!(machine.pids("good.service").is_empty());
         // Without the bus, the state comes from the cgroup.
@@ -260,7 +262,9 @@ fn hung_or_missing_bus_neither_blocks_operations_nor_fails_the_unit() {
 
         machine.ctl(&["stop", "dbus.socket", "dbus.service"]);
         assert_eq!(done(good.monitor()).await, Ok(Health::Running));
-        let Readiness::NotReady(reason) = done(good.readiness()).await.unwrap() else { panic!("there is no bus") };
+        let Readiness::NotReady(reason) = done(good.readiness()).await.unwrap() else {
+            panic!("the node should not be ready without a bus")
+        };
         assert!(reason.contains("cannot reach systemd over D-Bus"), "{reason}");
         let pid = machine.pids("good.service")[0];
         // If both the bus and systemctl fail, the stop fails and lists the remaining processes.

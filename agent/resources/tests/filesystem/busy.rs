@@ -30,14 +30,14 @@ fn busy_fail_lists_holders_without_killing_them() {
             assert!(error.contains(&expected), "no \"{expected}\" in {error}");
         }
         for pid in [opener, runner, walker] {
-            assert!(!lab.has_exited(pid), "{pid} was ended");
+            assert!(!lab.has_exited(pid), "process {pid} was killed");
         }
         // With `busy = "kill"`, the stop terminates the holders.
         spec.busy = Busy::Kill;
         let mut resource = lab.resource(&spec);
         lab.stop(&mut resource);
         for pid in [opener, runner, walker] {
-            until(|| lab.has_exited(pid), "it lives still");
+            until(|| lab.has_exited(pid), "the holder is still running");
         }
     });
 }
@@ -52,7 +52,7 @@ fn holder_that_ignores_sigterm_is_killed() {
         let script = format!("trap '' TERM; cd {}; echo ready; while :; do sleep 1; done", spec.mount.display());
         let stubborn = lab.spawn_holder("sh", &["-c", &script]);
         lab.stop(&mut resource);
-        until(|| lab.has_exited(stubborn), "it lives still");
+        until(|| lab.has_exited(stubborn), "the holder is still running");
     });
 }
 
@@ -74,8 +74,8 @@ fn stop_removes_submounts_and_copies_in_other_namespaces() {
         let script = format!("cd {}; echo ready; exec sleep 600", spec.mount.display());
         let inside = lab.spawn_holder("unshare", &["--mount", "sh", "-c", &script]);
         lab.stop(&mut resource);
-        until(|| lab.has_exited(inside), "it lives still");
-        assert!(!lab.has_exited(idle), "nobody had to be ended for a copy that nobody uses");
+        until(|| lab.has_exited(inside), "the holder is still running");
+        assert!(!lab.has_exited(idle), "an unused copy must not get a process killed");
         let seen = fs::read_to_string(format!("/proc/{idle}/mountinfo")).unwrap();
         assert!(!seen.contains(text(&device)), "{seen}");
         lab.start(&mut resource);

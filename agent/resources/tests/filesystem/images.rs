@@ -52,7 +52,7 @@ fn refused_claim_does_not_unmap_an_existing_mapping() {
     isolated(|lab| {
         let mut image = mapped(lab);
         assert!(lab.complete(image.start(&context())).is_err());
-        assert_eq!(fs::read_to_string(REMOVE).unwrap(), "", "what may be in use was taken away");
+        assert_eq!(fs::read_to_string(REMOVE).unwrap(), "", "an existing mapping was unmapped");
         assert_eq!(lab.complete(image.probe()), Ok(Health::Running));
     });
 }
@@ -62,7 +62,7 @@ fn stop_unmaps_an_image_mapped_through_another_monitor_port() {
     isolated(|lab| {
         let mut image = mapped(lab);
         let driver = thread::spawn(|| {
-            until(|| !fs::read_to_string(REMOVE).unwrap().is_empty(), "nothing is unmapped");
+            until(|| !fs::read_to_string(REMOVE).unwrap().is_empty(), "no unmap request arrived");
             fs::remove_dir_all(DEVICE).unwrap();
         });
         lab.complete(image.stop(&context())).unwrap();

@@ -58,7 +58,7 @@ impl Lab {
             Some("xfs") => run("mkfs.xfs", &["-q", text(&device)]),
             Some("btrfs") => run("mkfs.btrfs", &["-q", "--mixed", text(&device)]),
             Some("swap") => run("mkswap", &["-q", text(&device)]),
-            other => assert_eq!(other, None, "an unknown filesystem"),
+            other => assert_eq!(other, None, "unsupported filesystem type"),
         }
         device
     }

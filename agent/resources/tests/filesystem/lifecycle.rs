@@ -104,13 +104,15 @@ fn lazily_unmounted_filesystem_is_not_stopped_while_in_use() {
         lab.start(&mut resource);
         let file = fs::File::create(spec.mount.join("open")).unwrap();
         run("umount", &["--lazy", text(&spec.mount)]);
-        let Ok(Health::Failed(reason)) = lab.complete(resource.probe()) else { panic!("somebody may write to it") };
+        let Ok(Health::Failed(reason)) = lab.complete(resource.probe()) else {
+            panic!("an open file should fail the probe")
+        };
         assert!(reason.contains("but still in use"), "{reason}");
         drop(file);
         // The kernel releases the filesystem shortly afterward.
         let end = std::time::Instant::now() + TIMEOUT;
         while lab.complete(resource.probe()) != Ok(Health::Stopped) {
-            assert!(std::time::Instant::now() < end, "nobody has it any more");
+            assert!(std::time::Instant::now() < end, "the filesystem was never released");
         }
     });
 }
@@ -157,9 +159,9 @@ fn filesystem_errors_fail_the_monitor() {
         lab.start(&mut resource);
         let name = device.file_name().unwrap().to_str().unwrap();
         fs::write(format!("/sys/fs/ext4/{name}/trigger_fs_error"), "made by a test").unwrap();
-        let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else { panic!("it is well") };
+        let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else { panic!("the monitor should fail") };
         assert!(reason.contains("is read-only") && reason.contains("dmesg"), "{reason}");
-        assert!(lab.start_error(&mut resource).contains("is read-only"), "a start does not call it well either");
+        assert!(lab.start_error(&mut resource).contains("is read-only"), "the start should fail too");
         lab.stop(&mut resource);
         // fsck repairs the filesystem, and it mounts again.
         lab.start(&mut resource);
@@ -175,7 +177,7 @@ fn filesystem_errors_fail_the_monitor() {
         let mut resource = lab.resource(&spec);
         lab.start(&mut resource);
         run("xfs_io", &["-x", "-c", "shutdown", text(&spec.mount)]);
-        let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else { panic!("it is well") };
+        let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else { panic!("the monitor should fail") };
         assert!(reason.contains("error") || reason.contains("shutdown"), "{reason}");
         lab.stop(&mut resource);
         lab.start(&mut resource);
@@ -201,7 +203,7 @@ fn write_test_detects_a_full_filesystem() {
                 break;
             }
         }
-        let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else { panic!("it is well") };
+        let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else { panic!("the monitor should fail") };
         assert!(reason.contains("cannot be written: No space left on device"), "{reason}");
         fs::remove_file(spec.mount.join("filler")).unwrap();
         assert_eq!(lab.complete(resource.monitor()), Ok(Health::Running));

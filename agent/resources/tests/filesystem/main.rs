@@ -1,6 +1,6 @@
 //! Tests of filesystem resources on real loop devices, in private mount namespaces. The RBD and LVM
 //! tests use fake sysfs files.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "test helpers may panic")]
 
 mod busy;
 mod images;

@@ -53,7 +53,7 @@ fn lazy_unmount_does_not_count_as_stopped() {
         assert!(error.contains("failed: in use by") && error.contains(&me), "{error}");
         assert_start_fails(lab, &spec, &["busy but no mount is visible", &me]);
         drop(held);
-        until(|| lab.complete(resource.stop(&context())).is_ok(), "the device is claimed still");
+        until(|| lab.complete(resource.stop(&context())).is_ok(), "the device is still in use");
         lab.start(&mut resource);
         lab.stop(&mut resource);
     });
@@ -78,7 +78,9 @@ fn mount_point_must_be_an_unused_directory() {
         run("mount", &["-t", "tmpfs", "something", text(&spec.mount)]);
         assert_start_fails(lab, &spec, &["something (tmpfs) is already mounted there", "umount"]);
         let mut resource = lab.resource_with_timeout(&spec, Duration::from_secs(5));
-        let Ok(Health::Failed(reason)) = lab.complete(resource.probe()) else { panic!("a tmpfs is taken for ours") };
+        let Ok(Health::Failed(reason)) = lab.complete(resource.probe()) else {
+            panic!("an unrelated tmpfs should fail the probe")
+        };
         assert!(reason.contains("something (tmpfs) is mounted on"), "{reason}");
         // The tmpfs does not belong to the resource, so the stop succeeds and leaves it mounted.
         lab.complete(resource.stop(&context())).unwrap();
@@ -87,7 +89,7 @@ fn mount_point_must_be_an_unused_directory() {
         lab.start(&mut resource);
         run("mount", &["-t", "tmpfs", "cover", text(&spec.mount)]);
         let Ok(Health::Failed(reason)) = lab.complete(resource.monitor()) else {
-            panic!("what is covered is called well")
+            panic!("a covered mount should fail the monitor")
         };
         assert!(reason.contains("cover (tmpfs) is mounted on"), "{reason}");
         let error = lab.complete(resource.stop(&context())).unwrap_err().to_string();

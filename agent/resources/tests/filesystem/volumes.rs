@@ -120,7 +120,7 @@ echo "{\"report\":[{\"lv\":[$(row db)$backup]}]}""#
         // A volume that still exists must be active.
         device(2, "store-other", &[]);
         fs::remove_dir_all("/sys/block/dm-0").unwrap();
-        let Health::Failed(why) = lab.complete(volumes.monitor()).unwrap() else { panic!("db is not active") };
-        assert_eq!(why, "db in volume group store is not active");
+        let Health::Failed(reason) = lab.complete(volumes.monitor()).unwrap() else { panic!("db is not active") };
+        assert_eq!(reason, "db in volume group store is not active");
     });
 }

@@ -60,17 +60,14 @@ fn long_connection_survives_a_soft_stop() {
         assert_ne!(node.worker(), old.pid());
         assert_eq!(node.haproxy.draining_workers(), 1);
         lab.ready(&mut node);
-        assert!(
-            node.query("show servers state").contains(" s1 127.0.0.1 2 0 42 5 "),
-            "what was set at run time is kept"
-        );
+        assert!(node.query("show servers state").contains(" s1 127.0.0.1 2 0 42 5 "), "runtime changes should be kept");
         long.echo("meanwhile");
         Client::connect(8001).echo("new");
         lab.complete(node.haproxy.drained(&context())).unwrap();
         long.echo("after");
         assert!(!old.has_exited());
         drop(long);
-        until(|| old.has_exited() && node.haproxy.draining_workers() == 0, || "the old worker does not end".into());
+        until(|| old.has_exited() && node.haproxy.draining_workers() == 0, || "the old worker did not exit".into());
         // The old worker's exit is not a failure, and the new worker is watched.
         assert!(node.events.try_iter().all(|e| !matches!(e.kind, baton_resources::HealthEvent::Died { .. })));
         crate::lab::kill(node.worker());
@@ -119,7 +116,7 @@ fn no_new_connection_fails_during_soft_stops() {
             // signal.
             lab.complete(node.haproxy.drain(&context())).unwrap();
             lab.complete(node.haproxy.drain(&context())).unwrap();
-            until(|| served.load(SeqCst) > round * 50, || "the clients stand still".into());
+            until(|| served.load(SeqCst) > round * 50, || "the clients made no progress".into());
         }
         stop.store(true, SeqCst);
         clients.into_iter().for_each(|c| c.join().expect("every connection was served"));

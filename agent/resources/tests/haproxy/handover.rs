@@ -144,14 +144,14 @@ fn import_applies_only_changed_servers_maps_and_acls() {
         let down = |node: &Node| {
             node.query("show stat web 4 -1").lines().any(|l| l.starts_with("web,s2,") && l.contains(",DOWN,"))
         };
-        assert!(down(&old) && down(&new), "a state that an operator forced goes over where no check finds its own");
+        assert!(down(&old) && down(&new), "a forced state should be transferred for a server without checks");
         for list in [format!("show map {a}"), format!("show acl {denied}")] {
             let (theirs, ours) = (entries(&old, &list), entries(&new, &list));
             assert!(ours.len() >= 2);
             assert_eq!(without_address(&ours), without_address(&theirs));
         }
         assert!(entries(&new, &format!("show map {a}")).iter().any(|e| e.ends_with(" /z six;seven\\")));
-        assert_eq!(entries(&new, &format!("show map {b}")), untouched, "a map that is equal is left alone");
+        assert_eq!(entries(&new, &format!("show map {b}")), untouched, "an unchanged map must not be rewritten");
         // A second import changes nothing.
         let before = entries(&new, &format!("show map {a}"));
         lab.complete(new.haproxy.import(&state)).unwrap();
@@ -207,11 +207,14 @@ fn entries_that_expired_while_the_peer_was_down_do_not_block_a_move() {
         let master = baton_host::process::Process::open(new.worker()).unwrap().parent().unwrap();
         drop(new);
         kill(master);
-        until(|| !old.query("show peers").contains("last_status=ESTA"), || "the session stays".into());
+        until(
+            || !old.query("show peers").contains("last_status=ESTA"),
+            || "the peer session is still established".into(),
+        );
         for _ in 0..3 {
             Client::connect(8001).echo("x");
         }
-        until(|| old.query("show table t").contains("used:0"), || "the entry stays".into());
+        until(|| old.query("show table t").contains("used:0"), || "the entry did not expire".into());
         let mut new = lab.node("lb2", lab.spec("lb2"));
         lab.complete(new.haproxy.start_standby()).unwrap();
         lab.ready(&mut new);
@@ -236,7 +239,10 @@ fn move_requires_synchronized_stick_tables_and_a_peer_session() {
         let master = baton_host::process::Process::open(worker).unwrap().parent().unwrap();
         drop(new);
         kill(master);
-        until(|| !old.query("show peers").contains("last_status=ESTA"), || "the session stays".into());
+        until(
+            || !old.query("show peers").contains("last_status=ESTA"),
+            || "the peer session is still established".into(),
+        );
         let error = lab.complete(old.haproxy.export()).unwrap_err().to_string();
         assert!(error.contains("peers mesh: no session with another node (lb2 is "), "{error}");
         // A dead peer does not affect this node's readiness.

@@ -59,7 +59,7 @@ fn exits() -> ExitMonitor {
     };
     Programs::load(&config)
         .and_then(|mut programs| programs.exits())
-        .expect("run as root, in the first process namespace")
+        .expect("run as root, in the initial PID namespace")
 }
 
 /// The files of a test. Dropping it stops the HAProxy instances that were started.
@@ -197,7 +197,7 @@ impl Node {
 
     /// Returns the PID of the current worker.
     pub fn worker(&self) -> u32 {
-        self.haproxy.worker().expect("it runs")
+        self.haproxy.worker().expect("HAProxy should be running")
     }
 }
 
@@ -224,7 +224,7 @@ pub fn until(mut condition: impl FnMut() -> bool, on_timeout: impl FnOnce() -> S
     let limit = Instant::now() + TIMEOUT;
     while !condition() {
         if Instant::now() > limit {
-            panic!("waited in vain: {}", on_timeout());
+            panic!("timed out: {}", on_timeout());
         }
         thread::sleep(Duration::from_millis(5));
     }

@@ -51,7 +51,7 @@ fn haproxy_outlives_the_agent_and_is_adopted() {
         // Stopping the group leaves HAProxy running as a standby.
         assert_eq!(lab.complete(node.haproxy.stop(&context())), Ok(()));
         drop(node);
-        let process = Process::open(worker).expect("it runs on");
+        let process = Process::open(worker).expect("HAProxy should keep running");
         let mut again = lab.node("lb1", lab.spec("lb1"));
         assert!(lab.reason(&mut again).contains("not supervised yet"));
         lab.complete(again.haproxy.start_standby()).unwrap();
@@ -80,13 +80,13 @@ fn assert_exit_is_detected(early: bool) {
         let mut node = up(lab, |_| {});
         let worker = node.worker();
         kill(worker);
-        let HealthEvent::Died { status, release } = node.lifecycle_event() else { panic!("no death") };
+        let HealthEvent::Died { status, release } = node.lifecycle_event() else { panic!("expected an exit event") };
         assert!(release && status.contains(&format!("worker (process {worker})")), "{status}");
         assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
         lab.ready(&mut node);
         let master = Process::open(node.worker()).unwrap().parent().unwrap();
         kill(master);
-        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("no death") };
+        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("expected an exit event") };
         assert!(status.contains("killed by signal 9") || status.contains("worker"), "{status}");
         assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
         lab.ready(&mut node);
@@ -114,7 +114,7 @@ fn reload(lab: &Lab, node: &Node) -> u32 {
         },
         log,
     );
-    until(|| node.haproxy.worker().is_some_and(|worker| worker != before), || "the old worker is there still".into());
+    until(|| node.haproxy.worker().is_some_and(|worker| worker != before), || "the worker was not replaced".into());
     node.worker()
 }
 
@@ -132,7 +132,7 @@ impl SlowMaster {
                 .unwrap()
                 .contains(&format!("TracerPid:\t{}", child.id()))
         };
-        until(traced, || "strace does not trace it".into());
+        until(traced, || "strace did not attach".into());
         Self(child)
     }
 }
@@ -157,7 +157,7 @@ fn old_worker_exit_after_an_external_reload_is_not_a_failure() {
         let slow = SlowMaster::of(first);
         let second = reload(lab, &node);
         drop(slow);
-        until(|| Process::open(first).is_err(), || "it runs on".into());
+        until(|| Process::open(first).is_err(), || "the old worker did not exit".into());
         // The second worker has a connection, and is still running when the third dies.
         let mut client = Client::connect(8001);
         client.echo("before");
@@ -165,7 +165,7 @@ fn old_worker_exit_after_an_external_reload_is_not_a_failure() {
         client.echo("after");
         assert!(Process::open(second).is_ok());
         kill(third);
-        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("no death") };
+        let HealthEvent::Died { status, .. } = node.lifecycle_event() else { panic!("expected an exit event") };
         assert!(status.contains(&format!("worker (process {third})")), "{status}");
     });
 }
@@ -182,7 +182,7 @@ fn group_is_released_when_the_restart_budget_is_spent() {
         assert_eq!(node.lifecycle_event(), HealthEvent::Restarted);
         kill(node.worker());
         assert!(matches!(node.lifecycle_event(), HealthEvent::Died { release: true, .. }));
-        until(|| node.haproxy.worker().is_none(), || "it is up again".into());
+        until(|| node.haproxy.worker().is_none(), || "HAProxy was restarted".into());
         let error = lab.complete(node.haproxy.start_standby()).unwrap_err().to_string();
         assert!(error.contains("already been restarted 1 times within 60s"), "{error}");
         assert!(lab.complete(node.haproxy.start(&context())).is_err());
@@ -252,8 +252,11 @@ fn servers_that_are_down_make_a_node_unready_until_they_are_up() {
         lab.write("lb1.cfg", &CFG.replace("9001", "9001 check inter 50ms fall 1 rise 1"));
         let mut node = lab.node("lb1", lab.spec("lb1"));
         lab.complete(node.haproxy.start_standby()).unwrap();
-        until(|| lab.reason(&mut node) == "backend b has 0 of 1 servers up", || "the server is not found down".into());
-        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running), "the balancer itself is well");
+        until(
+            || lab.reason(&mut node) == "backend b has 0 of 1 servers up",
+            || "the server was not reported as down".into(),
+        );
+        assert_eq!(lab.complete(node.haproxy.monitor()), Ok(Health::Running), "HAProxy itself is healthy");
         assert!(lab.complete(node.haproxy.receive(&context())).is_err());
         assert!(matches!(node.event(), HealthEvent::Degraded(_)));
         echo_server(9001);
@@ -268,7 +271,7 @@ fn servers_that_are_down_make_a_node_unready_until_they_are_up() {
         // A stopped process is reported as unresponsive after the timeout.
         let process = Process::open(node.worker()).unwrap();
         process.signal(Signal::STOP).unwrap();
-        until(|| lab.reason(&mut node).contains("did not respond"), || "it answers still".into());
+        until(|| lab.reason(&mut node).contains("did not respond"), || "HAProxy is still responding".into());
         process.signal(Signal::CONT).unwrap();
         lab.ready(&mut node);
     });

@@ -1,5 +1,5 @@
 //! Tests of the HAProxy resource against a real HAProxy, in private network namespaces.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "test helpers may panic")]
 
 mod drain;
 mod handover;

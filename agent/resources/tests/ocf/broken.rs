@@ -27,7 +27,7 @@ fn exit_codes_are_explained_with_the_exit_reason() {
         }
         let body = "[ $1 = monitor ] && { echo ill >&2; exit 1; }";
         let Ok(Health::Failed(reason)) = lab.complete(lab.resource(&lab.broken(body)).monitor()) else {
-            panic!("well")
+            panic!("the monitor should fail")
         };
         assert_contains(&reason, &["OCF_ERR_GENERIC", "“ill”"]);
         for code in [190, 191] {
@@ -85,7 +85,7 @@ fn hung_action_is_killed_with_its_children() {
             Ok(stat) => stat.rsplit(") ").next().unwrap().starts_with(['Z', 'X']),
             Err(_) => true,
         };
-        until(ended, "the agent's child lives");
+        until(ended, "the agent's child is still running");
     });
 }
 
@@ -95,7 +95,7 @@ fn advised_times_apply_unless_configured() {
         let mut spec = lab.broken("");
         let mut resource = lab.resource(&spec);
         lab.complete(resource.start_standby()).unwrap();
-        assert_eq!(resource.timeouts().start, crate::lab::TIMEOUT, "what is set counts");
+        assert_eq!(resource.timeouts().start, crate::lab::TIMEOUT, "a configured timeout takes precedence");
         spec.given = baton_config::kinds::ExplicitTimes::default();
         let mut resource = lab.resource(&spec);
         lab.complete(resource.start_standby()).unwrap();

@@ -1,5 +1,5 @@
 //! Tests of OCF resources, with the agents from Debian's resource-agents and with broken ones.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "test helpers may panic")]
 
 mod broken;
 mod lab;

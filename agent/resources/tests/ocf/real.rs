@@ -72,7 +72,9 @@ fn parameters_are_checked_before_anything_is_started() {
         ];
         lab.assert_start_fails(&mut resource, &expected);
         assert_contains(&lab.complete(resource.start_standby()).unwrap_err().to_string(), &expected);
-        let Ok(Readiness::NotReady(reason)) = lab.complete(resource.readiness()) else { panic!("it is ready") };
+        let Ok(Readiness::NotReady(reason)) = lab.complete(resource.readiness()) else {
+            panic!("the node should not be ready")
+        };
         assert_contains(&reason, &expected);
         let mut missing = lab.resource(&lab.spec("NoSuchAgent", &[]));
         lab.assert_start_fails(&mut missing, &["ocf:heartbeat:NoSuchAgent", "No such file", "install"]);
@@ -91,7 +93,7 @@ fn anything_runs_a_process_that_outlives_the_agents_call() {
         let pid = fs::read_to_string(&pidfile).unwrap().trim().to_owned();
         assert_contains(&fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap(), &["sleep"]);
         output("kill", &["-9", &pid]);
-        until(|| lab.complete(resource.monitor()) != Ok(Health::Running), "it is called well although it was killed");
+        until(|| lab.complete(resource.monitor()) != Ok(Health::Running), "the killed process still counts as running");
         lab.start(&mut resource);
         lab.stop(&mut resource);
         assert_eq!(lab.complete(resource.probe()), Ok(Health::Stopped));
@@ -131,7 +133,7 @@ fn a_replica_runs_everywhere_and_is_promoted_where_the_group_is() {
         let role = || fs::read_to_string(&state).unwrap_or_default();
         lab.complete(resource.start_standby()).unwrap();
         assert_contains(&role(), &["slave"]);
-        assert_eq!(lab.complete(resource.probe()), Ok(Health::Stopped), "the owner's alone counts as running");
+        assert_eq!(lab.complete(resource.probe()), Ok(Health::Stopped), "only a promoted instance counts as running");
         // A replica that has died is restarted, and its node is then ready.
         fs::remove_file(&state).unwrap();
         lab.complete(resource.start_standby()).unwrap();
@@ -163,7 +165,9 @@ fn a_replica_that_does_not_start_makes_its_node_unready() {
             &lab.complete(resource.start_standby()).unwrap_err().to_string(),
             &["standby start of net/agent", "`start`", "no disk"],
         );
-        let Ok(Readiness::NotReady(reason)) = lab.complete(resource.readiness()) else { panic!("it is ready") };
+        let Ok(Readiness::NotReady(reason)) = lab.complete(resource.readiness()) else {
+            panic!("the node should not be ready")
+        };
         assert_contains(&reason, &["no disk"]);
     });
 }
@@ -178,7 +182,7 @@ fn replica_with_a_failing_monitor_does_not_count_as_demoted() {
         let state = lab.path("state");
         fs::write(&state, "").unwrap();
         lab.complete(lab.resource(&spec).demote(&context())).unwrap();
-        assert!(!state.exists(), "it was stopped");
+        assert!(!state.exists(), "the replica should have been stopped");
 
         let mut spec = lab.broken("[ $1 = monitor ] && exit 1; [ $1 = stop ] && exit 0");
         (spec.role, spec.replicas) = (OcfRole::Promoted, true);

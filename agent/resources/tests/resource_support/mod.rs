@@ -56,7 +56,7 @@ impl Harness {
 
     /// Runs an operation, and cancels it if it is still pending after the given time.
     pub fn cancel_after<T>(&self, work: Work<'_, T>, after: Duration) -> Option<Result<T, ResourceError>> {
-        let Work::Pending(future) = work else { panic!("it is done already") };
+        let Work::Pending(future) = work else { panic!("the work should be pending") };
         self.runtime.block_on(async { tokio::time::timeout(after, future).await.ok() })
     }
 }
@@ -77,7 +77,7 @@ pub fn output(program: &str, args: &[&str]) -> String {
 pub fn until(mut condition: impl FnMut() -> bool, message: &str) {
     let limit = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < limit, "waited in vain: {message}");
+        assert!(Instant::now() < limit, "timed out: {message}");
         thread::sleep(Duration::from_millis(5));
     }
 }

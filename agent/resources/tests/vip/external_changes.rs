@@ -68,7 +68,7 @@ fn vip_left_with_a_subnet_prefix_is_recreated_as_a_host_address() {
         for address in [V4, OWN] {
             lab::ip(&format!("address add {address}/24 dev front"));
         }
-        assert!(!own_address_is_primary(), "the kernel does not do what this is about");
+        assert!(!own_address_is_primary(), "the node's address should be secondary");
         let mut vip = Vip::new("web-vip", specs(["front", "front"])).unwrap();
         assert!(matches!(done(vip.probe()), Ok(Health::Failed(_))));
         done(vip.start(&context())).unwrap();
@@ -161,7 +161,7 @@ fn removed_routes_and_rules_are_restored_immediately() {
                     changes += 1;
                 }
             };
-            tokio::time::timeout(lab::TIMEOUT, work).await.expect("all comes back");
+            tokio::time::timeout(lab::TIMEOUT, work).await.expect("everything should be restored");
             assert!(changes > 0 && has("front", OWN) && has("front", V6));
         });
     });

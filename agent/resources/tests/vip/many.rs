@@ -32,7 +32,7 @@ fn local_routes() -> Vec<String> {
 
 /// Completes work that continues in batches. `before` checks the effect of the synchronous part.
 fn run_batched(work: Work<'_, ()>, before: impl FnOnce()) {
-    let Work::Pending(rest) = work else { panic!("all done in one call") };
+    let Work::Pending(rest) = work else { panic!("the work should continue in batches") };
     before();
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(rest).unwrap();
 }

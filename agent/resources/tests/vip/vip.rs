@@ -33,7 +33,7 @@ pub fn context() -> Context {
 pub fn done<T>(work: Work<'_, T>) -> Result<T, ResourceError> {
     match work {
         Work::Done(result) => result,
-        Work::Pending(_) => panic!("the work of a vip is done at once"),
+        Work::Pending(_) => panic!("VIP work should complete synchronously"),
     }
 }
 
@@ -73,7 +73,7 @@ fn probe_reports_a_partially_assigned_group() {
     lab::run(|_| {
         let mut vip = Vip::new("web-vip", specs(["front", "front"])).unwrap();
         lab::ip(&format!("address add {V4}/32 dev front"));
-        let Ok(Health::Failed(text)) = done(vip.probe()) else { panic!("not noticed") };
+        let Ok(Health::Failed(text)) = done(vip.probe()) else { panic!("the probe should fail") };
         assert!(text.contains("1 of 2") && text.contains(V6), "{text}");
         assert!(!has("front", V6), "a probe changes nothing");
     });
@@ -90,7 +90,7 @@ fn a_start_that_fails_names_the_address_and_a_later_one_works() {
             error.to_string().contains("start of web-vip") && error.to_string().contains("interface later"),
             "{error}"
         );
-        assert!(has("front", V4), "the other device's address is there all the same");
+        assert!(has("front", V4), "the other interface should still get its address");
         lab::ip("link add later type veth peer name other");
         lab::ip("link set later up");
         done(vip.start(&context())).unwrap();
@@ -203,7 +203,7 @@ pub async fn feed_events_until(watch: &mut Watch, vip: &mut Vip, condition: impl
             }
         }
     };
-    tokio::time::timeout(lab::TIMEOUT, work).await.expect("the condition came about");
+    tokio::time::timeout(lab::TIMEOUT, work).await.expect("timed out waiting for the condition");
 }
 
 fn many() -> Vec<VipSpec> {
@@ -215,8 +215,8 @@ fn many() -> Vec<VipSpec> {
 
 fn present() -> usize {
     let index = lab::link().index;
-    let there = address::list(&mut RequestSocket::open().unwrap(), index).unwrap();
-    there.iter().filter(|p| !p.unusable && many().iter().any(|spec| spec.ip == p.ip)).count()
+    let assigned = address::list(&mut RequestSocket::open().unwrap(), index).unwrap();
+    assigned.iter().filter(|p| !p.unusable && many().iter().any(|spec| spec.ip == p.ip)).count()
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn many_ipv6_addresses_are_routed_first_and_added_in_batches() {
         let mut vip = Vip::new("web-vip", many()).unwrap();
         let context = context();
         {
-            let Work::Pending(rest) = vip.start(&context) else { panic!("all done in one call") };
+            let Work::Pending(rest) = vip.start(&context) else { panic!("the work should continue in batches") };
             let routes = lab::ip("-6 route show table local");
             assert!(many().iter().filter(|s| s.ip.is_ipv6()).all(|s| routes.contains(&format!("local {} ", s.ip))));
             assert!(has("front", V4));
@@ -238,7 +238,7 @@ fn many_ipv6_addresses_are_routed_first_and_added_in_batches() {
         assert_eq!(done(vip.monitor()), Ok(Health::Running));
 
         // The next stop completes one that was cancelled by its timeout.
-        assert!(matches!(vip.stop(&context), Work::Pending(_)), "dropped at once");
+        assert!(matches!(vip.stop(&context), Work::Pending(_)), "the stop should continue in batches");
         assert!(present() > 0);
         runtime.block_on(vip.stop(&context).within(lab::TIMEOUT, "web-vip", Operation::Stop)).unwrap();
         assert_eq!(present(), 0);
