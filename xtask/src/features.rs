@@ -13,9 +13,26 @@ fn packages(which: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn dependencies_have_the_same_features_whatever_is_built() {
-    let all = packages(&["--workspace"]);
+    // The simulation's `mutations` feature must differ. The next test covers it.
+    let without_mutations = |line: String| {
+        if line.starts_with("baton-cluster ") { line.trim_end_matches("mutations").to_owned() } else { line }
+    };
+    let all: BTreeSet<_> =
+        packages(&["--workspace"]).into_iter().flat_map(|l| [l.clone(), without_mutations(l)]).collect();
     for member in ["baton", "baton-lab", "baton-netlink", "baton-quorum", "baton-resources", "xtask"] {
         let differing: Vec<_> = packages(&["--package", member]).difference(&all).cloned().collect();
         assert!(differing.is_empty(), "for {member}, name the missing features in agent/features: {differing:?}");
     }
+}
+
+#[test]
+fn the_shipped_binary_cannot_disable_safety_rules() {
+    let has_mutations = |selection: &[&str]| {
+        let built = packages(&[&["--edges", "normal,build"], selection].concat());
+        let core = built.iter().find(|line| line.starts_with("baton-cluster ")).expect("the core is built");
+        core.ends_with("mutations")
+    };
+    assert!(has_mutations(&["--package", "baton-simulation"]), "this test no longer detects the feature");
+    assert!(!has_mutations(&["--package", "baton"]));
+    assert!(!has_mutations(&[]), "a plain `cargo build` must select only the agent");
 }

@@ -19,10 +19,10 @@ const RESEND_INTERVAL: Nanos = 50 * MILLISECOND;
 const PENDING_MAX: usize = 16;
 
 /// The requests that are not in the log yet.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RequestForwarder(Vec<PendingRequest>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PendingRequest {
     request: AdminRequest,
     until: Nanos,

@@ -8,6 +8,7 @@ use super::{
     ids::{GroupId, Incarnation, Index, Nanos, VoterId},
     lease,
     message::Report,
+    mutations::Mutation,
     pair::{PairSettings, ThirdVote},
     settings::Settings,
     state::State,
@@ -31,6 +32,11 @@ impl<'a> Context<'a> {
         self.settings.me
     }
 
+    /// Whether the simulation has disabled a safety rule. This is always false in the agent.
+    pub(super) fn mutated(&self, mutation: Mutation) -> bool {
+        self.settings.mutations.has(mutation)
+    }
+
     pub(super) fn incarnation(&self) -> Incarnation {
         self.settings.incarnation
     }
@@ -38,7 +44,7 @@ impl<'a> Context<'a> {
     /// Whether this machine's barrier is applied (rule 5).
     pub(super) fn started(&self) -> bool {
         let on_record = self.state.incarnation(self.me());
-        on_record == Some(self.incarnation()) || (self.settings.mutations.skip_barrier && on_record.is_some())
+        on_record == Some(self.incarnation()) || (self.mutated(Mutation::SkipBarrier) && on_record.is_some())
     }
 
     /// Whether the log has voters, and this machine's configuration lists each of them with the
@@ -95,7 +101,7 @@ impl<'a> Context<'a> {
         // Each node of a pair renews its own lease. The other node takes over only after it has
         // powered this one off.
         let own =
-            self.state.keeps_own_lease() || (self.settings.mutations.keep_own_lease && self.settings.pair.is_some());
+            self.state.keeps_own_lease() || (self.mutated(Mutation::KeepOwnLease) && self.settings.pair.is_some());
         let voters = if own { voters & self.me().bit() } else { voters };
         Electorate { voters, lease_ns: self.state.lease_ns }
     }
@@ -112,7 +118,7 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn hold_ns(&self) -> Nanos {
-        let skips = self.settings.mutations.shorten_at_once;
+        let skips = self.mutated(Mutation::ShortenAtOnce);
         let longest = if skips { self.state.lease_ns } else { self.state.longest_lease_ns() };
         lease::hold_ns(&self.settings.timing, longest)
     }
@@ -146,14 +152,13 @@ impl<'a> Context<'a> {
     pub(super) fn hold_expires_at(&self, id: VoterId) -> Nanos {
         let unseen = PeerView::default();
         let peer = self.peer(id).unwrap_or(&unseen);
-        let mutations = &self.settings.mutations;
         let mut hold = self.detector.hold(id, peer);
         if peer.floor == Index::MAX {
             // Nothing is acknowledged while the floor is infinite, which does not mean that the
             // peer is unreachable.
             hold.last_acknowledged = hold.last_acknowledged.max(peer.last_seen);
         }
-        self.deadline(hold.base(mutations), self.hold_ns())
+        self.deadline(hold.base(self.settings.mutations), self.hold_ns())
     }
 
     /// Returns when a timeout of length `span` that began at `since` expires. This machine's own

@@ -11,7 +11,7 @@
 //! - when the local lease begins or expires;
 //! - when Raft's leader, term or log index changes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     admin_requests::RequestForwarder,
@@ -57,9 +57,10 @@ mod tests;
 /// only record events, so no decision depends on them.
 const OUTBOX_MAX: usize = 1024;
 /// The state machine of one member.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Core {
-    settings: Settings,
+    /// Shared with the clones that the agent publishes as snapshots.
+    settings: Arc<Settings>,
     state: State,
     view: View,
     reports: BTreeMap<VoterId, Report>,
@@ -100,7 +101,7 @@ impl Core {
         let proposals = Proposals::new(&settings.timing);
         let transitions = Transitions::new(settings.adopted.clone());
         Self {
-            settings,
+            settings: Arc::new(settings),
             state: State::default(),
             view: View::default(),
             reports: BTreeMap::new(),

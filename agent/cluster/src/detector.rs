@@ -16,7 +16,7 @@ use super::{
 };
 
 /// What this machine remembers about its peers between steps.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Detector {
     /// When this core started.
     pub(super) start: Nanos,

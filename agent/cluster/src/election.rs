@@ -27,7 +27,7 @@ const BACKOFF_MAX: Nanos = 1_000 * MILLISECOND;
 const DENIAL_INTERVALS: u64 = 3;
 
 /// The state of this machine as a candidate.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Election {
     /// Since when there has been no working leader.
     vacant_since: Option<Nanos>,

@@ -32,7 +32,7 @@ const CAMPAIGNS_MAX: u32 = 25;
 const CAMPAIGN_INTERVAL_MIN: Nanos = 20 * MILLISECOND;
 
 /// The state of a handover, as the old leader or as the successor.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Handover {
     better: Option<(VoterId, Nanos)>,
     aside: Option<SteppedAside>,

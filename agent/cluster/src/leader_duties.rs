@@ -55,7 +55,7 @@ const REQUEST_TIMEOUT: Nanos = 5_000 * MILLISECOND;
 const REQUESTS_MAX: usize = 16;
 
 /// The leader's state for these duties.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LeaderDuties {
     /// The admin requests that are not in the log yet, each with its deadline.
     requests: Vec<(AdminRequest, Nanos)>,

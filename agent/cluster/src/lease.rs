@@ -1,7 +1,11 @@
 //! Computes the hold, which is the time that a voter waits before it may promise
 //! (docs/internals/safety.md, rules 2 and 5).
 
-use super::{ids::Nanos, mutations::Mutations, timing::Timing};
+use super::{
+    ids::Nanos,
+    mutations::{Mutation, Mutations},
+    timing::Timing,
+};
 
 /// The times from which a voter's hold for one node counts, all on the voter's clock. The latest
 /// one applies.
@@ -20,8 +24,8 @@ pub struct Hold {
 
 impl Hold {
     /// Returns the time from which the hold counts.
-    pub fn base(&self, mutations: &Mutations) -> Nanos {
-        if mutations.skip_hold_after_barrier {
+    pub fn base(&self, mutations: Mutations) -> Nanos {
+        if mutations.has(Mutation::SkipHoldAfterBarrier) {
             return self.last_acknowledged;
         }
         let restarted = self.started.max(self.barrier);
@@ -44,14 +48,14 @@ mod tests {
     fn the_newest_instant_counts() {
         let mutations = Mutations::default();
         let zero = Hold::default();
-        assert_eq!(zero.base(&mutations), 0);
+        assert_eq!(zero.base(mutations), 0);
         for hold in [
             Hold { last_acknowledged: 7, ..zero },
             Hold { started: 7, ..zero },
             Hold { barrier: 7, ..zero },
             Hold { concluded: 7, ..zero },
         ] {
-            assert_eq!(hold.base(&mutations), 7);
+            assert_eq!(hold.base(mutations), 7);
         }
     }
 

@@ -9,7 +9,7 @@ use super::{
 };
 
 /// What the previous step observed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LivenessTracker {
     unreachable: u16,
     lease_expired: bool,

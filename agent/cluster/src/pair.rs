@@ -13,6 +13,7 @@ use super::{
     context::Context,
     entry::{AdminFlag, Entry, Scope, TieBreakerEntry},
     ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
+    mutations::Mutation,
     step_output::StepOutput,
 };
 
@@ -53,7 +54,7 @@ pub(super) struct LocalStatus {
 }
 
 /// The fencing state of one node of a pair.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct TwoNode {
     contact_lost_at: Option<Nanos>,
     /// The newest log entry that was applied at the last step.
@@ -290,8 +291,7 @@ impl TwoNode {
     /// Obtains or drops the permission to fence. The permission means that both nodes have agreed
     /// on the local log since this machine booted.
     fn update_permission(&mut self, ctx: &Context<'_>, other: VoterId, left: bool, out: &mut StepOutput<'_>) {
-        let mutations = &ctx.settings.mutations;
-        let started = ctx.started() || (mutations.permit_unstarted && ctx.has_contact(other));
+        let started = ctx.started() || (ctx.mutated(Mutation::PermitUnstarted) && ctx.has_contact(other));
         // A node that stops keeps the permission unless it can tell the other node that it leaves.
         let wanted = started && !left && ctx.state.peer_running_alone(ctx.me()).is_none();
         // A restarted agent keeps the permission of its predecessor.
@@ -341,7 +341,7 @@ impl TwoNode {
         if self.attempt != FenceAttempt::None || tie_breaker.alone.is_some() || local.left {
             return;
         }
-        if !tie_breaker.may_fence && !ctx.settings.mutations.fence_unpermitted {
+        if !tie_breaker.may_fence && !ctx.mutated(Mutation::FenceUnpermitted) {
             self.power_on_peer_periodically(ctx, out);
             return;
         }

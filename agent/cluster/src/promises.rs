@@ -11,6 +11,7 @@ use super::{
     context::Context,
     ids::{Index, Nanos, VoterId},
     message::Message,
+    mutations::Mutation,
     state::State,
     step_output::StepOutput,
 };
@@ -19,20 +20,20 @@ use super::{
 mod tests;
 
 /// The promises that were requested from this voter, and those that it is making.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Promises {
     /// At most one request per node, which is new or does not match the local state yet.
     requested: BTreeMap<VoterId, RequestedPromise>,
     active: BTreeMap<VoterId, ActivePromise>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct RequestedPromise {
     last: Index,
     by: BTreeSet<VoterId>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ActivePromise {
     last: Index,
     /// The voters that are waiting for the promise.
@@ -128,34 +129,32 @@ impl Promises {
 
     /// Returns the floor that should be in force for `node`.
     fn floor(&self, ctx: &Context<'_>, node: VoterId) -> Index {
-        let mutations = &ctx.settings.mutations;
         let Some(concluded) = ctx.state.concluded(node) else {
             return Index::MAX;
         };
         if !ctx.started() {
-            return if mutations.floor_zero_after_restart { 0 } else { Index::MAX };
+            return if ctx.mutated(Mutation::FloorZeroAfterRestart) { 0 } else { Index::MAX };
         }
-        if self.is_promising(node) && !mutations.skip_floor_raise {
+        if self.is_promising(node) && !ctx.mutated(Mutation::SkipFloorRaise) {
             return Index::MAX;
         }
-        if mutations.skip_conclusion_floor { 0 } else { concluded }
+        if ctx.mutated(Mutation::SkipConclusionFloor) { 0 } else { concluded }
     }
 }
 
 impl ActivePromise {
     fn hold_has_expired(&self, ctx: &Context<'_>, node: VoterId, floor: Index, out: &mut StepOutput<'_>) -> bool {
-        let mutations = &ctx.settings.mutations;
-        if floor != Index::MAX && !mutations.skip_floor_raise {
+        if floor != Index::MAX && !ctx.mutated(Mutation::SkipFloorRaise) {
             return false;
         }
-        let end = if mutations.skip_reread { self.hold_end_at_request } else { hold_end(ctx, node) };
+        let end = if ctx.mutated(Mutation::SkipReread) { self.hold_end_at_request } else { hold_end(ctx, node) };
         // The hold is measured on the hardware clock, because NTP may speed up this machine's
         // clock. The gain is known only up to the time of the view.
-        let end = if mutations.trust_clock { end } else { end.saturating_add(ctx.view.clock_gain) };
-        let now = if mutations.trust_clock { ctx.now } else { ctx.view.now };
+        let end = if ctx.mutated(Mutation::TrustClock) { end } else { end.saturating_add(ctx.view.clock_gain) };
+        let now = if ctx.mutated(Mutation::TrustClock) { ctx.now } else { ctx.view.now };
         // A step that runs long after its view was taken is repeated with a fresh view.
         out.wake_at(end.max(ctx.now + 1));
-        now >= end || mutations.skip_hold
+        now >= end || ctx.mutated(Mutation::SkipHold)
     }
 }
 
@@ -164,7 +163,7 @@ fn hold_end(ctx: &Context<'_>, node: VoterId) -> Nanos {
     let Some(peer) = ctx.peer(node) else {
         return Nanos::MAX;
     };
-    let since = ctx.detector.hold(node, peer).base(&ctx.settings.mutations);
+    let since = ctx.detector.hold(node, peer).base(ctx.settings.mutations);
     ctx.deadline(since, ctx.hold_ns())
 }
 

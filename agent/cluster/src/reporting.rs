@@ -23,7 +23,7 @@ const IDLE_RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
 pub(super) const OVERDUE: Nanos = 5 * IDLE_RESEND_INTERVAL / 2;
 
 /// Tracks when this voter's report must be sent again.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Reporter {
     due: Nanos,
     sequence: u64,

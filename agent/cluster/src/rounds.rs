@@ -9,6 +9,7 @@ use super::{
     entry::{Cause, Entry, Verdict},
     ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, VoterId},
     message::Message,
+    mutations::Mutation,
     placement::{
         self, Wait,
         input::{Failback, PinReason},
@@ -31,7 +32,7 @@ const TIMEOUT_HOLDS: u64 = 4;
 const RESEND_INTERVAL_MIN: Nanos = 5 * MILLISECOND;
 
 /// The rounds that this machine leads.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
     open: BTreeMap<VoterId, Round>,
     /// The nodes with promises that no open round requested, and since when these promises have
@@ -39,7 +40,7 @@ pub(super) struct Rounds {
     orphaned_promises: BTreeMap<VoterId, Nanos>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Round {
     last: Index,
     cause: Cause,
@@ -63,10 +64,11 @@ impl Rounds {
         last: Index,
         incarnation: Incarnation,
     ) -> Option<ClusterEvent> {
-        let mutations = &ctx.settings.mutations;
         let round = self.open.get_mut(&node)?;
-        let of_this_round = round.last == last || mutations.skip_promise_index_check;
-        if !of_this_round || !promises::is_valid(ctx.state, node, voter, incarnation, mutations.skip_barrier) {
+        let of_this_round = round.last == last || ctx.mutated(Mutation::SkipPromiseIndexCheck);
+        if !of_this_round
+            || !promises::is_valid(ctx.state, node, voter, incarnation, ctx.mutated(Mutation::SkipBarrier))
+        {
             return None;
         }
         let fresh = round.promised.insert(voter, incarnation) != Some(incarnation);
@@ -83,7 +85,7 @@ impl Rounds {
             return;
         }
         self.open.retain(|node, round| ctx.state.concluded(*node) == Some(round.last));
-        let any = ctx.settings.mutations.skip_barrier;
+        let any = ctx.mutated(Mutation::SkipBarrier);
         for (node, round) in &mut self.open {
             // A voter that has restarted has forgotten its promise.
             let counts = |v: &VoterId, i: &Incarnation| promises::is_valid(ctx.state, *node, *v, *i, any);

@@ -48,7 +48,7 @@ pub struct Settings {
     /// The nodes with which this machine could form such a pair, as [`VoterId::bit`]s. It must be
     /// able to power them off, and no group may depend on a watchdog.
     pub pairs_with: u16,
-    /// The agent sets none of these.
+    /// The safety rule that the simulation disables. The agent cannot set one.
     pub mutations: Mutations,
 }
 

@@ -31,7 +31,7 @@ struct Stall {
 }
 
 /// The recent stalls of this machine.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StallHistory {
     recent: VecDeque<Stall>,
     latest: Stalls,

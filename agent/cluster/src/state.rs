@@ -196,7 +196,7 @@ pub enum Effect {
 impl State {
     /// Applies the entry at `index`. A rejected entry changes nothing except `applied`.
     pub fn apply(&mut self, index: Index, entry: &Entry) -> Result<Vec<Effect>, Refusal> {
-        self.apply_with(index, entry, &Mutations::default())
+        self.apply_with(index, entry, Mutations::default())
     }
 
     /// Skips one of Raft's blank or membership entries.
@@ -205,13 +205,18 @@ impl State {
     }
 
     /// Like [`State::apply`], with the simulation's mutations.
-    pub(super) fn apply_with(&mut self, index: Index, entry: &Entry, m: &Mutations) -> Result<Vec<Effect>, Refusal> {
+    pub(super) fn apply_with(
+        &mut self,
+        index: Index,
+        entry: &Entry,
+        mutations: Mutations,
+    ) -> Result<Vec<Effect>, Refusal> {
         self.applied = index;
         match entry {
             Entry::Configure { voters, groups, lease_ns } => self.configure(voters, groups, *lease_ns),
             Entry::Barrier { voter, incarnation } => self.barrier(index, *voter, *incarnation),
             Entry::Conclude { node, last, promised, verdict } => {
-                self.conclude(index, *node, *last, promised, verdict, m)
+                self.conclude(index, *node, *last, promised, verdict, mutations)
             }
             Entry::Release { group, epoch, node, incarnation, reason } => {
                 let effects = self.release(index, group, *epoch, *node, *incarnation, *reason)?;
@@ -236,7 +241,7 @@ impl State {
             Entry::Diverted { group, epoch, movement, from_incarnation, steers } => {
                 let (movement, from_incarnation, steers) = (*movement, *from_incarnation, *steers);
                 let diversion = ownership::Diversion { movement, from_incarnation, steers };
-                self.diverted(index, group, *epoch, diversion, m)
+                self.diverted(index, group, *epoch, diversion, mutations)
             }
             Entry::Drained { group, epoch, node, summary } => self.drained(group, *epoch, *node, *summary),
             Entry::Abandon { group, epoch, movement, why } => self.abandon(group, *epoch, *movement, *why),
@@ -244,8 +249,8 @@ impl State {
             Entry::AdminFlag { what, on } => self.apply_admin_flag(what, *on),
             Entry::Directive(what) => self.apply_directive(what),
             Entry::Attribute(what) => self.apply_attribute(what),
-            Entry::Storage { group, what } => self.apply_storage(index, group, what, m),
-            Entry::Voters { last, what } => self.change_voters(index, *last, *what, m),
+            Entry::Storage { group, what } => self.apply_storage(index, group, what, mutations),
+            Entry::Voters { last, what } => self.change_voters(index, *last, *what, mutations),
             Entry::TieBreaker(what) => self.apply_tie_breaker(index, *what),
         }
     }

@@ -91,7 +91,7 @@ impl Subject {
 
 /// The proposals in flight, which keep the level-triggered core from repeating itself at every
 /// step.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Proposals {
     in_flight: BTreeMap<Subject, Nanos>,
     retry_ns: Nanos,

@@ -11,6 +11,7 @@ use super::{
     context::Context,
     entry::{Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
+    mutations::Mutation,
     refusal::Refusal,
     step_output::StepOutput,
 };
@@ -65,13 +66,13 @@ pub enum StorageRequestRefused {
 }
 
 /// The requests that have no response yet.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StorageRequests {
     last: u64,
     open: BTreeMap<u64, PendingRequest>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PendingRequest {
     group: GroupId,
     request: StorageRequest,
@@ -145,7 +146,7 @@ impl PendingRequest {
             return Some(Err(StorageRequestRefused::NotListed(self.group.clone())));
         }
         if let StorageRequest::Outdate { replica } = &self.request
-            && ctx.settings.mutations.answer_from_state
+            && ctx.mutated(Mutation::AnswerFromState)
             && ctx.state.outdated(&self.group, *replica)
         {
             return Some(Ok(()));

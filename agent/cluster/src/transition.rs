@@ -23,6 +23,7 @@ use super::{
     entry::{Cause, DrainSummary},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos},
     message::Veto,
+    mutations::Mutation,
     placement,
     step_output::StepOutput,
 };
@@ -40,7 +41,7 @@ pub use storage::PendingFence;
 const RECEIVE_EXPIRES: Nanos = 2_000 * MILLISECOND;
 
 /// The state of all groups on this node.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Transitions {
     groups: BTreeMap<GroupId, LocalGroup>,
     /// The gates adopted from the previous agent, until the first step after the barrier (rule 10).
@@ -69,7 +70,7 @@ impl Transitions {
         // Adopted gates therefore stay unchanged until the barrier is applied or the restart helper
         // exits (rule 10).
         let removed = ctx.is_non_member() && self.adopted.is_empty();
-        let acts = ctx.started() || removed || ctx.settings.mutations.skip_owner_barrier;
+        let acts = ctx.started() || removed || ctx.mutated(Mutation::SkipOwnerBarrier);
         if !acts || ctx.state.voters.is_empty() {
             return;
         }

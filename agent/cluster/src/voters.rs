@@ -10,6 +10,7 @@ use super::{
     context::Context,
     entry::{Entry, VotersEntry},
     ids::{Index, VoterId},
+    mutations::Mutation,
     pair::ThirdVote,
     protocol::Protocol,
     settings::RequestRefused,
@@ -39,7 +40,7 @@ pub(super) fn advance_change(ctx: &Context<'_>, out: &mut StepOutput<'_>) {
             }
             _ => (owners(ctx).all(|node| has_applied_to_gate(ctx, node, change.index)), VotersEntry::Settled),
         };
-        if due || (ctx.settings.mutations.skip_settled && what == VotersEntry::Settled) {
+        if due || (ctx.mutated(Mutation::SkipSettled) && what == VotersEntry::Settled) {
             out.propose(change_entry(ctx, what));
         } else {
             out.wake_at(ctx.now + ctx.interval_ns());
@@ -69,7 +70,7 @@ pub(super) fn raft_members(ctx: &Context<'_>) -> (BTreeSet<VoterId>, bool) {
     let (state, members) = (ctx.state, ctx.state.members().collect());
     let Some(pair) = state.pair() else { return (members, false) };
     let counted = || owners(ctx).all(|node| has_applied_to_gate(ctx, node, state.change.index));
-    let begun = ctx.view.tie_breaker.third != ThirdVote::TieBreaker || ctx.settings.mutations.skip_settled;
+    let begun = ctx.view.tie_breaker.third != ThirdVote::TieBreaker || ctx.mutated(Mutation::SkipSettled);
     let comes = state.change.changing_voter().is_some_and(|(_, phase)| phase == MembershipPhase::Joining);
     if comes && (begun || counted()) { (members, false) } else { (pair.into(), true) }
 }

@@ -34,7 +34,7 @@ impl Core {
         let Some(entry) = entry else {
             return self.state.skip(index);
         };
-        let outcome = self.state.apply_with(index, entry, &self.settings.mutations);
+        let outcome = self.state.apply_with(index, entry, self.settings.mutations);
         self.resolve_storage_request(now, entry, &outcome);
         match outcome {
             Ok(effects) => {

@@ -1,7 +1,7 @@
 //! The driver's reports about the other node of a two-node cluster (docs/internals/safety.md, rule
 //! 12).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::Core;
 use crate::{
@@ -40,7 +40,7 @@ impl Core {
     /// Handles a change of the Raft membership that makes this machine part of another pair, or of
     /// none.
     pub fn on_pair_changed(&mut self, pair: Option<PairSettings>) {
-        self.settings.pair = pair;
+        Arc::make_mut(&mut self.settings).pair = pair;
         self.two_node.reset();
     }
 

@@ -18,7 +18,7 @@ const BACKOFF_MAX: Nanos = 300_000 * MILLISECOND;
 const BACKOFF_RESET_AFTER: Nanos = 600_000 * MILLISECOND;
 
 /// The recent automatic moves of each group.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct AutomaticMoves(BTreeMap<GroupId, Backoff>);
 
 impl AutomaticMoves {

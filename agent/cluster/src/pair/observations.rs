@@ -32,7 +32,7 @@ pub struct ClientProbe {
 }
 
 /// A repeated query, of which at most one is in progress.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Query {
     /// Identifies the query in progress. A reply with another number is outdated.
     number: u64,
@@ -67,7 +67,7 @@ impl Query {
 }
 
 /// The latest observations, all made since contact with the other node was last lost or regained.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Observations {
     probe_query: Query,
     power_query: Query,

@@ -6,7 +6,7 @@ use super::{Effect, State};
 use crate::{
     entry::{AbortReason, Verdict},
     ids::{Epoch, GroupId, Incarnation, Index, VoterId},
-    mutations::Mutations,
+    mutations::{Mutation, Mutations},
     refusal::Refusal,
 };
 
@@ -18,15 +18,15 @@ impl State {
         last: Index,
         promised: &[(VoterId, Incarnation)],
         verdict: &Verdict,
-        m: &Mutations,
+        mutations: Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
         let concluded = self.concluded(node).ok_or(Refusal::UnknownVoter(node))?;
-        if concluded != last && !m.skip_promise_index_check {
+        if concluded != last && !mutations.has(Mutation::SkipPromiseIndexCheck) {
             return Err(Refusal::OtherRound(node));
         }
         let mut effects = Vec::new();
         if let Verdict::Lost { moves, cause } = verdict {
-            self.check_promises(node, promised, m)?;
+            self.check_promises(node, promised, mutations)?;
             let moves = self.check_moves(node, moves)?;
             effects.push(Effect::Concluded { node, lost: true });
             // The proposer may not have known about an admin flag or an outdated replica. Such a
@@ -69,14 +69,19 @@ impl State {
 
     /// Checks that the promises come from a majority of the electorate, are distinct, exclude the
     /// node itself, and each match the incarnation on record.
-    fn check_promises(&self, node: VoterId, promised: &[(VoterId, Incarnation)], m: &Mutations) -> Result<(), Refusal> {
+    fn check_promises(
+        &self,
+        node: VoterId,
+        promised: &[(VoterId, Incarnation)],
+        mutations: Mutations,
+    ) -> Result<(), Refusal> {
         let mut seen = BTreeSet::new();
         for &(voter, incarnation) in promised {
             let on_record = self.incarnation(voter).ok_or(Refusal::UnknownVoter(voter))?;
             if voter == node || !seen.insert(voter) {
                 return Err(Refusal::PromiseNotCounted(voter));
             }
-            if (incarnation != on_record || incarnation == 0) && !m.skip_barrier {
+            if (incarnation != on_record || incarnation == 0) && !mutations.has(Mutation::SkipBarrier) {
                 return Err(Refusal::StaleIncarnation(voter));
             }
         }

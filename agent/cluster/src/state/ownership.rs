@@ -5,7 +5,7 @@ use super::{Effect, GroupState, Movement, State};
 use crate::{
     entry::{AbortReason, Cause, DrainSummary, MoveReason},
     ids::{Epoch, GroupId, Incarnation, Index, Role, VoterId},
-    mutations::Mutations,
+    mutations::{Mutation, Mutations},
     refusal::Refusal,
 };
 
@@ -114,10 +114,10 @@ impl State {
         id: &GroupId,
         epoch: Epoch,
         diversion: Diversion,
-        m: &Mutations,
+        mutations: Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
         let Diversion { movement, from_incarnation, steers } = diversion;
-        if m.skip_move_check {
+        if mutations.has(Mutation::SkipMoveCheck) {
             return self.diverted_unchecked(index, id);
         }
         let m = self.movement(id, epoch, movement)?;

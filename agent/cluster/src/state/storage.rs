@@ -12,7 +12,7 @@ use super::{Effect, State};
 use crate::{
     entry::{AbortReason, Cause, FenceProof, StorageEntry, Tenure, Writer},
     ids::{Epoch, GroupId, Index, VoterId},
-    mutations::Mutations,
+    mutations::{Mutation, Mutations},
     refusal::Refusal,
 };
 
@@ -90,7 +90,7 @@ impl State {
         index: Index,
         group: &GroupId,
         what: &StorageEntry,
-        m: &Mutations,
+        mutations: Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
         match what {
             StorageEntry::NeedsFence { epoch, on } => self.set_needs_fence(group, *epoch, *on),
@@ -113,7 +113,7 @@ impl State {
             StorageEntry::Outdate { by, replica, .. } => self.outdate(index, group, by, *replica),
             StorageEntry::UpToDate { by, replica, since } => {
                 let storage = self.writable_storage(group, by)?;
-                if storage.outdated.get(replica) != Some(since) && !m.skip_outdate_index {
+                if storage.outdated.get(replica) != Some(since) && !mutations.has(Mutation::SkipOutdateIndex) {
                     return Err(Refusal::Outdated(group.clone(), *replica));
                 }
                 storage.outdated.remove(replica);

@@ -7,7 +7,7 @@ use super::{Effect, State, VoterState};
 use crate::{
     entry::{AdminFlag, Scope, VotersEntry},
     ids::{Incarnation, Index, Nanos, Role, VoterId},
-    mutations::Mutations,
+    mutations::{Mutation, Mutations},
     refusal::Refusal,
     timing::majority,
 };
@@ -186,7 +186,7 @@ impl State {
         index: Index,
         last: Index,
         what: VotersEntry,
-        m: &Mutations,
+        mutations: Mutations,
     ) -> Result<Vec<Effect>, Refusal> {
         if last != self.change.index || self.voters.is_empty() {
             return Err(Refusal::OtherChange);
@@ -230,7 +230,7 @@ impl State {
                     return Err(Refusal::LeaseDiffers);
                 }
                 let before = std::mem::replace(&mut self.lease_ns, lease_ns);
-                if !m.skip_change_conclusion {
+                if !mutations.has(Mutation::SkipChangeConclusion) {
                     // This counts as an `alive` conclusion about every voter. It voids promises
                     // that were made for a shorter lease, and a node that has not applied the
                     // change is no longer acknowledged by the voters that have.

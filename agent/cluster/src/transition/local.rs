@@ -10,6 +10,7 @@ use crate::{
     entry::{Cause, DrainSummary, Entry, StorageEntry, Tenure},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
     message::Veto,
+    mutations::Mutation,
     settings::GroupSettings,
     state::{GroupState, Movement},
     step_output::StepOutput,
@@ -19,7 +20,7 @@ use crate::{
 /// must be colocated with may still be on its way.
 const UNPLACEABLE_TIMEOUT: Nanos = 5_000 * MILLISECOND;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LocalGroup {
     pub(super) stage: Stage,
     /// The epoch and role of the gate, or `None` while it is closed.
@@ -144,7 +145,6 @@ impl LocalGroup {
         actions: &mut Actions,
         out: &mut StepOutput<'_>,
     ) {
-        let m = &ctx.settings.mutations;
         let group = ctx.state.groups.get(id);
         self.retry_if_no_alternative(ctx, id, group, out);
         out.wake_at(self.refused_until);
@@ -165,7 +165,7 @@ impl LocalGroup {
             }
         }
         let released = owned.and_then(|g| self.released.filter(|(e, _)| *e == g.epoch));
-        let kept = if m.reopen_released { reason.is_none() } else { released.is_none() };
+        let kept = if ctx.mutated(Mutation::ReopenReleased) { reason.is_none() } else { released.is_none() };
         let want = owned.filter(|_| kept);
         let movement = group.and_then(|g| g.movement);
         let exclusive = ctx.settings.exclusive_stop_timeout(id).is_some();
@@ -185,15 +185,16 @@ impl LocalGroup {
         }
         self.report_storage(ctx, id, actions);
         // A group that must not run twice stays on this node until it has stopped (rule 6).
-        let may_hand_over = !exclusive || self.stage == Stage::Stopped || self.is_stuck || m.release_running;
-        let left_open = m.skip_release_close && released.is_some();
+        let may_hand_over =
+            !exclusive || self.stage == Stage::Stopped || self.is_stuck || ctx.mutated(Mutation::ReleaseRunning);
+        let left_open = ctx.mutated(Mutation::SkipReleaseClose) && released.is_some();
         let gate = if left_open { self.gate } else { self.role(ctx, group, want, !exclusive) };
         self.set_gate(id, gate, actions);
 
         if let (Some(g), Some((_, reason))) = (owned, released)
             && may_hand_over
         {
-            actions.proposals.extend(if self.is_stuck && !m.release_running {
+            actions.proposals.extend(if self.is_stuck && !ctx.mutated(Mutation::ReleaseRunning) {
                 Some(disown(ctx, id, g.epoch))
             } else {
                 release_entry(ctx, id, g.epoch, reason)
@@ -257,7 +258,7 @@ impl LocalGroup {
         match self.stage {
             Stage::Starting(e) | Stage::Running(e) => {
                 let g = want.filter(|g| g.epoch == e)?;
-                let role = match (self.diverting.filter(|_| !ctx.settings.mutations.skip_divert), g.movement) {
+                let role = match (self.diverting.filter(|_| !ctx.mutated(Mutation::SkipDivert)), g.movement) {
                     (None, _) => GateRole::Owner { steer: g.drain },
                     (Some((_, true)), Some(m)) => GateRole::Drain { to: m.to },
                     (Some(_), _) => return None,

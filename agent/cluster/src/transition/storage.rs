@@ -8,6 +8,7 @@ use crate::{
     context::Context,
     entry::{Entry, FenceProof, StorageEntry, Tenure, Writer},
     ids::{Epoch, GroupId, Index, MILLISECOND, Nanos, VoterId},
+    mutations::Mutation,
     step_output::StepOutput,
     storage_right::StorageRight,
 };
@@ -110,7 +111,7 @@ impl Transitions {
 
 /// Whether the log allows the group's owner to start it.
 pub(super) fn may_start(ctx: &Context<'_>, id: &GroupId) -> bool {
-    if ctx.settings.mutations.start_unfenced {
+    if ctx.mutated(Mutation::StartUnfenced) {
         return true;
     }
     match ctx.state.storage.get(id) {
@@ -163,7 +164,7 @@ impl LocalGroup {
             return;
         };
         let mut propose = |what| actions.proposals.push(Entry::Storage { group: id.clone(), what });
-        let stopped = matches!(self.stage, Stage::Stopped | Stage::Fencing(_)) || ctx.settings.mutations.vouch_running;
+        let stopped = matches!(self.stage, Stage::Stopped | Stage::Fencing(_)) || ctx.mutated(Mutation::VouchRunning);
         // A group that is not configured for this node counts as stopped here, even if an earlier
         // configuration started it.
         let knows = stopped && ctx.settings.may_run(id);
@@ -174,7 +175,7 @@ impl LocalGroup {
             self.caught_up.clear();
             return;
         };
-        let any = ctx.settings.mutations.skip_outdate_index;
+        let any = ctx.mutated(Mutation::SkipOutdateIndex);
         self.caught_up.retain(|replica, since| storage.outdated.get(replica).is_some_and(|now| now == since || any));
         for (&replica, &since) in &self.caught_up {
             propose(StorageEntry::UpToDate { by, replica, since });
