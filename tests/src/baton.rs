@@ -242,13 +242,13 @@ impl Baton {
     pub fn binary() -> Result<PathBuf> {
         if let Some(path) = std::env::var_os("BATON_BIN") {
             let path = PathBuf::from(path);
-            ensure!(path.is_file(), "BATON_BIN names {}, which is no file", path.display());
+            ensure!(path.is_file(), "BATON_BIN names {}, which is not a file", path.display());
             return Ok(path);
         }
         let me = std::env::current_exe()?;
         let dirs = me.ancestors().skip(1).take(2);
         let found = dirs.map(|f| f.join("baton")).find(|f| f.is_file());
-        found.context("there is no `baton` program; run `cargo build --package baton`, or set BATON_BIN")
+        found.context("cannot find the `baton` binary; run `cargo build --package baton`, or set BATON_BIN")
     }
 
     /// Returns the directory of a voter's agent.
@@ -296,8 +296,8 @@ impl Baton {
     /// Runs `baton move` with these arguments. Like an operator, it retries while the target's
     /// resources are not ready yet.
     pub fn move_group(lab: &Lab, machine: &Machine, arguments: &[&str]) -> Result<String> {
-        let words = [&["move"], arguments].concat();
-        wait::until_some(READY_TIMEOUT, "the target to be ready", || match Self::command(lab, machine, &words) {
+        let args = [&["move"], arguments].concat();
+        wait::until_some(READY_TIMEOUT, "the target to be ready", || match Self::command(lab, machine, &args) {
             Err(refused) if NOT_READY_MESSAGES.iter().any(|message| format!("{refused:#}").contains(message)) => {
                 Ok(None)
             }
@@ -308,7 +308,7 @@ impl Baton {
     /// Sends one request to an agent's control socket and returns the response.
     pub fn request(lab: &Lab, machine: &Machine, request: &Value) -> Result<Value> {
         let response = control::send_request(&control::socket(lab, machine), &request.to_string())?;
-        serde_json::from_str(&response).context("the agent's answer is no JSON")
+        serde_json::from_str(&response).context("the agent's response is not valid JSON")
     }
 
     /// Queries an agent's status. Returns `None` if the agent does not respond or has no status
@@ -343,7 +343,7 @@ impl Baton {
         }
         for (name, text) in &self.scripts {
             let path = lab.dir().path().join(name);
-            fs::create_dir_all(path.parent().context("a file in a folder")?)?;
+            fs::create_dir_all(path.parent().context("the path has no parent directory")?)?;
             fs::write(&path, text)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
         }

@@ -48,7 +48,7 @@ impl Booted {
         command.args(["-c", enter]).arg(&group).arg(BOOT_SCRIPT).arg(&root).arg(&script).arg(base);
         let mut process = Proc::spawn(lab.dir(), &machine.ns, &format!("systemd-{}", machine.name), command)?;
         let init = wait::until_some(TIMEOUT, "a machine to boot", || {
-            ensure!(process.is_running(), "{} does not boot:\n{}", machine.name, process.output());
+            ensure!(process.is_running(), "{} failed to boot:\n{}", machine.name, process.output());
             Ok(find_init(process.pid()))
         })?;
         fs::write(dir.join(INIT_PID_FILE), init.to_string())?;
@@ -72,7 +72,7 @@ impl Booted {
     /// absolute.
     pub fn write(&self, path: &str, mode: u32, bytes: impl AsRef<[u8]>) -> Result<()> {
         let file = self.root().join(path.trim_start_matches('/'));
-        let dir = file.parent().context("a file has a folder")?;
+        let dir = file.parent().context("the path has no parent directory")?;
         fs::create_dir_all(dir)?;
         // Remove the file first, because an absolute symbolic link would resolve to the host's
         // files.

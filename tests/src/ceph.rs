@@ -37,7 +37,7 @@ impl Ceph {
     /// Starts Ceph on the machine's client network address, and creates the pool `rbd`. `settings`
     /// are additional lines for `ceph.conf`.
     pub fn start(lab_dir: &LabDir, machine: &Machine, settings: &str) -> Result<Self> {
-        let (address, _) = machine.client_addresses.context("a machine without a front cannot serve storage")?;
+        let (address, _) = machine.client_addresses.context("the Ceph machine is not on the client network")?;
         let dir = lab_dir.path().join("ceph");
         for part in ["mon", "osd"] {
             fs::create_dir_all(dir.join(part))?;
@@ -79,11 +79,11 @@ impl Ceph {
         let mon = daemon("ceph-mon", "a")?;
         // This command fetches its configuration from the monitor.
         run("ceph-osd", &["--mkfs", "-i", "0", "--osd-uuid", &id()?])
-            .with_context(|| format!("the monitor said: {}", last_lines(&mon.output())))?;
+            .with_context(|| format!("monitor output: {}", last_lines(&mon.output())))?;
         let osd = daemon("ceph-osd", "0")?;
         let ceph = Self { osd, mon, dir, machine: machine.clone() };
         ceph.run("ceph", &["osd", "pool", "create", "rbd", "8"])
-            .with_context(|| format!("the daemons said: {}", last_lines(&ceph.log())))?;
+            .with_context(|| format!("Ceph output: {}", last_lines(&ceph.log())))?;
         Ok(ceph)
     }
 
@@ -119,7 +119,7 @@ impl Ceph {
     /// Returns a script for the guest that forwards its arguments and prints the result. A keyring
     /// path in the arguments is resolved on the host.
     pub fn start_rbd_proxy(&self) -> Result<String> {
-        let (address, _) = self.machine.client_addresses.context("the machine has an address")?;
+        let (address, _) = self.machine.client_addresses.context("the Ceph machine is not on the client network")?;
         let listener = self.machine.ns.run(move || TcpListener::bind((address, RBD_PROXY_PORT)))??;
         let machine = self.machine.clone();
         // The thread runs until the process exits, but becomes unreachable when the lab is dropped.
@@ -128,7 +128,7 @@ impl Ceph {
                 let machine = machine.clone();
                 std::thread::spawn(move || {
                     if let Err(error) = serve(&machine, stream) {
-                        eprintln!("baton-lab: a guest's `rbd` went unanswered: {error:#}");
+                        eprintln!("baton-lab: cannot run `rbd` for a guest: {error:#}");
                     }
                 });
             }
@@ -173,7 +173,7 @@ fn run(machine: &Machine, dir: &Path, program: &str, args: &[&str]) -> Result<St
         command.output().with_context(|| format!("cannot run {program}; `cargo xtask setup --vm` installs it"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
     if output.status.code() == Some(124) {
-        bail!("{program} {args:?} had no answer within {TIMEOUT_SECONDS} s");
+        bail!("{program} {args:?} timed out after {TIMEOUT_SECONDS} s");
     }
     ensure!(output.status.success(), "{program} {args:?}: {}\n{}", output.status, text(&output.stderr));
     Ok(text(&output.stdout))

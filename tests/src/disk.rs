@@ -163,18 +163,18 @@ pub fn remount(dir: &Path) -> Result<()> {
 fn backing_device(dir: &Path) -> Result<PathBuf> {
     let number = fs::metadata(dir)?.dev();
     let entry = fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number)))?;
-    entry.file_name().map(PathBuf::from).context("a device has a name")
+    entry.file_name().map(PathBuf::from).context("the block device has no name")
 }
 
 /// Fills the small disk that holds a directory. Returns the file to delete to free the space.
 pub fn fill(dir: &Path) -> Result<PathBuf> {
-    let path = dir.join("somebody-elses");
+    let path = dir.join("filler");
     let mut file = File::create(&path)?;
     // Use smaller and smaller writes to fill the remaining space.
     for size in [1 << 16, 1 << 12, 1] {
         let block = vec![1; size];
         while file.write_all(&block).is_ok() {
-            ensure!(file.metadata()?.len() < FILL_MAX, "{} is on no small disk of its own", path.display());
+            ensure!(file.metadata()?.len() < FILL_MAX, "{} is not on a small dedicated disk", path.display());
         }
     }
     Ok(path)

@@ -34,6 +34,6 @@ pub fn open_gate(lab: &Lab, node: &Machine, slot: u32, epoch: Epoch, lease_end: 
 }
 
 fn pinned<const WORDS: usize>(path: &Path) -> Result<Array<MapData, [u64; WORDS]>> {
-    let data = MapData::from_pin(path).with_context(|| format!("no table is pinned at {}", path.display()))?;
-    Array::try_from(Map::Array(data)).with_context(|| format!("{} has another layout", path.display()))
+    let data = MapData::from_pin(path).with_context(|| format!("no map is pinned at {}", path.display()))?;
+    Array::try_from(Map::Array(data)).with_context(|| format!("{} has an unexpected layout", path.display()))
 }

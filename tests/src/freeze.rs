@@ -32,7 +32,7 @@ impl FrozenThreads {
                 threads.push(tid);
             }
         }
-        ensure!(spared > 0, "no thread of process {pid} has `{pattern}` in its name, so there is nothing to spare");
+        ensure!(spared > 0, "no thread of process {pid} has `{pattern}` in its name");
         let (end, ended) = mpsc::channel::<()>();
         let (ready, result) = mpsc::sync_channel(1);
         // The kernel ties a tracee to the tracing thread, so a dedicated thread can detach by
@@ -46,7 +46,7 @@ impl FrozenThreads {
                 ended.recv().ok();
             }
         })?;
-        result.recv().context("the tracer died")?.context("cannot freeze a thread; run as root")?;
+        result.recv().context("the tracer thread exited")?.context("cannot freeze a thread; run as root")?;
         Ok(Self { end: Some(end), tracer: Some(tracer) })
     }
 }
@@ -97,7 +97,7 @@ mod tests {
         wait::until(Duration::from_secs(5), "the loop to run", || Ok(state() == Some('R'))).unwrap();
         assert!(FrozenThreads::all_except(process.pid(), "no such name").is_err());
         let comm = fs::read_to_string(format!("/proc/{}/comm", process.pid())).unwrap();
-        assert!(FrozenThreads::all_except(process.pid(), comm.trim()).is_ok(), "everything spared is nothing frozen");
+        assert!(FrozenThreads::all_except(process.pid(), comm.trim()).is_ok(), "excluding every thread must succeed");
         let tracer = std::thread::spawn({
             let pid = i32::try_from(process.pid()).unwrap();
             move || freeze(pid)

@@ -85,7 +85,7 @@ pub fn connections(ns: &NetNs, source: Ipv4Addr, target: SocketAddr, random: &mu
 /// Opens one Unix socket connection for each of the [`malformed_streams`].
 pub fn unix(path: &Path, random: &mut SmallRng) -> Result<()> {
     for payload in malformed_streams(random) {
-        let mut stream = UnixStream::connect(path).context("the control socket takes nobody")?;
+        let mut stream = UnixStream::connect(path).context("cannot connect to the control socket")?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         drop(stream.write_all(&payload));

@@ -22,7 +22,7 @@ impl Proxies {
     pub fn start(lab: &Lab) -> Result<Self> {
         let mut servers = String::new();
         for machine in &lab.backends {
-            let (address, _) = machine.client_addresses.context("a back end stands on the front")?;
+            let (address, _) = machine.client_addresses.context("the backend is not on the client network")?;
             writeln!(servers, "  server {} {address}:{}", machine.name, http::PORT)?;
         }
         let text = format!(

@@ -57,8 +57,7 @@ impl Bmc {
     /// Starts a BMC for the machine `name`, which is initially powered on. The BMC listens on the
     /// client network address of `host`, and `number` selects its port.
     pub fn start(lab_dir: &LabDir, host: &Machine, name: &str, number: u16) -> Result<Self> {
-        let (address, _) =
-            host.client_addresses.context("a machine without a front has no address for a controller")?;
+        let (address, _) = host.client_addresses.context("the BMC's host is not on the client network")?;
         let address = SocketAddr::new(IpAddr::from(address), PORT + number);
         let dir = lab_dir.path().join(format!("bmc-{name}"));
         fs::create_dir_all(dir.join("state"))?;

@@ -170,7 +170,7 @@ impl System for Keepalived {
             if let Some(member) = member
                 && !member.is_running()
             {
-                bail!("{} ended by itself:\n{}", member.name(), member.output());
+                bail!("{} exited unexpectedly:\n{}", member.name(), member.output());
             }
         }
         let masters = (0..lab.nodes.len()).filter(|n| self.state(*n).as_deref() == Some("MASTER")).count();
@@ -194,14 +194,14 @@ impl System for Keepalived {
             self.leaving = Some(from);
             return Ok(());
         }
-        let member = self.process(from).context("no keepalived to stop there")?;
+        let member = self.process(from).context("keepalived is not running on that node")?;
         member.signal(rustix::process::Signal::TERM)?;
         self.leaving = Some(from);
         Ok(())
     }
 
     fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
-        bail!("keepalived has no part that beats while another hangs")
+        bail!("the hang fault is not supported for keepalived")
     }
 
     fn failover_count(&mut self, _lab: &Lab) -> Result<u64> {

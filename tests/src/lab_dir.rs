@@ -52,7 +52,7 @@ impl LabDir {
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
         let path = Path::new(ROOT).join(format!("{pid}-{start}-{serial}-{name}"));
         fs::create_dir_all(&path)
-            .with_context(|| format!("cannot make the lab's folder {}; the lab needs root", path.display()))?;
+            .with_context(|| format!("cannot create the lab's directory {}; the lab needs root", path.display()))?;
         live().push(path.clone());
         Ok(Self { path })
     }
@@ -63,8 +63,8 @@ impl LabDir {
 
     /// Creates a cgroup for booted machines, which is removed with the lab.
     pub fn cgroup(&self) -> Result<PathBuf> {
-        let group = cgroup_path(&self.path).context("cgroup v2 is mounted nowhere below /sys/fs/cgroup")?;
-        fs::create_dir_all(&group).with_context(|| format!("cannot make the control group {}", group.display()))?;
+        let group = cgroup_path(&self.path).context("cgroup v2 is not mounted below /sys/fs/cgroup")?;
+        fs::create_dir_all(&group).with_context(|| format!("cannot create the cgroup {}", group.display()))?;
         Ok(group)
     }
 
@@ -75,7 +75,7 @@ impl LabDir {
             .create(true)
             .append(true)
             .open(self.path.join(CHILDREN))
-            .with_context(|| format!("cannot list a child in {}", self.path.display()))?;
+            .with_context(|| format!("cannot register a child process in {}", self.path.display()))?;
         writeln!(file, "{pid} {start}")?;
         Ok(())
     }

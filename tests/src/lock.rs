@@ -44,7 +44,7 @@ fn wait_for(
 ) -> Result<()> {
     match attempt(file) {
         Ok(()) => return Ok(()),
-        Err(TryLockError::WouldBlock) => eprintln!("baton-lab: waiting for another lab to end"),
+        Err(TryLockError::WouldBlock) => eprintln!("baton-lab: waiting for another lab to finish"),
         Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the lab"),
     }
     while let Err(error) = lock(file) {

@@ -106,7 +106,10 @@ impl Managed {
             return booted.write("/etc/systemd/system/baton.service", 0o644, UNIT);
         };
         let output = install(booted, &package.file)?;
-        ensure!(output.contains("baton cluster init"), "it does not say what comes next:\n{output}");
+        ensure!(
+            output.contains("baton cluster init"),
+            "the installer's output does not mention the next step:\n{output}"
+        );
         ensure!(
             booted.property("baton", "ActiveState")? == "inactive",
             "a machine without a configuration runs an agent"
@@ -158,7 +161,7 @@ fn documented_configuration(lab: &Lab, machine: &Machine) -> Result<String> {
     ];
     for (path, documented_configuration) in paths {
         let path = path.to_string_lossy().into_owned();
-        ensure!(text.contains(&path), "the configuration does not name {path}");
+        ensure!(text.contains(&path), "the configuration does not contain {path}");
         text = text.replace(&path, documented_configuration);
     }
     Ok(text)
@@ -223,7 +226,7 @@ impl System for Managed {
     }
 
     fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
-        bail!("agents under systemd are not frozen in part")
+        bail!("the hang fault is not supported for agents under systemd")
     }
 
     fn failover_count(&mut self, lab: &Lab) -> Result<u64> {

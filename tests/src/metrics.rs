@@ -17,7 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Fetches a path from an agent's HTTP server, and returns the response including its headers.
 pub fn get(machine: &Machine, path: &'static str) -> Result<String> {
     machine.ns.run(move || {
-        let mut stream = TcpStream::connect_timeout(&ADDRESS, TIMEOUT).context("no agent answers by HTTP")?;
+        let mut stream =
+            TcpStream::connect_timeout(&ADDRESS, TIMEOUT).context("cannot connect to the agent's HTTP port")?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: agent\r\nConnection: close\r\n\r\n")?;
         let mut text = String::new();

@@ -32,13 +32,15 @@ pub struct NetNs {
 impl NetNs {
     /// Creates a namespace with loopback up, and binds it to `path` for `nsenter --net=PATH`.
     pub fn new(path: PathBuf) -> Result<Self> {
-        File::create(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let target = path.clone();
         in_thread(move || {
             // SAFETY: Unsharing the network namespace accesses no memory, and affects only this
             // short-lived thread.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
-                return Err(anyhow!(io::Error::last_os_error()).context("cannot make a network namespace; run as root"));
+                return Err(
+                    anyhow!(io::Error::last_os_error()).context("cannot create a network namespace; run as root")
+                );
             }
             mount_bind("/proc/thread-self/ns/net", &target)
                 .with_context(|| format!("cannot bind a namespace to {}", target.display()))
@@ -120,7 +122,7 @@ impl NetNs {
         }
         let output = child.wait_with_output()?;
         if !output.status.success() {
-            bail!("`{program}` refused:\n{input}\n{}", String::from_utf8_lossy(&output.stderr).trim_end());
+            bail!("`{program}` failed:\n{input}\n{}", String::from_utf8_lossy(&output.stderr).trim_end());
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ impl Pacemaker {
 
     /// Runs a Pacemaker command inside a member's namespaces.
     fn run_tool(&self, node: usize, args: &[&str]) -> Result<Output> {
-        let member = self.members.get(node).and_then(Option::as_ref).context("no member runs there")?;
+        let member = self.members.get(node).and_then(Option::as_ref).context("no member is running on that node")?;
         let pid = member.pid();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
         let inside = children.split_whitespace().next().context("the member has not started yet")?;
@@ -228,7 +228,7 @@ impl System for Pacemaker {
     fn ready(&mut self, lab: &Lab) -> Result<bool> {
         for member in self.members.iter_mut().flatten() {
             if !member.is_running() {
-                bail!("{} ended by itself:\n{}", member.name(), member.output());
+                bail!("{} exited unexpectedly:\n{}", member.name(), member.output());
             }
         }
         Ok(self.started_on(lab)?.is_some())
@@ -254,7 +254,7 @@ impl System for Pacemaker {
     }
 
     fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
-        bail!("nothing is known of a part of Pacemaker that beats while another hangs")
+        bail!("the hang fault is not supported for Pacemaker")
     }
 
     /// Counts the starts of the IPv4 VIP in the log of whichever member was the designated

@@ -136,7 +136,7 @@ mod tests {
     fn arp_reply_is_parsed_as_a_claim() {
         let sender = ([2; 6], (Ipv4Addr::new(192, 0, 2, 9), Ipv6Addr::LOCALHOST));
         let mut frame = build_request(sender.0, sender.1, Ipv4Addr::new(192, 0, 2, 100).into());
-        assert_eq!(parse_claim(&frame), None, "a question claims nothing");
+        assert_eq!(parse_claim(&frame), None, "a request is not a claim");
         frame[21] = 2;
         let read = parse_claim(&frame).unwrap();
         assert_eq!(read, Claim { address: sender.1.0.into(), mac: [2; 6], solicited: true, to: [0xff; 6] });

@@ -17,35 +17,35 @@ pub(crate) const AGENT: &str = "fence_lab";
 /// VIPs and its volatile state. The gates and maps stay in the kernel, but serve nothing without
 /// them.
 pub(crate) fn agent(lab: &Lab) -> String {
-    let home = lab.dir().path().display();
+    let lab_dir = lab.dir().path().display();
     format!(
         r#"#!/bin/sh
 [ "$2" != metadata ] || action=metadata
 while IFS='=' read -r name value; do
     case "$name" in action) action=$value ;; plug) plug=$value ;; esac
 done
-machine={home}/$plug
-if [ -e {home}/broken ]; then echo "the device does not answer" >&2; exit 1; fi
+machine={lab_dir}/$plug
+if [ -e {lab_dir}/broken ]; then echo "the device does not answer" >&2; exit 1; fi
 case "$action" in
 off)
-    [ -n "$DELAYED" ] || echo "$plug" >>{home}/fences
-    if [ -e {home}/delay ] && [ -z "$DELAYED" ]; then
+    [ -n "$DELAYED" ] || echo "$plug" >>{lab_dir}/fences
+    if [ -e {lab_dir}/delay ] && [ -z "$DELAYED" ]; then
         # A real device has no connection to the process that made the request.
-        printf 'action=off\nplug=%s\n' "$plug" | DELAYED=1 setsid -w sh -c 'sleep "$(cat {home}/delay)"; exec "$0"' "$0"
+        printf 'action=off\nplug=%s\n' "$plug" | DELAYED=1 setsid -w sh -c 'sleep "$(cat {lab_dir}/delay)"; exec "$0"' "$0"
         exit
     fi
-    nsenter --net={home}/$plug.net ip address flush dev front0 to {VIP4}/32
-    nsenter --net={home}/$plug.net ip address flush dev front0 to {VIP6}/128
-    # Whatever has a file of the machine on its command line: the agent, and its HAProxy.
-    for file in $(grep -alsF -e "$machine/" -e "{home}/haproxy-$plug.conf" /proc/[0-9]*/cmdline); do
+    nsenter --net={lab_dir}/$plug.net ip address flush dev front0 to {VIP4}/32
+    nsenter --net={lab_dir}/$plug.net ip address flush dev front0 to {VIP6}/128
+    # Kill the agent and its HAProxy, which have a file of the machine on their command line.
+    for file in $(grep -alsF -e "$machine/" -e "{lab_dir}/haproxy-$plug.conf" /proc/[0-9]*/cmdline); do
         pid=${{file#/proc/}}
         kill -KILL "${{pid%/cmdline}}" 2>/dev/null
     done
     rm -f "$machine/run/may-fence"
-    # The gates in the kernel outlive the agent by a lease. A machine without power does not.
+    # Wait for the lease to expire. Unlike a machine without power, the gate serves until then.
     sleep 0.1
     touch "$machine/off" ;;
-on) [ ! -e {home}/cannot-power-on ] && rm -f "$machine/off" ;;
+on) [ ! -e {lab_dir}/cannot-power-on ] && rm -f "$machine/off" ;;
 metadata) echo '<resource-agent name="fence_lab"><parameters/><actions><action name="off"/><action name="status"/></actions></resource-agent>' ;;
 *) if [ -e "$machine/off" ]; then echo "Status: OFF"; exit 2; fi; echo "Status: ON" ;;
 esac

@@ -78,7 +78,7 @@ impl Proc {
 
     /// Sends a signal to the process group.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).context("a pid that is no pid")?;
+        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).context("invalid PID")?;
         kill_process_group(pid, signal).with_context(|| format!("cannot signal {}", self.name))
     }
 
@@ -95,7 +95,7 @@ impl Proc {
     pub fn terminate(&mut self, timeout: Duration) -> Result<ExitStatus> {
         if self.is_running() {
             self.signal(Signal::TERM)?;
-            let ended = wait::until(timeout, "an orderly end", || Ok(!self.is_running()));
+            let ended = wait::until(timeout, "a clean exit", || Ok(!self.is_running()));
             if ended.is_err() {
                 self.kill()?;
                 return Ok(ExitStatus::from_raw(libc::SIGKILL));
@@ -119,7 +119,7 @@ impl Proc {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()))?;
         let rest = stat.rsplit(')').next().unwrap_or_default();
         let fields: Vec<&str> = rest.split_whitespace().collect();
-        let field = |i: usize| fields.get(i).and_then(|f| f.parse::<u64>().ok()).context("an odd /proc/PID/stat");
+        let field = |i: usize| fields.get(i).and_then(|f| f.parse::<u64>().ok()).context("cannot parse /proc/PID/stat");
         let (ticks, pages) = (field(11)? + field(12)?, field(21)?);
         let (per_second, page) = (system_constant(libc::_SC_CLK_TCK)?, system_constant(libc::_SC_PAGESIZE)?);
         Ok((ticks * (1_000_000_000 / per_second), pages * page))
@@ -137,7 +137,7 @@ impl Drop for Proc {
 fn system_constant(name: libc::c_int) -> Result<u64> {
     // SAFETY: sysconf(3) only returns a number.
     let value = unsafe { libc::sysconf(name) };
-    u64::try_from(value).ok().filter(|v| *v > 0).context("sysconf(3) knows no clock tick or page size")
+    u64::try_from(value).ok().filter(|v| *v > 0).context("sysconf(3) returned no clock tick rate or page size")
 }
 
 /// Runs `work` on a thread that lives as long as the process, because `PR_SET_PDEATHSIG` fires when
@@ -154,6 +154,6 @@ fn run_on_spawner_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 's
         jobs
     });
     let (done, result) = mpsc::sync_channel(1);
-    jobs.send(Box::new(move || drop(done.send(work())))).map_err(|_gone| anyhow!("the spawning thread is gone"))?;
-    result.recv().context("the spawning thread is gone")
+    jobs.send(Box::new(move || drop(done.send(work())))).map_err(|_gone| anyhow!("the spawner thread has exited"))?;
+    result.recv().context("the spawner thread has exited")
 }

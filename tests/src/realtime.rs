@@ -87,7 +87,7 @@ pub fn spawn<F: FnOnce()>(
             }
             Err(error) => drop(ready.send(Err(error))),
         })?;
-    started.recv().with_context(|| format!("the thread {name} died at its start"))??;
+    started.recv().with_context(|| format!("the thread {name} exited during startup"))??;
     Ok(handle)
 }
 

@@ -48,16 +48,16 @@ fn read(mut responses: impl BufRead) -> Result<Vec<FailoverRecord>> {
             bail!("the agent closed the connection before the last record");
         }
         if line.len() > RESPONSE_BYTES_MAX {
-            bail!("an answer of {} bytes is longer than the protocol allows", line.len());
+            bail!("a response of {} bytes is longer than the protocol allows", line.len());
         }
-        match serde_json::from_str(&line).with_context(|| format!("no answer of the protocol: {}", line.trim_end()))? {
+        match serde_json::from_str(&line).with_context(|| format!("invalid response: {}", line.trim_end()))? {
             Response::Event { event } => records.extend(event.failover().cloned()),
             Response::Skipped { .. } => {}
             Response::End {} => return Ok(records),
-            other => bail!("the agent refused to tell its records: {other:?}"),
+            other => bail!("unexpected response to an events request: {other:?}"),
         }
     }
-    bail!("the agent told more than {RECORDS_MAX} events")
+    bail!("the agent sent more than {RECORDS_MAX} events")
 }
 
 #[cfg(test)]

@@ -26,10 +26,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// state in a file.
 const SERVER: &str = r##"
 import base64, http.server, json, ssl, sys
-folder, address, port, user, password = sys.argv[1:]
+state_dir, address, port, user, password = sys.argv[1:]
 KEY = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 SYSTEM = "/redfish/v1/Systems/437XR1138R2"
-def power(): return open(folder + "/power").read().strip()
+def power(): return open(state_dir + "/power").read().strip()
 class Controller(http.server.BaseHTTPRequestHandler):
     def answer(self, code, body=None):
         text = json.dumps(body or {}).encode()
@@ -55,11 +55,11 @@ class Controller(http.server.BaseHTTPRequestHandler):
         order = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         if self.refused(): return
         if self.path != SYSTEM + "/Actions/ComputerSystem.Reset": return self.answer(404)
-        open(folder + "/power", "w").write("Off" if order["ResetType"] == "ForceOff" else "On")
+        open(state_dir + "/power", "w").write("Off" if order["ResetType"] == "ForceOff" else "On")
         self.answer(204)
 server = http.server.ThreadingHTTPServer((address, int(port)), Controller)
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-context.load_cert_chain(folder + "/cert.pem", folder + "/key.pem")
+context.load_cert_chain(state_dir + "/cert.pem", state_dir + "/key.pem")
 server.socket = context.wrap_socket(server.socket, server_side=True)
 server.serve_forever()
 "##;
@@ -75,8 +75,7 @@ pub struct Controller {
 impl Controller {
     /// Starts a BMC on the client network address of `host`. Its machine is initially powered on.
     pub fn start(lab_dir: &LabDir, host: &Machine) -> Result<Self> {
-        let (address, _) =
-            host.client_addresses.context("a machine without a front has no address for a controller")?;
+        let (address, _) = host.client_addresses.context("the BMC's host is not on the client network")?;
         let address = SocketAddr::new(IpAddr::from(address), PORT);
         let dir = lab_dir.path().join("redfish");
         fs::create_dir(&dir)?;
@@ -88,7 +87,7 @@ impl Controller {
             .arg(dir.join("cert.pem"))
             .output()
             .context("cannot run openssl")?;
-        ensure!(output.status.success(), "no certificate: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(output.status.success(), "cannot create a certificate: {}", String::from_utf8_lossy(&output.stderr));
         let mut command = Command::new("/usr/bin/python3");
         command.args(["-c", SERVER]).arg(&dir).args([address.ip().to_string(), PORT.to_string()]);
         command.args([USER, PASSWORD]);

@@ -41,7 +41,7 @@ impl Tap {
     /// Captures `count` heartbeats that the machine sends to voter `to`.
     pub fn heartbeats(&self, to: u8, count: usize) -> Result<Vec<Captured>> {
         let mut found = Vec::new();
-        wait::until(TIMEOUT, "beats on the wire", || {
+        wait::until(TIMEOUT, "heartbeats on the wire", || {
             let mut frame = [0u8; 256];
             for _ in 0..1_024 {
                 let (fd, data) = (self.socket.as_raw_fd(), frame.as_mut_ptr().cast());

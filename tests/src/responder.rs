@@ -83,6 +83,6 @@ pub fn bind_nonlocal(address: SocketAddr) -> Result<UdpSocket> {
     } else {
         socket.set_freebind_v4(true)?
     }
-    socket.bind(&address.into()).with_context(|| format!("cannot bind {address} early"))?;
+    socket.bind(&address.into()).with_context(|| format!("cannot bind the non-local address {address}"))?;
     Ok(socket.into())
 }

@@ -76,17 +76,17 @@ pub trait System {
 
     /// Sends SIGKILL to the member on `node`.
     fn kill(&mut self, node: usize) -> Result<()> {
-        self.process(node).context("no process there to kill")?.kill()
+        self.process(node).context("the node has no process to kill")?.kill()
     }
 
     /// Sends SIGSTOP to the member on `node`.
     fn pause(&mut self, node: usize) -> Result<()> {
-        self.process(node).context("no process there to stop")?.pause()
+        self.process(node).context("the node has no process to pause")?.pause()
     }
 
     /// Sends SIGCONT to the member on `node`.
     fn resume(&mut self, node: usize) -> Result<()> {
-        self.process(node).context("no process there to continue")?.resume()
+        self.process(node).context("the node has no process to resume")?.resume()
     }
 }
 

@@ -34,7 +34,8 @@ impl Terminal {
         wait::until(TIMEOUT, "tmux to listen", || Ok(terminal.socket.exists()))?;
         let path = std::env::var("PATH").unwrap_or_default();
         let program = Baton::binary()?;
-        let dir = program.parent().and_then(Path::to_str).context("`baton` lies in a folder")?;
+        let dir =
+            program.parent().and_then(Path::to_str).context("the `baton` binary has no valid parent directory")?;
         let shell = format!("PATH={dir}:{path} PS1='{PROMPT} ' ENV= sh");
         let (columns, rows) = (columns.to_string(), rows.to_string());
         terminal.tmux(&["new-session", "-d", "-x", &columns, "-y", &rows, &shell])?;
@@ -77,8 +78,8 @@ impl Terminal {
 
     /// Sends a signal to the command that [`Terminal::run_tracked`] started.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let text = fs::read_to_string(self.pid_file()).context("no program was noted")?;
-        let pid = text.trim().parse().ok().and_then(Pid::from_raw).context("no pid was noted")?;
+        let text = fs::read_to_string(self.pid_file()).context("no command is tracked")?;
+        let pid = text.trim().parse().ok().and_then(Pid::from_raw).context("the PID file is invalid")?;
         kill_process(pid, signal).context("cannot signal the program on the terminal")
     }
 
@@ -103,7 +104,7 @@ impl Terminal {
             screen = self.text()?;
             Ok(predicate(&screen))
         });
-        found.with_context(|| format!("it shows\n{screen}"))
+        found.with_context(|| format!("the screen shows:\n{screen}"))
     }
 
     /// Waits for the shell prompt, and checks that the terminal's settings have been restored.
@@ -113,7 +114,7 @@ impl Terminal {
         self.run("stty -a | grep -o ' echo '; echo ${?}ed")?;
         self.wait_for_text(&["0ed"])?;
         let alternate = self.tmux(&["display-message", "-p", "#{alternate_on}"])?;
-        ensure!(alternate.trim() == "0", "the second screen is still there");
+        ensure!(alternate.trim() == "0", "the alternate screen is still active");
         self.run("clear")?;
         self.wait_until("an empty screen", |text| !text.contains("0ed"))
     }

@@ -124,7 +124,7 @@ impl Lab {
         }
         wire.ip(&batch)?;
 
-        let build = MachineBuilder { home: &lab_dir, wire: &wire, spec: &spec };
+        let build = MachineBuilder { lab_dir: &lab_dir, wire: &wire, spec: &spec };
         let node = |id| match (spec.guests, format!("lb{id}")) {
             (true, name) => build.guest(name, id),
             (false, name) => build.machine(name, id, id, true),
@@ -181,7 +181,7 @@ impl Lab {
 
     /// Returns the first client.
     pub fn client(&self) -> Result<&Machine> {
-        self.clients.first().context("this lab has no client; ask for one in its spec")
+        self.clients.first().context("this lab has no client; add one to its spec")
     }
 
     /// Returns the index of the node that has this MAC address on the client network.
@@ -196,7 +196,7 @@ impl Lab {
 
     /// Makes the observer the nodes' default gateway, which a pair probes before it fences early.
     pub fn add_gateway(&self) -> Result<()> {
-        let (gateway, _) = self.observer.client_addresses.context("the observer is on the front")?;
+        let (gateway, _) = self.observer.client_addresses.context("the observer is not on the client network")?;
         self.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route add default via {gateway}")))
     }
 
@@ -211,7 +211,7 @@ fn networks(spec: &Spec) -> Vec<String> {
 }
 
 struct MachineBuilder<'a> {
-    home: &'a LabDir,
+    lab_dir: &'a LabDir,
     wire: &'a NetNs,
     spec: &'a Spec,
 }
@@ -219,7 +219,7 @@ struct MachineBuilder<'a> {
 impl MachineBuilder<'_> {
     /// Creates a machine. `host` is the last byte of its client network addresses, or 0 for none.
     fn machine(&self, name: String, id: u8, host: u8, backplane: bool) -> Result<Machine> {
-        let ns = NetNs::new(self.home.path().join(format!("{name}.net")))?;
+        let ns = NetNs::new(self.lab_dir.path().join(format!("{name}.net")))?;
         // Disable duplicate address detection, so that IPv6 works immediately.
         for conf in ["all", "default"] {
             ns.sysctl(&format!("net/ipv6/conf/{conf}/accept_dad"), "0")?;

@@ -24,12 +24,12 @@ pub fn write(dir: &Path) -> Result<()> {
         let end = end(&bytes);
         // A preallocated segment has no records yet.
         if end > 0 {
-            let record = bytes.get(..WRITTEN).context("a record is longer than its head")?;
+            let record = bytes.get(..WRITTEN).context("the segment is too short")?;
             File::options().write(true).open(path)?.write_all_at(record, u64::try_from(end)?)?;
             return Ok(());
         }
     }
-    anyhow::bail!("{} has no log", dir.display())
+    anyhow::bail!("{} has no Raft log", dir.display())
 }
 
 /// Returns the segment files of the Raft log in a directory, oldest first.

@@ -109,7 +109,7 @@ impl Fault {
             Self::DropInbound => wires.drop_inbound(name, &backplanes),
             Self::DropOutbound => wires.drop_outbound(name, &backplanes),
             Self::Hang => system.hang(lab, owner),
-            Self::ArbiterDead => system.arbiter_process().context("no arbiter runs")?.kill(),
+            Self::ArbiterDead => system.arbiter_process().context("no arbiter is running")?.kill(),
             Self::Move => system.planned_move(lab, owner, other),
         }
     }
@@ -133,7 +133,7 @@ impl FromStr for Fault {
     fn from_str(text: &str) -> Result<Self> {
         let names = || NAMES.map(|(_, name)| name).join(", ");
         let found = NAMES.iter().find(|(_, name)| *name == text);
-        found.map(|(fault, _)| *fault).ok_or_else(|| anyhow!("no fault is named `{text}`; there are {}", names()))
+        found.map(|(fault, _)| *fault).ok_or_else(|| anyhow!("unknown fault `{text}`; expected one of: {}", names()))
     }
 }
 
@@ -185,7 +185,7 @@ pub fn run(scene: &mut Scene, fault: Fault, options: TrialOptions) -> Result<Out
     thread::sleep(period.mul_f64(SmallRng::from_os_rng().random_range(0.0..2.0)));
 
     let start = clock::now();
-    fault.apply(scene, before).with_context(|| format!("cannot bring about `{}`", fault.name()))?;
+    fault.apply(scene, before).with_context(|| format!("cannot inject `{}`", fault.name()))?;
     let timeout = scene.system.failover_timeout();
     let after = match fault.expectation() {
         Expectation::Moves => scene.wait_for_other_owner(before, SERVED_NS, timeout).ok(),

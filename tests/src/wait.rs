@@ -22,7 +22,7 @@ pub fn until_some<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Re
             return Ok(found);
         }
         if start.elapsed() > timeout {
-            bail!("waited {timeout:?} in vain for {what}");
+            bail!("timed out after {timeout:?} waiting for {what}");
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -61,9 +61,9 @@ impl WireObserver {
     /// Starts querying `vips` on the lab's client network.
     pub fn start(lab: &Lab, vips: &[IpAddr]) -> Result<Self> {
         let machine = &lab.observer;
-        let source = machine.client_addresses.context("the observer stands on the front")?;
-        let asked = vips.to_vec();
-        let socket = machine.ns.run(move || open_packet_socket(&asked))??;
+        let source = machine.client_addresses.context("the observer is not on the client network")?;
+        let filter_vips = vips.to_vec();
+        let socket = machine.ns.run(move || open_packet_socket(&filter_vips))??;
         let interval_ns = if lab.spec.guests { GUEST_REQUEST_INTERVAL_NS } else { REQUEST_INTERVAL_NS };
         let claims = Mutex::new(Vec::with_capacity(1 << 16));
         let (vips, mac, round) = (vips.to_vec(), machine.client_mac, AtomicU8::new(0));
@@ -228,7 +228,7 @@ fn open_packet_socket(vips: &[IpAddr]) -> Result<OwnedFd> {
         let length = size_of::<libc::sockaddr_ll>() as libc::socklen_t;
         let size = size_of::<libc::sock_fprog>() as libc::socklen_t;
         if libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), size) != 0 {
-            return Err(io::Error::last_os_error()).context("cannot filter what a packet socket gets");
+            return Err(io::Error::last_os_error()).context("cannot attach a filter to the packet socket");
         }
         if libc::bind(fd, (&raw const address).cast(), length) != 0 {
             return Err(io::Error::last_os_error()).context("cannot bind a packet socket to front0");
@@ -266,10 +266,10 @@ mod tests {
 
         shared.round.store(1, Ordering::Relaxed);
         shared.record(&answer(shared.source_mac(0)));
-        assert_eq!(noted(), 1, "it was asked before the machine was stopped");
+        assert_eq!(noted(), 1, "a reply to an earlier request must be ignored");
         shared.record(&answer(shared.source_mac(1)));
         assert_eq!(noted(), 2);
         shared.record(&answer([2, 0, 0, 0, 0, 7]));
-        assert_eq!(noted(), 3, "what others are told counts as ever");
+        assert_eq!(noted(), 3, "a reply to another host must be recorded");
     }
 }

@@ -9,6 +9,6 @@ use baton_parsers::{Parser, find};
 use libfuzzer_sys::fuzz_target;
 
 static PARSER: LazyLock<&Parser> =
-    LazyLock::new(|| find(env!("CARGO_BIN_NAME")).expect("each program has the name of a parser"));
+    LazyLock::new(|| find(env!("CARGO_BIN_NAME")).expect("each fuzz binary is named after a parser"));
 
 fuzz_target!(|bytes: &[u8]| (PARSER.read)(bytes));

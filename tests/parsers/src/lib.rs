@@ -57,10 +57,10 @@ pub fn replay() {
     let mut failed = Vec::new();
     let mut names = BTreeSet::new();
     for parser in inventory::iter::<Parser> {
-        assert!(names.insert(parser.name), "two parsers are called {}", parser.name);
+        assert!(names.insert(parser.name), "duplicate parser name: {}", parser.name);
         assert!(
             manifest.contains(&format!("name = \"{}\"", parser.name)),
-            "tests/fuzz/Cargo.toml has no program {}",
+            "tests/fuzz/Cargo.toml has no binary {}",
             parser.name
         );
         let inputs = inputs(parser.name);
@@ -86,9 +86,9 @@ fn corpus() -> PathBuf {
 fn inputs(name: &str) -> Vec<Vec<u8>> {
     let dir = corpus().join(name);
     let files = fs::read_dir(&dir).unwrap_or_else(|e| panic!("{name} has no corpus at {}: {e}", dir.display()));
-    let mut files: Vec<_> = files.map(|file| file.expect("a file of the corpus").path()).collect();
+    let mut files: Vec<_> = files.map(|file| file.expect("the corpus directory is readable").path()).collect();
     files.sort();
-    files.iter().map(|file| fs::read(file).expect("an input of the corpus")).collect()
+    files.iter().map(|file| fs::read(file).expect("the corpus file is readable")).collect()
 }
 
 /// Applies the basic mutations of libFuzzer, without coverage feedback: flips bits, replaces bytes,

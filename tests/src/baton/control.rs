@@ -23,8 +23,8 @@ pub fn socket(lab: &Lab, machine: &Machine) -> PathBuf {
 
 /// Extracts the status from the response to [`STATUS_REQUEST`].
 pub(crate) fn parse_status(response: &str) -> Result<Value> {
-    let response: Value = serde_json::from_str(response).context("the agent's answer is no JSON")?;
-    ensure!(response["response"] == "status", "the agent refused to tell its status: {response}");
+    let response: Value = serde_json::from_str(response).context("the agent's response is not valid JSON")?;
+    ensure!(response["response"] == "status", "unexpected response to a status request: {response}");
     Ok(response["status"].clone())
 }
 
@@ -86,5 +86,5 @@ pub(crate) fn newest_owner(statuses: &[Value], lab: &Lab) -> Option<usize> {
 
 /// Returns the highest epoch, which increases with every change of owner.
 pub(crate) fn newest_epoch(statuses: &[Value]) -> Result<u64> {
-    statuses.iter().filter_map(|s| group(s)["epoch"].as_u64()).max().context("no agent tells its epoch")
+    statuses.iter().filter_map(|s| group(s)["epoch"].as_u64()).max().context("no agent reports an epoch")
 }

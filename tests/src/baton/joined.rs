@@ -29,7 +29,7 @@ pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr]) -> Result<
     }
     let mut init = Proc::spawn(lab.dir(), &first.ns, "init", command)?;
     let token = wait::until_some(TIMEOUT, "a token", || {
-        ensure!(init.is_running(), "`init` ended: {}", init.output());
+        ensure!(init.is_running(), "`init` exited: {}", init.output());
         Ok(init.output().lines().find_map(|line| Some(line.trim().strip_prefix("baton cluster join ")?.to_owned())))
     })?;
     let join = |machine: &&Machine| {
@@ -40,7 +40,7 @@ pub(super) fn form_cluster(lab: &Lab, profile: &str, vips: &[IpAddr]) -> Result<
     for mut process in joins.into_iter().chain([init]) {
         let ended = wait::until(TIMEOUT, "the machines to join", || Ok(!process.is_running()));
         let status = process.terminate(Duration::ZERO)?;
-        ensure!(ended.is_ok() && status.success(), "{} ended by {status}: {}", process.name(), process.output());
+        ensure!(ended.is_ok() && status.success(), "{} failed with {status}: {}", process.name(), process.output());
     }
     Ok(())
 }

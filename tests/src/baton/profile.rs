@@ -22,7 +22,7 @@ impl Profile {
             "default" => (10, 50),
             "quick" => (4, 16),
             "fast" => (1, 4),
-            _ => bail!("no profile is named `{name}`; there are default, quick and fast"),
+            _ => bail!("unknown profile `{name}`; expected default, quick or fast"),
         };
         let (interval, lease) = (Duration::from_millis(interval), Duration::from_millis(lease));
         Ok(Self { name: name.to_owned(), interval, lease, line: format!("profile = \"{name}\"\n") })

@@ -67,8 +67,8 @@ impl System for Baton {
             {
                 let output = member.output();
                 // Start with the last log line, because benchmarks show only an error's first line.
-                let last = output.lines().last().unwrap_or("it said nothing");
-                bail!("{} ended by itself: {last}\n{output}", member.name());
+                let last = output.lines().last().unwrap_or("no output");
+                bail!("{} exited unexpectedly: {last}\n{output}", member.name());
             }
         }
         Ok(is_converged(&self.statuses(lab)?, members))
@@ -97,7 +97,7 @@ impl System for Baton {
     }
 
     fn hang(&mut self, _lab: &Lab, node: usize) -> Result<()> {
-        let pid = self.process(node).context("no agent runs there")?.pid();
+        let pid = self.process(node).context("no agent is running on that machine")?.pid();
         self.frozen = Some(FrozenThreads::all_except(pid, HEARTBEAT_THREAD)?);
         Ok(())
     }
@@ -117,7 +117,7 @@ impl System for Baton {
     fn kill(&mut self, node: usize) -> Result<()> {
         // Detach the tracer first, or the frozen threads could not exit.
         self.frozen = None;
-        self.process(node).context("no agent runs there")?.kill()
+        self.process(node).context("no agent is running on that machine")?.kill()
     }
 
     fn stop(&mut self) -> Result<()> {

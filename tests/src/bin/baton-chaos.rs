@@ -49,7 +49,7 @@ fn main() -> Result<ExitCode> {
     let run = run(plan, |outcome| {
         eprintln!("{}", report::line(outcome));
         if let Some(Err(error)) = file.as_mut().map(|file| append_record(file, outcome)) {
-            eprintln!("this fault is not on record: {error:#}");
+            eprintln!("cannot record this fault: {error:#}");
         }
     })?;
     let mut out = std::io::stdout();
@@ -74,7 +74,9 @@ fn read_records(path: &Path) -> Result<Vec<FaultRecord>> {
         return Ok(Vec::new());
     }
     let lines = fs::read_to_string(path)?;
-    let read = |line| serde_json::from_str(line).with_context(|| format!("{} has no faults", path.display()));
+    let read = |line| {
+        serde_json::from_str(line).with_context(|| format!("{} is not a valid fault record file", path.display()))
+    };
     lines.lines().map(read).collect()
 }
 

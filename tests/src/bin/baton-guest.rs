@@ -10,12 +10,16 @@ use baton_lab::{
 };
 
 fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match &words[..] {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match &args[..] {
         // The kernel passes unknown command-line parameters to init, so PID 1 ignores its
         // arguments.
         [verb, node, vips @ ..] if verb == "respond" && std::process::id() != 1 => {
-            let vips = vips.iter().map(|vip| vip.parse()).collect::<Result<Vec<IpAddr>, _>>().context("no address")?;
+            let vips = vips
+                .iter()
+                .map(|vip| vip.parse())
+                .collect::<Result<Vec<IpAddr>, _>>()
+                .context("invalid VIP address")?;
             responder::serve_forever(&vips, node.parse()?)
         }
         [verb, resource] if verb == "drbd" && std::process::id() != 1 => drbd::commands::serve(resource),

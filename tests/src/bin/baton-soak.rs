@@ -43,7 +43,7 @@ fn main() -> Result<()> {
         outcome.is_ok()
     };
     let runs: Vec<_> = topology.into_iter().map(|topology| thread::spawn(move || run(topology))).collect();
-    let passed: Vec<_> = runs.into_iter().map(|run| run.join().map_err(|_| anyhow!("a run has panicked"))).collect();
-    ensure!(passed.into_iter().all(|passed| passed.unwrap_or(false)), "the soak test has failed");
+    let passed: Vec<_> = runs.into_iter().map(|run| run.join().map_err(|_| anyhow!("a run panicked"))).collect();
+    ensure!(passed.into_iter().all(|passed| passed.unwrap_or(false)), "the soak test failed");
     Ok(())
 }

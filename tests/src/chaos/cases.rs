@@ -271,9 +271,9 @@ impl Expected {
     pub fn description(self) -> &'static str {
         match self {
             Moves => "another node serves while the fault lasts",
-            Stays => "the owner serves on, and no other is named",
+            Stays => "the owner keeps serving, with no failover",
             Serves => "one of the nodes serves",
-            Stops => "nobody serves until the repair",
+            Stops => "no node serves until the repair",
         }
     }
 }
@@ -341,11 +341,11 @@ mod tests {
             let unavailable = affected_voters(case, |fault| makes_unreachable(fault) || fault == DiskHang);
             match case.expected {
                 Stops if case.faults == [(ClusterStop, All)] => {}
-                Stops => assert!(unavailable.len() >= 2, "{}: two voters live", case.text()),
+                Stops => assert!(unavailable.len() >= 2, "{}: a majority remains", case.text()),
                 Moves if unreachable.contains(&0) => {
-                    assert_eq!(unavailable, [0], "{}: nobody could take over", case.text())
+                    assert_eq!(unavailable, [0], "{}: no node could take over", case.text())
                 }
-                Stays | Serves => assert!(!unreachable.contains(&0), "{}: the owner is silent", case.text()),
+                Stays | Serves => assert!(!unreachable.contains(&0), "{}: the owner is unreachable", case.text()),
                 Moves => {}
             }
         }

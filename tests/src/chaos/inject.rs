@@ -74,7 +74,7 @@ impl ActiveFaults {
         }
         for voter in victim.voters(owner) {
             self.inject_on_voter(scene, fault, voter, owner)
-                .with_context(|| format!("cannot do `{}`", fault.name()))?;
+                .with_context(|| format!("cannot inject `{}`", fault.name()))?;
         }
         if fault == FaultKind::Reboot {
             // Clear the state only after all victims are down, so that none sees a peer still
@@ -165,17 +165,17 @@ impl ActiveFaults {
                 scene.wait_for_single_owner(RECOVERY_TIMEOUT)?;
             }
             FaultKind::Reloads => {
-                let pid = system.process(voter).context("no agent runs there")?.pid();
-                let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("a pid that is no pid")?;
+                let pid = system.process(voter).context("no agent is running on that machine")?.pid();
+                let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("invalid PID")?;
                 for pause in RELOAD_PAUSES_MS.into_iter().cycle().take(RELOADS) {
                     thread::sleep(Duration::from_millis(pause));
                     // Signal only the agent and not its process group, as a service manager does.
-                    kill_process(pid, Signal::HUP).context("the agent ended at a reload")?;
+                    kill_process(pid, Signal::HUP).context("the agent exited during a reload")?;
                 }
                 // Wait for the last reload, or the next fault could hit an agent that is
                 // restarting.
                 let start = || anyhow::Ok(Baton::status(lab, &victim)?.map(|status| status["incarnation"].clone()));
-                wait::until(RECOVERY_TIMEOUT, "the reloads to be over", || {
+                wait::until(RECOVERY_TIMEOUT, "the reloads to finish", || {
                     let before = start()?;
                     thread::sleep(RELOAD_SETTLE_TIME);
                     Ok(before.is_some() && start()? == before)
@@ -261,7 +261,7 @@ pub fn run_command(scene: &Scene, args: &[&str]) -> Result<()> {
 /// Runs a `baton` command and retries until it succeeds. It can fail while an agent has just
 /// started, or while a slow disk delays the Raft log.
 fn run_command_on(lab: &Lab, machine: &Machine, args: &[&str]) -> Result<()> {
-    retry("an order to be taken", || Baton::command(lab, machine, args).map(drop))
+    retry("a command to succeed", || Baton::command(lab, machine, args).map(drop))
 }
 
 fn retry(what: &str, mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
@@ -292,7 +292,7 @@ fn restart_all(scene: &mut Scene) -> Result<()> {
 
 /// Returns the voter with this index. The nodes come first, then the arbiter.
 pub fn machine(lab: &Lab, voter: usize) -> Result<Machine> {
-    lab.voters().nth(voter).cloned().context("the lab has fewer voters")
+    lab.voters().nth(voter).cloned().context("the lab has no voter with that index")
 }
 
 /// Removes the kernel state that a reboot would clear. The VIPs and their routes go first, because
@@ -317,7 +317,7 @@ fn clear_kernel_state(lab: &Lab, victim: &Machine) -> Result<()> {
 fn send_garbage(lab: &Lab, victim: &Machine, peer: &Machine) -> Result<()> {
     let mut random = SmallRng::seed_from_u64(u64::from(victim.id));
     let (source, target) = (peer.backplane[0], victim.backplane[0]);
-    ensure!(garbage::datagrams(&peer.ns, source, target, PORT, &mut random)? > 0, "no datagram left the peer");
+    ensure!(garbage::datagrams(&peer.ns, source, target, PORT, &mut random)? > 0, "the peer sent no datagram");
     garbage::connections(&peer.ns, source, garbage::at(target, PORT), &mut random)?;
     garbage::unix(&crate::baton::socket(lab, victim), &mut random)
 }
@@ -335,6 +335,6 @@ fn replay(victim: &Machine, peer: &Machine) -> Result<()> {
         bytes
     });
     let sent = garbage::send(&peer.ns, peer.backplane[0], victim.backplane[0], PORT, corrupted.collect())?;
-    ensure!(sent > 0, "no forged beat left the peer");
+    ensure!(sent > 0, "the peer sent no forged heartbeat");
     Ok(())
 }

@@ -35,7 +35,7 @@ impl Footprint {
         let mut peak = Self::default();
         let machines: Vec<_> = scene.lab.voters().cloned().collect();
         for (voter, machine) in machines.iter().enumerate() {
-            let agent = scene.system.process(voter).context("an agent does not run")?;
+            let agent = scene.system.process(voter).context("an agent is not running")?;
             let process = PathBuf::from(format!("/proc/{}", agent.pid()));
             let one = Self {
                 memory: agent.usage()?.1,
@@ -65,23 +65,23 @@ impl Footprint {
             && self.files <= baseline.files + FILES_MARGIN
             && self.threads <= baseline.threads + THREADS_MARGIN
             && self.pins <= baseline.pins;
-        ensure!(within, "an agent holds more and more: at first {baseline:?}, now {self:?}");
+        ensure!(within, "an agent leaks resources: initially {baseline:?}, now {self:?}");
         Ok(())
     }
 }
 
 /// Stops the agents, removes the lab, and checks that no process, file or mount remains.
 pub fn check_teardown(mut scene: Scene) -> Result<()> {
-    scene.system.stop().context("the agents do not end in order")?;
+    scene.system.stop().context("the agents did not stop cleanly")?;
     for machine in scene.lab.voters() {
         let left = machine.ns.processes()?;
-        ensure!(left.is_empty(), "processes were left on {}: {left:?}", machine.name);
+        ensure!(left.is_empty(), "processes remain on {}: {left:?}", machine.name);
     }
-    let home = scene.lab.dir().path().to_owned();
+    let lab_dir = scene.lab.dir().path().to_owned();
     drop(scene);
-    ensure!(!home.exists(), "{} was left", home.display());
+    ensure!(!lab_dir.exists(), "{} was not removed", lab_dir.display());
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    ensure!(!mounts.contains(&*home.to_string_lossy()), "mounts were left below {}", home.display());
+    ensure!(!mounts.contains(&*lab_dir.to_string_lossy()), "mounts remain below {}", lab_dir.display());
     Ok(())
 }
 

@@ -17,16 +17,18 @@ use crate::spread::{Spread, ms};
 /// Returns the description and the header of the columns that [`line`] prints.
 pub fn legend() -> String {
     format!(
-        "what     each fault with its victim; two that overlap are joined by +\n\
-         calm     ms before the fault      apart  ms between two faults      hold  ms that it lasts after its effect\n\
-         must     moves: another node serves; stays: the owner goes on; serves: either node; stops: nobody serves\n\
-         owner    who served before and who serves after the repair\n\
-         fault    ms that the client had no answer, until the repair; – where nobody was to serve\n\
-         repair   ms that the client had no answer, from the repair on\n\
-         two      ms in which two nodes served at once\n\
-         stall    ms that the machine itself stood still; * it moved the group, which is no failure\n\n\
+        "case     each fault and its target; overlapping faults are joined by +\n\
+         wait     delay before the fault, ms\n\
+         apart    time between two faults, ms\n\
+         hold     duration of the fault after it has taken effect, ms\n\
+         expect   moves: failover; stays: no failover; serves: either node serves; stops: no node serves\n\
+         owner    owner before the fault and after the repair\n\
+         fault    client's longest gap before the repair, ms; – if no node was expected to serve\n\
+         repair   client's longest gap after the repair, ms\n\
+         split    time during which two nodes served the VIP, ms\n\
+         stall    longest stall of the test machine, ms; * marks a tolerated failover that it caused\n\n\
          {:>4}  {:<36} {:>4} {:>5} {:>5}  {:<6} {:<9} {:>8} {:>8} {:>5} {:>7}",
-        "step", "what", "calm", "apart", "hold", "must", "owner", "fault", "repair", "two", "stall"
+        "step", "case", "wait", "apart", "hold", "expect", "owner", "fault", "repair", "split", "stall"
     )
 }
 
@@ -113,13 +115,13 @@ pub fn table(faults: &[FaultRecord]) -> String {
     table.load_preset(ASCII_MARKDOWN);
     table.set_header([
         "fault",
-        "must",
+        "expected",
         "count",
         "after the fault, ms: median",
         "worst",
         "after the repair, ms: median",
         "worst",
-        "two owners, ms",
+        "split brain, ms",
     ]);
     for row in rows(faults) {
         let pair = |spread: &Spread| [format!("{:.1}", spread.median), format!("{:.1}", spread.worst)];
@@ -134,7 +136,7 @@ pub fn table(faults: &[FaultRecord]) -> String {
     }
     let excused = faults.iter().filter(|fault| fault.excused).count();
     format!(
-        "{table}\n\n{} faults; the group moved without need after {excused}, when the machine itself stood still\n",
+        "{table}\n\n{} faults; {excused} unnecessary failovers caused by stalls of the test machine\n",
         faults.len()
     )
 }
@@ -144,7 +146,7 @@ pub fn footprints(run: &Run) -> String {
     let Some((first, peak)) = run.footprints else { return String::new() };
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     format!(
-        "The largest agent: {:.1} MiB, {} open files and {} threads at first; {:.1} MiB, {} and {} at most.\n",
+        "Highest usage per agent: {:.1} MiB, {} open files and {} threads initially; {:.1} MiB, {} and {} at peak.\n",
         mib(first.memory),
         first.files,
         first.threads,
@@ -159,7 +161,7 @@ pub fn rerun_command(plan: Plan, step: Option<&Step>) -> String {
     let minutes = plan.time.as_secs().div_ceil(60);
     let command = format!("cargo xtask chaos --minutes {minutes} --seed {}", plan.seed);
     match step {
-        Some(step) => format!("{command}\nthat step alone: {command} --from {0} --steps 1", step.number),
+        Some(step) => format!("{command}\nonly that step: {command} --from {0} --steps 1", step.number),
         None => command,
     }
 }
@@ -168,11 +170,11 @@ pub fn rerun_command(plan: Plan, step: Option<&Step>) -> String {
 pub fn failure(plan: Plan, failure: &Failure) -> String {
     let Failure { step, error, logs } = failure;
     let at = step.as_ref().map_or_else(
-        || "at the start or the end".to_owned(),
+        || "during setup or teardown".to_owned(),
         |step| format!("step {}: {}\nexpected: {}", step.number, step.case.text(), expected(step.case.expected)),
     );
     format!(
-        "FAILED with seed {}, {at}\nfound: {error}\n{logs}run it again: {}",
+        "FAILED with seed {}, {at}\nerror: {error}\n{logs}to reproduce: {}",
         plan.seed,
         rerun_command(plan, step.as_ref())
     )

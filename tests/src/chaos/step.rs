@@ -56,7 +56,8 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
     let step_start = clock::now();
     thread::sleep(step.delay);
     // The group may have moved if the test machine stalled for longer than the lease.
-    let before = scene.wait_for_single_owner(RECOVERY_TIMEOUT).context("the cluster was not whole before the fault")?;
+    let before =
+        scene.wait_for_single_owner(RECOVERY_TIMEOUT).context("the cluster was not healthy before the fault")?;
     let failovers = scene.system.failover_count(&scene.lab)?;
 
     let gate = GateSnapshot::capture(scene, before);
@@ -71,7 +72,7 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
     let fault_ns = match outage_start {
         Some(from) => {
             let seen = longest_gap(scene, from, clock::now());
-            ensure!(!seen.answered, "somebody served again before the repair");
+            ensure!(!seen.answered, "a node served again before the repair");
             None
         }
         None => {
@@ -87,8 +88,8 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
     let repair = clock::now();
     active_faults.heal(scene).context("the repair failed")?;
     let served = wait::until_some(REPAIR_TIMEOUT, "a node to serve after the repair", || Ok(serving(scene)));
-    served.context("the group is not served again")?;
-    let after = scene.wait_for_single_owner(RECOVERY_TIMEOUT).context("the cluster did not become whole again")?;
+    served.context("the group is not served after the repair")?;
+    let after = scene.wait_for_single_owner(RECOVERY_TIMEOUT).context("the cluster did not recover")?;
     let now = clock::now();
     let repair_ns = longest_gap(scene, repair, now).gap_ns;
     let stall_ns = scene.stall.worst(step_start, now);
@@ -112,7 +113,7 @@ pub fn run(scene: &mut Scene, oracles: &crate::oracle::Oracles, step: &Step, che
         let stall_ns = scene.stall.worst(at - STALL_WINDOW_NS, at);
         ensure!(
             stall_ns > system::stall_limit_ns(scene.system.as_ref()),
-            "the group moved without need; the machine's longest stall in the second before was {:.1} ms",
+            "unnecessary failover; the test machine's longest stall in the preceding second was {:.1} ms",
             stall_ns as f64 / 1e6
         );
     }
@@ -151,7 +152,7 @@ impl GateSnapshot {
             .map(|seen| format!("{:.1} ms, {} of {} lost", seen.gap_ns as f64 / 1e6, seen.lost, seen.sent))
             .collect();
         format!(
-            "no need for that gap: IPv4 and IPv6 {seen:?}; the lease lapsed {:?} times before and {:?} now; the gate before {:?} and now {:?}",
+            "unexplained gap: IPv4 and IPv6 {seen:?}; expired leases: {:?} before, {:?} now; gate counters: {:?} before, {:?} now",
             self.lapses, now.lapses, self.counters, now.counters
         )
     }

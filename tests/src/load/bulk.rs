@@ -83,7 +83,7 @@ impl Transfer {
     pub fn finish(self) -> Result<TransferStats> {
         let moved = self.moved();
         let done = self.thread.join().map_err(|_panic| anyhow!("the transfer's thread panicked"))?;
-        done.map_err(|error| error.context(format!("the transfer broke off after {moved} bytes or more")))
+        done.map_err(|error| error.context(format!("the transfer failed after at least {moved} bytes")))
     }
 }
 
@@ -109,15 +109,15 @@ fn upload(spec: Spec, moved: &AtomicU64) -> Result<TransferStats> {
         throttle(spec, began, offset);
     }
     let (head, mut body) = read_head(&mut stream)?;
-    let length = head.length.context("an answer without a length")?;
+    let length = head.length.context("the response has no Content-Length")?;
     while (body.len() as u64) < length {
         let mut more = [0; 256];
         let count = receive(&mut stream, &mut more)?;
-        ensure!(count > 0, "the answer was cut short");
+        ensure!(count > 0, "the response is truncated");
         body.extend_from_slice(&more[..count]);
     }
     let verdict = String::from_utf8_lossy(&body).into_owned();
-    ensure!(verdict.ends_with(" same"), "the service received other bytes: {verdict}");
+    ensure!(verdict.ends_with(" same"), "the service received corrupted data: {verdict}");
     Ok(done(spec, began))
 }
 
@@ -125,14 +125,14 @@ fn download(spec: Spec, moved: &AtomicU64) -> Result<TransferStats> {
     let began = Instant::now();
     let mut stream = open(spec, &format!("GET /bulk/{} HTTP/1.1\r\nHost: vip\r\n\r\n", spec.bytes))?;
     let (head, body) = read_head(&mut stream)?;
-    let length = head.length.context("an answer without a length")?;
-    ensure!(length == spec.bytes, "{length} bytes were offered instead of {}", spec.bytes);
+    let length = head.length.context("the response has no Content-Length")?;
+    ensure!(length == spec.bytes, "{length} bytes in the response, expected {}", spec.bytes);
     let mut offset = 0;
     let mut take = |bytes: &[u8]| {
         let difference = pattern::first_difference(offset, bytes);
         ensure!(difference.is_none(), "byte {} differs", offset + difference.unwrap_or(0) as u64);
         offset += bytes.len() as u64;
-        ensure!(offset <= length, "more bytes came than were announced");
+        ensure!(offset <= length, "received more bytes than Content-Length");
         moved.store(offset, Ordering::Relaxed);
         throttle(spec, began, offset);
         Ok(offset < length)
@@ -141,7 +141,7 @@ fn download(spec: Spec, moved: &AtomicU64) -> Result<TransferStats> {
     let mut buffer = vec![0; CHUNK];
     while more {
         let count = receive(&mut stream, &mut buffer)?;
-        ensure!(count > 0, "the connection was closed in the middle");
+        ensure!(count > 0, "the connection was closed during the download");
         more = take(&buffer[..count])?;
     }
     Ok(done(spec, began))

@@ -123,7 +123,7 @@ impl Load {
             let mut engine = Engine::new(spec, thread_state)?;
             Ok(move || {
                 if let Err(error) = engine.run() {
-                    eprintln!("baton-lab: the load ends: {error:#}");
+                    eprintln!("baton-lab: the load failed: {error:#}");
                 }
             })
         })?;
@@ -142,7 +142,7 @@ impl Load {
     pub fn report(&self, from: Nanos, to: Nanos) -> Result<Report> {
         let log = self.shared.log();
         if log.dropped > 0 {
-            return Err(anyhow!("{} records found no room: the load ran for too long", log.dropped));
+            return Err(anyhow!("{} records were dropped because the load ran for too long", log.dropped));
         }
         let mut report = Report::of(&log.records, from, to)?;
         let at = |instant: Nanos| {

@@ -56,7 +56,7 @@ fn open(target: SocketAddr) -> Result<TcpStream> {
         }
         // Read single bytes, because the data after the head belongs to the upgraded protocol.
         let mut byte = [0];
-        stream.read_exact(&mut byte).context("no answer to the upgrade")?;
+        stream.read_exact(&mut byte).context("no response to the upgrade request")?;
         bytes.extend(byte);
     };
     ensure!(head.status() == Some(101), "the upgrade was refused: {}", head.start);
@@ -71,5 +71,5 @@ fn exchange(stream: &mut TcpStream, text: &str) -> io::Result<()> {
         io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
         _ => error,
     })?;
-    if response == text.as_bytes() { Ok(()) } else { Err(message::invalid_data("another text came back")) }
+    if response == text.as_bytes() { Ok(()) } else { Err(message::invalid_data("the echo does not match")) }
 }

@@ -24,17 +24,17 @@ pub struct Head {
 /// Parses the head at the start of `bytes`. Returns `None` if it is incomplete.
 pub fn head(bytes: &[u8]) -> io::Result<Option<Head>> {
     let Some(end) = bytes.windows(4).take(HEAD_MAX).position(|w| w == b"\r\n\r\n") else {
-        return if bytes.len() > HEAD_MAX { Err(invalid_data("a head without an end")) } else { Ok(None) };
+        return if bytes.len() > HEAD_MAX { Err(invalid_data("the head is too long")) } else { Ok(None) };
     };
-    let text = std::str::from_utf8(&bytes[..end]).map_err(|_| invalid_data("a head that is no text"))?;
+    let text = std::str::from_utf8(&bytes[..end]).map_err(|_| invalid_data("the head is not valid UTF-8"))?;
     let mut lines = text.split("\r\n");
     let start = lines.next().unwrap_or_default().to_owned();
     let mut head = Head { start, bytes: end + 4, length: None, close: false, upgrade: false };
     for line in lines {
-        let (name, value) = line.split_once(':').ok_or_else(|| invalid_data("a field without a colon"))?;
+        let (name, value) = line.split_once(':').ok_or_else(|| invalid_data("a header has no colon"))?;
         let value = value.trim();
         if name.eq_ignore_ascii_case("content-length") {
-            head.length = Some(value.parse().map_err(|_| invalid_data("an odd Content-Length"))?);
+            head.length = Some(value.parse().map_err(|_| invalid_data("invalid Content-Length"))?);
         } else if name.eq_ignore_ascii_case("connection") {
             let has = |token: &str| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(token));
             head.close |= has("close");

@@ -43,11 +43,10 @@ pub struct TcpCounters {
 impl TcpCounters {
     /// Reads the counters of the calling thread's namespace.
     pub fn current() -> Result<Self> {
-        let extended =
-            fs::read_to_string("/proc/thread-self/net/netstat").context("cannot read the counters of TCP")?;
-        let plain = fs::read_to_string("/proc/thread-self/net/snmp").context("cannot read the counters of TCP")?;
+        let extended = fs::read_to_string("/proc/thread-self/net/netstat").context("cannot read the TCP counters")?;
+        let plain = fs::read_to_string("/proc/thread-self/net/snmp").context("cannot read the TCP counters")?;
         let counter = |text: &str, part: &str, name: &str| {
-            value(text, part, name).with_context(|| format!("this kernel doesn't count {part} {name}"))
+            value(text, part, name).with_context(|| format!("this kernel has no counter {part} {name}"))
         };
         Ok(Self {
             syn_retransmits: counter(&extended, "TcpExt:", "TCPSynRetrans")?,

@@ -40,7 +40,8 @@ impl Proxies {
 
     /// Sends SIGKILL to the proxy of a node.
     pub fn kill(&mut self, node: usize) -> Result<()> {
-        let mut process = self.processes.get_mut(node).and_then(Option::take).context("no proxy runs there")?;
+        let mut process =
+            self.processes.get_mut(node).and_then(Option::take).context("no proxy is running on that node")?;
         process.kill()
     }
 
@@ -68,13 +69,14 @@ pub fn worker(lab: &Lab, machine: &Machine) -> Result<Pid> {
 
 /// Returns the PID that HAProxy reports on a stats socket.
 pub fn worker_at(socket: &Path) -> Result<Pid> {
-    let mut stream = UnixStream::connect(socket).context("HAProxy's stats socket")?;
+    let mut stream = UnixStream::connect(socket).context("cannot connect to HAProxy's stats socket")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"show info\n")?;
     let mut info = String::new();
     stream.read_to_string(&mut info)?;
     let pid = info.lines().find_map(|line| line.strip_prefix("Pid: "));
-    pid.and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?)).with_context(|| format!("HAProxy tells no pid: {info}"))
+    pid.and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?))
+        .with_context(|| format!("HAProxy reported no PID: {info}"))
 }
 
 /// Gives the HAProxy workers on all nodes the load's real-time priority, so that a test measures
@@ -129,7 +131,7 @@ fn start(lab: &Lab, machine: &Machine) -> Result<Proc> {
     command.arg("-db").arg("-f").arg(&file);
     let mut process = Proc::spawn(lab.dir(), &machine.ns, &format!("haproxy-{}", machine.name), command)?;
     wait::until(TIMEOUT, "HAProxy to be up", || {
-        anyhow::ensure!(process.is_running(), "HAProxy ended by itself:\n{}", process.output());
+        anyhow::ensure!(process.is_running(), "HAProxy exited unexpectedly:\n{}", process.output());
         Ok(socket.exists())
     })?;
     Ok(process)

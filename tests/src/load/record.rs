@@ -56,7 +56,7 @@ impl fmt::Display for Reason {
             Self::ClosedEarly => "closed early",
             Self::TimedOut => "timed out",
             Self::Refused => "refused",
-            Self::InvalidResponse => "wrong answer",
+            Self::InvalidResponse => "invalid response",
             Self::Socket => "socket error",
         })
     }

@@ -177,7 +177,7 @@ impl Report {
     pub fn ensure_no_loss(&self) -> Result<()> {
         let lost = self.failed + self.lost() + self.failed_connects + self.tcp.syn_retransmits;
         if lost > 0 || self.answered == 0 {
-            bail!("the client lost something: {self}");
+            bail!("the client lost requests or connections: {self}");
         }
         Ok(())
     }
@@ -188,9 +188,9 @@ impl fmt::Display for Report {
         let ms = |ns: Nanos| ns as f64 / 1e6;
         write!(
             f,
-            "{} requests answered, {} failed; {} connections made, {} broken, {} not made, {} closed idle, {} reopened; \
-             {} SYNs and {} segments sent again; slowest {:.1} ms kept, {:.1} ms new, answered after {:.0} ms; p50 {:.2} ms, p99 {:.2} ms; gap \
-             {:.1} ms; the load itself late by {:.1} ms",
+            "{} requests answered, {} failed; {} connections opened, {} broken, {} failed to open, {} closed idle, {} reopened; \
+             {} SYNs and {} segments retransmitted; slowest {:.1} ms persistent, {:.1} ms new, answered after {:.0} ms; p50 {:.2} ms, p99 {:.2} ms; gap \
+             {:.1} ms; client scheduling delay {:.1} ms",
             self.answered,
             self.failed,
             self.opened,
@@ -212,7 +212,7 @@ impl fmt::Display for Report {
             write!(f, "; {reason}: {count}")?;
         }
         for ((kind, by), count) in &self.by_node {
-            let kind = if *kind == Kind::Persistent { "kept" } else { "new" };
+            let kind = if *kind == Kind::Persistent { "persistent" } else { "new" };
             write!(f, "; {kind} by node {by}: {count}")?;
         }
         Ok(())

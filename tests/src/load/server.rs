@@ -67,7 +67,7 @@ impl Server {
             Ok(move || {
                 while !stopped.load(Ordering::Relaxed) {
                     if let Err(error) = serving.run_once() {
-                        eprintln!("baton-lab: the load's server {node} ends: {error}");
+                        eprintln!("baton-lab: the load's server on node {node} failed: {error}");
                         return;
                     }
                 }
@@ -275,17 +275,17 @@ impl Connection {
                 let rest = self.bytes.split_off(head.bytes);
                 self.bytes.clear();
                 self.close = head.close;
-                let (method, target) = head.request().ok_or_else(|| invalid_data("no request"))?;
+                let (method, target) = head.request().ok_or_else(|| invalid_data("invalid request line"))?;
                 match (method, target.split_at_checked(6).unwrap_or((target, ""))) {
                     ("GET", ("/echo/", text)) => self.respond(&format!("{node} {text}")),
                     ("GET", ("/bulk/", count)) => {
-                        let count = count.parse().map_err(|_| invalid_data("no count of bytes"))?;
+                        let count = count.parse().map_err(|_| invalid_data("invalid byte count"))?;
                         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {count}\r\n\r\n");
                         self.output.extend_from_slice(head.as_bytes());
                         self.bulk = (0, count);
                     }
                     ("PUT", ("/bulk/", _)) => {
-                        let end = head.length.ok_or_else(|| invalid_data("an upload without a length"))?;
+                        let end = head.length.ok_or_else(|| invalid_data("the upload has no Content-Length"))?;
                         self.input = Input::Body(0, end, None);
                     }
                     ("GET", ("/chat", _)) if head.upgrade => {

@@ -57,11 +57,11 @@ impl HttpSession {
         self.requests += 1;
         let request = format!("GET /echo/{} HTTP/1.1\r\nHost: vip\r\n\r\n", self.requests);
         let began = clock::now();
-        self.stream.write_all(request.as_bytes()).context("the question could not be sent")?;
+        self.stream.write_all(request.as_bytes()).context("cannot send the request")?;
         let body = self.read_body()?;
         let took_ns = clock::now().saturating_sub(began);
-        let (by, text) = body.split_once(' ').context("an answer by nobody")?;
-        ensure!(text == self.requests.to_string(), "the answer to another question: {body}");
+        let (by, text) = body.split_once(' ').context("the response does not identify a node")?;
+        ensure!(text == self.requests.to_string(), "the response does not match the request: {body}");
         Ok(EchoResponse { took_ns, by: by.parse()? })
     }
 
@@ -70,27 +70,27 @@ impl HttpSession {
     pub fn upload(&mut self, bytes: u64) -> Result<Nanos> {
         let request = format!("PUT /bulk/{bytes} HTTP/1.1\r\nHost: vip\r\nContent-Length: {bytes}\r\n\r\n");
         let began = clock::now();
-        self.stream.write_all(request.as_bytes()).context("the upload could not begin")?;
+        self.stream.write_all(request.as_bytes()).context("cannot start the upload")?;
         let mut offset = 0;
         while offset < bytes {
             let limit = CHUNK.min(usize::try_from(bytes - offset).unwrap_or(CHUNK));
             let chunk = pattern::slice(offset, limit);
-            self.stream.write_all(chunk).context("the upload broke off")?;
+            self.stream.write_all(chunk).context("the upload was interrupted")?;
             offset += chunk.len() as u64;
         }
         let verdict = self.read_body()?;
-        ensure!(verdict.ends_with(" same"), "the service received other bytes: {verdict}");
+        ensure!(verdict.ends_with(" same"), "the service received corrupted data: {verdict}");
         Ok(clock::now().saturating_sub(began))
     }
 
     /// Reads a response and returns its body.
     fn read_body(&mut self) -> Result<String> {
-        let (head, mut body) = read_head(&mut self.stream).context("no answer came")?;
-        let length = head.length.context("an answer without a length")?;
+        let (head, mut body) = read_head(&mut self.stream).context("no response")?;
+        let length = head.length.context("the response has no Content-Length")?;
         while (body.len() as u64) < length {
             let mut more = [0; 1024];
-            let count = receive(&mut self.stream, &mut more).context("the answer broke off")?;
-            ensure!(count > 0, "the answer was cut short");
+            let count = receive(&mut self.stream, &mut more).context("the response was interrupted")?;
+            ensure!(count > 0, "the response is truncated");
             body.extend_from_slice(&more[..count]);
         }
         Ok(String::from_utf8(body)?)
@@ -115,7 +115,7 @@ pub(super) fn read_head(stream: &mut TcpStream) -> io::Result<(message::Head, Ve
     loop {
         if let Some(head) = message::head(&bytes)? {
             if head.status() != Some(200) {
-                return Err(invalid_data("an answer that is no 200"));
+                return Err(invalid_data("the status is not 200"));
             }
             let body = bytes.split_off(head.bytes);
             return Ok((head, body));

@@ -131,11 +131,11 @@ impl Stage {
     pub fn describe_losses_since(&mut self, before: &CounterSnapshot) -> Result<String> {
         let now = self.counters()?;
         let mut text =
-            format!("the machine stood still for {} ms at most\n", self.stall.worst(before.at, now.at) / MILLISECOND);
+            format!("longest stall of the test machine: {} ms\n", self.stall.worst(before.at, now.at) / MILLISECOND);
         for ((name, tcp, gate), (_, earlier, gate_earlier)) in now.machines.iter().zip(&before.machines) {
             let grown = tcp.iter().map(|(reason, count)| (reason, count - earlier.get(reason).unwrap_or(&0)));
             let grown: BTreeMap<_, _> = grown.filter(|(_, count)| *count > 0).collect();
-            text += &format!("{name}: TCP counted {grown:?}; the gate {gate_earlier:?} before, {gate:?} now\n");
+            text += &format!("{name}: TCP counters {grown:?}; gate counters {gate_earlier:?} before, {gate:?} now\n");
         }
         Ok(text)
     }

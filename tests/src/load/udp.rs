@@ -114,7 +114,7 @@ impl Flows {
             (0..count).map(open).collect::<io::Result<Vec<_>>>()
         })?;
         let mut flows: Vec<Flow> =
-            sockets.context("cannot make the flows")?.into_iter().zip(0..).map(|(s, n)| Flow::new(s, n)).collect();
+            sockets.context("cannot create the flows")?.into_iter().zip(0..).map(|(s, n)| Flow::new(s, n)).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let mut work = move || {

@@ -1,8 +1,8 @@
-# One member of a Pacemaker cluster, in namespaces of its own (mounts, host name, IPC, processes, network).
-# Arguments: the member's name, and the folder with its corosync.conf and cib.xml, which also takes its logs.
+# Runs one member of a Pacemaker cluster in private mount, UTS, IPC, PID and network namespaces.
+# Arguments: the member's name, and the directory for its corosync.conf, cib.xml and logs.
 set -eu
 mount --make-rprivate /
-# What follows hides the place where the folder lies.
+# The tmpfs mounts below hide the directory's original path.
 mount --bind "$2" /mnt
 hostname "$1"
 for place in /run /dev/shm /tmp /var/log /var/lib/corosync /var/lib/pacemaker; do
@@ -18,7 +18,7 @@ tries=0
 until corosync-cfgtool -s >/dev/null 2>&1; do
     tries=$((tries + 1))
     if [ "$tries" -gt 400 ]; then
-        echo "corosync does not come up" >&2
+        echo "corosync did not start" >&2
         exit 1
     fi
     sleep 0.05

@@ -58,7 +58,7 @@ impl Ledger {
     /// Waits until more rows are acknowledged.
     pub fn wait_for_progress(&self, timeout: Duration) -> Result<()> {
         let before = lock(&self.acknowledged).len();
-        wait::until(timeout, "further transactions", || Ok(lock(&self.acknowledged).len() >= before + PROGRESS_ROWS))
+        wait::until(timeout, "more transactions", || Ok(lock(&self.acknowledged).len() >= before + PROGRESS_ROWS))
     }
 }
 
@@ -86,8 +86,8 @@ fn write(
     let mut psql = client.command("psql");
     psql.args(["--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--dbname", connection]);
     let mut psql = Session(psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
-    let mut requests = psql.0.stdin.take().context("psql reads")?;
-    let mut responses = BufReader::new(psql.0.stdout.take().context("psql writes")?);
+    let mut requests = psql.0.stdin.take().context("psql has no standard input")?;
+    let mut responses = BufReader::new(psql.0.stdout.take().context("psql has no standard output")?);
     let mut line = String::new();
     while !stop.load(Ordering::Relaxed) {
         let n = next.fetch_add(1, Ordering::Relaxed);
@@ -95,7 +95,7 @@ fn write(
         writeln!(requests, "INSERT INTO ledger VALUES ({n}) RETURNING n;")?;
         line.clear();
         responses.read_line(&mut line)?;
-        ensure!(line.trim_end() == n.to_string(), "the connection has broken");
+        ensure!(line.trim_end() == n.to_string(), "the connection broke");
         lock(acknowledged).insert(n);
     }
     Ok(())

@@ -48,7 +48,7 @@ impl Load {
     /// Stops the load and returns the number of acknowledged transactions.
     pub fn finish(&mut self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
-        let thread = self.thread.take().context("the load has ended")?;
+        let thread = self.thread.take().context("the load has already finished")?;
         thread.join().map_err(|_panic| anyhow!("the load panicked"))?
     }
 }

@@ -74,9 +74,9 @@ impl Clients {
         let processed = self.load.finish()?;
         self.audit()?;
         let balance = self.sql(BALANCE)?;
-        let (count, balanced) = balance.split_once('|').context("two columns")?;
-        ensure!(balanced == "t", "a transaction of pgbench is there by half");
-        ensure!(processed > 0 && count.parse::<u64>()? >= processed, "{count} of {processed} transactions are there");
+        let (count, balanced) = balance.split_once('|').context("expected two columns")?;
+        ensure!(balanced == "t", "a pgbench transaction is partially applied");
+        ensure!(processed > 0 && count.parse::<u64>()? >= processed, "{count} of {processed} transactions are present");
         Ok(processed)
     }
 

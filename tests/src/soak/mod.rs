@@ -177,7 +177,7 @@ impl Soak {
             Fault::DropInbound => wires.drop_inbound(&machine.name, &backplanes)?,
             Fault::DiskHangs => active.halted.push(FrozenFilesystem::new(&Baton::data_dir(lab, machine))?),
             Fault::Stalls => {
-                let pid = system.process(voter).context("no agent runs there")?.pid();
+                let pid = system.process(voter).context("no agent is running on that machine")?.pid();
                 active.periodic.push(Periodic::stall(pid, milliseconds(20), milliseconds(70))?);
             }
             Fault::SlowDisk => {

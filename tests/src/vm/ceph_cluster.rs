@@ -67,7 +67,7 @@ impl CephCluster {
     pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Self> {
         let lab = Lab::new(Spec { guests: true, backends: 1, backplanes: 1, ..Spec::standard(stack.name) })?;
         let server = lab.backends[0].clone();
-        let (address, _) = server.client_addresses.context("the monitor stands on the front")?;
+        let (address, _) = server.client_addresses.context("the monitor is not on the client network")?;
         let ceph = Ceph::start(lab.dir(), &server, "")?;
         ceph.run("rbd", &["create", "--size", "64", &format!("rbd/{}", stack.image)])?;
         image.modules(&MODULES);
@@ -76,7 +76,7 @@ impl CephCluster {
         }
         // `rbd` runs on the host, where the keyring has the same path.
         let user = format!("user = \"{USER}\"");
-        ensure!(stack.resources.contains(&user), "the resources name another user than {USER}");
+        ensure!(stack.resources.contains(&user), "the resources do not use the Ceph user {USER}");
         let resources = stack.resources.replace(&user, &format!("{user}\nkeyring = \"{{lab}}/ceph.keyring\""));
         let baton = Baton::new(cluster::profile(), None)
             .with_group_settings("fence = [\"rbd\"]\nfailure_timeout = \"10s\"\n")
@@ -96,7 +96,7 @@ impl CephCluster {
         let done = cluster.guest(0)?.run_for(&["sh", "-e", "-c", &fill], "", FILL_TIMEOUT)?;
         ensure!(
             done.success(),
-            "the image cannot be filled ({}):\n{}{}",
+            "cannot populate the image ({}):\n{}{}",
             done.describe_exit(),
             done.stdout,
             done.stderr
@@ -117,7 +117,7 @@ impl CephCluster {
 
     /// Returns the guest of a node.
     pub fn guest(&mut self, node: usize) -> Result<&mut Guest> {
-        self.scene.system.guests().context("the nodes are guests")?.guest(node)
+        self.scene.system.guests().context("the nodes are not guests")?.guest(node)
     }
 
     /// Returns the agents' logs and the blocked tasks in a guest's kernel.
@@ -129,7 +129,7 @@ impl CephCluster {
     /// Runs a `baton` command on a node and returns its standard output.
     pub fn command(&mut self, node: usize, args: &[&str]) -> Result<String> {
         let Scene { system, lab, .. } = &mut self.scene;
-        system.guests().context("the nodes are guests")?.command(lab, node, args)
+        system.guests().context("the nodes are not guests")?.command(lab, node, args)
     }
 
     /// Requests a switchover from `owner` to the other node.

@@ -28,7 +28,6 @@ pub enum Request {
     /// Runs a command to completion.
     Run {
         /// The program and its arguments.
-        #[serde(rename = "words")]
         args: Vec<String>,
         /// The command's standard input.
         input: String,
@@ -38,16 +37,13 @@ pub enum Request {
     /// Starts a background job.
     Start {
         /// The program and its arguments.
-        #[serde(rename = "words")]
         args: Vec<String>,
     },
     /// Queries the status of a background job.
-    #[serde(rename = "Look")]
     JobStatus { job: usize },
     /// Sends SIGKILL to a background job and its children.
     Kill { job: usize },
     /// Sends a line to a Unix socket and reads one line in response.
-    #[serde(rename = "Ask")]
     SocketRequest {
         socket: PathBuf,
         /// The line to send, without a newline.
@@ -61,14 +57,12 @@ pub enum Reply {
     /// The guest has booted, with this kernel release.
     Hello(String),
     /// A command has exited.
-    #[serde(rename = "Ended")]
     Exited(Output),
     /// A background job has started with this number.
     Started(usize),
     /// The status of a background job.
     Job(Job),
     /// The line that was read from the socket.
-    #[serde(rename = "Heard")]
     SocketResponse(String),
     /// The request failed with this error.
     Refused(String),
@@ -80,7 +74,6 @@ pub struct Output {
     /// The exit code, or `None` if a signal killed the command.
     pub code: Option<i32>,
     /// Whether the command was killed because it timed out.
-    #[serde(rename = "late")]
     pub timed_out: bool,
     pub stdout: String,
     pub stderr: String,
@@ -95,9 +88,9 @@ impl Output {
     /// Describes how the command exited, for error messages.
     pub fn describe_exit(&self) -> String {
         match (self.timed_out, self.code) {
-            (true, _) => "its time was up".into(),
+            (true, _) => "timed out".into(),
             (_, Some(code)) => format!("exit code {code}"),
-            (_, None) => "ended by a signal".into(),
+            (_, None) => "killed by a signal".into(),
         }
     }
 }
@@ -141,12 +134,12 @@ impl Decoder {
         };
         let length = u32::from_be_bytes(*head) as usize;
         if length > FRAME_MAX {
-            bail!("a frame of {length} bytes on the guest's channel");
+            bail!("oversized frame of {length} bytes on the guest's channel");
         }
         let Some(body) = rest.get(..length) else {
             return Ok(None);
         };
-        let message = serde_json::from_slice(body).context("a frame that is no message on the guest's channel")?;
+        let message = serde_json::from_slice(body).context("invalid message on the guest's channel")?;
         self.bytes.drain(..4 + length);
         Ok(Some(message))
     }

@@ -52,25 +52,31 @@ pub fn profile() -> Profile {
     Profile::custom(Duration::from_millis(100), Duration::from_millis(1_500))
 }
 
-/// Waits until the content of a file in a guest equals `words`, ignoring differences in whitespace.
-pub fn wait_for_file_content(scene: &mut Scene, node: usize, file: &str, words: &str, timeout: Duration) -> Result<()> {
+/// Waits until the content of a file in a guest equals `expected`, ignoring differences in whitespace.
+pub fn wait_for_file_content(
+    scene: &mut Scene,
+    node: usize,
+    file: &str,
+    expected: &str,
+    timeout: Duration,
+) -> Result<()> {
     let mut last = String::new();
-    let done = wait::until(timeout, "what was started in a guest", || {
-        let guests = scene.system.guests().context("these are guests")?;
+    let done = wait::until(timeout, "the expected file content in a guest", || {
+        let guests = scene.system.guests().context("the nodes are not guests")?;
         last = guests.guest(node)?.shell(&format!("cat {file} || true"))?;
-        Ok(last.split_whitespace().collect::<Vec<_>>().join(" ") == words)
+        Ok(last.split_whitespace().collect::<Vec<_>>().join(" ") == expected)
     });
-    done.with_context(|| format!("it said {last:?}; the members' logs:\n{}", scene.system.logs()))
+    done.with_context(|| format!("the file contains {last:?}; the members' logs:\n{}", scene.system.logs()))
 }
 
 /// Returns the new owner's record of the last failover.
 pub fn last_failover(scene: &mut Scene, new_owner: usize) -> Result<FailoverRecord> {
     let Scene { system, lab, .. } = scene;
-    let words = ["events", "--failovers", "--json"];
-    let events = system.guests().context("these are guests")?.command(lab, new_owner, &words)?;
-    let last = events.lines().last().context("the new owner has recorded no takeover")?;
-    let event: Event = serde_json::from_str(last).context("an odd event")?;
-    event.failover().cloned().context("another kind of event")
+    let args = ["events", "--failovers", "--json"];
+    let events = system.guests().context("the nodes are not guests")?.command(lab, new_owner, &args)?;
+    let last = events.lines().last().context("the new owner has recorded no failover")?;
+    let event: Event = serde_json::from_str(last).context("invalid event")?;
+    event.failover().cloned().context("the event is not a failover")
 }
 
 /// Renders a record with indentation, for use within longer output.
@@ -152,7 +158,7 @@ impl Cluster {
     /// Runs a `baton` command against the agent in a guest, and returns its standard output.
     pub fn command(&mut self, lab: &Lab, node: usize, arguments: &[&str]) -> Result<String> {
         let file = baton::configuration_file(lab, &lab.nodes[node]);
-        let file = file.to_str().context("an odd path")?;
+        let file = file.to_str().context("the path is not valid UTF-8")?;
         self.guest(node)?.run_checked(&[&["baton", "--config", file][..], arguments].concat())
     }
 
@@ -302,8 +308,15 @@ impl System for Cluster {
                 continue;
             }
             let file = baton::configuration_file(lab, machine);
-            let words = ["baton", "--config", file.to_str().context("an odd path")?, "agent", "--name", &machine.name];
-            node.agent = Some(node.guest.start(&words)?);
+            let args = [
+                "baton",
+                "--config",
+                file.to_str().context("the path is not valid UTF-8")?,
+                "agent",
+                "--name",
+                &machine.name,
+            ];
+            node.agent = Some(node.guest.start(&args)?);
         }
         Ok(())
     }
@@ -337,7 +350,7 @@ impl System for Cluster {
     }
 
     fn hang(&mut self, _lab: &Lab, _node: usize) -> Result<()> {
-        bail!("threads of an agent in a guest cannot be stopped one by one")
+        bail!("the hang fault is not supported for agents in guests")
     }
 
     fn failover_count(&mut self, lab: &Lab) -> Result<u64> {

@@ -41,8 +41,8 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
         image.program(program)?;
     }
     image.file("/fixture", Path::new(CONTAINER_SCRIPT), 0o755);
-    let (_, resources) = EXAMPLE.split_once("[[group.resource]]").context("the example has resources")?;
-    ensure!(resources.contains(MONITORS), "the example names its monitors in another way");
+    let (_, resources) = EXAMPLE.split_once("[[group.resource]]").context("the example has no resources")?;
+    ensure!(resources.contains(MONITORS), "the example has different monitor addresses");
     let resources = format!("[[group.resource]]{resources}").replace(MONITORS, "[\"@M\"]").replace("{name}", NAME);
     let stack = Stack { name: "ceph-lxc", resources: &resources, image: "ct101", setup: SETUP, fill: FILL };
     let mut hosts = CephCluster::start(image, &stack)?;
@@ -52,15 +52,15 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     hosts.move_from(first)?;
     let second = hosts.wait_for_other_owner(first)?;
     wait_for_file_content(&mut hosts.scene, second, LOG, "start halt start", TIMEOUT)?;
-    println!("  a planned move: the container shut down, and started on the other host with its image");
+    println!("  switchover: the container shut down, and started on the other host with its image");
 
     let second = hosts.wait_until_steady()?;
     hosts.guest(second)?.shell("sync")?;
     hosts.scene.system.kill(second)?;
     let third = hosts.wait_for_other_owner(second)?;
     wait_for_file_content(&mut hosts.scene, third, LOG, "start halt start start", TIMEOUT)?;
-    ensure!(!hosts.ceph.blocklist()?.is_empty(), "the host without power was not shut out");
-    println!("  its host's power is cut: the other one runs it, with all that it had written");
+    ensure!(!hosts.ceph.blocklist()?.is_empty(), "the powered-off host was not blocklisted");
+    println!("  power failure: the other host runs it, with no data lost");
     let Scene { system, lab, .. } = &mut hosts.scene;
     system.start(lab)?;
     hosts.wait_until_steady().map(drop)

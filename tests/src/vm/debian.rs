@@ -35,7 +35,7 @@ impl Apt {
         }
         for part in ["state/lists/partial", "cache/archives/partial"] {
             let part = dir.join(part);
-            fs::create_dir_all(&part).with_context(|| format!("cannot make {}", part.display()))?;
+            fs::create_dir_all(&part).with_context(|| format!("cannot create {}", part.display()))?;
         }
         let (archive, security) = mirrors();
         let source = |uri: &str, suite: &str| format!("deb [arch=amd64 signed-by={KEYS}] {uri} {suite} main\n");
@@ -58,7 +58,7 @@ impl Apt {
         let files = fs::read_dir(&self.dir)?.collect::<Result<Vec<_>, _>>()?;
         let file = files.iter().map(fs::DirEntry::path).find(|path| path.extension().is_some_and(|e| e == "deb"));
         let unpacked = self.dir.join("unpacked");
-        output(Command::new("dpkg-deb").arg("-x").arg(file.context("apt-get left no package")?).arg(&unpacked))?;
+        output(Command::new("dpkg-deb").arg("-x").arg(file.context("apt-get downloaded no package")?).arg(&unpacked))?;
         Ok(unpacked)
     }
 

@@ -54,11 +54,13 @@ fn members_fail(scene: &mut Scene) -> Result<()> {
     wait_for_file_content(scene, 0, "/sys/class/net/front0/bonding/active_slave", "front0b", TIMEOUT)?;
     shell(scene, 1, "$ip link set bp0a down")?;
     let changed = clock::now();
-    wait::until(TIMEOUT, "an answer by the bond's other member", || Ok(scene.probe.first_response(changed).is_some()))?;
+    wait::until(TIMEOUT, "a response through the bond's other member", || {
+        Ok(scene.probe.first_response(changed).is_some())
+    })?;
     wait_for_link(scene, 1, "10.77.0.1")?;
     ensure_owner(scene, 0)?;
     ensure!(scene.system.failover_count(&scene.lab)? == failovers, "the group has moved");
-    println!("  a bond and a team lose a member: served as before");
+    println!("  a bond and a team lose a member: no failover");
     Ok(())
 }
 
@@ -72,13 +74,13 @@ fn client_interfaces_change(scene: &mut Scene) -> Result<()> {
     ensure!(scene.wait_for_other_owner(0, SERVED_NS, TIMEOUT)? == 1);
     shell(scene, 0, "again bond front0 192.0.2.1/24 2001:db8::1/64")?;
     restart_after_exit(scene, 0)?;
-    println!("  a bond is made anew: its node can serve again");
+    println!("  a bond is re-created: its node can serve again");
     ensure_owner(scene, 1)?;
     shell(scene, 1, "$ip link set front0p down")?;
     ensure!(scene.wait_for_other_owner(1, SERVED_NS, TIMEOUT)? == 0);
     shell(scene, 1, "$ip link set front0p up")?;
     ensure_owner(scene, 0)?;
-    println!("  a VLAN loses the device below it: the other node serves");
+    println!("  a VLAN loses its parent interface: the other node serves");
     Ok(())
 }
 
@@ -92,13 +94,13 @@ fn backplanes_are_recreated(scene: &mut Scene) -> Result<()> {
     shell(scene, 0, "$ip link del bp0; again vlan bp0 10.77.0.1/24")?;
     wait_for_link(scene, 0, "10.77.0.2")?;
     ensure_owner(scene, 1)?;
-    println!("  a team and a VLAN of the backplane are made anew: heard again");
+    println!("  a backplane team and VLAN are re-created: heartbeats resume");
     Ok(())
 }
 
 /// Runs a shell script on a node.
 fn shell(scene: &mut Scene, node: usize, lines: &str) -> Result<()> {
-    let guests = scene.system.guests().context("these are guests")?;
+    let guests = scene.system.guests().context("the nodes are not guests")?;
     guests.guest(node)?.shell(&format!("set -e; . /devices.sh; {lines}")).map(drop)
 }
 
@@ -116,7 +118,7 @@ fn ensure_owner(scene: &mut Scene, node: usize) -> Result<()> {
 /// Waits until the output of `baton status` on a node contains `expected`.
 fn wait_for_status(scene: &mut Scene, node: usize, expected: &str) -> Result<()> {
     let Scene { system, lab, .. } = scene;
-    let guests = system.guests().context("these are guests")?;
+    let guests = system.guests().context("the nodes are not guests")?;
     let mut last = String::new();
     let result = wait::until(TIMEOUT, expected, || {
         last = guests.command(lab, node, &["status"])?;
@@ -129,7 +131,7 @@ fn wait_for_status(scene: &mut Scene, node: usize, expected: &str) -> Result<()>
 /// Waits until a node receives heartbeats from `address`.
 fn wait_for_link(scene: &mut Scene, node: usize, address: &str) -> Result<()> {
     let Scene { system, lab, .. } = scene;
-    let guests = system.guests().context("these are guests")?;
+    let guests = system.guests().context("the nodes are not guests")?;
     wait::until(TIMEOUT, &format!("heartbeats from {address}"), || {
         // An agent that has just started does not respond yet.
         let Ok(status) = guests.command(lab, node, &["status", "--json"]) else { return Ok(false) };
@@ -141,7 +143,7 @@ fn wait_for_link(scene: &mut Scene, node: usize, address: &str) -> Result<()> {
 
 /// Waits until a node's agent has exited, and restarts it as systemd would.
 fn restart_after_exit(scene: &mut Scene, node: usize) -> Result<()> {
-    let guests = scene.system.guests().context("these are guests")?;
-    wait::until(TIMEOUT, "the agent to start anew", || Ok(!guests.agent_is_running(node)?))?;
+    let guests = scene.system.guests().context("the nodes are not guests")?;
+    wait::until(TIMEOUT, "the agent to exit", || Ok(!guests.agent_is_running(node)?))?;
     scene.system.start(&scene.lab)
 }

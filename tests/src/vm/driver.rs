@@ -73,7 +73,7 @@ fn execute(kernel: &Kernel, setup: &GateSetup, line: &str) -> Result<String> {
                 "drain" => GateRole::Drain { to: peer },
                 "receive" => GateRole::Receive { from: peer },
                 "closed" => GateRole::Closed,
-                _ => bail!("{role} is no role"),
+                _ => bail!("unknown role: {role}"),
             };
             kernel.tables().set_gate(SLOT, epoch.parse()?, role);
         }
@@ -81,7 +81,7 @@ fn execute(kernel: &Kernel, setup: &GateSetup, line: &str) -> Result<String> {
             let counted = kernel.tables().gate_counters(SLOT).context("no such slot")?;
             return Ok(format!("{} {} {}", counted.steered, counted.bounced, counted.taken));
         }
-        _ => bail!("{line} is no order"),
+        _ => bail!("unknown command: {line}"),
     }
     Ok("done".into())
 }
@@ -115,18 +115,18 @@ fn other(me: VoterId) -> VoterId {
 
 fn index(device: &str) -> Result<u32> {
     let text = std::fs::read_to_string(format!("/sys/class/net/{device}/ifindex"));
-    Ok(text.with_context(|| format!("no device {device}"))?.trim().parse()?)
+    Ok(text.with_context(|| format!("no interface {device}"))?.trim().parse()?)
 }
 
 fn mac(device: &str) -> Result<Mac> {
     let text = std::fs::read_to_string(format!("/sys/class/net/{device}/address"));
-    parse_mac(text.with_context(|| format!("no device {device}"))?.trim())
+    parse_mac(text.with_context(|| format!("no interface {device}"))?.trim())
 }
 
 /// Parses a MAC address such as `52:54:00:00:00:01`.
 pub fn parse_mac(text: &str) -> Result<Mac> {
     let bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<_>, _>>()?;
-    Mac::try_from(bytes).map_err(|_odd| anyhow::anyhow!("{text} is no hardware address"))
+    Mac::try_from(bytes).map_err(|_odd| anyhow::anyhow!("{text} is not a valid MAC address"))
 }
 
 fn config(setup: &GateSetup) -> Result<KernelConfig> {

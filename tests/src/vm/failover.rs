@@ -33,7 +33,7 @@ pub fn run(kernel: &Kernel, guest: &Path, faults: &[Fault]) -> Result<()> {
         let watch = TrialOptions { steady_timeout: STEADY_TIMEOUT, ..TrialOptions::default() };
         let outcome = trial::run(&mut scene, *fault, watch);
         let outcome = outcome.with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
-        let after = outcome.after.with_context(|| format!("nobody served after `{}`: {outcome:?}", fault.name()))?;
+        let after = outcome.after.with_context(|| format!("no node served after `{}`: {outcome:?}", fault.name()))?;
         ensure!(after != outcome.before, "the owner did not change: {outcome:?}");
         let gap = outcome.gap_ns / 1_000_000;
         println!("  {}: served by another node, the client's gap was {gap} ms under emulation", describe(*fault));
@@ -46,8 +46,8 @@ pub fn run(kernel: &Kernel, guest: &Path, faults: &[Fault]) -> Result<()> {
 fn describe(fault: Fault) -> &'static str {
     match fault {
         Fault::Kill => "the owner's power is cut",
-        Fault::Stop => "the owner's machine stands still, then goes on",
-        Fault::CutOff => "the owner is cut off all networks",
+        Fault::Stop => "the owner's machine is paused and resumed",
+        Fault::CutOff => "the owner is cut off from all networks",
         Fault::Move => "the group is moved",
         _ => fault.name(),
     }

@@ -82,7 +82,7 @@ impl Guest {
         fs::write(format!("/proc/{}/autogroup", qemu.pid()), spec.nice.to_string()).ok();
         let channel = wait::until_some(SOCKET_TIMEOUT, "QEMU's control socket", || {
             if !qemu.is_running() {
-                bail!("QEMU ended: {}", qemu.output().trim_end());
+                bail!("QEMU exited: {}", qemu.output().trim_end());
             }
             Ok(UnixStream::connect(&socket).ok())
         })?;
@@ -105,7 +105,7 @@ impl Guest {
         let limit_ms = u64::try_from(timeout.as_millis())?;
         match self.request(Request::Run { args: owned(args), input: input.to_owned(), limit_ms }, timeout + SLACK)? {
             Reply::Exited(output) => Ok(output),
-            other => bail!("{args:?}: an answer that does not fit: {other:?}"),
+            other => bail!("{args:?}: unexpected reply: {other:?}"),
         }
     }
 
@@ -127,7 +127,7 @@ impl Guest {
     pub fn start(&mut self, args: &[&str]) -> Result<usize> {
         match self.request(Request::Start { args: owned(args) }, SLACK)? {
             Reply::Started(job) => Ok(job),
-            other => bail!("{args:?}: an answer that does not fit: {other:?}"),
+            other => bail!("{args:?}: unexpected reply: {other:?}"),
         }
     }
 
@@ -142,7 +142,7 @@ impl Guest {
 
     /// Writes a file with these permissions.
     pub fn write(&mut self, path: &Path, text: &str, permissions: u32) -> Result<()> {
-        let name = path.to_str().with_context(|| format!("{} is no name for a guest's file", path.display()))?;
+        let name = path.to_str().with_context(|| format!("{} is not a valid UTF-8 path", path.display()))?;
         let args = ["sh", "-e", "-c", "cat >\"$0\"; chmod \"$1\" \"$0\"", name, &format!("{permissions:o}")];
         let output = self.run_for(&args, text, RUN_TIMEOUT)?;
         ensure!(output.success(), "cannot write {name} in {}: {}", self.qemu.name(), output.stderr);
@@ -153,7 +153,7 @@ impl Guest {
     pub fn socket_request(&mut self, socket: &Path, line: &str) -> Result<String> {
         match self.request(Request::SocketRequest { socket: socket.to_owned(), line: line.to_owned() }, SLACK)? {
             Reply::SocketResponse(line) => Ok(line),
-            other => bail!("{}: an answer that does not fit: {other:?}", socket.display()),
+            other => bail!("{}: unexpected reply: {other:?}", socket.display()),
         }
     }
 
@@ -181,7 +181,7 @@ impl Guest {
     fn job(&mut self, request: Request) -> Result<Job> {
         match self.request(request, SLACK)? {
             Reply::Job(job) => Ok(job),
-            other => bail!("an answer that does not fit: {other:?}"),
+            other => bail!("unexpected reply: {other:?}"),
         }
     }
 
@@ -189,7 +189,7 @@ impl Guest {
         self.number += 1;
         let frame = encode(&Numbered { number: self.number, body: request })?;
         self.channel.set_write_timeout(Some(timeout))?;
-        self.channel.write_all(&frame).with_context(|| self.failure_message("cannot be asked"))?;
+        self.channel.write_all(&frame).with_context(|| self.failure_message("does not accept requests"))?;
         match self.receive(timeout)? {
             Reply::Refused(reason) => bail!("{}: {reason}", self.qemu.name()),
             reply => Ok(reply),
@@ -208,14 +208,14 @@ impl Guest {
             }
             let remaining = end.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
-                bail!("{}", self.failure_message(&format!("said nothing for {timeout:?}")));
+                bail!("{}", self.failure_message(&format!("did not respond for {timeout:?}")));
             }
             self.channel.set_read_timeout(Some(remaining))?;
             match self.channel.read(&mut buffer) {
-                Ok(0) => bail!("{}", self.failure_message("ended")),
+                Ok(0) => bail!("{}", self.failure_message("exited")),
                 Ok(length) => self.decoder.push(&buffer[..length]),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                Err(error) => return Err(error).with_context(|| self.failure_message("cannot be heard")),
+                Err(error) => return Err(error).with_context(|| self.failure_message("has a broken control channel")),
             }
         }
     }

@@ -84,7 +84,7 @@ impl Image {
             if path.is_dir() {
                 self.dir(&path)?;
             } else {
-                let name = path.to_str().with_context(|| format!("{} is no text", path.display()))?;
+                let name = path.to_str().with_context(|| format!("{} is not valid UTF-8", path.display()))?;
                 self.file(name, &path, 0o644);
             }
         }
@@ -123,7 +123,7 @@ fn libraries(file: &Path) -> Result<Vec<String>> {
     let listed = Command::new("ldd").arg(file).env("LC_ALL", "C").output().context("cannot run `ldd`")?;
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     if let Some(line) = listed.lines().find(|line| line.contains("not found")) {
-        bail!("{} lacks a library: {}", file.display(), line.trim());
+        bail!("{} is missing a library: {}", file.display(), line.trim());
     }
     // A line is `name => path (address)` or `path (address)`. The lines for the vDSO and for static
     // binaries have no path.

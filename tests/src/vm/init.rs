@@ -45,7 +45,7 @@ pub fn main() -> Result<()> {
             eprintln!("baton-guest: {error:#}");
         }
         // QEMU runs with -no-reboot, so this makes it exit.
-        reboot(RebootCommand::Restart).context("cannot end the guest")?;
+        reboot(RebootCommand::Restart).context("cannot shut down the guest")?;
     }
     serve()
 }

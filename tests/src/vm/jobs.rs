@@ -85,14 +85,14 @@ pub fn run(args: &[String], input: String, timeout: Duration) -> Result<Output> 
     };
     let mut output = Output { code: status.code(), timed_out, stdout: text(&stdout), stderr: text(&stderr) };
     if let Some(signal) = status.signal() {
-        output.stderr.push_str(&format!("\n(ended by signal {signal})"));
+        output.stderr.push_str(&format!("\n(killed by signal {signal})"));
     }
     Ok(output)
 }
 
 /// Builds a command that runs in its own process group.
 fn command(args: &[String]) -> Result<Command> {
-    let (program, arguments) = args.split_first().context("no program is named")?;
+    let (program, arguments) = args.split_first().context("the command is empty")?;
     let mut command = Command::new(program);
     command.args(arguments).process_group(0);
     Ok(command)
@@ -127,7 +127,7 @@ fn head_and_tail(mut stream: impl Read) -> Vec<u8> {
         }
     }
     if cut || end.len() > half {
-        kept.extend(b"\n(left out)\n");
+        kept.extend(b"\n(omitted)\n");
         end.drain(..end.len().saturating_sub(half));
     }
     kept.extend(end);

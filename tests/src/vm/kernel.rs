@@ -34,23 +34,25 @@ impl Kernel {
     pub fn get(cache: &Path, series: &str, refresh: bool) -> Result<Self> {
         let Some((_, debian)) = SERIES.iter().find(|(known, _)| *known == series) else {
             let known = SERIES.map(|(known, _)| known).join(", ");
-            bail!("no kernel {series}; there are {known}");
+            bail!("unknown kernel series {series}; expected one of: {known}");
         };
-        fs::create_dir_all(cache).with_context(|| format!("cannot make {}", cache.display()))?;
+        fs::create_dir_all(cache).with_context(|| format!("cannot create {}", cache.display()))?;
         // Concurrent runs share the cache, so one downloads while the others wait.
         let lock = cache.join("lock");
         let lock = File::create(&lock).with_context(|| format!("cannot open {}", lock.display()))?;
-        lock.lock().context("cannot lock the cache of kernels")?;
+        lock.lock().context("cannot lock the kernel cache")?;
         let link = cache.join(series);
         if refresh || !link.exists() {
-            fetch(cache, &link, debian).with_context(|| format!("no kernel {series} from Debian {debian}"))?;
+            fetch(cache, &link, debian)
+                .with_context(|| format!("cannot fetch kernel {series} from Debian {debian}"))?;
         }
         Self::open(&link, series)
     }
 
     fn open(link: &Path, series: &str) -> Result<Self> {
         let dir = fs::canonicalize(link).with_context(|| format!("cannot read {}", link.display()))?;
-        let release = dir.file_name().and_then(|n| n.to_str()).context("a cache with an odd name")?.to_owned();
+        let release =
+            dir.file_name().and_then(|n| n.to_str()).context("invalid directory name in the kernel cache")?.to_owned();
         let modules = dir.join("modules");
         Ok(Self { series: series.to_owned(), vmlinux: dir.join("vmlinux"), modules, release })
     }
@@ -77,7 +79,7 @@ fn fetch(cache: &Path, link: &Path, debian: &str) -> Result<()> {
     }
     let fresh = work.path().join("link");
     std::os::unix::fs::symlink(&release, &fresh)?;
-    fs::rename(&fresh, link).with_context(|| format!("cannot make {}", link.display()))
+    fs::rename(&fresh, link).with_context(|| format!("cannot create {}", link.display()))
 }
 
 /// Extracts the kernel from a bzImage (`payload_offset` and `payload_length` in
@@ -97,13 +99,13 @@ fn uncompressed(image: &[u8]) -> Result<Vec<u8>> {
         // Omit the last four bytes, the uncompressed size, which the decompressors reject.
         image.get(start..(start + word(0x24c)?).checked_sub(4)?)
     })();
-    let payload = payload.context("the kernel is no bzImage")?;
+    let payload = payload.context("the kernel is not a bzImage")?;
     let (program, arguments): (_, &[&str]) = match payload {
         [0x28, 0xb5, 0x2f, 0xfd, ..] => ("zstd", &["--decompress", "--stdout"]),
         [0xfd, b'7', b'z', b'X', ..] => ("xz", &["--decompress", "--stdout", "--single-stream"]),
         [0x02, 0x21, 0x4c, 0x18, ..] => ("lz4", &["--decompress", "--stdout"]),
         [0x1f, 0x8b, ..] => ("gzip", &["--decompress", "--stdout"]),
-        _ => bail!("the kernel is compressed in a way that is not known here: {:02x?}", payload.get(..4)),
+        _ => bail!("unknown kernel compression format: {:02x?}", payload.get(..4)),
     };
     let mut child = Command::new(program)
         .args(arguments)
@@ -111,7 +113,7 @@ fn uncompressed(image: &[u8]) -> Result<Vec<u8>> {
         .stdout(Stdio::piped())
         .spawn()
         .with_context(|| format!("cannot run `{program}`; `cargo xtask setup --vm` installs what guests need"))?;
-    let mut input = child.stdin.take().context("a pipe")?;
+    let mut input = child.stdin.take().context("the decompressor has no standard input")?;
     let output = std::thread::scope(|scope| {
         // If the decompressor exits early, its exit code reports the error.
         scope.spawn(move || input.write_all(payload).ok());

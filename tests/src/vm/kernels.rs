@@ -137,7 +137,7 @@ impl Results {
         let file = self.logs.join(format!("{kernel}-{name}.log"));
         let kept = std::fs::create_dir_all(&self.logs).and_then(|()| std::fs::write(&file, printed));
         let location = match kept {
-            Ok(()) => format!("all of it: {}", file.display()),
+            Ok(()) => format!("full output: {}", file.display()),
             Err(error) => format!("{} cannot be written: {error}", file.display()),
         };
         format!("{}\n({location})", abridged(printed))
@@ -164,7 +164,7 @@ impl Results {
     pub fn verdict(&self) -> Result<()> {
         self.failures.iter().for_each(|failure| eprintln!("\n{failure}"));
         if !self.failures.is_empty() {
-            bail!("failed on another kernel: {} of the test binaries' runs", self.failures.len());
+            bail!("{} runs of test binaries failed on other kernels", self.failures.len());
         }
         self.tests.first_key_value().map(|_| ()).context("no test was run")
     }

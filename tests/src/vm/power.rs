@@ -33,13 +33,13 @@ esac
 /// Starts a BMC for each node, which can cut the power of its guest. Returns the BMCs and their
 /// `[[fence_device]]` sections.
 pub fn start(lab: &Lab) -> Result<(Vec<Bmc>, String)> {
-    let home = lab.dir().path();
-    let password = home.join("password");
+    let lab_dir = lab.dir().path();
+    let password = lab_dir.join("password");
     let (mut controllers, mut sections) = (Vec::new(), String::new());
     for (number, node) in (0..).zip(&lab.nodes) {
         let controller = Bmc::start(lab.dir(), lab.client()?, &node.name, number)?;
         // The console path on the command line identifies the guest's QEMU process.
-        let console = home.join(format!("{}.console", node.name));
+        let console = lab_dir.join(format!("{}.console", node.name));
         controller.on_power_change(&format!(
             "[ \"$1\" = 0 ] || exit 0\nfor file in $(grep -alsF -e '{}' /proc/[0-9]*/cmdline); do\n\
              pid=${{file#/proc/}}; pid=${{pid%/cmdline}}; [ \"$pid\" = $$ ] || kill -KILL \"$pid\"\ndone",
@@ -50,7 +50,7 @@ pub fn start(lab: &Lab) -> Result<(Vec<Bmc>, String)> {
             "\n[[fence_device]]\nname = \"ipmi-{0}\"\nnodes = [\"{0}\"]\nagent = \"{1}/{AGENT}\"\n\
              parameters = {{ ip = \"{2}\", ipport = {3}, username = \"{USER}\" }}\nsecrets = {{ password = \"{4}\" }}\n",
             node.name,
-            home.display(),
+            lab_dir.display(),
             address.ip(),
             address.port(),
             password.display()

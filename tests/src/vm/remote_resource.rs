@@ -58,14 +58,14 @@ impl RemoteResource {
     pub fn command(&mut self, command: &str) -> Result<String> {
         match self.try_command(command)? {
             Ok(response) => Ok(response),
-            Err(reason) => bail!("{} does not obey `{command}`: {reason}", self.name),
+            Err(reason) => bail!("{} failed to execute `{command}`: {reason}", self.name),
         }
     }
 
     /// Sends a command that must fail, and returns the error message.
     pub fn expect_error(&mut self, command: &str) -> Result<String> {
         match self.try_command(command)? {
-            Ok(response) => bail!("{} obeys `{command}`: {response}", self.name),
+            Ok(response) => bail!("{} unexpectedly executed `{command}`: {response}", self.name),
             Err(reason) => Ok(reason),
         }
     }
@@ -85,7 +85,7 @@ impl RemoteResource {
             last = self.command(command)?;
             Ok(last.contains(wanted))
         });
-        found.with_context(|| format!("its last answer was: {last}"))
+        found.with_context(|| format!("the last response was: {last}"))
     }
 
     /// Waits until the resource has emitted an event that contains `wanted`.
@@ -106,7 +106,7 @@ impl RemoteResource {
             let found = complete.lines().find(|line| matches(line)).map(str::to_owned);
             ensure!(
                 found.is_some() || status.running,
-                "the resource's program in {} ended: {}",
+                "the resource's process in {} exited: {}",
                 self.name,
                 status.output
             );
@@ -118,6 +118,6 @@ impl RemoteResource {
     pub fn log(&mut self, pattern: &str) -> String {
         let output = self.guest.job_status(self.job).map(|job| job.output).unwrap_or_default();
         let kernel = self.guest.shell(&format!("dmesg | grep -i {pattern} | tail -n 40")).unwrap_or_default();
-        format!("{} said:\n{output}\n{kernel}", self.name)
+        format!("output of {}:\n{output}\n{kernel}", self.name)
     }
 }

@@ -86,14 +86,14 @@ impl Node {
         self.commands_sent += 1;
         self.guest.shell(&format!("echo {command} >/tmp/orders"))?;
         let response = self.await_line(self.gate, &format!("{} ", self.commands_sent))?;
-        ensure!(!response.starts_with("error"), "{} does not obey `{command}`: {response}", self.name);
+        ensure!(!response.starts_with("error"), "{} failed to execute `{command}`: {response}", self.name);
         Ok(response)
     }
 
     fn counters(&mut self) -> Result<SteerCounters> {
         let response = self.command("counters")?;
         let numbers: Vec<u64> = response.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
-        let [steered, bounced, taken] = numbers[..] else { bail!("odd counters: {response}") };
+        let [steered, bounced, taken] = numbers[..] else { bail!("invalid counters: {response}") };
         Ok(SteerCounters { steered, bounced, taken })
     }
 
@@ -105,7 +105,7 @@ impl Node {
     /// Returns the number of SYN cookies that the guest has sent.
     fn cookies(&mut self) -> Result<u64> {
         let text = self.guest.shell("cat /proc/net/netstat")?;
-        counter(&text, "TcpExt:", "SyncookiesSent").with_context(|| format!("no counter of cookies in {}", self.name))
+        counter(&text, "TcpExt:", "SyncookiesSent").with_context(|| format!("no SYN cookie counter in {}", self.name))
     }
 
     /// Waits for a line of a job's output that starts with `prefix`, and returns the rest of it.
@@ -116,7 +116,7 @@ impl Node {
             let complete = status.output.rsplit_once('\n').map_or("", |(lines, _)| lines);
             let found = complete.lines().find_map(|line| line.strip_prefix(prefix)).map(str::to_owned);
             if found.is_none() && !status.running {
-                bail!("a program in {} ended: {}", self.name, status.output);
+                bail!("a job in {} exited: {}", self.name, status.output);
             }
             Ok(found)
         })
@@ -164,7 +164,7 @@ impl Client {
 fn read_greeting(stream: &mut TcpStream) -> Result<char> {
     stream.write_all(&[FIRST_BYTE])?;
     let mut greeting = [0];
-    stream.read_exact(&mut greeting).context("nobody greets")?;
+    stream.read_exact(&mut greeting).context("no greeting")?;
     Ok(char::from(greeting[0]))
 }
 
@@ -175,9 +175,9 @@ fn exercise(stream: &mut TcpStream) -> Result<()> {
     let copy = sent.clone();
     let writing = std::thread::spawn(move || writer.write_all(&copy));
     let mut back = vec![0; 1 + BULK];
-    stream.read_exact(&mut back).context("no answer")?;
+    stream.read_exact(&mut back).context("no response")?;
     writing.join().map_err(|_panic| anyhow!("the writer panicked"))??;
-    ensure!(back[0] == FIRST_BYTE && back[1..] == sent, "what came back is not what was sent");
+    ensure!(back[0] == FIRST_BYTE && back[1..] == sent, "the echo does not match");
     Ok(())
 }
 
@@ -200,13 +200,13 @@ pub fn run(kernel: &Kernel, guest: &Path, gate: &Path) -> Result<()> {
     a.vip("add", "eth0")?;
     client.send_via(&a)?;
     let early = client.half_open(2)?;
-    let [first, second]: [TcpStream; 2] = early.try_into().map_err(|_| anyhow!("two connections"))?;
+    let [first, second]: [TcpStream; 2] = early.try_into().map_err(|_| anyhow!("expected two connections"))?;
     ensure!(a.cookies()? >= 2, "A did not answer with cookies");
     // From here on, A's gate records new flows.
     a.command("vip")?;
     a.command("role 1 owner")?;
     let established = client.connect()?;
-    let late = client.half_open(1)?.pop().context("a connection")?;
+    let late = client.half_open(1)?.pop().context("expected one connection")?;
 
     // Perform the steps of a switchover (docs/internals/architecture.md).
     b.vip("add", "lo")?;
@@ -220,22 +220,22 @@ pub fn run(kernel: &Kernel, guest: &Path, gate: &Path) -> Result<()> {
 
     // The client still sends to A. New flows must be forwarded to B, and flows with A's cookie must
     // stay.
-    expect("cookie given before the move and not on record, brought to A's front", first, 'A')?;
+    expect("untracked cookie from before the move, sent to A", first, 'A')?;
     let counters = a.counters()?;
-    ensure!((counters.steered, counters.bounced) == (0, 0), "A sent its own flow on: {counters:?}");
-    expect("new, by A's front", client.connect()?, 'B')?;
+    ensure!((counters.steered, counters.bounced) == (0, 0), "A forwarded its own flow: {counters:?}");
+    expect("new connection, sent to A", client.connect()?, 'B')?;
     ensure!(a.counters()?.steered > 0 && b.counters()?.taken > 0, "the new flow was not steered");
     ensure!(b.cookies()? >= 1, "B did not answer with a cookie");
 
     // The client now sends to B. B has also issued cookies, so it needs its secret to tell them
     // from A's.
     client.send_via(&b)?;
-    expect("new, by B's front", client.connect()?, 'B')?;
+    expect("new connection, sent to B", client.connect()?, 'B')?;
     let before = b.counters()?.steered;
-    expect("cookie given before the move and not on record, brought to B's front", second, 'A')?;
+    expect("untracked cookie from before the move, sent to B", second, 'A')?;
     ensure!(b.counters()?.steered > before, "B did not steer A's flow");
-    expect("cookie given before the move, brought to B's front", late, 'A')?;
-    expect("stood before the move, goes on by B's front", established, 'A')?;
+    expect("tracked cookie from before the move, sent to B", late, 'A')?;
+    expect("connection from before the move, sent to B", established, 'A')?;
     let bounced = [a.counters()?.bounced, b.counters()?.bounced];
     ensure!(bounced == [0, 0], "packets were sent back: {bounced:?}");
     Ok(())

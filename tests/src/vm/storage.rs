@@ -80,7 +80,7 @@ impl Store {
     fn verify(&mut self, owner: usize) -> Result<()> {
         let expected: String = (1..=self.written).map(|number| format!("{number}\n")).collect();
         let found = self.cluster.guest(owner)?.shell("cat $(ls -d /srv/[0-9]* | sort -t/ -k3 -n)")?;
-        crate::ensure_safe!(found == expected, "what was written is not there: {found:?} instead of {expected:?}");
+        crate::ensure_safe!(found == expected, "written data is missing: {found:?} instead of {expected:?}");
         Ok(())
     }
 }
@@ -105,8 +105,8 @@ fn planned_move(store: &mut Store) -> Result<()> {
     let new_owner = store.cluster.wait_for_other_owner(owner)?;
     store.verify(new_owner)?;
     store.write(new_owner)?;
-    ensure!(store.cluster.ceph.blocklist()?.is_empty(), "a planned move needs no fence");
-    println!("  a planned move: the volumes are active on the other node, with all that was written");
+    ensure!(store.cluster.ceph.blocklist()?.is_empty(), "a switchover must not fence");
+    println!("  switchover: the volumes are active on the other node, with no data lost");
     Ok(())
 }
 
@@ -122,7 +122,7 @@ fn owner_paused(store: &mut Store) -> Result<()> {
     store.cluster.scene.system.pause(owner)?;
     let new_owner = store.cluster.wait_for_other_owner(owner)?;
     let blocklist = store.cluster.ceph.blocklist()?;
-    ensure!(!blocklist.is_empty(), "the client of the node that stands still was not shut out");
+    ensure!(!blocklist.is_empty(), "the paused node's Ceph client was not blocklisted");
     store.verify(new_owner)?;
     store.write(new_owner)?;
     let before = store.cluster.guest(new_owner)?.shell(&format!("sync; {SUMS}"))?;
@@ -137,7 +137,7 @@ fn owner_paused(store: &mut Store) -> Result<()> {
     store.cluster.wait_until_steady()?;
     let after = store.cluster.guest(new_owner)?.shell(&format!("echo 3 >/proc/sys/vm/drop_caches; {SUMS}"))?;
     crate::ensure_safe!(before == after, "the late writes changed the data:\n{before}\n{after}");
-    println!("  the owner's machine stands still, then goes on: shut out, taken over, its late writes refused");
+    println!("  the owner's machine is paused and resumed: blocklisted, failed over, late writes rejected");
     println!("{}", indented(&last_failover(&mut store.cluster.scene, new_owner)?));
     Ok(())
 }
@@ -149,7 +149,7 @@ fn owner_loses_power(store: &mut Store) -> Result<()> {
     let new_owner = store.cluster.wait_for_other_owner(owner)?;
     store.verify(new_owner)?;
     println!(
-        "  the owner's power is cut: taken over, with all that was written\n{}",
+        "  the owner's power is cut: failed over, with no data lost\n{}",
         indented(&last_failover(&mut store.cluster.scene, new_owner)?)
     );
     let Scene { system, lab, .. } = &mut store.cluster.scene;
@@ -218,6 +218,6 @@ fn foreign_volume_group(store: &mut Store) -> Result<()> {
         let logs = store.cluster.scene.system.logs().replace("\\\"", "\"");
         Ok(logs.lines().find(|line| line.contains("belongs to \"stranger\"")).map(str::to_owned))
     })?;
-    println!("  a volume group of somebody else: {message}");
+    println!("  a volume group of another host: {message}");
     Ok(())
 }

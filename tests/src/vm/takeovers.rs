@@ -66,12 +66,12 @@ fn on_ceph(kernel: &Kernel, guest: &Path, fault: Fault, times: usize) -> Result<
     for number in 1..=times {
         let owner = hosts.wait_until_steady()?;
         let text = hosts.guest(owner)?.shell(&format!("echo {number} >>/srv/file; sync; wc -l </srv/file"))?;
-        ensure!(text.trim() == number.to_string(), "of {number} lines {} are there", text.trim());
+        ensure!(text.trim() == number.to_string(), "expected {number} lines, found {}", text.trim());
         fault.apply(&mut hosts.scene, owner)?;
         let new_owner = hosts.wait_for_other_owner(owner)?;
         let name = hosts.scene.lab.nodes[owner].name.clone();
         // The record is published only after the failover has completed.
-        let record = wait::until_some(TIMEOUT, "the takeover's record", || {
+        let record = wait::until_some(TIMEOUT, "the failover record", || {
             let record = last_failover(&mut hosts.scene, new_owner)?;
             Ok((record.from.as_ref() == Some(&name)).then_some(record))
         })?;
@@ -93,16 +93,19 @@ fn summary(records: &[FailoverRecord]) -> Result<String> {
             let (from, to) = (record.at(from), record.at(to));
             Some(to?.saturating_sub(from?))
         });
-        took.collect::<Option<Vec<_>>>().context("a record lacks a phase")
+        took.collect::<Option<Vec<_>>>().context("a record is missing a phase")
     };
     let mut text = format!("{} owners failed; medians, under emulation\n", records.len());
     text += &spread(
-        "from the last heartbeat until the owner was found silent",
+        "from the last heartbeat until the owner was declared unreachable",
         between(PhaseName::LastBeat, PhaseName::FailureDetected)?,
     );
-    text += &spread("from then until all ran elsewhere", between(PhaseName::FailureDetected, PhaseName::Started)?);
+    text += &spread(
+        "from then until the group ran on the other node",
+        between(PhaseName::FailureDetected, PhaseName::Started)?,
+    );
     text += &spread("of that, until the old owner was fenced", between(PhaseName::FenceAwaited, PhaseName::Fenced)?);
-    let first = records.first().context("there is a record")?;
+    let first = records.first().context("there are no records")?;
     for phase in &first.phases {
         let same = |record: &FailoverRecord| {
             let found = record.phases.iter().find(|p| p.phase == phase.phase && p.detail == phase.detail);

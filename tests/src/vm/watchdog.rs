@@ -35,10 +35,10 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let spec = Spec { guests: true, ..Spec::standard("watchdog") };
     let mut scene = Scene::new(spec, Box::new(Cluster::new(agents, image)?), PROBE_NS)?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
-    scene.system.guests().context("these are guests")?.guest(owner)?.shell("kill -STOP $(pidof baton)")?;
+    scene.system.guests().context("the nodes are not guests")?.guest(owner)?.shell("kill -STOP $(pidof baton)")?;
     let stopped = clock::now();
     let reset = wait::until(TIMEOUT, "the watchdog to reset the machine", || {
-        Ok(!scene.system.process(owner).context("it has a machine")?.is_running())
+        Ok(!scene.system.process(owner).context("the node has no guest")?.is_running())
     });
     reset.with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
     let reset = clock::now();
@@ -46,7 +46,7 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let new_owner = scene.wait_for_other_owner(owner, SERVED_NS, TIMEOUT);
     let new_owner = new_owner.with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
     println!(
-        "  an agent stands still: its machine is reset after {} ms, and another node serves after {} ms",
+        "  an agent is paused: its machine is reset after {} ms, and another node serves after {} ms",
         (reset - stopped) / 1_000_000,
         (clock::now() - stopped) / 1_000_000
     );

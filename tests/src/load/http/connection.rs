@@ -132,21 +132,21 @@ impl Connection {
     /// Parses and verifies the response once it is complete.
     fn parse_response(&mut self) -> io::Result<Option<Progress>> {
         if !self.awaits_response() {
-            return Err(invalid_data("an answer without a question"));
+            return Err(invalid_data("unexpected data with no request outstanding"));
         }
         let Some(head) = message::head(&self.input)? else { return Ok(None) };
         let length = head
             .length
             .and_then(|l| usize::try_from(l).ok())
-            .ok_or_else(|| invalid_data("an answer without a length"))?;
+            .ok_or_else(|| invalid_data("the response has no Content-Length"))?;
         if self.input.len() < head.bytes + length {
             return Ok(None);
         }
-        let body =
-            std::str::from_utf8(&self.input[head.bytes..head.bytes + length]).map_err(|_| invalid_data("no text"))?;
-        let (node, text) = body.split_once(' ').ok_or_else(|| invalid_data("an answer by nobody"))?;
+        let body = std::str::from_utf8(&self.input[head.bytes..head.bytes + length])
+            .map_err(|_| invalid_data("the body is not valid UTF-8"))?;
+        let (node, text) = body.split_once(' ').ok_or_else(|| invalid_data("the response does not identify a node"))?;
         if head.status() != Some(200) || text != self.echo_text || self.input.len() > head.bytes + length {
-            return Err(invalid_data("the answer to another question"));
+            return Err(invalid_data("the response does not match the request"));
         }
         let by = node.parse().unwrap_or(UNKNOWN_NODE);
         self.closing = head.close;

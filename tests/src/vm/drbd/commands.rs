@@ -66,7 +66,7 @@ async fn execute(drbd: &mut Drbd, name: &str, line: &str) -> Result<String> {
         ["fence"] => {
             let writer = Writer { node: VoterId(1), epoch: 1 };
             let (group, name, claims) = (GroupId::new("g"), "the peer".into(), BTreeMap::new());
-            let mut fence = drbd.fence().context("it has a fence")?;
+            let mut fence = drbd.fence().context("the resource has no fence")?;
             fence.fence(&Target { group, epoch: 2, writer, name, claims }).await.map(done)?
         }
         ["probe"] => format!("{:?}", with_timeout(drbd.probe()).await?),
@@ -81,9 +81,9 @@ async fn execute(drbd: &mut Drbd, name: &str, line: &str) -> Result<String> {
             let mut taken =
                 (0..times.parse()?).map(|_| time_promotion(&mut kernel, method, name)).collect::<Result<Vec<_>>>()?;
             taken.sort_unstable();
-            taken.get(taken.len() / 2).context("no times")?.as_micros().to_string()
+            taken.get(taken.len() / 2).context("the count must be positive")?.as_micros().to_string()
         }
-        _ => bail!("{line} is no order"),
+        _ => bail!("unknown command: {line}"),
     })
 }
 
@@ -99,7 +99,7 @@ fn time_promotion(kernel: &mut Kernel, method: &str, name: &str) -> Result<Durat
         "netlink" => set_role(kernel, name, Role::Primary)?,
         "drbdsetup" => run(&["/lib/drbd/drbdsetup-84", "primary", "0"])?,
         "drbdadm" => run(&["/sbin/drbdadm", "primary", name])?,
-        _ => bail!("{method} is no way to do it"),
+        _ => bail!("{method} is not a valid method"),
     }
     let taken = begin.elapsed();
     set_role(kernel, name, Role::Secondary)?;
@@ -107,7 +107,7 @@ fn time_promotion(kernel: &mut Kernel, method: &str, name: &str) -> Result<Durat
 }
 
 fn set_role(kernel: &mut Kernel, name: &str, role: Role) -> Result<()> {
-    let resource = kernel.resource(name)?.context("it is not in the kernel")?;
+    let resource = kernel.resource(name)?.context("the kernel has no such DRBD resource")?;
     Ok(kernel.set_role(name, &resource, role)?)
 }
 

@@ -71,10 +71,10 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
         image.file(file, Path::new(file), 0o644);
     }
     image.file("/etc/libvirt/qemu.conf", Path::new(QEMU), 0o644).dir(Path::new(CPUS))?;
-    let made = tempfile::tempdir()?;
-    create_guest(made.path())?;
+    let staging = tempfile::tempdir()?;
+    create_guest(staging.path())?;
     for file in ["web1.xml", "web1.img"] {
-        image.file(&format!("/{file}"), &made.path().join(file), 0o644);
+        image.file(&format!("/{file}"), &staging.path().join(file), 0o644);
     }
     let setup = format!("{}{SETUP}", lvm::SETUP);
     let resources = resources()?;
@@ -94,17 +94,17 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let second = change_owner(&mut scene, false)?;
     wait_for_file_content(&mut scene, first, GUEST_LOG, "start 1 halt", TIMEOUT)?;
     wait_for_file_content(&mut scene, second, GUEST_LOG, "start 2", TIMEOUT)?;
-    println!("  a planned move: the guest shut down, and started on the other host with its disk");
+    println!("  switchover: the guest shut down, and started on the other host with its disk");
     let third = change_owner(&mut scene, true)?;
     wait_for_file_content(&mut scene, third, GUEST_LOG, "start 1 halt start 3", TIMEOUT)?;
-    println!("  its host's power is cut: the other one runs it, with all that it had written");
+    println!("  power failure: the other host runs it, with no data lost");
     Ok(())
 }
 
 /// Creates the guest's disk, and a definition that uses the LVM volume.
 fn create_guest(dir: &Path) -> Result<()> {
-    let made = Command::new(GUEST_SCRIPT).arg(dir).arg(GUEST).status()?;
-    ensure!(made.success(), "the guest cannot be made; `cargo xtask setup --vm` installs binutils");
+    let status = Command::new(GUEST_SCRIPT).arg(dir).arg(GUEST).status()?;
+    ensure!(status.success(), "cannot create the guest; `cargo xtask setup --vm` installs binutils");
     let (file, place) = (dir.join("web1.xml"), dir.display());
     let text = fs::read_to_string(&file)?
         .replace("<disk type='file'", "<disk type='block'")
@@ -113,14 +113,14 @@ fn create_guest(dir: &Path) -> Result<()> {
         .replace("type='raw'/>", "type='raw' cache='none'/>")
         .replace(&format!("file='{place}/web1.img'"), "dev='/dev/web1/system'")
         .replace(&format!("'{place}/web1.log'"), &format!("'{GUEST_LOG}'"));
-    ensure!(!text.contains(&place.to_string()), "the definition names its folder elsewhere:\n{text}");
+    ensure!(!text.contains(&place.to_string()), "the definition still refers to the temporary directory:\n{text}");
     Ok(fs::write(&file, text)?)
 }
 
 /// Returns the resources of the example's first guest, with timeouts that allow for emulation.
 fn resources() -> Result<String> {
-    let (_, groups) = EXAMPLE.split_once("[[group.resource]]").context("the example has resources")?;
-    let (first, _) = groups.split_once("\n# Databases").context("the example has two groups")?;
+    let (_, groups) = EXAMPLE.split_once("[[group.resource]]").context("the example has no resources")?;
+    let (first, _) = groups.split_once("\n# Databases").context("the example has no second group")?;
     Ok(format!("[[group.resource]]{first}")
         .replace("resource = \"{name}\"", &format!("resource = \"{NAME}\""))
         .replace("/dev/drbd_{name}", "/dev/drbd0")

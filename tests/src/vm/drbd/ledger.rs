@@ -118,7 +118,7 @@ impl Writer {
     /// Waits until more writes are acknowledged.
     pub fn wait_for_progress(&self, timeout: Duration) -> Result<()> {
         let now = self.count();
-        wait::until(timeout, "further writes to be acknowledged", || Ok(self.count() > now + 3))
+        wait::until(timeout, "more writes to be acknowledged", || Ok(self.count() > now + 3))
     }
 
     /// Checks that the service has every write that was acknowledged before this call, and returns
@@ -131,8 +131,9 @@ impl Writer {
 
     /// Checks that the service has all the given numbers.
     pub fn check_contains(&self, acknowledged: &BTreeSet<u64>, timeout: Duration) -> Result<()> {
-        let text = wait::until_some(timeout, "the service to tell all that it has", || Ok(read_all(&self.ns).ok()))?;
-        let stored: BTreeSet<u64> = text.lines().map(str::parse).collect::<Result<_, _>>().context("an odd line")?;
+        let text = wait::until_some(timeout, "the service to return its data", || Ok(read_all(&self.ns).ok()))?;
+        let stored: BTreeSet<u64> =
+            text.lines().map(str::parse).collect::<Result<_, _>>().context("invalid line in the ledger")?;
         let lost: Vec<_> = acknowledged.difference(&stored).collect();
         crate::ensure_safe!(
             lost.is_empty(),
@@ -169,7 +170,7 @@ fn write(mut stream: TcpStream, next: &mut u64, known: &Mutex<BTreeSet<u64>>, en
         writeln!(stream, "{next}")?;
         let mut line = String::new();
         responses.read_line(&mut line)?;
-        ensure!(line.trim_end().parse() == Ok(*next), "no answer, or another one: {line}");
+        ensure!(line.trim_end().parse() == Ok(*next), "missing or unexpected response: {line}");
         known.lock().unwrap_or_else(PoisonError::into_inner).insert(*next);
     }
     Ok(())
@@ -180,5 +181,5 @@ fn read_all(ns: &NetNs) -> Result<String> {
     writeln!(stream, "all")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    if text.is_empty() { Err(anyhow!("nothing came")) } else { Ok(text) }
+    if text.is_empty() { Err(anyhow!("empty response")) } else { Ok(text) }
 }

@@ -57,7 +57,7 @@ fn roles(pair: &mut Pair) -> Result<()> {
     b.command("start")?;
     ensure!(b.guest.shell("mount -t ext4 /dev/drbd0 /mnt; cat /mnt/text; umount /mnt")? == "first\n");
     b.command("stop")?;
-    println!("  planned changes of role, with a device in use refused");
+    println!("  planned role changes succeed; demoting a device in use is refused");
     for (method, times) in [("netlink", 20), ("drbdsetup", 20), ("drbdadm", 20)] {
         println!("  {method}: {} µs to primary, the median of {times}", a.command(&format!("time {method} {times}"))?);
     }
@@ -74,7 +74,7 @@ fn outdated(pair: &mut Pair) -> Result<()> {
     pair.b.wait_for_response("ready", "outdated")?;
     pair.set_link(true)?;
     pair.b.wait_for_state("UpToDate; peer 10.0.0.1 Connected")?;
-    println!("  an outdated disk is refused, and follows when its peer is back");
+    println!("  an outdated disk is refused, and resynchronizes when its peer returns");
     Ok(())
 }
 
@@ -103,7 +103,7 @@ fn lost_disk(pair: &mut Pair) -> Result<()> {
     pair.b.command("start")?;
     ensure!(pair.b.guest.shell("mount -t ext4 /dev/drbd0 /mnt; cat /mnt/text; umount /mnt")? == "second\n");
     pair.b.command("stop")?;
-    println!("  a disk that was lost is refused when it comes back without its peer, and follows when that is there");
+    println!("  a reattached disk is refused without its peer, and resynchronizes when the peer returns");
     Ok(())
 }
 
@@ -125,14 +125,14 @@ fn stop_suspended_primary(pair: &mut Pair) -> Result<()> {
         thread::sleep(Duration::from_millis(600) + STEP * round);
         let stopped = pair.a.command("stop");
         stopped.with_context(|| format!("round {round}:\n{}", pair.a.guest.blocked_tasks()))?;
-        wait::until(TIMEOUT, "the writer to end", || Ok(!pair.a.guest.job_status(writer)?.running))?;
+        wait::until(TIMEOUT, "the writer to exit", || Ok(!pair.a.guest.job_status(writer)?.running))?;
         pair.a.guest.shell("echo 4 >/tmp/fenced")?;
         pair.a.command("attend")?;
         pair.a.wait_for_state("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
         pair.b.command("stop")?;
     }
     println!(
-        "  frozen writes end with errors when their primary is to stop, {SUSPENDED_STOP_ROUNDS} times while its peer connected"
+        "  suspended writes fail when their primary is stopped, {SUSPENDED_STOP_ROUNDS} times while its peer connected"
     );
     Ok(())
 }
@@ -151,13 +151,13 @@ fn split_brain(pair: &mut Pair) -> Result<()> {
     pair.b.wait_for_event("split brain")?;
     let message = pair.b.expect_error("start")?;
     ensure!(message.contains("split brain") && message.contains("--discard-my-data"), "{message}");
-    ensure!(pair.a.command("probe")? == "Running", "the side in use goes on");
+    ensure!(pair.a.command("probe")? == "Running", "the primary must keep running");
     // An operator chooses which side to discard.
     pair.b.guest.run_checked(&["drbdadm", "connect", "--discard-my-data", pair::NAME])?;
     pair.a.guest.run(&["drbdadm", "connect", pair::NAME])?;
     pair.b.wait_for_state("Secondary UpToDate; peer 10.0.0.1 Connected Primary")?;
     pair.b.wait_for_response("ready", "ready")?;
-    println!("  split brain: told, the other side refused, nothing discarded without an order");
+    println!("  split brain: reported, the other side is refused, and only an operator discards data");
     Ok(())
 }
 
@@ -179,6 +179,6 @@ fn killed(pair: &mut Pair) -> Result<()> {
     ensure!(message.contains("not up on this node"), "{message}");
     pair.a.command("attend")?;
     pair.a.wait_for_state("Secondary UpToDate; peer 10.0.0.2 Connected Primary UpToDate")?;
-    println!("  it comes back as the other's replica");
+    println!("  the former primary returns as a secondary");
     Ok(())
 }

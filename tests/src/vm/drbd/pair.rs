@@ -57,7 +57,7 @@ pub struct Pair {
     pub a: Node,
     pub b: Node,
     network: Network,
-    home: LabDir,
+    lab_dir: LabDir,
 }
 
 impl Pair {
@@ -82,7 +82,7 @@ impl Pair {
             Node::boot(&lab_dir, &network, name, spec, &format!("drbdadm create-md --force {NAME}"))
         };
         let (a, b) = (node("a")?, node("b")?);
-        let mut pair = Self { a, b, network, home: lab_dir };
+        let mut pair = Self { a, b, network, lab_dir };
         pair.a.command("attend")?;
         pair.b.command("attend")?;
         pair.a.wait_for_state("Connected Secondary")?;
@@ -94,7 +94,7 @@ impl Pair {
     /// Boots the first guest again after a power failure.
     pub fn boot_a(&mut self) -> Result<()> {
         let spec = self.a.spec.clone();
-        self.a = Node::boot(&self.home, &self.network, "a", spec, "")?;
+        self.a = Node::boot(&self.lab_dir, &self.network, "a", spec, "")?;
         Ok(())
     }
 

@@ -58,7 +58,7 @@ pub fn run(kernel: &Kernel, guest: &Path, failovers: usize) -> Result<()> {
         image.binary(&path, Path::new(&path))?;
     }
     image.dir(Path::new(SHARED))?;
-    let (_, resources) = EXAMPLE.split_once("[[group.resource]]").context("the example has resources")?;
+    let (_, resources) = EXAMPLE.split_once("[[group.resource]]").context("the example has no resources")?;
     let resources = format!("[[group.resource]]{resources}")
         .replace("resource = \"postgresql\"", &format!("resource = \"{NAME}\""))
         .replace("/srv/postgresql", "/srv");
@@ -78,13 +78,13 @@ pub fn run(kernel: &Kernel, guest: &Path, failovers: usize) -> Result<()> {
     for (number, fault) in FAULTS.into_iter().cycle().take(failovers).enumerate() {
         let watch = TrialOptions { steady_timeout: TIMEOUT, ..TrialOptions::default() };
         let outcome = trial::run(&mut scene, fault, watch).with_context(|| replicated::progress(&mut scene))?;
-        ensure!(outcome.after.is_some_and(|after| after != outcome.before), "nobody took over: {outcome:?}");
+        ensure!(outcome.after.is_some_and(|after| after != outcome.before), "no node took over: {outcome:?}");
         clients.wait_for_progress().with_context(|| format!("the members' logs:\n{}", scene.system.logs()))?;
         let rows = clients.audit()?;
         wait_for_outdated(&mut scene, false)?;
-        println!("  {}: {}: all {rows} acknowledged rows are there", number + 1, fault.name());
+        println!("  {}: {}: all {rows} acknowledged rows are present", number + 1, fault.name());
     }
     let processed = clients.finish()?;
-    println!("  all {processed} acknowledged transactions of pgbench are there, none by half");
+    println!("  all {processed} acknowledged pgbench transactions are present and complete");
     Ok(())
 }

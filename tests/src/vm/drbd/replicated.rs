@@ -83,7 +83,7 @@ pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
         cluster.guest(node)?.run_checked(&["drbdadm", "up", NAME])?;
     }
     let first = cluster.guest(0)?;
-    wait::until(TIMEOUT, "the replicas to meet", || {
+    wait::until(TIMEOUT, "the replicas to connect", || {
         Ok(first.run_checked(&["drbdadm", "cstate", NAME])?.contains("Connected"))
     })?;
     let lines = format!(
@@ -94,14 +94,15 @@ pub fn start(mut image: Image, stack: &Stack<'_>) -> Result<Replicated> {
         stack.fill
     );
     let done = first.run_for(&["sh", "-e", "-c", &lines], "", TIMEOUT)?;
-    ensure!(done.success(), "the disk cannot be filled ({}):\n{}{}", done.describe_exit(), done.stdout, done.stderr);
+    ensure!(done.success(), "cannot populate the disk ({}):\n{}{}", done.describe_exit(), done.stdout, done.stderr);
     let scene = Scene::in_lab(lab, Box::new(cluster), PROBE_NS)?;
     Ok(Replicated { scene, controllers })
 }
 
 /// Returns `/proc/drbd` from both nodes.
 pub fn progress(scene: &mut Scene) -> String {
-    let mut read_state = |node| scene.system.guests().context("these are guests")?.guest(node)?.shell("cat /proc/drbd");
+    let mut read_state =
+        |node| scene.system.guests().context("the nodes are not guests")?.guest(node)?.shell("cat /proc/drbd");
     [0, 1].map(|node| read_state(node).unwrap_or_else(|error| format!("{error:#}"))).join("\n")
 }
 
@@ -109,9 +110,9 @@ pub fn progress(scene: &mut Scene) -> String {
 /// false.
 pub fn wait_for_outdated(scene: &mut Scene, wanted: bool) -> Result<()> {
     let Scene { system, lab, .. } = scene;
-    let what = if wanted { "a replica to be called outdated" } else { "all replicas to have caught up" };
+    let what = if wanted { "a replica to be marked as outdated" } else { "all replicas to have caught up" };
     let found = wait::until(TIMEOUT, what, || {
-        let guests = system.guests().context("these are guests")?;
+        let guests = system.guests().context("the nodes are not guests")?;
         let mut outdated = Vec::new();
         for (node, machine) in lab.nodes.iter().enumerate() {
             // A node may be powered off.

@@ -135,7 +135,7 @@ impl Service {
         // retry.
         let moved = !self.survives_cut()? && !self.survives_cut()?;
         ensure!(!moved, "the group has moved");
-        println!("  replication cut: the owner writes on alone, and the other replica follows when it is mended");
+        println!("  replication cut: the owner keeps writing, and the other replica resynchronizes after the repair");
         Ok(())
     }
 
@@ -147,13 +147,13 @@ impl Service {
         let from = Instant::now();
         let done = self.writer.wait_for_progress(TIMEOUT);
         done.with_context(|| format!("the members' logs:\n{}", self.scene.system.logs()))?;
-        println!("  the standby's power is cut: the owner writes on after {} ms", from.elapsed().as_millis());
+        println!("  the standby's power is cut: the owner resumes writing after {} ms", from.elapsed().as_millis());
         let Scene { system, lab, .. } = &mut self.scene;
         system.start(lab)?;
         wait_for_outdated(&mut self.scene, false)?;
         ensure!(self.wait_until_steady()? == owner, "the group has moved");
         let writes = self.writer.check(TIMEOUT)?;
-        println!("  it is back as a replica; all {writes} writes are there");
+        println!("  the standby returns as a replica; all {writes} writes are present");
         Ok(())
     }
 
@@ -184,7 +184,7 @@ impl Service {
         self.scene.system.kill(owner)?;
         self.accept_loss(1 - owner)?;
         let refused = wait::until(TIMEOUT, "the standby to refuse its old data", || {
-            let guests = self.scene.system.guests().context("these are guests")?;
+            let guests = self.scene.system.guests().context("the nodes are not guests")?;
             Ok(guests.log(1 - owner)?.contains("the local disk missed writes while it was detached"))
         });
         refused.with_context(|| format!("the members' logs:\n{}", self.scene.system.logs()))?;
@@ -193,12 +193,12 @@ impl Service {
         self.writer.wait_for_progress(TIMEOUT)?;
         // The refused starts count as failures of the standby.
         let Scene { system, lab, .. } = &mut self.scene;
-        system.guests().context("these are guests")?.command(lab, 1 - owner, &["group", "cleanup", GROUP])?;
+        system.guests().context("the nodes are not guests")?.command(lab, 1 - owner, &["group", "cleanup", GROUP])?;
         self.wait_until_steady()?;
         let writes = self.writer.check(TIMEOUT)?;
         wait_for_outdated(&mut self.scene, false)?;
         println!(
-            "  the standby had lost its disk when the owner died: it waited for the owner, and all {writes} writes are there"
+            "  the standby had lost its disk when the owner died: it waited for the owner, and all {writes} writes are present"
         );
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Service {
         self.accept_loss(1 - owner)?;
         self.writer.wait_for_progress(TIMEOUT)?;
         self.writer.check_contains(&replicated, TIMEOUT)?;
-        println!("  the owner is lost for good: the other one serves what it has, by order");
+        println!("  the owner is lost permanently: the other node serves its data after `accept-loss`");
         Ok(())
     }
 
@@ -223,9 +223,9 @@ impl Service {
     /// lost.
     fn accept_loss(&mut self, node: usize) -> Result<()> {
         let Scene { system, lab, .. } = &mut self.scene;
-        let words = ["group", "accept-loss", GROUP, &lab.nodes[node].name];
+        let args = ["group", "accept-loss", GROUP, &lab.nodes[node].name];
         wait::until(TIMEOUT, "the loss to be accepted", || {
-            Ok(system.guests().context("these are guests")?.command(lab, node, &words).is_ok())
+            Ok(system.guests().context("the nodes are not guests")?.command(lab, node, &args).is_ok())
         })
     }
 
@@ -252,7 +252,7 @@ impl Service {
     }
 
     fn guest(&mut self, node: usize) -> Result<&mut Guest> {
-        self.scene.system.guests().context("these are guests")?.guest(node)
+        self.scene.system.guests().context("the nodes are not guests")?.guest(node)
     }
 
     /// Injects a fault on the owner under load, and checks that the new owner has every
@@ -266,12 +266,12 @@ impl Service {
             format!("the kernel of the former owner:\n{}", guest.map(Guest::blocked_tasks).unwrap_or_default())
         })?;
         let new_owner = outcome.after.filter(|after| *after != outcome.before);
-        let new_owner = new_owner.with_context(|| format!("nobody took over: {outcome:?}"))?;
+        let new_owner = new_owner.with_context(|| format!("no node took over: {outcome:?}"))?;
         self.writer.wait_for_progress(TIMEOUT)?;
         let writes = self.writer.check(TIMEOUT)?;
         wait_for_outdated(&mut self.scene, false)?;
         let gap = outcome.gap_ns / 1_000_000;
-        println!("  {}: all {writes} acknowledged writes are there; gap {gap} ms, under emulation", fault.name());
+        println!("  {}: all {writes} acknowledged writes are present; gap {gap} ms, under emulation", fault.name());
         let record = last_failover(&mut self.scene, new_owner)?;
         println!("{}", indented(&record));
         Ok(record)

@@ -51,7 +51,7 @@ async fn execute(files: &mut Filesystem, line: &str) -> Result<String> {
         "stop" => with_timeout(files.stop(&context), limits, Operation::Stop).await.map(|()| "done".to_owned())?,
         "probe" => format!("{:?}", with_timeout(files.probe(), limits, Operation::Probe).await?),
         "monitor" => format!("{:?}", with_timeout(files.monitor(), limits, Operation::Monitor).await?),
-        _ => bail!("{line} is no order"),
+        _ => bail!("unknown command: {line}"),
     })
 }
 

@@ -29,7 +29,7 @@ struct NfsFixture {
     nic: Nic,
     network: Network,
     server: Proc,
-    home: LabDir,
+    lab_dir: LabDir,
 }
 
 /// Runs all scenarios in one guest.
@@ -37,7 +37,7 @@ pub fn run(kernel: &Kernel, guest: &Path) -> Result<()> {
     let mut site = NfsFixture::open(kernel, guest)?;
     let done = site.mounted_and_unmounted().and_then(|()| site.unreachable_server()).and_then(|()| site.no_server());
     if done.is_err() {
-        eprintln!("{}\nthe server said:\n{}", site.client.log("nfs"), site.server.output());
+        eprintln!("{}\nserver output:\n{}", site.client.log("nfs"), site.server.output());
     }
     done
 }
@@ -60,7 +60,7 @@ impl NfsFixture {
             "ip link set lo up; ip link set eth0 up; ip addr add 10.0.0.1/24 dev eth0; mkdir -p /run/baton /srv",
         )?;
         let client = RemoteResource::start(guest, "the client", "nfs", &format!("{SERVER}:/share"))?;
-        Ok(Self { client, nic, network, server, home: lab_dir })
+        Ok(Self { client, nic, network, server, lab_dir })
     }
 
     /// Sets the link to the server up or down.
@@ -76,16 +76,16 @@ impl NfsFixture {
         ensure!(self.client.command("probe")? == "Stopped");
         self.client.command("start")?;
         ensure!(self.client.command("probe")? == "Running");
-        ensure!(self.client.command("monitor")? == "Running", "each look writes a file there");
+        ensure!(self.client.command("monitor")? == "Running", "the monitor must be able to write a file");
         self.client.command("start")?;
         ensure!(self.client.guest.shell(&format!("cat {MOUNT}/old; echo new >{MOUNT}/new; sync"))? == "old\n");
-        ensure!(fs::read_to_string(self.home.path().join("share/new"))? == "new\n");
+        ensure!(fs::read_to_string(self.lab_dir.path().join("share/new"))? == "new\n");
         // Stopping the resource must kill the processes that use the mount.
         let holder = self.client.guest.start(&["sh", "-c", &format!("cd {MOUNT}; exec sleep 600")])?;
         self.client.command("stop")?;
         ensure!(!self.is_mounted()? && !self.client.guest.job_status(holder)?.running);
         self.client.command("stop")?;
-        println!("  an export is mounted, looked at, written to and unmounted; who holds it is ended");
+        println!("  an export is mounted, monitored, written to and unmounted; its users are killed");
         Ok(())
     }
 
@@ -95,16 +95,16 @@ impl NfsFixture {
         self.set_link(false)?;
         let state = self.client.command("monitor")?;
         ensure!(state.starts_with("Failed"), "{state}");
-        println!("  its server is silent: {state}");
+        println!("  the server is unreachable: {state}");
         match self.client.command("stop") {
-            Ok(_) => println!("  it is unmounted all the same"),
-            Err(message) => println!("  it is not unmounted in time: {message:#}"),
+            Ok(_) => println!("  the export is unmounted anyway"),
+            Err(message) => println!("  the unmount timed out: {message:#}"),
         }
         self.set_link(true)?;
         self.client.command("stop")?;
         ensure!(!self.is_mounted()?);
         self.client.command("start")?;
-        ensure!(self.client.command("monitor")? == "Running", "with the server back it works again");
+        ensure!(self.client.command("monitor")? == "Running", "the mount must work once the server is back");
         self.client.command("stop")?;
         Ok(())
     }
