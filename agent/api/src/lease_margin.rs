@@ -42,7 +42,7 @@ mod tests {
         assert_eq!(
             status.lease_margin(&status.voters[0]).remaining_ns,
             50_000_000,
-            "this machine's, to whole heartbeats"
+            "the local lease is rounded up to whole intervals"
         );
         status.voters[1].last_seen_ns = Some(25_000_000);
         assert_eq!(
@@ -50,6 +50,6 @@ mod tests {
             LeaseMargin { held: true, remaining_ns: 30_000_000, heartbeat_age_ns: Some(20_000_000) }
         );
         status.voters[1].liveness = Liveness::Unreachable;
-        assert!(!status.lease_margin(&status.voters[1]).held, "what it said before is not what holds since");
+        assert!(!status.lease_margin(&status.voters[1]).held, "an unreachable member's last report is outdated");
     }
 }

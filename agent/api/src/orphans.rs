@@ -132,10 +132,14 @@ command = ["/bin/sleep", "9"]
         };
         let (image, data, server) = ("db/image", "db/data", "db/server");
         assert_eq!(left("", ""), [""; 0]);
-        assert_eq!(left("/dev/sdb", "/dev/sdc"), [data], "another disk is looked for at a stop");
+        assert_eq!(left("/dev/sdb", "/dev/sdc"), [data], "a stop would look for the new disk");
         assert_eq!(left("\"data\"", "\"files\""), [""; 0]);
         assert_eq!(left("\"192.0.2.1\", \"192.0.2.2\"", "\"192.0.2.2:3300\", \"192.0.2.3:3300\""), [""; 0]);
-        assert_eq!(left("\"192.0.2.1\", \"192.0.2.2\"", "\"192.0.2.3\""), [image], "another cluster's");
+        assert_eq!(
+            left("\"192.0.2.1\", \"192.0.2.2\"", "\"192.0.2.3\""),
+            [image],
+            "the monitors belong to another Ceph cluster"
+        );
         assert_eq!(left("image = \"db\"", "image = \"db\"\ndriver = \"rbd-nbd\""), [image]);
         assert_eq!(left("\"server\"", "\"sleeper\""), [server]);
         assert_eq!(left("/srv/db", "/srv/base"), [data]);

@@ -122,7 +122,7 @@ fn answer(tables: &Tables, receiver: &PeerSocket, sockets: &[PeerSocket]) {
         if let Some(answer) = tables.receive(receiver.link, &datagram[..length])
             && let Err(error) = sender.socket.send_to(&answer, from)
         {
-            tracing::debug!(%error, %from, "an acknowledgement was not sent");
+            tracing::debug!(%error, %from, "cannot send acknowledgment");
         }
     }
 }

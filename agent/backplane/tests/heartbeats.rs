@@ -130,7 +130,7 @@ fn send_heartbeats_until(
             sequence,
             &HeartbeatFields { token: sequence as u32, ..HeartbeatFields::default() },
         );
-        socket.send_to(&heartbeat, (address(to), PORT)).expect("it is sent");
+        socket.send_to(&heartbeat, (address(to), PORT)).expect("send");
         condition()
     });
     sequence
@@ -151,7 +151,7 @@ fn assert_lease_is_renewed_until_floor_rises(hook: LinkHook, chain: Chain, mecha
     let (mine, theirs) = (one.tables(), two.tables());
 
     // Floors start at infinity, so heartbeats are recorded but not acknowledged.
-    let sent = send_heartbeats_until(&mine, &socket, 2, 0, "beats arrive", || {
+    let sent = send_heartbeats_until(&mine, &socket, 2, 0, "heartbeats arrive", || {
         theirs.link_view(VoterId(1), 0).expect("link 0").received >= 20
     });
     assert_eq!(mine.lease_end(), 0);
@@ -171,21 +171,21 @@ fn assert_lease_is_renewed_until_floor_rises(hook: LinkHook, chain: Chain, mecha
     // arrived.
     theirs.set_floor(VoterId(1), u64::MAX);
     let acknowledged = theirs.peer_view(VoterId(1)).last_acknowledged;
-    let sent = send_heartbeats_until(&mine, &socket, 2, sent, "the answers stop", {
+    let sent = send_heartbeats_until(&mine, &socket, 2, sent, "the acknowledgments stop", {
         let received = theirs.link_view(VoterId(1), 0).expect("link 0").received;
         let theirs = Arc::clone(&theirs);
         move || theirs.link_view(VoterId(1), 0).expect("link 0").received >= received + 20
     });
     let end = mine.lease_end();
-    send_heartbeats_until(&mine, &socket, 2, sent, "more beats", {
+    send_heartbeats_until(&mine, &socket, 2, sent, "more heartbeats", {
         let received = theirs.link_view(VoterId(1), 0).expect("link 0").received;
         let theirs = Arc::clone(&theirs);
         move || theirs.link_view(VoterId(1), 0).expect("link 0").received >= received + 20
     });
     assert_eq!(mine.lease_end(), end);
     assert_eq!(theirs.peer_view(VoterId(1)).last_acknowledged, acknowledged);
-    one.unpin_all().expect("everything goes");
-    two.unpin_all().expect("everything goes");
+    one.unpin_all().expect("unpin");
+    two.unpin_all().expect("unpin");
 }
 
 /// Returns whether this kernel has TCX (Linux 6.6). Older kernels attach programs through clsact.
@@ -215,16 +215,20 @@ fn native_xdp_renews_the_lease_until_the_floor_rises() {
 fn member_without_bpf_sends_and_receives_acknowledgments() {
     let pair = Pair::new();
     let one = pair.attach(&pair.one, 1, LinkHook::Tc, Chain::Auto);
-    let two = kernel::in_memory(&pair.config(&pair.two, 1, LinkHook::Tc, Chain::Auto)).expect("memory");
+    let two = kernel::in_memory(&pair.config(&pair.two, 1, LinkHook::Tc, Chain::Auto)).expect("in-memory tables");
     two.set_electorate(BOTH_VOTERS);
     let (first, second) = (pair.one.socket(), pair.two.socket());
     let responder = Responder::start(two.tables(), &[socket_to_first_voter(&second)], None).expect("a thread");
     one.tables().set_floor(VoterId(2), 0);
     two.tables().set_floor(VoterId(1), 0);
-    send_heartbeats_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
-    send_heartbeats_until(&two.tables(), &second, 1, 0, "a lease by the kernel", || two.tables().lease_end() > 0);
+    send_heartbeats_until(&one.tables(), &first, 2, 0, "a lease acknowledged by user space", || {
+        one.tables().lease_end() > 0
+    });
+    send_heartbeats_until(&two.tables(), &second, 1, 0, "a lease acknowledged by the kernel", || {
+        two.tables().lease_end() > 0
+    });
     drop(responder);
-    one.unpin_all().expect("everything goes");
+    one.unpin_all().expect("unpin");
 }
 
 #[test]
@@ -258,7 +262,9 @@ fn new_incarnation_adopts_pins_without_lease_or_roles() {
         let first: Vec<_> = pair.one.namespace.run(move || hooks.iter().map(Hook::is_first).collect());
         assert_eq!(first, [Some(true); 5]);
         // The new incarnation obtains a lease with its own heartbeats, and the peer learns of it.
-        send_heartbeats_until(&one.tables(), &socket, 2, 0, "a lease of its own", || one.tables().lease_end() > 0);
+        send_heartbeats_until(&one.tables(), &socket, 2, 0, "a lease for the new incarnation", || {
+            one.tables().lease_end() > 0
+        });
         assert_eq!(two.tables().peer_view(VoterId(1)).incarnation, 2);
         assert!(two.tables().link_view(VoterId(1), 0).expect("link 0").received > received);
         assert!(sent > 0);
@@ -267,9 +273,9 @@ fn new_incarnation_adopts_pins_without_lease_or_roles() {
         drop(one);
         let mut bare = pair.config(&pair.one, 3, LinkHook::Tc, chain);
         bare.links.clear();
-        let one = pair.one.namespace.run(move || kernel::attach(&bare)).expect("it attaches");
+        let one = pair.one.namespace.run(move || kernel::attach(&bare)).expect("attach");
         assert!(one.hooks().is_empty());
-        one.unpin_all().expect("everything goes");
+        one.unpin_all().expect("unpin");
         assert!(Inspector::for_node(pair.mount.path(), "test", "node.1").is_err());
     }
 }
@@ -305,7 +311,7 @@ fn assert_gate_blocks_vip(chain: Chain) {
 
     // A foreign XDP program on a client-facing interface is reported, and our own programs are not.
     let (kernel, bypasses) = node.namespace.run(move || {
-        let bypasses = kernel.xdp_bypasses().expect("netlink answers");
+        let bypasses = kernel.xdp_bypasses().expect("netlink query");
         (kernel, bypasses)
     });
     assert!(bypasses.is_empty());
@@ -316,30 +322,30 @@ fn assert_gate_blocks_vip(chain: Chain) {
         ..pair.config(node, 1, LinkHook::Xdp, chain)
     };
     let (kernel, bypasses) = node.namespace.run(move || {
-        let foreign = kernel::attach(&foreign).expect("it attaches");
-        let bypasses = kernel.xdp_bypasses().expect("netlink answers");
-        foreign.unpin_all().expect("everything goes");
+        let foreign = kernel::attach(&foreign).expect("attach");
+        let bypasses = kernel.xdp_bypasses().expect("netlink query");
+        foreign.unpin_all().expect("unpin");
         (kernel, bypasses)
     });
     assert_eq!(bypasses.len(), 1);
     assert_eq!(bypasses[0].0.name, "one");
 
     // While the gate is closed, even the client's ARP request is dropped.
-    wait_until("questions are held", || {
+    wait_until("ARP requests are dropped", || {
         send();
         gate().counters.dropped_neighbour >= 1
     });
     // Neither the owner role without a lease nor a lease without the role is enough.
     tables.set_gate(7, 1, OWNER);
     let held = gate().counters.dropped_ingress;
-    wait_until("no lease, no answer", || {
+    wait_until("packets are dropped without a lease", || {
         send();
         gate().counters.dropped_ingress > held
     });
     tables.set_gate(7, 1, GateRole::Closed);
     tables.control().lease_end.store(clock::now() + LEASE_NS);
     let held = gate().counters.dropped_ingress;
-    wait_until("no role, no answer", || {
+    wait_until("packets are dropped without a role", || {
         send();
         gate().counters.dropped_ingress > held
     });
@@ -348,7 +354,7 @@ fn assert_gate_blocks_vip(chain: Chain) {
 
     // With both, packets pass and the tenure is recorded.
     tables.set_gate(7, 2, OWNER);
-    wait_until("it is served", || {
+    wait_until("packets pass", || {
         send();
         arrived()
     });
@@ -360,21 +366,21 @@ fn assert_gate_blocks_vip(chain: Chain) {
     tables.control().lease_end.store(clock::now());
     while arrived() {}
     let held = gate().counters.dropped_ingress;
-    wait_until("the lease ended", || {
+    wait_until("packets are dropped after the lease expired", || {
         send();
         gate().counters.dropped_ingress > held
     });
     assert!(!arrived());
     let held = gate().counters.dropped_egress;
     server.send_to(b"late", (address(2), 9)).ok();
-    wait_until("egress is held", || gate().counters.dropped_egress > held);
+    wait_until("egress is dropped", || gate().counters.dropped_egress > held);
 
     // The gate does not affect other addresses on the interface.
     let own = node.namespace.run(|| UdpSocket::bind((address(1), 9001)).expect("bound"));
-    own.set_read_timeout(Some(Duration::from_secs(20))).expect("a limit");
+    own.set_read_timeout(Some(Duration::from_secs(20))).expect("set the timeout");
     client.send_to(b"own", (address(1), 9001)).expect("sent");
-    assert_eq!(echo::receive(&own, &mut [0; 16]).expect("it arrives"), 3);
-    kernel.unpin_all().expect("everything goes");
+    assert_eq!(echo::receive(&own, &mut [0; 16]).expect("receive"), 3);
+    kernel.unpin_all().expect("unpin");
 }
 
 #[test]
@@ -389,13 +395,13 @@ fn shared_interface_gets_all_hooks_and_detached_hooks_are_not_first() {
     let (config, foreign) = (both("node"), both("stranger"));
     let first = |kernel: &Kernel| kernel.hooks().iter().map(Hook::is_first).collect::<Vec<_>>();
     node.namespace.run(move || {
-        let kernel = kernel::attach(&config).expect("it attaches");
+        let kernel = kernel::attach(&config).expect("attach");
         assert_eq!(first(&kernel), [Some(true); 7]);
-        kernel.unpin_all().expect("everything goes");
+        kernel.unpin_all().expect("unpin");
         // A detached hook no longer counts as first.
-        let kernel = kernel::attach(&foreign).expect("it attaches");
+        let kernel = kernel::attach(&foreign).expect("attach");
         let hooks = kernel.hooks().to_vec();
-        kernel.unpin_all().expect("everything goes");
+        kernel.unpin_all().expect("unpin");
         wait_until("the links are released", || hooks.iter().all(|hook| hook.is_first() == Some(false)));
     });
 }
@@ -416,7 +422,7 @@ fn renaming_a_voter_removes_its_old_programs() {
                 ..config
             }
         };
-        let attached = |config: KernelConfig| node.namespace.run(move || kernel::attach(&config)).expect("it attaches");
+        let attached = |config: KernelConfig| node.namespace.run(move || kernel::attach(&config)).expect("attach");
         // The programs of another voter must stay, even on the same interface. An interface can
         // have only one XDP program.
         if hook == LinkHook::Tc {
@@ -427,7 +433,7 @@ fn renaming_a_voter_removes_its_old_programs() {
         assert!(kernel.hooks().iter().all(|hook| hook.fallback.is_none()), "{:?}", kernel.hooks());
         let left = |name| Inspector::for_node(pair.mount.path(), "test", name).is_ok();
         assert_eq!([left("other"), left("before"), left("after")], [hook == LinkHook::Tc, false, true]);
-        kernel.unpin_all().expect("everything goes");
+        kernel.unpin_all().expect("unpin");
     }
 }
 
@@ -453,11 +459,11 @@ fn gate_and_backplane_filters_coexist_on_one_interface() {
     for incarnation in 1..=2 {
         let config = pair.config(node, incarnation, LinkHook::Tc, Chain::Clsact);
         let config = KernelConfig { client_interfaces: vec![config.links[0].interface.clone()], ..config };
-        let kernel = node.namespace.run(move || kernel::attach(&config)).expect("it attaches");
+        let kernel = node.namespace.run(move || kernel::attach(&config)).expect("attach");
         assert_eq!(filters("ingress"), ["gate_ingress", "beat_ingress", "steer_ingress"]);
         assert_eq!(filters("egress"), ["gate_egress", "beat_egress"]);
         if incarnation == 2 {
-            node.namespace.run(move || kernel.unpin_all()).expect("everything goes");
+            node.namespace.run(move || kernel.unpin_all()).expect("unpin");
         }
     }
     assert!(filters("ingress").is_empty() && filters("egress").is_empty());
@@ -472,8 +478,7 @@ fn non_ethernet_interface_is_rejected_by_name() {
     let error = pair.one.namespace.run(move || kernel::attach(&refused).err()).expect("loopback is refused");
     assert!(error.to_string().contains("lo is not an Ethernet interface"), "{error}");
     config.client_interfaces[0].ifindex = 4_000;
-    let error =
-        pair.one.namespace.run(move || kernel::attach(&config).err()).expect("a device that is not there is refused");
+    let error = pair.one.namespace.run(move || kernel::attach(&config).err()).expect("a missing interface is refused");
     assert!(error.to_string().contains("cannot query interface lo"), "{error}");
 }
 
@@ -484,13 +489,15 @@ fn user_space_responder_replaces_leftover_programs() {
         let one = pair.attach(&pair.one, 1, LinkHook::Tc, Chain::Auto);
         drop(pair.attach(&pair.two, 1, LinkHook::Tc, chain));
         let config = pair.config(&pair.two, 2, LinkHook::Tc, chain);
-        let two = pair.two.namespace.run(move || kernel::in_memory(&config)).expect("memory");
+        let two = pair.two.namespace.run(move || kernel::in_memory(&config)).expect("in-memory tables");
         two.set_electorate(BOTH_VOTERS);
         let (first, second) = (pair.one.socket(), pair.two.socket());
         let _responder = Responder::start(two.tables(), &[socket_to_first_voter(&second)], None).expect("a thread");
         two.tables().set_floor(VoterId(1), 0);
-        send_heartbeats_until(&one.tables(), &first, 2, 0, "a lease by user space", || one.tables().lease_end() > 0);
-        one.unpin_all().expect("everything goes");
+        send_heartbeats_until(&one.tables(), &first, 2, 0, "a lease acknowledged by user space", || {
+            one.tables().lease_end() > 0
+        });
+        one.unpin_all().expect("unpin");
     }
 }
 
@@ -508,5 +515,5 @@ fn user_space_mode_fails_if_leftover_programs_cannot_be_removed() {
     unmount(&pins, UnmountFlags::DETACH).expect("unmounted");
     let error = error.expect("refused");
     assert!(matches!(error, KernelError::Pin { .. }), "{error}");
-    pair.two.namespace.run(move || kernel::in_memory(&config)).expect("nothing is in the way any more");
+    pair.two.namespace.run(move || kernel::in_memory(&config)).expect("start after the unmount");
 }

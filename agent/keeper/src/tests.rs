@@ -6,7 +6,7 @@ use super::{run::Listener, *};
 
 /// Retries, because a helper that is slow to identify itself counts as absent.
 fn connect_with_retries(dir: &Path) -> HelperConnection {
-    (0..100).find_map(|_| HelperConnection::connect(dir)).expect("a keeper")
+    (0..100).find_map(|_| HelperConnection::connect(dir)).expect("connect to the helper")
 }
 
 fn hello() -> HelperIdentity {
@@ -16,7 +16,7 @@ fn hello() -> HelperIdentity {
 #[test]
 fn agent_connects_to_the_helper_and_stops_it() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(HelperConnection::connect(dir.path()).is_none(), "nobody is there");
+    assert!(HelperConnection::connect(dir.path()).is_none(), "no helper is listening");
     let path = socket_path(dir.path());
     std::fs::write(&path, "left over").unwrap();
     let mut listener = Listener::open(&path).unwrap();
@@ -28,9 +28,9 @@ fn agent_connects_to_the_helper_and_stops_it() {
     let second = connect_with_retries(dir.path());
     let (exit_sender, exited) = std::sync::mpsc::channel();
     second.on_exit(move || exit_sender.send(()).unwrap()).unwrap();
-    assert!(exited.recv_timeout(Duration::from_millis(50)).is_err(), "it is still there");
+    assert!(exited.recv_timeout(Duration::from_millis(50)).is_err(), "the helper is still running");
     second.stop();
-    assert!(helper.join().unwrap(), "it heard");
+    assert!(helper.join().unwrap(), "the helper received the stop request");
     exited.recv_timeout(Duration::from_secs(10)).unwrap();
     assert!(HelperConnection::connect(dir.path()).is_none());
 }

@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(
             evaluate_as_voter_4(&[(1, 0, &[]), (2, 0, &[])]),
             Ok(None),
-            "voter 3 may be what is left of a cluster"
+            "voter 3 may be the survivor of a cluster"
         );
         assert_eq!(evaluate_as_voter_4(&[(1, 0, &[]), (2, 0, &[]), (3, 0, &[])]), Ok(Some(StartMode::Founding)));
         assert_eq!(evaluate_as_voter_4(&[(1, 0, first), (2, 0, &[])]), Ok(Some(StartMode::Founding)));

@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn advance_increments_and_rejects_invalid_files() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let data = dir.path().join("data");
         assert_eq!(advance(&data).expect("first"), 1);
         assert_eq!(advance(&data).expect("second"), 2);
@@ -113,15 +113,15 @@ mod tests {
 
     #[test]
     fn reset_restarts_the_count_and_a_stale_dir_is_rejected() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let data = dir.path();
         assert_eq!(advance(data).expect("first"), 1);
         reset(data, 1).expect("removed");
         assert_eq!(advance(data).expect("first again"), 1);
         assert_eq!(advance(data).expect("second"), 2);
         // The first agent exits only now, after the second has started.
-        reset(data, 1).expect("left alone");
-        mark_stale(data, 1).expect("left alone");
+        reset(data, 1).expect("no-op");
+        mark_stale(data, 1).expect("no-op");
         assert_eq!(advance(data).expect("third"), 3);
         mark_stale(data, 3).expect("written");
         assert!(matches!(advance(data), Err(IncarnationError::Stale { .. })));

@@ -199,7 +199,7 @@ mod tests {
         };
         let three = stored(&[&[1, 2, 3]], &[1, 2, 3]);
         assert_eq!(step(&three, &[1, 2, 3], &[], &[1, 2, 3]), None);
-        assert_eq!(step(&three, &[1, 2, 3], &[], &[1, 2, 3, 4]), None, "it cannot be reached yet");
+        assert_eq!(step(&three, &[1, 2, 3], &[], &[1, 2, 3, 4]), None, "voter 4 is not reachable yet");
         let learn = ChangeMembers::AddNodes([(4, ())].into());
         assert_eq!(step(&three, &[1, 2, 3], &[4], &[1, 2, 3, 4]), Some(learn));
         let four = stored(&[&[1, 2, 3]], &[1, 2, 3, 4]);

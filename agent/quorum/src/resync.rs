@@ -75,13 +75,13 @@ mod tests {
 
     #[test]
     fn resync_moves_the_log_away_and_keeps_counting_incarnations() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let data = dir.path();
         assert_eq!(incarnation::advance(data).expect("first"), 1);
         for name in ["log-000000000000", "snapshot", "vips.json"] {
             fs::write(data.join(name), name).expect("written");
         }
-        let backup_dir = prepare_resync(data, 7).expect("moved").expect("something");
+        let backup_dir = prepare_resync(data, 7).expect("moved").expect("backup directory");
         assert!(
             backup_dir.join("snapshot").exists() && data.join("vips.json").exists() && !data.join("snapshot").exists()
         );

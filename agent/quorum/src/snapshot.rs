@@ -155,32 +155,29 @@ mod tests {
 
     #[test]
     fn the_newest_snapshot_survives_a_restart_and_an_older_one_does_not_replace_it() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let snapshots = SnapshotFile::open(dir.path()).expect("opens");
         assert!(snapshots.current().is_none());
         snapshots.store(meta(7), VERSION_1, b"seven".to_vec()).expect("stored");
-        snapshots.store(meta(3), VERSION_1, b"three".to_vec()).expect("left alone");
-        let current = SnapshotFile::open(dir.path()).expect("opens").current().expect("there is one");
+        snapshots.store(meta(3), VERSION_1, b"three".to_vec()).expect("no-op");
+        let current = SnapshotFile::open(dir.path()).expect("opens").current().expect("present");
         assert_eq!((current.meta, current.snapshot.into_inner()), (meta(7), b"seven".to_vec()));
     }
 
     #[test]
     fn format_version_is_stored_after_the_magic() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let snapshots = SnapshotFile::open(dir.path()).expect("opens");
         for (index, version, magic) in [(1, VERSION_1, b"BTNSNAP1"), (2, VERSION_2, b"BTNSNAP2")] {
             snapshots.store(meta(index), version, b"state".to_vec()).expect("stored");
             assert!(fs::read(dir.path().join("snapshot")).expect("read").starts_with(magic));
-            assert_eq!(
-                SnapshotFile::open(dir.path()).expect("opens").current().expect("there is one").meta,
-                meta(index)
-            );
+            assert_eq!(SnapshotFile::open(dir.path()).expect("opens").current().expect("present").meta, meta(index));
         }
     }
 
     #[test]
     fn any_flipped_bit_is_refused() {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         SnapshotFile::open(dir.path()).expect("opens").store(meta(7), VERSION_1, b"seven".to_vec()).expect("stored");
         let path = dir.path().join("snapshot");
         let intact = fs::read(&path).expect("read");

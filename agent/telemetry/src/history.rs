@@ -357,6 +357,6 @@ mod tests {
         let kept = history.since(0);
         assert_eq!((kept.len(), kept[0].seq(), kept[KEPT_MAX].seq()), (KEPT_MAX + 1, 1, 1_001));
         let all = (NoticeKind::ResourceFailed, "db".to_owned(), "data".to_owned());
-        assert_eq!(history.stats().notices[&all], 1_000, "what is forgotten stays counted");
+        assert_eq!(history.stats().notices[&all], 1_000, "evicted events stay counted");
     }
 }

@@ -1,7 +1,8 @@
-// Keeps an open page up to date: each message is the id of a part, and the part. What a reader opened stays open.
+// Keeps an open page up to date. Each message contains the id of a part and its new HTML.
+// Expanded <details> elements stay expanded.
 "use strict";
-let heard = Date.now();
-const take = (id, html) => {
+let lastMessageAt = Date.now();
+const replacePart = (id, html) => {
   const part = document.getElementById(id);
   if (!part) return;
   const open = new Map([...part.querySelectorAll("details[id]")].map((d) => [d.id, d.open]));
@@ -10,30 +11,31 @@ const take = (id, html) => {
   for (const d of part.querySelectorAll("details[id]")) if (open.has(d.id)) d.open = open.get(d.id);
   if (inside) document.getElementById(inside.id)?.querySelector("summary")?.focus({ preventScroll: true });
 };
-let edition = document.documentElement.dataset.edition;
+let revision = document.documentElement.dataset.edition;
 let events;
-const follow = () => {
-  heard = Date.now();
-  events = new EventSource("live?since=" + edition);
+const subscribe = () => {
+  lastMessageAt = Date.now();
+  events = new EventSource("live?since=" + revision);
   events.onmessage = ({ data, lastEventId }) => {
-    heard = Date.now();
+    lastMessageAt = Date.now();
     document.body.classList.remove("stale");
-    edition = lastEventId || edition;
+    revision = lastEventId || revision;
     const end = data.indexOf(" ");
-    if (end > 0) take(data.slice(0, end), data.slice(end + 1));
+    if (end > 0) replacePart(data.slice(0, end), data.slice(end + 1));
   };
 };
-// Nobody looks at a hidden page, and a browser has few connections to one address.
-const look = () => {
+// A hidden page disconnects, because a browser allows only a few connections per origin.
+const updateSubscription = () => {
   events?.close();
-  if (!document.hidden) follow();
+  if (!document.hidden) subscribe();
 };
-document.addEventListener("visibilitychange", look);
-look();
-// The agent ends each connection after a while, and the browser comes back by itself; not after it was refused.
+document.addEventListener("visibilitychange", updateSubscription);
+updateSubscription();
+// The agent closes each connection after a while. The browser reconnects automatically, unless
+// the connection was refused.
 setInterval(() => {
   if (document.hidden) return;
-  const silent = Date.now() - heard;
-  if (silent > 6000) document.body.classList.add("stale");
-  if (silent > 10000 && events.readyState === EventSource.CLOSED) fetch("status").then(() => location.reload(), () => {});
+  const idleMs = Date.now() - lastMessageAt;
+  if (idleMs > 6000) document.body.classList.add("stale");
+  if (idleMs > 10000 && events.readyState === EventSource.CLOSED) fetch("status").then(() => location.reload(), () => {});
 }, 2000);

@@ -40,7 +40,7 @@ pub(super) fn page(report: StatusReport, events: Vec<Event>) -> String {
     let data = PageData { report, metrics, events: events.into_iter().map(Arc::new).collect() };
     let parts = parts(&data);
     for (id, part) in &parts {
-        assert!(!part.as_str().contains('\n'), "{id} is no single line, as an event stream needs it");
+        assert!(!part.as_str().contains('\n'), "{id} must be a single line for the event stream");
     }
     document(7, &data.report, &parts)
 }
@@ -74,7 +74,7 @@ fn untrusted_text_is_escaped_everywhere() {
     let notice = Notice::for_group(NoticeKind::ResourceFailed, &GroupId::new(EVIL), EVIL);
     let page = page(report, vec![failover.into(), notice.into()]);
     assert!(page.matches("&lt;script&gt;").count() > 15, "{page}");
-    assert_eq!(page.matches("<script").count(), 1, "the page's own alone:\n{page}");
+    assert_eq!(page.matches("<script").count(), 1, "only the page's own script is allowed:\n{page}");
     assert!(!page.contains("<img") && !page.contains("x\"'"), "{page}");
 }
 
@@ -116,7 +116,7 @@ fn large_cluster_has_rows_only_for_groups_with_remarks() {
     let page = page(report, Vec::new());
     assert!(page.contains("One more failure would stop site-0, site-1, site-10 and 47 more."), "{page}");
     assert!(page.contains("<tr class=\"risk\"><th>site-49"), "{page}");
-    assert!(page.contains("<li class=\"risk\">site-0<"), "the risk itself is told above:\n{page}");
+    assert!(page.contains("<li class=\"risk\">site-0<"), "the risk is already in the banner:\n{page}");
 }
 
 #[test]
@@ -161,5 +161,5 @@ fn healthy_page_is_stable_between_renders() {
     data.report.voters[1].last_seen_ns = Some(9_000_000);
     let after = parts(&data);
     let changed = before.iter().zip(&after).skip(1).filter(|(a, b)| a != b).map(|((id, _), _)| *id);
-    assert_eq!(changed.collect::<Vec<_>>(), [""; 0], "only what means something is sent to open pages");
+    assert_eq!(changed.collect::<Vec<_>>(), [""; 0], "insignificant changes must not update open pages");
 }

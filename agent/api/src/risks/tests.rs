@@ -37,7 +37,7 @@ fn hung_disk_leaves_too_few_votes_for_a_failover() {
     let text = "a failure of v1 would stop web: only 1 of 3 members could vote for the failover, 2 required. Fix the \
                 disk of v3 (`baton status` on v3 shows details)";
     assert_eq!(found(|s| s.voters[2].disk_hangs = true), [text]);
-    assert_eq!(found(|s| s.voters[0].disk_hangs = true), [""; 0], "the others agree, once it is dead");
+    assert_eq!(found(|s| s.voters[0].disk_hangs = true), [""; 0], "the others are a majority without the owner");
 }
 
 #[test]

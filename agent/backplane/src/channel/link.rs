@@ -300,12 +300,12 @@ mod tests {
                 socket2::SockRef::from(&other).set_linger(Some(std::time::Duration::ZERO)).expect("set");
                 drop(other);
                 let link = Link::new(stream, transports().0, 0);
-                link.send_queue.lock().expect("whole").buffer.extend_from_slice(b"waiting");
+                link.send_queue.lock().expect("lock").buffer.extend_from_slice(b"waiting");
                 link.data_queued.notify_one();
-                done.send(link.write().await.to_string()).expect("heard");
+                done.send(link.write().await.to_string()).expect("send the result");
             });
         });
-        ended.recv_timeout(std::time::Duration::from_secs(30)).expect("the writer ends");
+        ended.recv_timeout(std::time::Duration::from_secs(30)).expect("the writer exits");
     }
 
     #[test]

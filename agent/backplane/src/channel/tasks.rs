@@ -110,7 +110,7 @@ fn accept(inner: &Arc<ChannelState>, index: usize, stream: TcpStream, from: Sock
     // Set the priority before the handshake, so that the response overtakes other traffic on a
     // congested link.
     if let Err(error) = socket::set_options(&SockRef::from(&stream)) {
-        tracing::debug!(%from, %error, "a connection ended before it was used");
+        tracing::debug!(%from, %error, "connection closed before the handshake");
         return;
     }
     connections.spawn(async move {

@@ -73,7 +73,7 @@ mod tests {
             }
             let known = lead(boot, raw) - smallest.update(boot, raw);
             let within = |span| instants.iter().rev().take_while(move |at| raw - at.1 <= span);
-            let gained = |span| within(span).map(|at| lead(boot, raw) - lead(at.0, at.1)).max().expect("there is one");
+            let gained = |span| within(span).map(|at| lead(boot, raw) - lead(at.0, at.1)).max().expect("present");
             assert!(known >= gained(window), "after {ms} ms");
             // A gain is also not counted for much longer than the window.
             let slack = INTERVAL * MILLISECOND / 4;

@@ -25,8 +25,8 @@ mod tests {
         }
         assert!(
             !is_imminent(0, interval, [3 * interval].into_iter()),
-            "a lease of four beats, as it is before the next one"
+            "a lease of four intervals, just before its renewal"
         );
-        assert!(is_imminent(5_000, interval, [0].into_iter()), "what is over, or never began");
+        assert!(is_imminent(5_000, interval, [0].into_iter()), "expired or never started");
     }
 }

@@ -10,8 +10,8 @@
 //!    `leader_commit`.
 //! 2. A vote that is recovered at startup never continues a leadership, so the log IDs of a term
 //!    are never assigned twice.
-//! 3. Only entries of the term that this voter leads are reported early. No other voter can have
-//!    been promised them.
+//! 3. Only entries of the term that this voter leads are reported early. No other leader can rely
+//!    on that report.
 //! 4. A failed write or sync is final. The thread exits, and every wait fails.
 //!
 //! Similarly, a *candidate* writes its vote for itself while it requests the other votes. This is

@@ -109,7 +109,7 @@ mod tests {
     fn any_flipped_bit_is_detected() {
         let mut frame = Vec::new();
         encode(&Record::Vote(Vote::new(7, 2)), 3, 4096, &mut frame).expect("encodes");
-        let decoded = decode(&frame, 3).expect("sound");
+        let decoded = decode(&frame, 3).expect("intact frame");
         assert_eq!((decoded.record, decoded.durable, decoded.size), (Record::Vote(Vote::new(7, 2)), 4096, frame.len()));
         assert!(decode(&frame, 4).is_none());
         let padding =

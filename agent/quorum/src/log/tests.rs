@@ -53,9 +53,9 @@ async fn append(log: &mut Log, entries: impl IntoIterator<Item = LogEntry, IntoI
 fn flip(dir: &Path, segment: u64, offset: u64) {
     let mut file = OpenOptions::new().read(true).write(true).open(segment::path(dir, segment)).expect("opened");
     let mut byte = [0];
-    file.seek(SeekFrom::Start(offset)).expect("there");
+    file.seek(SeekFrom::Start(offset)).expect("seek");
     file.read_exact(&mut byte).expect("read");
-    file.seek(SeekFrom::Start(offset)).expect("there");
+    file.seek(SeekFrom::Start(offset)).expect("seek");
     file.write_all(&[byte[0] ^ 0x40]).expect("written");
 }
 
@@ -71,7 +71,7 @@ fn offsets(dir: &Path, segment: u64) -> Vec<u64> {
 
 #[tokio::test]
 async fn acknowledged_records_survive_a_restart() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     assert!(log.is_empty());
     append(&mut log, (0..10).map(|n| entry(1, 2, n))).await;
@@ -93,7 +93,7 @@ async fn acknowledged_records_survive_a_restart() {
 
 #[tokio::test]
 async fn leadership_does_not_survive_a_restart() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     for (node, leads_on) in [(2, true), (1, false)] {
         let mut log = open(dir.path()).expect("opens");
         log.save_vote(&Vote::new_committed(4 + 2 * (2 - node), node)).await.expect("saved");
@@ -101,14 +101,14 @@ async fn leadership_does_not_survive_a_restart() {
         log.write(vec![]).await.expect("durable");
         drop(log);
         let mut log = open(dir.path()).expect("opens");
-        let vote = log.read_vote().await.expect("read").expect("there is one");
+        let vote = log.read_vote().await.expect("read").expect("present");
         assert_eq!((vote.leader_id().voted_for(), vote.committed), (Some(node), leads_on));
     }
 }
 
 #[tokio::test]
 async fn leader_append_returns_early_but_commit_waits_for_sync() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     log.save_vote(&Vote::new_committed(5, 1)).await.expect("saved");
     append(&mut log, [entry(5, 1, 0)]).await;
@@ -120,7 +120,7 @@ async fn leader_append_returns_early_but_commit_waits_for_sync() {
 
 #[tokio::test]
 async fn a_candidate_leads_only_once_its_vote_for_itself_is_on_disk() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     for term in 1..50 {
         log.save_vote(&Vote::new(term, 1)).await.expect("begun");
@@ -132,7 +132,7 @@ async fn a_candidate_leads_only_once_its_vote_for_itself_is_on_disk() {
 
 #[tokio::test]
 async fn torn_tail_is_discarded_permanently() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     append(&mut log, [entry(1, 2, 0)]).await;
     // These two records are written together.
@@ -148,12 +148,12 @@ async fn torn_tail_is_discarded_permanently() {
     append(&mut log, [entry(2, 3, 1)]).await;
     drop(log);
     let mut log = open(dir.path()).expect("opens");
-    assert_eq!(entries(&mut log).await, [entry(1, 2, 0), entry(2, 3, 1)], "the stale record behind it is gone");
+    assert_eq!(entries(&mut log).await, [entry(1, 2, 0), entry(2, 3, 1)], "the record after the torn one is discarded");
 }
 
 #[tokio::test]
 async fn corrupt_acknowledged_record_is_rejected_with_a_remedy() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     for n in 0..4 {
         append(&mut log, [entry(1, 2, n)]).await;
@@ -168,14 +168,14 @@ async fn corrupt_acknowledged_record_is_rejected_with_a_remedy() {
         assert!(refused.to_string().contains("with a new member ID"), "{refused}");
         flip(dir.path(), 0, damaged + 40);
     }
-    open(dir.path()).expect("sound again");
+    open(dir.path()).expect("open the repaired log");
 }
 
 #[tokio::test]
 async fn snapshot_drops_conflicting_entries_and_keeps_later_ones() {
     // This voter led term 1 or 5. The snapshot ends with an entry of term 2 that it never had.
     for term in [1, 5] {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let mut log = open(dir.path()).expect("opens");
         append(&mut log, (0..10).map(|n| entry(term, 1, n))).await;
         log.reconcile_with_snapshot(id(2, 2, 4)).await.expect("written");
@@ -197,7 +197,7 @@ async fn snapshot_drops_conflicting_entries_and_keeps_later_ones() {
 /// log as corrupt.
 #[tokio::test]
 async fn purge_without_truncation_from_older_versions_is_readable() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     append(&mut log, (0..10).map(|n| entry(1, 1, n))).await;
     let records = [Record::Purge(id(2, 2, 4)), Record::Entry(entry(2, 2, 5)), Record::Entry(entry(2, 2, 6))];
@@ -209,7 +209,7 @@ async fn purge_without_truncation_from_older_versions_is_readable() {
 
 #[tokio::test]
 async fn segments_rotate_and_are_removed_after_a_purge() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     log.save_vote(&Vote::new(1, 2)).await.expect("saved");
     for n in 0..300 {
@@ -223,7 +223,7 @@ async fn segments_rotate_and_are_removed_after_a_purge() {
     log.purge(id(1, 2, 250)).await.expect("purged");
     let start = Instant::now();
     while segment::list(dir.path()).expect("listed").first() == Some(&0) {
-        assert!(start.elapsed() < Duration::from_secs(30), "the first segment never goes");
+        assert!(start.elapsed() < Duration::from_secs(30), "the first segment was not removed");
         std::thread::yield_now();
     }
     drop(log);
@@ -234,7 +234,7 @@ async fn segments_rotate_and_are_removed_after_a_purge() {
 
 #[tokio::test]
 async fn incomplete_or_missing_segment_is_rejected() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     for n in 0..200 {
         append(&mut log, [entry(1, 2, n)]).await;
@@ -251,7 +251,7 @@ async fn incomplete_or_missing_segment_is_rejected() {
 
 #[tokio::test]
 async fn a_truncated_segment_is_refused_wherever_it_was_cut() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let mut log = open(dir.path()).expect("opens");
     for n in 0..5 {
         append(&mut log, [entry(1, 2, n)]).await;
@@ -269,7 +269,7 @@ async fn a_truncated_segment_is_refused_wherever_it_was_cut() {
 
 #[test]
 fn a_second_agent_on_the_same_dir_is_refused() {
-    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary directory");
     let _log = open(dir.path()).expect("opens");
     let config = LogConfig { dir: dir.path().to_owned(), me: ME, segment_bytes: SMALL, on_thread: None };
     assert!(matches!(Log::open(config), Err(LogError::InUse { .. })));
@@ -374,14 +374,14 @@ proptest! {
 
     #[test]
     fn the_log_agrees_with_a_model_through_restarts(steps in steps()) {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("runtime");
         runtime.block_on(run_against_model(dir.path(), &steps))?;
     }
 
     #[test]
     fn flipped_byte_is_detected_or_loses_only_the_last_write(position in 0..100u64) {
-        let dir = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("runtime");
         let all: Vec<_> = (0..6).map(|n| entry(1, 2, n)).collect();
         runtime.block_on(async {

@@ -75,7 +75,7 @@ impl Pair {
 async fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < TEST_TIMEOUT, "never: {what}");
+        assert!(start.elapsed() < TEST_TIMEOUT, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -114,7 +114,7 @@ async fn request_sent_on_both_links_is_handled_once() {
         let body = Bytes::from(n.to_string());
         assert_eq!(one.call(TWO, 1, body.clone(), TEST_TIMEOUT).await, Ok(body));
     }
-    wait("the copies are counted", || counter(&two, "duplicates") == 500).await;
+    wait("the duplicates are counted", || counter(&two, "duplicates") == 500).await;
     assert_eq!(calls.load(Relaxed), 500);
     let refused = one.call(TWO, 9, Bytes::new(), TEST_TIMEOUT).await;
     assert_eq!(refused, Err(RpcError::Failed { peer: TWO, reason: "no".to_owned() }));
@@ -228,9 +228,9 @@ async fn peer_restart_is_detected_and_older_incarnations_are_rejected() {
     drop((two, in_two));
     wait("the loss is noticed", || one.connected(TWO) == [false, false]).await;
     let (former, _incoming) = pair.start(TWO, 3, "key", "cluster");
-    wait("the former self is refused", || counter(&one, "former_starts") > 3).await;
+    wait("the old incarnation is rejected", || counter(&one, "former_starts") > 3).await;
     assert_eq!(one.connected(TWO), [false, false]);
-    wait("the former self is told", || former.superseded_by() == Some((ONE, 7))).await;
+    wait("the old incarnation is notified", || former.superseded_by() == Some((ONE, 7))).await;
     assert_eq!(one.superseded_by(), None);
 }
 
@@ -243,7 +243,7 @@ async fn recording_a_newer_incarnation_closes_older_connections() {
     one.record_incarnation(TWO, 1);
     assert_eq!(one.connected(TWO), [true, true]);
     one.record_incarnation(TWO, 2);
-    wait("the former self is told", || two.superseded_by() == Some((ONE, 2))).await;
+    wait("the old incarnation is notified", || two.superseded_by() == Some((ONE, 2))).await;
     assert_eq!(one.connected(TWO), [false, false]);
 }
 
@@ -348,13 +348,13 @@ async fn connections_track_heartbeats_and_pending_calls_complete() {
             for link in 0..2 {
                 one.set_link_alive(TWO, link, true);
             }
-            wait("both links are connected anew", || counter(&one, "connections") >= made + 2).await;
+            wait("both links are reconnected", || counter(&one, "connections") >= made + 2).await;
             wait_for_both_links(&two, ONE).await;
             gate.add_permits(1);
         };
         let (reply, ()) = tokio::join!(call, faults);
         assert_eq!(reply, Ok(body));
-        assert_eq!(calls.load(Relaxed), round, "carried out once");
+        assert_eq!(calls.load(Relaxed), round, "the request is handled once");
         wait_for_both_links(&one, TWO).await;
     }
     // Unknown links and voters are ignored.
@@ -373,7 +373,7 @@ async fn pending_connect_restarts_when_heartbeats_return() {
     let (one, _incoming) = pair.start(ONE, 1, "key", "cluster");
     let start = Instant::now();
     loop {
-        assert!(start.elapsed() < TEST_TIMEOUT, "every attempt lasted to its end");
+        assert!(start.elapsed() < TEST_TIMEOUT, "every attempt timed out");
         let attempt = silent.accept().await.expect("an attempt");
         let slow = counter(&one, "slow_handshakes");
         one.set_link_alive(TWO, 0, true);

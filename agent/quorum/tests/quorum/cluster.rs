@@ -90,7 +90,7 @@ async fn full_restart_restores_the_state_from_a_snapshot() {
     let (mut last, mut n) = (0, 0);
     while cluster.voter(1).quorum.metrics().purged.is_none() {
         n += 1;
-        assert!(n < 20_000, "the log is never shortened");
+        assert!(n < 20_000, "the log was not purged");
         last = cluster.voter(1).quorum.propose(barrier(COUNTER_VOTER, n)).await.expect("applied").index;
     }
     for id in 1..=3 {
@@ -122,7 +122,7 @@ async fn lagging_voter_catches_up_from_a_snapshot() {
     // Snapshots are written concurrently with the proposals, and purge the earlier entries.
     while cluster.voter(1).quorum.metrics().purged.is_none_or(|id| id.index <= 50) {
         n += 1;
-        assert!(n < 20_000, "the log is never shortened");
+        assert!(n < 20_000, "the log was not purged");
         last = cluster.voter(2).quorum.propose(barrier(1, n)).await.expect("applied").index;
     }
     cluster.restart(3).await;
@@ -175,7 +175,7 @@ async fn heartbeats_resume_after_a_leadership_transfer() {
     cluster.elect(1).await;
     cluster.voter(1).quorum.propose(barrier(1, 1)).await.expect("applied");
     for next in [2, 1, 3, 1] {
-        let leader = cluster.leader().expect("there is one");
+        let leader = cluster.leader().expect("present");
         cluster.voter(leader).quorum.pause_heartbeats();
         cluster.elect(next).await;
     }
@@ -273,7 +273,7 @@ async fn stale_data_dir_cannot_vote() {
     cluster.restart(3).await;
     assert_eq!(cluster.voter(2).channel.incarnation(VoterId(3)), newest);
     // On a busy machine, a leftover task of voter 1 may report an older incarnation first.
-    wait("the old copy is told", || cluster.voter(3).channel.superseded_by().is_some()).await;
+    wait("the stale copy is notified", || cluster.voter(3).channel.superseded_by().is_some()).await;
     assert_eq!(cluster.voter(2).quorum.elect().await, Err(ElectError::NoMajority { granted: 1 }));
 }
 
@@ -287,7 +287,7 @@ async fn new_member_learns_then_votes_and_is_rejected_after_a_wipe() {
         cluster.restart(id).await;
     }
     cluster.elect(1).await;
-    cluster.try_start(4).await.expect("it joins");
+    cluster.try_start(4).await.expect("join");
     let last = cluster.voter(1).quorum.propose(barrier(1, 3)).await.expect("applied").index;
     cluster.set_voters(1, &[1, 2, 3]).await;
     cluster.wait_applied(4, last).await;
@@ -343,7 +343,7 @@ async fn random_bytes_on_the_rpc_port_are_counted_and_ignored() {
         let counters = cluster.voter(2).channel.counters().all();
         counters.iter().filter(|(name, _)| names.contains(name)).map(|(_, count)| count).sum::<u64>()
     };
-    wait("strangers are counted", || counted(&["strangers"]) >= 50).await;
+    wait("unknown peers are counted", || counted(&["strangers"]) >= 50).await;
     wait("the rest are counted", || counted(&["bad_handshakes", "slow_handshakes", "crowded"]) >= 150).await;
     let applied = cluster.voter(2).quorum.propose(barrier(2, 1)).await.expect("applied");
     assert_eq!(applied.outcome, Ok(()));

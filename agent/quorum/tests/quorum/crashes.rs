@@ -63,12 +63,12 @@ async fn close(cluster: &mut Cluster, id: u8) {
 /// Puts the directory of voter 3 into the state after a crash, with its own entries beyond the
 /// snapshot of voter 1.
 async fn simulate_crash_during_install(cluster: &Cluster, term: u64, after: CrashPoint) {
-    let covered = cluster.voter(1).quorum.metrics().snapshot.expect("there is one");
+    let covered = cluster.voter(1).quorum.metrics().snapshot.expect("present");
     let dir = cluster.data_dir(3).join("quorum");
     let config = LogConfig { dir: dir.clone(), me: VoterId(3), segment_bytes: SEGMENT_BYTES, on_thread: None };
     let mut log = Log::open(config).expect("opens");
     let own = |index| LogId::new(CommittedLeaderId::new(term, 3), index);
-    let first = log.last().expect("it has entries").index + 1;
+    let first = log.last().expect("log has entries").index + 1;
     let uncommitted = (first..covered.index + 100)
         .map(|index| LogEntry { log_id: own(index), payload: EntryPayload::Normal(barrier(8, index)) });
     log.blocking_append(uncommitted.collect::<Vec<_>>()).await.expect("appended");

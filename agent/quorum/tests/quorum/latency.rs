@@ -118,7 +118,7 @@ async fn measure_latency_and_idle_cpu() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     println!("idle: {:.2} % of a core for three voters", (cpu_time() - before).as_secs_f64() * 10.0);
     for (over, thread) in threads {
-        over.send(()).expect("it runs");
+        over.send(()).expect("voter is running");
         thread.join().expect("ended");
     }
 }

@@ -1,6 +1,6 @@
 //! Integration tests of the replicated log, with the real channel, loopback links and real files.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a panic fails the test")]
 
 mod channel;
 mod cluster;

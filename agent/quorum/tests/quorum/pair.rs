@@ -65,7 +65,7 @@ async fn node_commits_alone_only_after_fencing_its_peer() {
     // The other node boots. None of its entries may enter the log before the `alone` entry.
     let again = cluster.launcher(2);
     let other = tokio::spawn(async move { again.start().await });
-    wait("it is connected", || cluster.voter(1).channel.incarnation(TWO) > started).await;
+    wait("the other node is connected", || cluster.voter(1).channel.incarnation(TWO) > started).await;
     let other = other.await.expect("ended").expect("started");
     let own = other.channel.own_incarnation();
     let refused = timeout(Duration::from_millis(300), other.quorum.propose(barrier(2, own))).await;
@@ -122,7 +122,7 @@ async fn third_member_replaces_the_tie_breaker() {
     cluster.wait_applied(3, last).await;
     let started = cluster.voter(1).channel.own_incarnation();
     cluster.stop(1).await;
-    assert!(!commits(&cluster, 2, group("learns")).await, "it only learns");
+    assert!(!commits(&cluster, 2, group("learns")).await, "the third member is only a learner");
 
     // The third member is added while one node is alone.
     cluster.voter(2).quorum.take_tie_breaker(ONE, started, false).await.expect("taken");
@@ -191,7 +191,7 @@ async fn resync_and_restart(cluster: &mut Cluster, id: u8) {
         panic!("{refused}");
     };
     // The agent keeps the log and the incarnation file in one directory, but these tests do not.
-    prepare_resync(&cluster.data(id).join("quorum"), incarnation).expect("its log is aside");
+    prepare_resync(&cluster.data(id).join("quorum"), incarnation).expect("move the log away");
     baton_quorum::incarnation::skip_past(&cluster.data(id), incarnation).expect("written");
     cluster.restart(id).await;
 }

@@ -62,7 +62,7 @@ fn failover_is_one_record_from_last_heartbeat_to_first_packet() {
         (P::FirstPacket, 340),
     ];
     assert_eq!(phases(record), expected);
-    assert!(s.take_finished(500 + ROUND_NS).is_empty(), "the round is no record of its own");
+    assert!(s.take_finished(500 + ROUND_NS).is_empty(), "the round has no separate record");
     assert!(!s.has_pending());
 }
 
@@ -161,7 +161,7 @@ fn old_owner_records_its_stop_while_the_group_is_unowned() {
     let finished = s.take_finished(300);
     use PhaseName as P;
     let expected = [(P::Committed, 100), (P::GateClosed, 110), (P::Stopped, 120)];
-    assert_eq!(phases(&finished[0]), expected, "the commit is told once");
+    assert_eq!(phases(&finished[0]), expected, "the commit is recorded once");
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn wait_for<T>(mut condition: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(start.elapsed() < Duration::from_secs(30), "it never came");
+        assert!(start.elapsed() < Duration::from_secs(30), "timed out waiting for the condition");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -105,7 +105,7 @@ fn memory_stays_within_its_bound() {
     }
     assert_eq!(history.since(0).len(), 256);
     assert_eq!(history.since(0).last().unwrap().seq(), 1_001);
-    assert_eq!(history.stats().failovers[&Cause::Silent], 1_001, "what is forgotten stays counted");
+    assert_eq!(history.stats().failovers[&Cause::Silent], 1_001, "evicted events stay counted");
 }
 
 /// A recorder on the arbiter, and an instant at which `web` was served in epoch 1.

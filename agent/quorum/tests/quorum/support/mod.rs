@@ -1,6 +1,6 @@
 //! Test clusters on the loopback interface, each with its own addresses and data directories.
 
-#![allow(dead_code, reason = "each test binary uses a part of it")]
+#![allow(dead_code, reason = "each test uses only some of the helpers")]
 
 use std::{
     collections::BTreeMap,
@@ -31,13 +31,13 @@ pub fn barrier(voter: u8, incarnation: Incarnation) -> Entry {
 pub async fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(30), "never: {what}");
+        assert!(start.elapsed() < Duration::from_secs(30), "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 fn copy_all(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("made");
+    std::fs::create_dir_all(to).expect("created");
     for entry in std::fs::read_dir(from).expect("read") {
         let entry = entry.expect("read");
         let target = to.join(entry.file_name());
@@ -122,7 +122,7 @@ impl Cluster {
             voters: (1..=voters).map(VoterId).collect(),
             running: BTreeMap::new(),
             // This directory is on a disk, whereas /tmp may be a tmpfs.
-            dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary folder"),
+            dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory"),
             net: ((pid % 200) as u8 + 20, number as u8),
             port: 20_000 + (pid / 200 % 5_000) as u16,
             two_nodes: false,
@@ -198,7 +198,7 @@ impl Cluster {
     /// Stops only a voter's Raft. The voter keeps responding to requests while the returned channel
     /// exists.
     pub async fn stop_raft(&mut self, id: u8) -> Arc<Channel> {
-        let voter = self.running.remove(&id).expect("it runs");
+        let voter = self.running.remove(&id).expect("voter is running");
         voter.quorum.stop().await;
         voter.channel
     }
@@ -226,7 +226,7 @@ impl Cluster {
 
     /// Copies a stopped voter's data.
     pub fn copy(&self, id: u8) -> tempfile::TempDir {
-        let copy = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary folder");
+        let copy = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
         copy_all(&self.data_dir(id), copy.path());
         copy
     }
@@ -241,7 +241,7 @@ impl Cluster {
     }
 
     pub fn voter_mut(&mut self, id: u8) -> &mut Voter {
-        self.running.get_mut(&id).expect("it runs")
+        self.running.get_mut(&id).expect("voter is running")
     }
 
     pub fn leader(&self) -> Option<u8> {
