@@ -23,7 +23,7 @@ pub(super) struct Args {
     node: String,
     /// Remove the ban after this time, such as 2h [default: keep it until `baton unban`]
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
-    lasts: Option<Nanos>,
+    duration_ns: Option<Nanos>,
     /// Move the group even if that breaks open connections
     #[arg(long)]
     force: bool,
@@ -38,13 +38,13 @@ pub(super) struct UnbanArgs {
 
 /// Sends the ban, waits until it is applied, and prints when it expires.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
-    let Args { group, node, lasts, force } = args;
+    let Args { group, node, duration_ns, force } = args;
     let requested_at = clock::unix_time();
-    client.execute(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *lasts, force: *force })?;
+    client.execute(&Request::Ban { group: group.clone(), node: node.clone(), for_ns: *duration_ns, force: *force })?;
     // The status may still show an earlier ban with a different expiry.
-    let is_applied = |until: Option<u64>| match (lasts, until) {
+    let is_applied = |until: Option<u64>| match (duration_ns, until) {
         (None, None) => true,
-        (Some(lasts), Some(until)) => until >= requested_at + lasts / SECOND,
+        (Some(duration_ns), Some(until)) => until >= requested_at + duration_ns / SECOND,
         _ => false,
     };
     let status = client.wait(APPLY_TIMEOUT, NOT_APPLIED, |s| {

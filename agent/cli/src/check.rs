@@ -116,12 +116,12 @@ fn report_resources(file: &Path, config: &Config) -> bool {
 
 /// Runs the checks that can find errors on this machine. Returns the errors and the warnings.
 pub(super) fn validate_resources(config: &Config) -> (Vec<String>, Vec<String>) {
-    let (mut mistakes, mut warnings) = ocf::validate_local(config);
+    let (mut errors, mut warnings) = ocf::validate_local(config);
     let (more_errors, more_warnings) = drbd::validate_local(config);
-    mistakes.extend(more_errors);
+    errors.extend(more_errors);
     warnings.extend(more_warnings);
     let (more_errors, more_warnings) = metadata::validate_local(config);
-    mistakes.extend(more_errors);
+    errors.extend(more_errors);
     warnings.extend(more_warnings);
-    (mistakes, warnings)
+    (errors, warnings)
 }

@@ -122,9 +122,9 @@ impl Client {
 
     /// Reads one response. An error response is returned as [`ClientError::Refused`].
     pub fn receive(&mut self) -> Result<Response, ClientError> {
-        let mut answer: Value = serde_json::from_slice(&self.read_line()?).map_err(ClientError::InvalidJson)?;
-        strip_escape_sequences(&mut answer);
-        match serde_json::from_value(answer).map_err(ClientError::InvalidJson)? {
+        let mut value: Value = serde_json::from_slice(&self.read_line()?).map_err(ClientError::InvalidJson)?;
+        strip_escape_sequences(&mut value);
+        match serde_json::from_value(value).map_err(ClientError::InvalidJson)? {
             Response::Error { kind, message } => Err(ClientError::Refused { kind, message }),
             response => Ok(response),
         }
@@ -248,6 +248,6 @@ mod tests {
             serde_json::from_str::<AgentIdentity>(&text.replace("OWN", &recorded_incarnation.to_string())).unwrap()
         };
         assert!(parse(5).is_start_committed() && parse(5).incarnation == 5);
-        assert!(!parse(4).is_start_committed(), "its start is not in the log yet");
+        assert!(!parse(4).is_start_committed(), "the start is not in the Raft log yet");
     }
 }

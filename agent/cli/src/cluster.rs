@@ -24,7 +24,7 @@ use baton_config as config;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Action,
+    action: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -67,7 +67,7 @@ pub(super) fn run(
     connect: impl FnOnce() -> Result<Client, CliError>,
 ) -> Result<Exit, CliError> {
     let file = file.unwrap_or(Path::new(config::CONFIG_FILE));
-    match &args.verb {
+    match &args.action {
         Action::Init(args) => init::run(args, file),
         Action::Join(args) => join::run(args, file),
         Action::Stop(change) => set_stopped(true, change, connect()?),

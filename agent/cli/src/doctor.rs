@@ -77,22 +77,23 @@ pub(super) fn run(args: &Args, file: Option<&Path>) -> Result<Exit, CliError> {
 /// agent is running.
 fn connectivity_findings(config: &Config) -> Vec<Finding> {
     let Ok(mut client) = Client::connect(config.socket()) else { return Vec::new() };
-    let bad = |thing: String, cause: String, next: &str| Finding {
+    let bad = |subject: String, cause: String, remedy: &str| Finding {
         verdict: Verdict::Bad,
-        subject: thing,
+        subject,
         cause,
-        remedy: next.to_owned(),
+        remedy: remedy.to_owned(),
     };
     match client.status() {
         Ok(status) => {
             let unreachable = status.voters.iter().filter_map(|v| Some((&v.name, v.connect_error.clone()?)));
-            let next = "fix the cause on this machine or on that member, then check `baton status`";
+            let remedy = "fix the cause on this machine or on that member, then check `baton status`";
             let mut found: Vec<Finding> =
-                unreachable.map(|(name, why)| bad(format!("connection to {name}"), why, next)).collect();
+                unreachable.map(|(name, cause)| bad(format!("connection to {name}"), cause, remedy)).collect();
             let refused = status.warnings.iter().filter(|w| UNSENT_HEARTBEATS.iter().any(|start| w.starts_with(start)));
             found.extend(
-                refused
-                    .map(|why| bad("heartbeats".to_owned(), why.clone(), "allow outgoing heartbeats in the firewall")),
+                refused.map(|cause| {
+                    bad("heartbeats".to_owned(), cause.clone(), "allow outgoing heartbeats in the firewall")
+                }),
             );
             found
         }

@@ -222,6 +222,6 @@ mod tests {
         assert_eq!((result, requests), (Err("no".to_owned()), vec![by_names.clone(), by_names]));
 
         let (result, _) = run_against_fake_agent(vec![no(ErrorKind::BadRequest)]);
-        assert!(result.unwrap_err().contains("baton.toml"), "an earlier agent is asked by the names in the file");
+        assert!(result.unwrap_err().contains("baton.toml"), "an older agent needs the names from the file");
     }
 }

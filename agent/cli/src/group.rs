@@ -21,7 +21,7 @@ use baton_config::did_you_mean;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Action,
+    action: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -89,7 +89,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     let mut out = io::stdout().lock();
-    match &args.verb {
+    match &args.action {
         Action::List { json } => {
             let status = client.status()?;
             let text = if *json { pretty(&status.groups)? } else { table::group_list(&status) };

@@ -30,7 +30,7 @@ const KEY_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    what: Action,
+    action: Action,
 }
 
 #[derive(Debug, Subcommand)]
@@ -69,10 +69,10 @@ pub(super) fn run(
     file: Option<&Path>,
     connect: impl FnOnce() -> Result<Client, CliError>,
 ) -> Result<Exit, CliError> {
-    if let Action::Generate(args) = &args.what {
+    if let Action::Generate(args) = &args.action {
         return keygen::run(args);
     }
-    if let Action::List = args.what {
+    if let Action::List = args.action {
         let status = connect()?.status()?;
         writeln!(io::stdout().lock(), "{}{}", table::keys(&status), next_step(&status))?;
         return Ok(Exit::Success);
@@ -80,7 +80,7 @@ pub(super) fn run(
     let path = key_file(file)?;
     let key = ClusterKey::read(&path)?;
     let file_name = path.display();
-    let (key, next) = match &args.what {
+    let (key, next) = match &args.action {
         Action::Generate(_) | Action::List | Action::Add => {
             if key.other_role().is_some() {
                 return Err(CliError::Usage(format!(

@@ -15,7 +15,7 @@ use baton_api::{protocol::Request, status::StatusReport};
 pub(super) struct Args {
     /// Turn maintenance mode on or off
     #[arg(value_enum, value_name = "MODE")]
-    way: Mode,
+    mode: Mode,
     /// Apply to this node and the groups that it owns, instead of the whole cluster
     #[arg(long, value_name = "NODE", conflicts_with = "group")]
     node: Option<String>,
@@ -32,8 +32,8 @@ enum Mode {
 
 /// Sends the request and waits until it is applied.
 pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
-    let Args { way, node, group } = args;
-    let on = *way == Mode::On;
+    let Args { mode, node, group } = args;
+    let on = *mode == Mode::On;
     client.execute(&Request::Maintenance { node: node.clone(), group: group.clone(), on })?;
     let is_enabled = |s: &StatusReport| match (node, group) {
         (Some(node), _) => s.voters.iter().any(|v| v.name == *node && v.maintenance),

@@ -21,7 +21,7 @@ use baton_api::{
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    what: Action,
+    action: Action,
 }
 
 #[derive(Debug, Subcommand)]
@@ -60,7 +60,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a subcommand, and waits until the change has taken effect.
 pub(super) fn run(args: &Args, file: Option<&std::path::Path>, mut client: Client) -> Result<Exit, CliError> {
-    match &args.what {
+    match &args.action {
         Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
         Action::Add { voter } => set_voting(&mut client, voter, true)?,
         Action::Remove { voter } => {

@@ -47,7 +47,7 @@ pub(super) struct Args {
     timeout: Nanos,
     /// Move the group back to its current owner after this time, such as 2h
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
-    lasts: Option<Nanos>,
+    duration_ns: Option<Nanos>,
 }
 
 /// How long to wait until the cluster state shows that the move has begun.
@@ -57,7 +57,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Requests the move, then waits until the group runs on the target and the old owner has drained.
 /// Ctrl-C does not cancel the move.
 pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, CliError> {
-    let Args { group, node, no_wait, no_drain, dry_run, force, timeout, lasts } = args;
+    let Args { group, node, no_wait, no_drain, dry_run, force, timeout, duration_ns } = args;
     let node = &match node {
         Some(node) => node.clone(),
         None => target::choose(&mut client, file, group)?,
@@ -66,7 +66,7 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let is_on_target = present.as_ref().is_some_and(|g| g.owner.as_ref() == Some(node) && g.moving_to.is_none());
     let previous_move_ns = present.and_then(|g| g.last_move).map_or(0, |m| m.began_ns);
     let request = |dry_run| Request::Move { group: group.clone(), node: node.clone(), force: *force, dry_run };
-    if let Some(for_ns) = lasts.filter(|_| !dry_run && !is_on_target) {
+    if let Some(for_ns) = duration_ns.filter(|_| !dry_run && !is_on_target) {
         // Do a dry run first, so that a refused move does not leave a move back scheduled.
         client.execute(&request(true))?;
         client.execute(&Request::ScheduleReturn { group: group.clone(), for_ns })?;
@@ -81,14 +81,14 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         }
     }
     let response = client.execute(&request(*dry_run));
-    if response.is_err() && lasts.is_some() && !dry_run && !is_on_target {
+    if response.is_err() && duration_ns.is_some() && !dry_run && !is_on_target {
         writeln!(
             io::stderr().lock(),
             "{group} is still scheduled to move back; run `baton unban {group}` to cancel that"
         )?;
     }
     let message = response?;
-    if is_on_target && lasts.is_some() {
+    if is_on_target && duration_ns.is_some() {
         eprintln!("baton: warning: --for has no effect, because {group} is already on {node}");
     }
     if *no_wait || *dry_run || is_on_target {

@@ -37,7 +37,7 @@ pub(super) struct Args {
     standby: Vec<String>,
     /// Simulate moving a group to a node
     #[arg(long = "move", num_args = 2, value_names = ["GROUP", "NODE"])]
-    order: Vec<String>,
+    moves: Vec<String>,
     /// Ignore the running cluster; start with all nodes online and no groups running
     #[arg(long)]
     empty: bool,
@@ -68,12 +68,12 @@ pub(super) fn run(args: &Args, default: &Path, socket: Option<&Path>) -> Result<
     for name in &args.standby {
         world.put_on_standby(find_node(shared, name)?);
     }
-    if status.is_none() && !args.order.is_empty() {
+    if status.is_none() && !args.moves.is_empty() {
         // Only a group with an owner can be moved, so start all groups first.
         world = world.after(&plan(&world));
         from += ", then all groups started";
     }
-    for pair in args.order.chunks(2) {
+    for pair in args.moves.chunks(2) {
         let [group, to] = pair else { continue };
         simulate_move(shared, &mut world, group, find_node(shared, to)?)?;
     }

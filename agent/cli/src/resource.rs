@@ -12,7 +12,7 @@ use baton_api::protocol::Request;
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Action,
+    action: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -55,10 +55,11 @@ impl ResourceArgs {
 
 /// Sends the request and prints the result.
 pub(super) fn run(args: &Args, client: impl FnOnce() -> Result<Client, CliError>) -> Result<Exit, CliError> {
-    let (Action::Restart(named) | Action::Reload(named) | Action::Manage(named) | Action::Unmanage(named)) = &args.verb;
+    let (Action::Restart(named) | Action::Reload(named) | Action::Manage(named) | Action::Unmanage(named)) =
+        &args.action;
     let (group, resource) = named.names()?;
     let mut client = client()?;
-    let on = match args.verb {
+    let on = match args.action {
         Action::Restart(_) => return execute_and_wait(&Request::RestartResource { group, resource }, &mut client),
         Action::Reload(_) => return execute_and_wait(&Request::ReloadResource { group, resource }, &mut client),
         Action::Manage(_) => false,

@@ -135,14 +135,14 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
                 local_files::report_problems(file)?;
             }
         }
-        let waits = host.invitees().pending();
-        if waits.is_empty() {
+        let pending = host.invitees().pending();
+        if pending.is_empty() {
             break;
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
         // The deadline must also be enforced while events keep arriving.
         if remaining.is_zero() {
-            return Err(timeout_error(args, offered, &waits));
+            return Err(timeout_error(args, offered, &pending));
         }
         if let Ok(events) = events.recv_timeout(remaining) {
             print_event(&events)?;
@@ -208,8 +208,8 @@ fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
     let me = args.own.machine.as_deref().unwrap_or(&config.this.name);
     let mut invitees = draft.invitees();
     for invitee in &mut invitees {
-        if invitee.name == me && !args.own.front.is_empty() {
-            invitee.interfaces.clone_from(&args.own.front);
+        if invitee.name == me && !args.own.interfaces.is_empty() {
+            invitee.interfaces.clone_from(&args.own.interfaces);
         } else if invitee.interfaces.is_empty()
             && let Some(voter) = config.shared.voter_named(&invitee.name)
         {

@@ -26,7 +26,7 @@ pub(super) struct LocalArgs {
     pub machine: Option<String>,
     /// Client-facing interface of this machine (repeatable) [default: the one in the VIPs' subnet]
     #[arg(long = "interface", visible_alias = "front", value_name = "INTERFACE")]
-    pub front: Vec<String>,
+    pub interfaces: Vec<String>,
     /// Set a key in this machine's [this] section, such as metrics=10.9.0.2:9420 (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
     pub settings: Vec<(String, String)>,
@@ -40,7 +40,7 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
 impl LocalArgs {
     /// Returns whether any of these options was given.
     pub fn is_given(&self) -> bool {
-        self.machine.is_some() || !self.front.is_empty() || !self.settings.is_empty()
+        self.machine.is_some() || !self.interfaces.is_empty() || !self.settings.is_empty()
     }
 
     /// Builds the message in which this machine introduces itself.
@@ -49,7 +49,7 @@ impl LocalArgs {
             protocol: PROTOCOL,
             claim: machine::claim_id(file),
             name: self.machine.clone(),
-            client_interfaces: self.front.clone(),
+            client_interfaces: self.interfaces.clone(),
             interfaces: machine::local_interfaces().map_err(|error| CliError::Agent(error.into()))?,
         })
     }

@@ -19,7 +19,7 @@ use super::{
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
-    verb: Action,
+    action: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -66,7 +66,7 @@ pub(super) fn run(
     file: Option<&Path>,
     connect: impl FnOnce() -> Result<Client, CliError>,
 ) -> Result<Exit, CliError> {
-    match &args.verb {
+    match &args.action {
         Action::List(args) => devices::list(args, file, connect),
         Action::Status(args) => devices::status(args, file),
         Action::Test(args) => devices::test(args, file, connect().ok()),

@@ -89,7 +89,10 @@ fn pgsql_agent_can_use_negative_scores_and_any_case_in_node_names() {
     assert_eq!(fake.peers.score("web@pg", "lb2"), Some(100));
     fake.assert_output("crm_attribute -l forever -N lb2 -n web@pg-data-status -v STREAMING|SYNC", "");
     fake.assert_output("crm_attribute -l forever -N lb2 -n web@pg-data-status -G -q", "STREAMING|SYNC\n");
-    assert!(fake.call("crm_attribute -l reboot -N lb2 -n web@pg-data-status -G -q").is_err(), "another lifetime");
+    assert!(
+        fake.call("crm_attribute -l reboot -N lb2 -n web@pg-data-status -G -q").is_err(),
+        "lifetimes must be separate"
+    );
     fake.assert_output("crm_resource -B -r web@pg -N lb2 -Q", "");
     let ban = Request::Ban { group: "web".into(), node: "lb2".into(), for_ns: None, force: true };
     assert_eq!(fake.requests.last(), Some(&ban));

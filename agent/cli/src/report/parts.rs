@@ -42,7 +42,7 @@ pub(super) type Part = (String, String);
 pub(super) fn collect_from_agent(client: Result<Client, String>) -> Vec<Part> {
     let mut client = match client {
         Ok(client) => client,
-        Err(why) => return vec![("status.txt".into(), format!("{why}\n"))],
+        Err(error) => return vec![("status.txt".into(), format!("{error}\n"))],
     };
     let mut parts = Vec::new();
     let status = client.status();

@@ -218,8 +218,13 @@ impl View<'_> {
                 duration::show(self.status.interval_ns)
             ),
         ];
-        lines.extend(self.status.interfaces.iter().map(|front| {
-            format!("Interface: {} {} (gate: {})", front.device, if front.up { "up" } else { "down" }, front.gate)
+        lines.extend(self.status.interfaces.iter().map(|interface| {
+            format!(
+                "Interface: {} {} (gate: {})",
+                interface.device,
+                if interface.up { "up" } else { "down" },
+                interface.gate
+            )
         }));
         lines.iter().map(|line| self.wrap(line)).collect::<Vec<_>>().join("\n")
     }

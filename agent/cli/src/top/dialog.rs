@@ -149,6 +149,6 @@ mod tests {
         dialog.set_preview(&request("lb3"), Ok("it would move".into()));
         assert_eq!(dialog, Dialog::Previewing(request("lb2")));
         dialog.set_preview(&request("lb2"), Err("it is on standby".into()));
-        assert_eq!(dialog.press(KeyCode::Char('y')), (None, None), "what is refused is not ordered");
+        assert_eq!(dialog.press(KeyCode::Char('y')), (None, None), "a refused move must not be sent");
     }
 }

@@ -75,8 +75,8 @@ pub(super) enum Update {
 pub(super) fn spawn(client: Client) -> (Sender<PollerCommand>, Receiver<Update>) {
     let (command_sender, commands) = channel();
     let (update_sender, updates) = channel();
-    let mut asker = Poller { client, explained: None, incarnation: 0, since: 0 };
-    thread::spawn(move || asker.run(&commands, &update_sender));
+    let mut poller = Poller { client, explained: None, incarnation: 0, since: 0 };
+    thread::spawn(move || poller.run(&commands, &update_sender));
     (command_sender, updates)
 }
 

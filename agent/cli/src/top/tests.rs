@@ -16,7 +16,7 @@ fn state(groups: usize) -> State {
 
 /// Returns the contents of a terminal of this size.
 fn screen(state: &mut State, columns: u16, rows: u16) -> String {
-    let mut terminal = Terminal::new(TestBackend::new(columns, rows)).expect("a terminal of its own");
+    let mut terminal = Terminal::new(TestBackend::new(columns, rows)).expect("the test backend cannot fail");
     terminal.draw(|frame| draw::draw(frame, state)).expect("a screen");
     terminal.backend().to_string()
 }
@@ -43,8 +43,8 @@ fn failed_group_is_listed_first_and_every_group_can_be_selected() {
     press(&mut state, "/G17");
     let text = screen(&mut state, 80, 24);
     assert!(text.contains("(11 of 256: G17)") && text.contains("g179") && !text.contains("g254"), "{text}");
-    assert_eq!(state.selected.as_deref(), Some("g17"), "what is chosen is in sight");
-    assert_eq!(press(&mut state, "q"), KeyAction::Nothing, "it is a letter while somebody types");
+    assert_eq!(state.selected.as_deref(), Some("g17"), "the selection must match the filter");
+    assert_eq!(press(&mut state, "q"), KeyAction::Nothing, "q must not quit while the filter is edited");
     state.press(KeyCode::Esc);
     assert!(screen(&mut state, 80, 24).contains("(256)"));
 }
@@ -98,7 +98,7 @@ fn the_resource_view_follows_the_selected_group() {
 fn control_characters_are_not_rendered() {
     let mut state = state(1);
     state.status.warnings.push("check: \u{1b}[2J\u{1b}]0;owned\u{7} <b>é\n第".into());
-    let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("a terminal of its own");
+    let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
     terminal.draw(|frame| draw::draw(frame, &mut state)).expect("a screen");
     let cells = &terminal.backend().buffer().content;
     assert!(cells.iter().all(|cell| !cell.symbol().contains(char::is_control)));
@@ -109,11 +109,11 @@ fn control_characters_are_not_rendered() {
 fn no_cell_is_colored_when_color_is_disabled() {
     let mut state = State::new(status(3), false);
     state.status.groups[1].owner = None;
-    let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("a terminal of its own");
+    let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
     terminal.draw(|frame| draw::draw(frame, &mut state)).expect("a screen");
     let cells = &terminal.backend().buffer().content;
     assert!(cells.iter().all(|cell| (cell.fg, cell.bg) == (Color::Reset, Color::Reset)));
-    assert!(terminal.backend().to_string().contains("! g1"), "what is down is marked all the same");
+    assert!(terminal.backend().to_string().contains("! g1"), "a failed group must be marked without colors");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn move_is_sent_only_after_preview_and_confirmation() {
     assert_eq!(press(&mut state, "m"), KeyAction::Nothing);
     assert!(screen(&mut state, 80, 24).contains("Move g0 to"));
     assert_eq!(state.press(KeyCode::Enter), KeyAction::Send(PollerCommand::PreviewMove(request.clone())));
-    assert_eq!(press(&mut state, "y"), KeyAction::Nothing, "whoever types ahead has not read it");
+    assert_eq!(press(&mut state, "y"), KeyAction::Nothing, "y must be ignored before the preview");
     state.apply(Update::MovePreview(request.clone(), Ok("g0 would move to lb2".into())));
     assert!(screen(&mut state, 80, 24).contains("g0 would move to lb2"));
     assert_eq!(press(&mut state, "y"), KeyAction::Send(PollerCommand::Move(request)));
@@ -152,7 +152,7 @@ fn explanation_tracks_the_selection_until_the_pane_changes() {
     assert_eq!(press(&mut state, "e"), KeyAction::Send(explained("g0")));
     assert_eq!(press(&mut state, "j"), KeyAction::Send(explained("g1")));
     state.apply(explanation("g0"));
-    assert!(!screen(&mut state, 80, 24).contains("g0 is on lb1"), "another one is chosen meanwhile");
+    assert!(!screen(&mut state, 80, 24).contains("g0 is on lb1"), "another group is selected now");
     state.apply(explanation("g1"));
     assert!(screen(&mut state, 80, 24).contains("g1 is on lb1"));
     assert_eq!(press(&mut state, "f"), KeyAction::Send(PollerCommand::Explain(None)));
